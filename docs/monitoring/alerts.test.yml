@@ -103,6 +103,19 @@ tests:
               summary: If dc-a were lost now, the writes of its last 5m 0s would be lost
               runbook: docs/troubleshooting.md#a-datacenter-is-behind
 
+  - name: segments are not rebuilt
+    interval: 1m
+    input_series:
+      - {series: 'meridian_segments_missing{instance="a1"}', values: 0x5 2x40}
+    alert_rule_test:
+      - {alertname: MeridianSegmentsMissing, eval_time: 30m}
+      - alertname: MeridianSegmentsMissing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a1}
+            exp_annotations:
+              summary: The datacenter of a1 misses segments of erasure codes
+              runbook: docs/storage.md#erasure-codes
   - name: a data disk wears out and fails
     interval: 1m
     input_series:

@@ -120,6 +120,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full: it refuses writes"
           runbook: docs/troubleshooting.md#a-disk-is-full
+      - alert: MeridianSegmentsMissing
+        expr: meridian_segments_missing > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The datacenter of {{ $labels.instance }} misses segments of erasure codes"
+          runbook: docs/storage.md#erasure-codes
       - alert: MeridianDiskFailed
         expr: meridian_data_disk_failed > 0
         for: 1m

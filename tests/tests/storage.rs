@@ -3,6 +3,7 @@
 mod damaged_store;
 mod data_disks;
 mod durability;
+mod erasure_codes;
 mod full_disk;
 mod many_volumes;
 mod reclaim;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, NodeId, VolumeId};
+use meridian_types::{DatacenterId, LayoutId, NodeId, VolumeId};
 
 /// The files of all volumes in the datacenters that have reported.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -23,7 +23,8 @@ pub struct FileHolder {
     pub node: NodeId,
 }
 
-/// A replica or a mirror, as its datacenter reports it. A file that should exist and can't be read is reported too.
+/// A replica, a mirror or a segment, as its datacenter reports it. A file that should exist and can't be read is
+/// reported too. A stub has no intact bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReportedFile {
     pub volume: VolumeId,
@@ -39,6 +40,32 @@ pub struct ReportedFile {
     pub deletes: u64,
     /// The file may lack bytes that its datacenter has counted as stored. Bytes that have not arrived yet don't count.
     pub has_lost_bytes: bool,
+    /// For a segment, the lengths are those of its volume, and it is either intact or not.
+    pub segment: Option<ReportedSegment>,
+}
+
+/// Which segment a file is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportedSegment {
+    pub layout: LayoutId,
+    pub index: u8,
+    /// The number of segments that a decode needs.
+    pub needed: usize,
+}
+
+/// The offset before which these files have all bytes of their volume. Too few segments count as nothing, although
+/// the data segments among them can still be read.
+fn readable<'a>(files: impl Iterator<Item = &'a ReportedFile>) -> u64 {
+    let (mut found, mut bytes) = (BTreeMap::<LayoutId, BTreeSet<u8>>::new(), 0);
+    for file in files.filter(|file| file.intact_bytes > 0) {
+        let is_enough = file.segment.is_none_or(|ReportedSegment { layout, index, needed }| {
+            let found = found.entry(layout).or_default();
+            found.insert(index);
+            found.len() >= needed
+        });
+        bytes = bytes.max(if is_enough { file.intact_bytes } else { 0 });
+    }
+    bytes
 }
 
 /// The part of a volume that can't be read without some holders.
@@ -87,18 +114,18 @@ impl FileCensus {
             if has_all_bytes { entries.min(mirror.needles.saturating_sub(replica.needles)) } else { entries }
         };
         let of_volume = |volume: &VolumeId| {
-            let existing = self.files(*volume).filter(|(_, file)| file.length_bytes.max(file.intact_bytes) > 0);
+            let existing = self.wholes(*volume).filter(|(_, file)| file.length_bytes.max(file.intact_bytes) > 0);
             let mirrors = existing.filter(|(holder, _)| holder.datacenter != owner);
-            let replicas = || self.files(*volume).filter(|(holder, _)| holder.datacenter == owner);
+            let replicas = || self.wholes(*volume).filter(|(holder, _)| holder.datacenter == owner);
             mirrors.filter_map(|(_, mirror)| replicas().map(|(_, replica)| missed(replica, mirror)).max()).min()
         };
         self.volumes.keys().filter(|volume| volume.datacenter() == owner).filter_map(of_volume).sum()
     }
 
-    /// The offset before which one file has all bytes of `volume`. It is 0 for a volume without a readable file.
+    /// The offset before which one file or one layout has all bytes of `volume`. It is 0 if there is none.
     #[must_use]
     pub fn readable_bytes(&self, volume: VolumeId) -> u64 {
-        self.files(volume).map(|(_, file)| file.intact_bytes).max().unwrap_or(0)
+        readable(self.files(volume).map(|(_, file)| file))
     }
 
     /// Whether a readable file of `volume` may have the bytes just before `end_offset`, although it is damaged or
@@ -108,10 +135,23 @@ impl FileCensus {
         self.files(volume).any(|(_, file)| file.intact_bytes > 0 && file.length_bytes >= end_offset)
     }
 
-    /// The number of files that have all of the first `length_bytes` bytes of `volume`.
+    /// The number of files that have all of the first `length_bytes` bytes of `volume`. The segments of one
+    /// datacenter count as one file if they are enough to decode it.
     #[must_use]
     pub fn complete_copies(&self, volume: VolumeId, length_bytes: u64) -> usize {
-        self.files(volume).filter(|(_, file)| file.intact_bytes >= length_bytes.max(1)).count()
+        let whole = self.wholes(volume).filter(|(_, file)| file.intact_bytes >= length_bytes.max(1));
+        let is_coded_in = |datacenter: &&DatacenterId| {
+            let here = || self.files(volume).filter(|(holder, _)| holder.datacenter == **datacenter).map(|it| &it.1);
+            let has =
+                |is_segment| readable(here().filter(|it| it.segment.is_some() == is_segment)) >= length_bytes.max(1);
+            has(true) && !has(false)
+        };
+        whole.count() + self.reporters.iter().filter(is_coded_in).count()
+    }
+
+    /// The replicas and mirrors, which may be stubs.
+    fn wholes(&self, volume: VolumeId) -> impl Iterator<Item = &(FileHolder, ReportedFile)> {
+        self.files(volume).filter(|(_, file)| file.segment.is_none())
     }
 
     fn files(&self, volume: VolumeId) -> impl Iterator<Item = &(FileHolder, ReportedFile)> {
@@ -130,8 +170,7 @@ impl FileCensus {
     fn shortfalls(&self, is_gone: &dyn Fn(FileHolder) -> bool, needed: impl Fn(VolumeId) -> u64) -> Vec<Shortfall> {
         let shortfall = |volume: VolumeId| {
             let remaining = || self.files(volume).filter(|(holder, _)| !is_gone(*holder)).map(|(_, file)| file);
-            let readable = remaining().map(|file| file.intact_bytes).max().unwrap_or(0);
-            let bytes = needed(volume).saturating_sub(readable);
+            let bytes = needed(volume).saturating_sub(readable(remaining()));
             let needles = self.files(volume).map(|(_, file)| file.needles).max().unwrap_or(0);
             let has_lost_copy = remaining().any(|file| file.has_lost_bytes);
             (bytes > 0).then_some(Shortfall { volume, bytes, needles, has_lost_copy })
@@ -160,6 +199,7 @@ mod tests {
             length_bytes,
             intact_bytes,
             needles: 3,
+            segment: None,
             deletes: 0,
             has_lost_bytes,
         }

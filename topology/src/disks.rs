@@ -79,6 +79,38 @@ pub fn plan_disk_move(disks: &[PlannedDisk]) -> Option<(VolumeId, DiskId)> {
     })
 }
 
+/// A segment that needs a disk, or a better one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedSegment {
+    pub size_bytes: u64,
+    pub disk_type: Option<String>,
+    /// The disks that fail together with another segment of its layout.
+    pub taken: Vec<DiskId>,
+}
+
+impl PlannedSegment {
+    /// Less is better.
+    fn rank(&self, disk: &PlannedDisk) -> (bool, usize, bool) {
+        let has_other_type = self.disk_type.as_ref().is_some_and(|wanted| *wanted != disk.disk_type);
+        (disk.is_draining, self.taken.iter().filter(|taken| **taken == disk.id).count(), has_other_type)
+    }
+}
+
+/// The disk for a new segment: one that has no other segment of its layout, if possible. `None` if none has room.
+pub fn choose_segment_disk<'a>(disks: &'a [PlannedDisk], segment: &PlannedSegment) -> Option<&'a PlannedDisk> {
+    let roomy = disks.iter().filter(|disk| !disk.is_draining && disk.free_bytes >= segment.size_bytes);
+    roomy.min_by_key(|disk| (segment.rank(disk), disk.fill().to_bits()))
+}
+
+/// The disk to which a segment should move from `from`, for the reasons of `plan_disk_move` or to leave the disk of
+/// another segment.
+pub fn next_segment_disk(disks: &[PlannedDisk], segment: &PlannedSegment, from: DiskId) -> Option<DiskId> {
+    let (from, to) = (disks.iter().find(|disk| disk.id == from)?, choose_segment_disk(disks, segment)?);
+    let evens = to.disk_type == from.disk_type && balancing_sizes(from, to).0.contains(&segment.size_bytes);
+    let (present, better) = (segment.rank(from), segment.rank(to));
+    (better < present || (better == present && evens)).then_some(to.id)
+}
+
 fn draining_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
     let moves = from.files.iter().filter(|file| file.may_move).filter_map(|file| {
         let roomy = emptiest_first.iter().filter(|to| to.free_bytes > file.occupied_bytes);
@@ -96,14 +128,19 @@ fn class_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(Vo
     })
 }
 
-fn balancing_move(from: &PlannedDisk, to: &PlannedDisk) -> Option<VolumeId> {
+/// The sizes of the files whose move would reduce the difference between two disks, and the best size.
+fn balancing_sizes(from: &PlannedDisk, to: &PlannedDisk) -> (std::ops::Range<u64>, u64) {
     let difference = from.fill() - to.fill();
     if difference <= from.fill() * UNEVEN_SHARE {
-        return None;
+        return (0..0, 0);
     }
     // Moving `even` bytes makes the fills equal. Twice as many would only reverse them.
     let even = (difference / (1.0 / from.capacity() + 1.0 / to.capacity())) as u64;
-    let sizes = BALANCED_BYTES_MIN..(even + even / 2).min(to.free_bytes);
+    (BALANCED_BYTES_MIN..(even + even / 2).min(to.free_bytes), even)
+}
+
+fn balancing_move(from: &PlannedDisk, to: &PlannedDisk) -> Option<VolumeId> {
+    let (sizes, even) = balancing_sizes(from, to);
     let files = from.files.iter().filter(|file| file.may_move && sizes.contains(&file.occupied_bytes));
     files.min_by_key(|file| (file.is_growing, file.occupied_bytes.abs_diff(even))).map(|file| file.volume)
 }

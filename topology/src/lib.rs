@@ -10,7 +10,9 @@
 //! refusal names what is missing; the same tree gives the same result everywhere.
 
 mod census;
+mod coding;
 mod confirmation;
+mod conversion;
 mod disks;
 mod error;
 mod group_plan;
@@ -20,9 +22,16 @@ mod repair;
 mod tree;
 mod verification;
 
-pub use census::{FileCensus, FileHolder, ReportedFile, Shortfall};
+pub use census::{FileCensus, FileHolder, ReportedFile, ReportedSegment, Shortfall};
+pub use coding::{
+    RepairLayout, SegmentMove, SegmentNode, SegmentNodes, Tolerance, decode_sources, default_ratio, plan_segment_moves,
+    ratio_across, spread,
+};
 pub use confirmation::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
-pub use disks::{PlannedDisk, PlannedFile, choose_disk, plan_disk_move};
+pub use conversion::{Conversion, ConvertedVolume, place_inside, plan_conversion, rule_at};
+pub use disks::{
+    PlannedDisk, PlannedFile, PlannedSegment, choose_disk, choose_segment_disk, next_segment_disk, plan_disk_move,
+};
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};
 pub use groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups};

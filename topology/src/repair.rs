@@ -68,6 +68,10 @@ pub struct RepairVolume {
     pub stage: RepairStage,
     /// The nodes that hold it, the primary first.
     pub replicas: Vec<NodeId>,
+    /// If its replicas are stubs: how many there should be, so that its deletes survive whatever its segments do.
+    pub stubs: Option<usize>,
+    /// It has segments, from which a replica can be built.
+    pub has_segments: bool,
 }
 
 /// The progress of a mirror, which is the local copy of another datacenter's volume.
@@ -151,7 +155,11 @@ pub enum RepairStep {
     Drop { volume: VolumeId, node: NodeId },
     /// Copy a sealed volume to `to`, which then takes the place of `replaces`. `primary` is the volume's primary
     /// afterwards.
+    ///
+    /// If `replaces` is `to`, the volume gets one more stub.
     Copy { volume: VolumeId, replaces: NodeId, to: NodeId, primary: NodeId },
+    /// Remove a replica that was needed only while the replicas were stubs.
+    Remove { volume: VolumeId, node: NodeId, primary: NodeId },
 }
 
 /// Returns the next repair steps. `Copy` steps are ordered by urgency, the most urgent first.
@@ -174,6 +182,8 @@ pub fn plan_repair(state: &RepairState, budget: RepairBudget) -> Vec<RepairStep>
 const UNEVEN_SHARE: u64 = 10;
 /// How many of the fullest and of the emptiest nodes are considered for one move.
 const BALANCED_NODES_MAX: usize = 4;
+/// The most replicas of one volume among which the planner chooses those that stay.
+const REPLICAS_TRIED_MAX: usize = 19;
 /// Free space is compared in steps of this size. Smaller differences are noise, because the nodes report at different
 /// times.
 const FREE_BYTES_STEP: u64 = 1 << 30;
@@ -370,6 +380,13 @@ impl<'a> Planner<'a> {
             };
             let load = |node: NodeId| (is_busy(node), held.get(&node).copied().unwrap_or(0));
             let Some(goal) = self.goal(volume, need.copies_left, load) else { continue };
+            let surplus = volume.replicas.iter().find(|node| !goal.contains(node));
+            if let Some(node) = surplus.filter(|_| goal.iter().all(|node| volume.replicas.contains(node))) {
+                if goal.iter().all(|node| self.is_whole(*node) && !self.is_stranded(volume.volume, *node)) {
+                    steps.push(RepairStep::Remove { volume: volume.volume, node: *node, primary: goal[0] });
+                }
+                continue;
+            }
             let is_free = |node: &&NodeId| {
                 !volume.replicas.contains(node)
                     && running.get(*node).is_none_or(|count| *count < budget.copies_per_node_max)
@@ -377,7 +394,7 @@ impl<'a> Planner<'a> {
             let Some(to) = goal.iter().find(is_free).copied() else { continue };
             let replaced = volume.replicas.iter().filter(|node| !goal.contains(node));
             let urgency = |node: &&NodeId| (self.is_stranded(volume.volume, **node), self.standing(**node), **node);
-            let Some(replaces) = replaced.max_by_key(urgency).copied() else { continue };
+            let Some(replaces) = replaced.max_by_key(urgency).copied().or(volume.stubs.map(|_| to)) else { continue };
             let has = |node: &&NodeId| **node == to || (**node != replaces && volume.replicas.contains(node));
             let primary = goal.iter().find(has).copied().unwrap_or(to);
             *running.entry(to).or_default() += 1;
@@ -500,7 +517,7 @@ impl<'a> Planner<'a> {
     }
 
     fn need(&self, index: usize, volume: &RepairVolume) -> Option<Need> {
-        let RepairVolume { volume: id, code, stage, ref replicas } = *volume;
+        let RepairVolume { volume: id, code, stage, ref replicas, has_segments, .. } = *volume;
         let RepairStage::Sealed { size_bytes } = stage else { return None };
         if self.copies.contains_key(&id) {
             return None;
@@ -510,7 +527,7 @@ impl<'a> Planner<'a> {
         let is_lost = replicas.iter().any(|node| self.is_to_be_replaced(id, *node, copies_left));
         let is_move = replicas.iter().any(|node| self.is_draining(*node)) || !self.is_met(volume);
         // Nothing is planned without a source to copy from. A mirror that is not reported now may still become one.
-        let has_source = copies_left > 0 || code.may_have_mirrors();
+        let has_source = copies_left > 0 || code.may_have_mirrors() || has_segments;
         (has_source && (is_lost || is_move)).then_some(Need { is_move: !is_lost, copies_left, volume: id, index })
     }
 
@@ -529,6 +546,10 @@ impl<'a> Planner<'a> {
 
     /// Whether the replicas are in the racks that the replica code requires. The health of their nodes is ignored.
     fn is_met(&self, volume: &RepairVolume) -> bool {
+        if let Some(wanted) = volume.stubs {
+            let members = self.state.nodes.values().filter(|node| !node.lost && !node.draining).count();
+            return volume.replicas.len() >= wanted.min(members);
+        }
         let (in_home, elsewhere) = wanted(volume.code);
         let home = volume.replicas.first().and_then(|primary| self.rack(*primary));
         let others = || volume.replicas.iter().filter_map(|node| self.rack(*node)).filter(|rack| Some(*rack) != home);
@@ -558,14 +579,27 @@ impl<'a> Planner<'a> {
         let stays =
             |node: &&NodeId| !self.is_to_be_replaced(volume.volume, **node, copies_left) && !self.is_draining(**node);
         let staying: Vec<NodeId> = volume.replicas.iter().filter(stays).copied().collect();
+        if let Some(wanted) = volume.stubs {
+            return self.stub_set(staying, usable, wanted);
+        }
         // Try the subsets of the replicas that can stay, the largest first. A volume has few replicas, so there are few
         // subsets.
-        let mut subsets: Vec<u32> = (0..1 << staying.len()).collect();
+        let mut subsets: Vec<u32> = (0..1 << staying.len().min(REPLICAS_TRIED_MAX)).collect();
         subsets.sort_by_key(|subset| (Reverse(subset.count_ones()), *subset));
         subsets.into_iter().find_map(|subset| {
             let kept = staying.iter().enumerate().filter(|(place, _)| subset & (1 << place) != 0);
             self.full_set(volume.code, &kept.map(|(_, node)| *node).collect::<Vec<_>>(), &usable)
         })
+    }
+
+    /// Adds nodes from `usable` to `set` until it has `wanted`, in as many racks as possible.
+    fn stub_set(&self, mut set: Vec<NodeId>, mut usable: Vec<NodeId>, wanted: usize) -> Option<Vec<NodeId>> {
+        while set.len() < wanted {
+            let in_rack = |node: NodeId| set.iter().filter(|other| self.rack(**other) == self.rack(node)).count();
+            let Some(best) = (0..usable.len()).min_by_key(|at| in_rack(usable[*at])) else { break };
+            set.push(usable.remove(best));
+        }
+        Some(set).filter(|set| !set.is_empty())
     }
 
     /// Adds nodes from `usable` to the replicas in `kept`, until the set satisfies the replica code within this

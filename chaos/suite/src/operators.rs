@@ -98,6 +98,7 @@ impl<'o> Operator<'o> {
                 Ok(())
             }
             Operation::UseClass => self.use_class().await,
+            Operation::ChangeLayout => self.change_layout(pause).await,
             Operation::ReplaceDisks => DataDisks(cluster, &node).replace_all().await.map(drop),
             Operation::UnplugDisk | Operation::LoseDisk => {
                 self.fail_disk(operation == Operation::LoseDisk, pause).await
@@ -129,7 +130,7 @@ impl<'o> Operator<'o> {
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
-            Operation::UseClass => is_newest,
+            Operation::UseClass | Operation::ChangeLayout => is_newest,
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
@@ -231,6 +232,42 @@ impl<'o> Operator<'o> {
         }
         let mode = pick(&mut self.random, &["off", "all"]);
         self.run(Some(&node), &format!("class set {class} --compression {mode}")).await
+    }
+
+    /// Gives all classes another layout, and starts the conversions. It runs beside other operations, so any command
+    /// may fail.
+    async fn change_layout(&mut self, pause: Duration) -> Result<()> {
+        let (cluster, node) = (self.cluster, Rc::clone(&self.node));
+        let mut layouts =
+            vec!["none", "auto", "2+1", "2+1,scope=each", "2+2,scope=each", "3+2", "2+1 --layout 2+2,after=1m"];
+        if cluster.settings.code[0] >= 2 {
+            layouts.extend(["auto,scope=across", "2+1,scope=across", "3+3,scope=across"].repeat(3));
+        }
+        let layout = *pick(&mut self.random, &layouts);
+        let command = async |line: &str| {
+            let outcome = timeout(DETECTION_TIME, cluster.command(Some(&node), line)).await;
+            cluster.note(format!("`{line}`: {:?}", outcome.map(|it| it.map(drop))));
+        };
+        if cluster.settings.nodes < 3 && cluster.testbed.simulator().is_some() {
+            for node in cluster.nodes() {
+                for number in 0..4 {
+                    command(&format!("disk add {} /coded/{number}", node.machine.name)).await;
+                }
+            }
+        }
+        let classes = timeout(DETECTION_TIME, cluster.command_json(&node, "class list")).await.unwrap_or_default();
+        for name in classes.as_array().into_iter().flatten().filter_map(|class| class["name"].as_str()) {
+            command(&format!("class set {name} --layout {layout}")).await;
+        }
+        for _ in 0..2 {
+            command("volume compact --no-wait").await;
+            sleep(pause).await;
+        }
+        let status = timeout(DETECTION_TIME, cluster.command_json(&node, "volume status")).await.unwrap_or_default();
+        if status["datacenters"].as_array().into_iter().flatten().any(|it| it["summary"]["segments"] != 0) {
+            cluster.journal.count("volumes coded");
+        }
+        Ok(())
     }
 
     /// Fails a data disk. Often the node has no other one at first.

@@ -23,6 +23,7 @@ pub type NodeOption = (&'static str, &'static str, u64);
 /// A node with a lower feature level uses only the formats of an earlier release.
 const PREVIOUS_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64 - 1);
 pub const NEWEST_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64);
+const SMALL_CODED_VOLUMES: NodeOption = ("limits", "coded_kib_min", 1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Workload {
@@ -87,6 +88,7 @@ pub enum Operation {
     UnplugDisk,
     LoseDisk,
     UseClass,
+    ChangeLayout,
 }
 
 impl Operation {
@@ -223,6 +225,7 @@ impl Settings {
             Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
             Operation::Upgrade | Operation::RotateSecret => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
+            Operation::ChangeLayout => true,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
             }
@@ -253,6 +256,8 @@ impl Plan {
         let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));
         // Cuts make writes concurrent, which is what most rules are about.
         faults.extend(random.chance(500).then_some(Fault::CutOff));
+        let is_coded = random.chance(400);
+        plan.settings.options.extend(is_coded.then_some(SMALL_CODED_VOLUMES));
         for round in 0..random.between(2, 4) {
             plan.rounds.push(Vec::new());
             let length_ms = random.between(10_000, 30_000);
@@ -274,6 +279,9 @@ impl Plan {
             }
             if let Some(operation) = operation {
                 add(random, Action::Operator(operation), length_ms, (1000, 20_000));
+            }
+            if is_coded {
+                add(random, Action::Operator(Operation::ChangeLayout), length_ms, (100, 10_000));
             }
             // Most bugs need requests just before a fault or an operation, and during it.
             for step in plan.rounds[round as usize].clone() {

@@ -7,6 +7,7 @@ mod datacenters;
 mod disks;
 mod imports;
 mod large;
+mod layouts;
 mod leases;
 mod links;
 mod nodes;
@@ -48,7 +49,7 @@ use scenario;
 
 pub fn all() -> Vec<Scenario> {
     let of_clusters = [clocks::all, datacenters::all, disks::all, large::all, leases::all, links::all, nodes::all];
-    let of_data = [classes::all, imports::all, objects::all, reclaim::all, renames::all, webhooks::all];
+    let of_data = [classes::all, imports::all, layouts::all, objects::all, reclaim::all, renames::all, webhooks::all];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }
 

@@ -12,6 +12,7 @@ pub mod events;
 pub mod import;
 pub mod kms;
 pub mod mount;
+pub mod plan;
 pub mod secrets;
 pub mod users;
 mod workload;
@@ -132,6 +133,8 @@ pub enum Command {
     /// Mount a bucket as a directory (FUSE), until it is unmounted. The keys are read from MERIDIAN_ACCESS_KEY and
     /// MERIDIAN_SECRET_KEY, or from the ready file.
     Mount(MountArgs),
+    /// Show the disks that each way of storing data needs, and what it survives. It needs no cluster.
+    Plan(plan::PlanArgs),
     /// Measure the speed of a cluster over S3 and the blob API. Everything that is read is verified.
     Bench(BenchArgs),
     /// Print a completion script for a shell.
@@ -331,6 +334,16 @@ pub enum VolumeCommand {
     /// Read volumes again now, on all nodes of a datacenter, and repair what is damaged. Exit code 0, or 1 if something
     /// remains damaged.
     Verify(VerifyArgs),
+    /// Show the stored bytes of each class, the erasure codes, and the progress of conversions in all datacenters. Exit
+    /// code 0, or 1 if segments are missing or share disks, or a node does not respond.
+    Status,
+    /// Free the space of all deleted data in all datacenters, and convert open volumes without waiting for them to
+    /// fill. Waits until that is done.
+    Compact {
+        /// Return at once. `meridian volume status` shows the progress.
+        #[arg(long)]
+        no_wait: bool,
+    },
 }
 
 #[derive(Debug, Clone, Args)]

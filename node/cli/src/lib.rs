@@ -8,6 +8,7 @@ mod bench;
 mod client;
 mod commands;
 mod output;
+mod plan;
 mod running;
 mod signals;
 
@@ -96,6 +97,8 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Volume(VolumeCommand::List) => commands::volumes(&cli.connection, None).await,
         Command::Volume(VolumeCommand::Show { volume }) => commands::volumes(&cli.connection, Some(volume)).await,
         Command::Volume(VolumeCommand::Verify(args)) => commands::verify(&cli.connection, &args).await,
+        Command::Volume(VolumeCommand::Status) => commands::volume_status(&cli.connection).await,
+        Command::Volume(VolumeCommand::Compact { no_wait }) => commands::compact(&cli.connection, !no_wait).await,
         Command::Dev(args) => running::dev(&args, cli.connection.ready_file.as_deref()).await,
         Command::Ready => commands::ready(&cli.connection).await,
         Command::Workers { node } => commands::workers(&cli.connection, node.as_deref()).await,
@@ -136,6 +139,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
         Command::Import(command) => commands::import(&cli.connection, command).await,
         Command::Mount(args) => commands::mount(&cli.connection, &args).await,
+        Command::Plan(args) => plan::plan(&args, cli.connection.json),
         Command::Bench(args) => bench::bench(&cli.connection, &args).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();

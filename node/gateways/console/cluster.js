@@ -2,7 +2,7 @@
 
 import { badge, command, h, openDialog, section, table } from "./dom.js";
 import { count, counted, date, list, size, span } from "./format.js";
-import { allDisks, classTable, diskTable } from "./storage.js";
+import { allDisks, classTable, conversionTable, diskTable } from "./storage.js";
 
 const DAY = 864e5;
 
@@ -359,6 +359,9 @@ export const cluster = {
           ]
         : []),
       ...disks.filter((disk) => disk.state === "failed").map((disk) => `${disk.path} on ${disk.node} has failed`),
+      ...(status.layouts?.summary.missing_segments
+        ? [`${counted(status.layouts.summary.missing_segments, "segment")} missing`]
+        : []),
       ...(silent.length ? [`${counted(silent.length, "partition")} can't be written now`] : []),
       ...(unreachable.length ? [`${list(unreachable)} can't be reached`] : []),
     ];
@@ -374,6 +377,7 @@ export const cluster = {
       datacenters ? section("Datacenters", null, datacenterTable(datacenters, unreachable)) : null,
       status.disks ? section("Disks", null, diskTable(context, disks)) : null,
       classes ? section("Storage classes", null, classTable(context, classes)) : null,
+      status.layouts ? section("Erasure codes", null, conversionTable(context, status.layouts)) : null,
       section(
         "Volumes",
         "Objects are stored in volumes, large files that are copied as a whole.",

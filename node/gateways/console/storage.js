@@ -112,11 +112,22 @@ function editClass(context, old) {
         field("Datacenters", "datacenters", { value: places }, "Only these store its bytes. None can be removed."),
         field("Disk type", "disk_type", { required: true, value: old?.disk_type ?? "any" }),
         field("Compression", "compression", { value: old?.compression ?? "unencrypted" }, "off, unencrypted or all."),
+        field(
+          "Layouts",
+          "layouts",
+          { value: old?.layouts?.join(" ") ?? "" },
+          "Erasure codes, such as auto or 5+4,after=30d,scope=across. Empty: whole copies. With scope=across, a " +
+            "datacenter that is cut off can't read most of these objects.",
+        ),
         command(old ? `meridian class set ${old.name} --disk-type hdd` : "meridian class create NAME"),
       ],
       "Save",
       (fields) => {
-        const body = { name: old?.name, ...filled(fields), datacenters: fields.datacenters.match(/[^\s,]+/g) };
+        const lists = {
+          datacenters: fields.datacenters.match(/[^\s,]+/g),
+          layouts: fields.layouts.match(/\S+/g) ?? [],
+        };
+        const body = { name: old?.name, ...filled(fields), ...lists };
         return send(context, close, old ? "PUT" : "POST", "classes", body);
       },
     ),
@@ -131,10 +142,47 @@ export function classTable(context, classes) {
     row.datacenters?.join(", ") ?? "any",
     row.disk_type ?? "any",
     row.compression,
+    [row.layouts?.join(" ") || "none", (row.effects ?? []).map((/** @type {string} */ text) => h("small", {}, text))],
+    size(row.data_bytes ?? 0),
+    size(Object.values(row.occupied_bytes).reduce((sum, bytes) => sum + bytes, 0)),
     h("button.small", { type: "button", onclick: () => editClass(context, row) }, "Change"),
   ]);
   return [
-    table(["Class", "Code", "Datacenters", "Disks", "Compression", ""], rows, "There are none."),
+    table(["Class", "Code", "Datacenters", "Disks", "Compression", "Layouts", "Data#", "Stored#", ""], rows,
+      "There are none."),
     h("button", { type: "button", onclick: () => editClass(context) }, "New class"),
+  ];
+}
+
+/** @param {Context} context */
+function compact(context) {
+  openDialog("Compact", (close) =>
+    form(
+      [h("p.note", {}, "All datacenters free the space of deleted data now."), command("meridian volume compact")],
+      "Compact",
+      () => send(context, close, "POST", "volumes/compact", {}),
+    ),
+  );
+}
+
+/** @param {Context} context @param {any} layouts The part of the status about this datacenter. */
+export function conversionTable(context, { summary, nodes }) {
+  const busy = nodes.filter((/** @type {any} */ node) => node.waiting > 0 || Object.keys(node.held).length > 0);
+  const rows = busy.map((/** @type {any} */ node) => [
+    h("strong", {}, node.node),
+    [
+      node.running.map((/** @type {any} */ it) =>
+        `${it.task} ${it.volume}: ${size(it.bytes)} of ${size(it.bytes_total)} `),
+      node.failures.map((/** @type {string} */ text) => h("small", {}, text)),
+      Object.entries(node.held).map(([reason, held]) => h("small", {}, `${counted(held, "volume")} held: ${reason}`)),
+    ],
+    count(node.waiting),
+    size(node.waiting_bytes),
+  ]);
+  return [
+    h("p.note", {},
+      `${counted(summary.coded_volumes, "volume")} with ${size(summary.segment_bytes)} of segments here.`),
+    table(["Node", "Doing", "Volumes left#", "Left#"], rows, "No conversion is waiting."),
+    h("button", { type: "button", onclick: () => compact(context) }, "Compact"),
   ];
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
 use meridian_types::{DiskId, FeatureLevel};
-use meridian_volume::{DiskStatus, VolumeSet};
+use meridian_volume::{DiskStatus, SegmentName, VolumeSet};
 use meridian_wire::call;
 use meridian_wire::replication::DisksRequest;
 use meridian_workers::Workers;
@@ -163,9 +163,23 @@ impl Disks {
             device_number: status.device_number,
             smart: self.smart.lock().get(&status.id).cloned(),
         };
-        let missing = self.volumes.has_failed_disk().then(|| self.peers.incomplete_files(self.local.node()).len());
+        let missing = self.volumes.has_failed_disk().then(|| self.missing_volumes());
         let (disks, problem) = (self.volumes.disks().into_iter().map(info).collect(), self.problem.lock().clone());
         NodeDisks { node: self.own_name(), disks, missing_volumes: missing.unwrap_or(0) as u64, problem }
+    }
+
+    /// The volumes that a failed disk may still be needed for. A lost segment may be assigned to any node by now.
+    fn missing_volumes(&self) -> usize {
+        let (node, mut missing) = (self.local.node(), self.peers.incomplete_files(self.local.node()));
+        for (placed, _) in self.local.control.all_layouts().values().flat_map(|record| record.coded()) {
+            let (volume, layout) = (placed.layout.volume, placed.layout.id);
+            let is_absent = |index| self.volumes.segment(SegmentName { volume, layout, index }).is_none();
+            let is_short = placed.places.iter().any(|it| !it.is_complete || (it.node == node && is_absent(it.index)));
+            missing.extend(is_short.then_some(volume));
+        }
+        missing.sort_unstable();
+        missing.dedup();
+        missing.len()
     }
 
     /// The disks of all nodes, by name.

@@ -10,6 +10,7 @@ use meridian_workers::Workers;
 
 use crate::comparison::{CompareConfig, ComparisonService, ComparisonState, ComparisonWorker, Comparisons};
 use crate::disks::Disks;
+use crate::layouts::Conversions;
 use crate::needle_objects::NeedleObjects;
 use crate::reclaim::{Reclaim, ReclaimFigures};
 use crate::repair::Repair;
@@ -24,6 +25,7 @@ pub struct Maintenance {
     pub comparisons: Arc<Comparisons>,
     pub repair: Arc<Repair>,
     pub disks: Arc<Disks>,
+    pub conversions: Arc<Conversions>,
 }
 
 /// The settings of the periodic work.
@@ -33,6 +35,8 @@ pub struct MaintenanceConfig {
     pub comparison: CompareConfig,
     /// The directory with the output of `smartctl --json`.
     pub smart_reports: PathBuf,
+    /// A volume with fewer live bytes gets no erasure code.
+    pub coded_bytes_min: u64,
 }
 
 impl Maintenance {
@@ -50,8 +54,12 @@ impl Maintenance {
         let (reclaim, compared) = (Arc::new(ReclaimFigures::default()), Arc::new(ComparisonState::default()));
         let objects = NeedleObjects::new(local);
         let scrub = Scrub::new(local, peers, &objects, checks.clone());
-        let comparisons =
-            Comparisons::new(replication, objects, (volumes.clone(), needles.clone(), checks), Arc::clone(&compared));
+        let comparisons = Comparisons::new(
+            replication,
+            objects,
+            (replicas.layouts().clone(), needles.clone(), checks),
+            Arc::clone(&compared),
+        );
         let repair = Repair::new(local, peers, reporter, nodes, &scrub);
         add_to_reports(replication, Arc::clone(&reclaim), compared);
         comparison_service.set(&comparisons, inspection);
@@ -65,7 +73,9 @@ impl Maintenance {
         let disks = Disks::start((local, peers), volumes, config.smart_reports, workers);
         let responder = Arc::clone(&disks);
         replication_service.serve_disks(move |change| Box::pin(Arc::clone(&responder).respond(change)));
-        Self { reclaim, scrub, comparisons, repair, disks }
+        let conversions =
+            Conversions::start(replication, (replicas.layouts(), volumes), config.coded_bytes_min, workers);
+        Self { reclaim, scrub, comparisons, repair, disks, conversions }
     }
 }
 

@@ -5,6 +5,7 @@
 //! - `scrub` reads all volumes again to find damage, and repairs it.
 //! - `comparison` compares rows and needles with their copies in other datacenters.
 //! - `disks` watches, drains and balances the data disks.
+//! - `layouts` converts volumes to erasure codes and back, and rebuilds segments.
 //! - `repair` shows the operator all of this work, and the copying of lost replicas.
 //!
 //! Invariant: replication does not depend on this crate. This crate asks replication what every datacenter has before
@@ -13,6 +14,7 @@
 mod comparison;
 mod disks;
 mod driver;
+mod layouts;
 mod needle_objects;
 mod reclaim;
 mod repair;
@@ -28,6 +30,7 @@ pub use disks::{
     NodeDisks, SmartReport,
 };
 pub use driver::{Maintenance, MaintenanceConfig};
+pub use layouts::{ClassBytes, Conversions, DatacenterLayouts, LayoutListing, LayoutSummary, LayoutWork, NodeLayouts};
 pub use reclaim::ReclaimFigures;
 pub use repair::{CopyProgress, Repair, RepairListing};
 pub use scrub::{

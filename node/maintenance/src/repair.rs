@@ -124,7 +124,10 @@ impl Repair {
         let elsewhere = self.peers.reachable_mirrors();
         let lacks_mirror = |record: &&VolumeRecord| {
             let length = record.sealed_length.filter(|_| record.state == VolumeState::Sealed);
-            length.is_some_and(|length| elsewhere.complete_copies(record.id, length) < record.mirrors.len())
+            let is_shared =
+                control.layouts(record.id).is_some_and(|it| it.coded().any(|(it, _)| it.layout.id.is_shared()));
+            !is_shared
+                && length.is_some_and(|length| elsewhere.complete_copies(record.id, length) < record.mirrors.len())
         };
         RepairListing {
             leaving,

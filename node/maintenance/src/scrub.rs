@@ -68,7 +68,8 @@ pub struct NodeVerification {
     pub damaged_ranges: u64,
     /// The ranges repaired since the node started, the newest last; at most 100.
     pub repaired_damage: Vec<DamageListing>,
-    /// Volumes that should have a complete file on the node and have none. They are copied from other nodes.
+    /// Volumes that should have a complete file on the node and have none, or that have a damaged segment
+    /// there. They are copied or rebuilt from other nodes.
     pub missing_volumes: Vec<u32>,
     /// Files of volumes that can't be opened, with the reasons.
     pub unopened: Vec<String>,
@@ -218,6 +219,7 @@ impl Scrub {
         let mut missing = self.state.shared.lock().deleted_files.clone();
         let is_missing = |volume: &VolumeId| self.local.volumes.state(*volume).is_none_or(|state| state.filling);
         missing.extend(placed.filter(is_missing));
+        missing.extend(self.local.volumes.segments().iter().filter(|it| it.is_damaged).map(|it| it.name.volume));
         missing.into_iter().map(VolumeId::get).collect()
     }
 

@@ -27,7 +27,7 @@ use meridian_object::{BLOB_START_SIZE, blob_expiry};
 use meridian_replicas::Replicas;
 use meridian_replication::{Local, in_words};
 use meridian_types::{Incarnation, NeedleKey, Timestamp, VolumeId};
-use meridian_volume::{NeedleLists, UnknownNeedle};
+use meridian_volume::{NeedleLists, UnknownNeedle, UnknownNeedles};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
@@ -244,6 +244,29 @@ impl UnusedNeedles {
         Ok((Searchable { horizon, first_key }, used))
     }
 
+    /// Like `UnknownNeedles::step`, but also for a volume whose bytes are in segments.
+    async fn next_needles(
+        &self,
+        volume: VolumeId,
+        unknown: &mut UnknownNeedles,
+    ) -> Result<Option<Vec<UnknownNeedle>>, String> {
+        let Some(places) = unknown.step_in_stub() else { return unknown.step().await.map_err(in_words) };
+        let (is_end, mut needles) = (places.is_empty(), Vec::new());
+        for (key, range) in places {
+            let found =
+                self.replicas.layouts().read_head(volume, key, BLOB_START_SIZE as u32).await.map_err(in_words)?;
+            let (offset, end_offset) = (range.start, range.end);
+            needles.extend(found.map(|(head, first)| UnknownNeedle {
+                key,
+                stamp: head.stamp,
+                offset,
+                end_offset,
+                first: first.into(),
+            }));
+        }
+        Ok((!is_end).then_some(needles))
+    }
+
     async fn search(&mut self, volume: VolumeId, searchable: Searchable, known: Vec<NeedleKey>) -> Result<(), String> {
         let Searchable { horizon, first_key } = searchable;
         let now_unix_ms = self.local.clock.confirmed().unix_ms();
@@ -255,7 +278,7 @@ impl UnusedNeedles {
         let (mut count, mut bytes) = (0, 0);
         loop {
             let began = Instant::now();
-            let Some(needles) = unknown.step().await.map_err(in_words)? else { break };
+            let Some(needles) = self.next_needles(volume, &mut unknown).await? else { break };
             let young = needles.iter().position(|needle| needle.stamp > horizon);
             let mut unused: Vec<&UnknownNeedle> = Vec::new();
             for needle in &needles[..young.unwrap_or(needles.len())] {

@@ -41,6 +41,7 @@ use crate::config::PeerNode;
 use crate::error::ReplicationError;
 use crate::full_copy::{FullCopy, FullCopyProgress};
 use crate::lanes::Lanes;
+use crate::layouts::SharedLayouts;
 use crate::local::Local;
 use crate::nodes::NodeEntry;
 use crate::peers::Peers;
@@ -116,6 +117,7 @@ pub struct Datacenters {
     reporter: Arc<Reporter>,
     inspection: Arc<Inspection>,
     renames: Arc<Renames>,
+    layouts: Arc<SharedLayouts>,
     /// For each lost datacenter, the surviving length of each volume. The surviving length is the length of the
     /// volume's longest mirror. The lengths are recorded when the reports of the survivors agree.
     lengths: Mutex<BTreeMap<DatacenterId, Arc<BTreeMap<VolumeId, u64>>>>,
@@ -129,7 +131,7 @@ impl Datacenters {
         full_copy: &Arc<FullCopy>,
         reporter: &Arc<Reporter>,
         inspection: &Arc<Inspection>,
-        renames: Arc<Renames>,
+        (renames, layouts): (Arc<Renames>, Arc<SharedLayouts>),
     ) -> Arc<Self> {
         let Progress { closing, watermarks, stable, waits, .. } = progress.clone();
         let (local, peers, full_copy) = (Arc::clone(local), Arc::clone(peers), Arc::clone(full_copy));
@@ -145,6 +147,7 @@ impl Datacenters {
             reporter,
             inspection,
             renames,
+            layouts,
             lengths,
         })
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use meridian_control::{CommittedLengths, Control};
 use meridian_env::HybridClock;
 use meridian_partitions::Meta;
-use meridian_replicas::MirrorReader;
+use meridian_replicas::{MirrorReader, Replicas};
 use meridian_topology::Group;
 use meridian_types::{DatacenterId, Timestamp};
-use meridian_volume::{GrowingFiles, VolumeSet, VolumeStates};
+use meridian_volume::{GrowingFiles, VolumeStates};
 use meridian_wire::tls::Identity;
 use meridian_workers::Workers;
 use tokio_util::sync::DropGuard;
@@ -20,6 +20,7 @@ use crate::drill::Drill;
 use crate::error::ReplicationError;
 use crate::full_copy::{CopyStarter, FullCopy};
 use crate::lanes::Lanes;
+use crate::layouts::{LayoutExchange, SharedLayouts};
 use crate::local::Local;
 use crate::nodes::Nodes;
 use crate::peers::{CHOICE_INTERVAL, ClockCheck, KnownFiles, Peers, ReportFetch, Sibling};
@@ -44,6 +45,7 @@ pub struct Replication {
     pub nodes: Arc<Nodes>,
     pub datacenters: Arc<Datacenters>,
     pub drill: Arc<Drill>,
+    pub layouts: Arc<SharedLayouts>,
     workers: Workers,
     _running: Arc<DropGuard>,
 }
@@ -58,7 +60,7 @@ impl Replication {
         identity: &Identity,
         meta: Meta,
         control: Control,
-        volumes: Arc<VolumeSet>,
+        replicas: &Replicas,
         clock: Arc<HybridClock>,
         workers: &Workers,
     ) -> Result<Self, ReplicationError> {
@@ -68,8 +70,8 @@ impl Replication {
         let committed = control.watermarks().into_iter().filter(|_| alone);
         let committed: BTreeMap<DatacenterId, Timestamp> =
             committed.map(|report| (report.source, report.data)).collect();
-        let local = Local::new(config, meta, control, VolumeStates::of(&volumes), clock);
-        let replication = Self::new(local, identity, volumes, workers.group());
+        let local = Local::new(config, meta, control, VolumeStates::of(replicas.volumes()), clock);
+        let replication = Self::new(local, identity, replicas, workers.group());
         let Self { local, peers, progress, full_copy, lanes, reporter, workers, .. } = &replication;
         let siblings = peers.set_siblings(&local.config.siblings)?;
         // Apply this datacenter's state now. If the datacenter is leaving, it must refuse writes from the moment that
@@ -96,23 +98,33 @@ impl Replication {
         progress.stable.start(workers, move |age_ms_max| reporter.recent_report(age_ms_max));
         replication.datacenters.start(lanes, workers);
         workers.spawn(CopyStarter::new(full_copy, workers));
+        workers.spawn(LayoutExchange::new(&replication.layouts));
         Ok(replication)
     }
 
-    fn new(local: Arc<Local>, identity: &Identity, volumes: Arc<VolumeSet>, workers: Workers) -> Self {
-        let (files, counts) = (GrowingFiles::of(&volumes), Arc::new(RequestCounts::default()));
+    fn new(local: Arc<Local>, identity: &Identity, replicas: &Replicas, workers: Workers) -> Self {
+        let (files, counts) = (GrowingFiles::of(replicas.volumes()), Arc::new(RequestCounts::default()));
         let peers = Peers::new(&local, identity.clone());
         let progress = Progress::new(&local, &peers, files.clone());
         let full_copy = FullCopy::new(&local, &peers, &progress);
         let reporter = Reporter::new(&local, &peers, &progress, &full_copy, &counts);
         let inspection = Inspection::new(&local, &peers, &reporter, &counts);
-        let renames = Renames::new(&local, &progress);
+        let (renames, volumes) = (Renames::new(&local, &progress), Arc::clone(replicas.layouts()));
+        let layouts = SharedLayouts::new(&local, &peers, Arc::clone(&volumes));
         Self {
             lanes: Lanes::new(&local, &peers, &progress, &full_copy, volumes.clone(), files),
             forwarding: Forwarding::new(&local, &peers),
             remote: Remote::new(&local, &peers, &progress, &full_copy, &counts, volumes),
             nodes: Nodes::new(&local, &peers, &reporter),
-            datacenters: Datacenters::new(&local, &peers, &progress, &full_copy, &reporter, &inspection, renames),
+            datacenters: Datacenters::new(
+                &local,
+                &peers,
+                &progress,
+                &full_copy,
+                &reporter,
+                &inspection,
+                (renames, Arc::clone(&layouts)),
+            ),
             drill: Drill::new(&local, &peers, &progress, workers.clone()),
             _running: Arc::new(workers.stop_on_drop()),
             local,
@@ -121,6 +133,7 @@ impl Replication {
             full_copy,
             reporter,
             inspection,
+            layouts,
             workers,
         }
     }

@@ -15,7 +15,8 @@ pub use delete_sets::take_deletes;
 use std::sync::Arc;
 
 use meridian_control::RememberedBoot;
-use meridian_volume::{GrowingFiles, VolumeLayout};
+use meridian_replicas::Layouts;
+use meridian_volume::GrowingFiles;
 use meridian_workers::Workers;
 use tokio::sync::watch;
 
@@ -32,7 +33,7 @@ pub struct Lanes {
     watermarks: Arc<Watermarks>,
     changes: Arc<VolumeChanges>,
     full_copy: Arc<FullCopy>,
-    layout: Arc<dyn VolumeLayout>,
+    layout: Arc<Layouts>,
     files: GrowingFiles,
     /// Set when a peer remembers a boot of this node that is later than the last boot recorded on this node's disk.
     went_back: watch::Sender<Option<RememberedBoot>>,
@@ -45,7 +46,7 @@ impl Lanes {
         peers: &Arc<Peers>,
         progress: &Progress,
         full_copy: &Arc<FullCopy>,
-        layout: Arc<dyn VolumeLayout>,
+        layout: Arc<Layouts>,
         files: GrowingFiles,
     ) -> Arc<Self> {
         Arc::new(Self {

@@ -195,7 +195,11 @@ impl Nodes {
         content.unreadable_bytes = self.reporter.reachable_files(LOSS_REPORT_WAIT).await.map(|census| {
             let is_held = |volume: VolumeId| {
                 let is_replica = control.volume(volume).is_some_and(|record| record.is_on(lost.node));
-                is_replica || control.mirror_node(volume) == Some(lost.node)
+                let record = control.layouts(volume);
+                let mut places = record.iter().flat_map(|record| &record.layouts).flat_map(|placed| &placed.places);
+                is_replica
+                    || control.mirror_node(volume) == Some(lost.node)
+                    || places.any(|it| it.node == lost.node || it.former == Some(lost.node))
             };
             let unreadable = census.unreadable_without(|holder| holder == lost);
             unreadable.iter().filter(|shortfall| is_held(shortfall.volume)).map(|shortfall| shortfall.bytes).sum()
@@ -215,24 +219,33 @@ impl Nodes {
 
     /// The replicas and mirrors that a node holds.
     pub fn content(&self, node: NodeId, name: String) -> RemovedNode {
-        self.content_among(&self.local.control.volumes(), &self.local.control.mirrors(), (node, name))
+        self.content_among(
+            &self.local.control.volumes(),
+            (&self.local.control.mirrors(), &self.local.control.segment_nodes()),
+            (node, name),
+        )
     }
 
     pub(crate) fn content_among(
         &self,
         volumes: &[VolumeRecord],
-        mirrors: &BTreeMap<VolumeId, NodeId>,
+        (mirrors, segment_bytes): (&BTreeMap<VolumeId, NodeId>, &meridian_topology::SegmentNodes),
         (node, name): (NodeId, String),
     ) -> RemovedNode {
         let held = volumes.iter().filter(|volume| volume.is_on(node));
+        let is_stub = |volume: VolumeId| self.local.control.layouts(volume).is_some_and(|it| it.wants_stubs());
         let length = |volume: &VolumeRecord| {
+            if is_stub(volume.id) {
+                return 0;
+            }
             volume.sealed_length.or_else(|| self.peers.length_at(volume.primary, volume.id)).unwrap_or(0)
         };
         let (replicas, bytes) = held.fold((0, 0), |(count, bytes), volume| (count + 1, bytes + length(volume)));
         let held = mirrors.iter().filter(|(_, holder)| **holder == node);
         let (mirrors, mirror_bytes) = held.fold((0, 0), |(count, bytes), (volume, _)| {
-            (count + 1, bytes + self.peers.length_at(node, *volume).unwrap_or(0))
+            (count + 1, bytes + self.peers.length_at(node, *volume).filter(|_| !is_stub(*volume)).unwrap_or(0))
         });
+        let bytes = bytes + segment_bytes.get(&node).map_or(0, |it| it.held_bytes);
         let seconds = (bytes + mirror_bytes) / COPY_SPEED_ASSUMED;
         let datacenter = self.local.config.datacenter_name.to_string();
         RemovedNode { name, datacenter, replicas, bytes, mirrors, mirror_bytes, seconds, unreadable_bytes: None }

@@ -154,6 +154,9 @@ pub struct LimitsSection {
     pub requests_per_key_max: usize,
     /// Size at which a volume is sealed (closed for appends) and another one is used.
     pub volume_size_mib: u64,
+    /// A volume with fewer live bytes gets no erasure code.
+    #[serde(skip_serializing_if = "is_default::<{ limits::CODED_KIB_MIN_DEFAULT }>")]
+    pub coded_kib_min: u64,
 }
 
 impl Default for LimitsSection {
@@ -166,6 +169,7 @@ impl Default for LimitsSection {
             handshakes_max: 256,
             requests_per_key_max: 3072,
             volume_size_mib: limits::VOLUME_SIZE_MAX >> 20,
+            coded_kib_min: limits::CODED_KIB_MIN_DEFAULT,
         }
     }
 }

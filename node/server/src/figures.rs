@@ -4,6 +4,7 @@
 
 mod disks;
 pub mod events;
+mod layouts;
 pub mod lifecycle;
 mod usage;
 
@@ -123,6 +124,7 @@ pub fn show(
     gauge("meridian_tombstones", Vec::new(), stable.tombstones as f64);
     gauge("meridian_volume_index_bytes", Vec::new(), volumes.index_memory() as f64);
     disks::show(metrics, &maintenance.disks.own().disks);
+    layouts::show(metrics, &maintenance.conversions);
     let verification = maintenance.scrub.own_verification();
     metrics.counter("meridian_verified_bytes_total", Vec::new()).absolute(verification.verified_bytes);
     metrics.counter("meridian_verification_damaged_total", Vec::new()).absolute(verification.damaged);

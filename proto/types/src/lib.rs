@@ -9,6 +9,7 @@ mod code;
 mod feature_level;
 mod fid;
 mod ids;
+mod layout;
 pub mod limits;
 mod names;
 mod placement;
@@ -26,6 +27,10 @@ pub use fid::{Fid, ParseFidError};
 pub use ids::{
     BucketId, ClusterId, Cookie, DatacenterId, DiskId, Epoch, FileGeneration, IdError, Incarnation, NeedleKey, NodeId,
     PartitionId, RequestId, UploadId, VolumeId,
+};
+pub use layout::{
+    Coding, LAYOUTS_LEVEL, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio,
+    SEGMENTS_MAX, Scope, Segment, SegmentPlace,
 };
 pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};
 pub use placement::partition_of;

@@ -8,6 +8,8 @@ pub const CHUNK_SIZE_MAX: usize = 4 << 20;
 pub const NEEDLE_SIZE_MAX: usize = 16 << 20;
 /// Largest volume file. An offset is stored as a 32-bit number of 8-byte units.
 pub const VOLUME_SIZE_MAX: u64 = 32 << 30;
+/// The default size below which a volume gets no erasure code, because padding and files would cost more than it saves.
+pub const CODED_KIB_MIN_DEFAULT: u64 = 16 << 10;
 /// Largest object, uploaded in parts (S3).
 pub const OBJECT_SIZE_MAX: u64 = 5 << 40;
 /// Largest part of a multipart upload, and largest single PUT (S3).

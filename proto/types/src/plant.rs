@@ -176,6 +176,24 @@ pub enum Planted {
     DiskIdentityIgnored,
     /// Of two files of a volume, the one that is used does not get the deletes of the other (returning-disk-merges).
     ReturningDiskForgetsDeletes,
+    /// A layout is confirmed without reading its segments back or checking its needles (verify-before-release).
+    ReleasedUnverified,
+    /// A segment is found by its volume and its number alone (segments-name-their-layout).
+    SegmentsOfAnyLayout,
+    /// Blocks enter a decode without a check of their checksums (decode-verified-blocks).
+    UncheckedBlocksDecoded,
+    /// A stub and a file replace each other without passing on their deletes (deletes-cross-the-switch).
+    StubForgetsDeletes,
+    /// A layout is used although it survives less than the replica code (never-weaker).
+    WeakerLayoutAccepted,
+    /// The status counts a stub as if it had the bytes (count-what-exists).
+    StubsCountAsCopies,
+    /// A datacenter applies its own version of a class to a shared layout (owner-chooses-datacenters).
+    AnyHolderChoosesLayout,
+    /// A datacenter releases a shared layout without the confirmations of the others (holder-checks-replacement).
+    ReleasedAlone,
+    /// A stub reports no bytes to the search for lost writes (forget-reads-layouts).
+    ForgetIgnoresLayouts,
 }
 
 impl Planted {
@@ -247,6 +265,15 @@ impl Planted {
         Planted::MoveMissesWrites,
         Planted::DiskIdentityIgnored,
         Planted::ReturningDiskForgetsDeletes,
+        Planted::ReleasedUnverified,
+        Planted::SegmentsOfAnyLayout,
+        Planted::UncheckedBlocksDecoded,
+        Planted::StubForgetsDeletes,
+        Planted::WeakerLayoutAccepted,
+        Planted::StubsCountAsCopies,
+        Planted::AnyHolderChoosesLayout,
+        Planted::ReleasedAlone,
+        Planted::ForgetIgnoresLayouts,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.

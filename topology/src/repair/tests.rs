@@ -29,6 +29,8 @@ fn live(racks: &[&str]) -> RepairState {
 
 fn sealed(counter: u32, code: &str, replicas: &[u32]) -> RepairVolume {
     RepairVolume {
+        stubs: None,
+        has_segments: false,
         volume: volume(counter, 1),
         code: code.parse().unwrap(),
         stage: RepairStage::Sealed { size_bytes: SIZE },
@@ -43,8 +45,16 @@ fn set_standing(state: &mut RepairState, node: u32, standing: Standing) {
 /// The report of another datacenter that has `intact_bytes` of the volume with this counter.
 fn mirrored(counter: u32, intact_bytes: u64) -> FileCensus {
     let (volume, node) = (volume(counter, 1), NodeId(1));
-    let file =
-        ReportedFile { volume, node, length_bytes: SIZE, intact_bytes, needles: 1, deletes: 0, has_lost_bytes: false };
+    let file = ReportedFile {
+        volume,
+        node,
+        length_bytes: SIZE,
+        intact_bytes,
+        needles: 1,
+        deletes: 0,
+        has_lost_bytes: false,
+        segment: None,
+    };
     let mut census = FileCensus::default();
     census.add_report(DatacenterId::new(2).unwrap(), [file]);
     census
@@ -201,6 +211,7 @@ impl Datacenter {
                 self.state.replaced.retain(|file| (file.volume, file.node) != (volume, to));
                 self.state.replaced.push(ReplacedFile { volume, node: from, whole, dropped: false });
             }
+            RepairStep::Remove { volume, node, .. } => panic!("{volume} has no surplus replica on {node}"),
             RepairStep::Drop { volume, node } => {
                 let holders = self.state.volumes.iter().filter(|other| other.volume == volume);
                 assert!(!holders.flat_map(|volume| &volume.replicas).any(|holder| *holder == node));

@@ -247,7 +247,10 @@ async fn blob_changes_during_a_removal(scene: Scene<'_>) -> Result<()> {
 
 /// A write and a delete begin before the removal, and wait for a disk until after it has begun.
 async fn blob_changes_that_a_removal_overtakes(scene: Scene<'_>) -> Result<()> {
-    let blobs = begin_with_blobs(scene).await?;
+    scene.begin().await?;
+    // The node whose disk will stall must have a replica of these blobs.
+    let blobs = scene.put_blobs("dc-a-2", 8).await?;
+    scene.settle().await?;
     let mut changes: Vec<_> = blobs.iter().map(|blob| Request::rest("DELETE", blob)).collect();
     for _ in &blobs {
         let assigned = scene.insist("dc-a-2", Request::rest("GET", "/dir/assign")).await?.json();

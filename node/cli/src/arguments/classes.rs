@@ -13,10 +13,10 @@ pub enum ClassCommand {
         #[arg(long, value_name = "XYZ", conflicts_with = "datacenters")]
         replication: Option<ReplicaCode>,
     },
-    /// Change a class. Its volumes move to the new type of disks, and are copied to added datacenters. Compression
-    /// applies to new objects.
+    /// Change a class. Its volumes move to the new type of disks, are converted to the new layouts, and are copied
+    /// to added datacenters. Compression applies to new objects.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true)
-        .args(["datacenters", "disk_type", "compression"]))]
+        .args(["datacenters", "disk_type", "compression", "layouts"]))]
     Set(ClassArgs),
     /// List the classes.
     List,
@@ -38,4 +38,9 @@ pub struct ClassArgs {
     /// content. A new class has `unencrypted`.
     #[arg(long, value_parser = ["off", "unencrypted", "all"])]
     pub compression: Option<String>,
+    /// An erasure code for sealed volumes, such as `auto`, `10+4,after=7d,disk-type=hdd` or `5+4,scope=across`. The
+    /// scope is `owner` (the default: mirrors stay whole), `each` (every datacenter codes its copy) or `across` (one
+    /// code for all). Repeat it for several ages. It replaces all layouts; `none` returns to whole copies.
+    #[arg(long = "layout", value_name = "CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]")]
+    pub layouts: Option<Vec<String>>,
 }

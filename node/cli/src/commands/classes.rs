@@ -18,9 +18,10 @@ const PATH: &str = "/admin/v1/classes";
 
 pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
-    let send = async |method, ClassArgs { name, datacenters, disk_type, compression }, replication| {
+    let send = async |method, ClassArgs { name, datacenters, disk_type, compression, layouts }, replication| {
         let compression = serde_json::from_value(compression.into())?;
-        client.send(method, PATH, Some(&ClassRequest { name, replication, datacenters, disk_type, compression })).await
+        let request = ClassRequest { name, replication, datacenters, disk_type, compression, layouts };
+        client.send(method, PATH, Some(&request)).await
     };
     let class: ClassInfo = match command {
         ClassCommand::Create { class, replication } => {
@@ -40,7 +41,7 @@ pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result
 }
 
 fn rows_of(classes: &[ClassInfo]) -> Table {
-    let mut rows = table(&["NAME", "COPIES", "DISKS", "COMPRESSION", "VOLUMES", "OCCUPIED"]);
+    let mut rows = table(&["NAME", "COPIES", "DISKS", "COMPRESSION", "LAYOUTS", "VOLUMES", "DATA", "OCCUPIED"]);
     for class in classes {
         let copies = class.datacenters.as_ref().map(|names| names.join(", ")).or(class.replication.clone());
         let occupied = class.occupied_bytes.iter().map(|(name, bytes)| format!("{name} {}", short_bytes(*bytes)));
@@ -49,7 +50,9 @@ fn rows_of(classes: &[ClassInfo]) -> Table {
             copies.unwrap_or_else(|| "as the bucket".to_owned()),
             class.disk_type.clone().unwrap_or_else(|| "any".to_owned()),
             format!("{:?}", class.compression).to_lowercase(),
+            if class.layouts.is_empty() { "none".to_owned() } else { class.layouts.join(" ") },
             class.volumes.to_string(),
+            short_bytes(class.data_bytes),
             occupied.collect::<Vec<_>>().join(", "),
         ]);
     }
@@ -57,7 +60,7 @@ fn rows_of(classes: &[ClassInfo]) -> Table {
 }
 
 fn consequences(class: &ClassInfo) -> String {
-    let mut text = String::new();
+    let mut text: String = class.effects.iter().map(|effect| format!("\n{effect}")).collect();
     let is_local = class.replication.as_ref().is_some_and(|code| code.starts_with('0'));
     if is_local || class.datacenters.as_ref().is_some_and(|names| names.len() < 2) {
         text += "\nIts objects do not survive the loss of the datacenter that has written them.";

@@ -13,7 +13,7 @@ use meridian_server::setup::sites::{EqualSites, Site};
 use meridian_server::setup::{ClusterPlan, read_ready};
 use serde::Deserialize;
 
-use super::{disks, short_bytes, verify, workers};
+use super::{disks, layouts, short_bytes, verify, workers};
 use crate::arguments::{ConnectionArgs, InitArgs};
 use crate::client::{AdminClient, find_ready, get_ready, read_ca};
 use crate::output::{say, say_json, table};
@@ -103,7 +103,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let damaged_stores = damaged_stores(&status.nodes);
     let is_intact = !status.verification.nodes.iter().any(NodeVerification::has_damage) && damaged_stores.is_none();
     let is_well = *ready && status.short_volumes.is_empty() && is_intact && status.rebuilds.is_empty();
-    let disk_warnings = disks::warnings(&status.disks);
+    let disk_warnings = [disks::warnings(&status.disks), layouts::warnings(&status.layouts)].concat();
     let code = if is_well && disk_warnings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) };
     if connection.json {
         say_json(&response)?;
@@ -146,7 +146,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
             row.damaged_ranges.to_string(),
         ]
     })?;
-    for line in disk_warnings {
+    for line in layouts::summary(&status.layouts).into_iter().chain(disk_warnings) {
         say(line)?;
     }
     for rebuild in &status.rebuilds {

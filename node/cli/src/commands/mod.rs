@@ -12,6 +12,7 @@ mod import;
 mod inspect;
 mod inventory;
 mod kms;
+mod layouts;
 mod leaving_datacenters;
 mod membership;
 mod mount;
@@ -37,6 +38,7 @@ pub use inspect::{
 };
 pub use inventory::{node_command, volumes};
 pub use kms::kms;
+pub use layouts::{compact, volume_status};
 pub use mount::mount;
 pub use repair::repair;
 pub use replication::{replication_status, replication_wait};

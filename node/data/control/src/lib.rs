@@ -41,6 +41,7 @@ pub use state::error::ControlError;
 pub use state::expiring_volumes::{TTL_MS_MAX, TTLS_MAX, VolumeExpiry};
 pub use state::group_restart::{GroupRestart, MAP_VERSIONS_SKIPPED, RestartedControl};
 pub use state::kept_volumes::{KeptVolume, kept_by_all};
+pub use state::layout_rows::{LayoutChange, NodeDisks};
 pub use state::machine::ControlMachine;
 pub use state::rebuild::{RebuildRecord, RebuildStage, Renewal, rebuild_record};
 pub use state::records::{

@@ -10,6 +10,7 @@
 pub(crate) mod local;
 pub(crate) mod missing_nodes;
 pub(crate) mod round;
+pub(crate) mod segments;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::space::Space;
 use crate::state::cluster_map::NodeState;
 use crate::state::command::{Command, MAP_LEVEL, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL};
 use crate::state::error::ControlError;
+use crate::state::layout_rows::LayoutChange;
 use crate::state::records::{VolumeRecord, VolumeState};
 use crate::state::registry::Registry;
 use crate::state::repair_rows::CopyRecord;
@@ -115,6 +117,7 @@ impl RepairPlanner {
         }
         let mut dropped: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
         let mut copies = Vec::new();
+        let mut layouts = segments::plan(&registry, self.place.datacenter(), &state.nodes, state.balances);
         let is_paused = registry.repair.paused;
         for step in plan_repair(&state, BUDGET) {
             match step {
@@ -124,10 +127,15 @@ impl RepairPlanner {
                 }
                 RepairStep::MoveMirror { volume, from, to } => moved.entry((from, to)).or_default().push(volume),
                 RepairStep::Cancel { volume, to } => copies.push(Command::CancelCopy { volume, to }),
-                RepairStep::Copy { .. } | RepairStep::Drop { .. } if is_paused => {}
+                RepairStep::Copy { .. } | RepairStep::Drop { .. } | RepairStep::Remove { .. } if is_paused => {}
+                RepairStep::Remove { volume, node, primary } => {
+                    layouts.extend(remove_replica(&registry, volume, node, primary))
+                }
                 RepairStep::Drop { volume, node } => dropped.entry(node).or_default().push(volume),
                 RepairStep::Copy { volume, replaces, to, primary } => {
-                    tracing::warn!(%volume, %replaces, %to, "a replica is copied to another node");
+                    if replaces != to {
+                        tracing::warn!(%volume, %replaces, %to, "a replica is copied to another node");
+                    }
                     let began = self.proposing.clock().wall();
                     copies.extend(begin_copy(&registry, (volume, began), (replaces, to, primary)));
                 }
@@ -143,6 +151,9 @@ impl RepairPlanner {
         }
         for command in copies {
             self.proposing.commit_repair(command).await?;
+        }
+        for changes in layouts.chunks(MIRRORS_IN_COMMAND_MAX) {
+            self.proposing.commit_repair(Command::Layouts(changes.to_vec())).await?;
         }
         self.drop_expired(&registry).await
     }
@@ -203,20 +214,7 @@ impl RepairPlanner {
                 Standing::Missed
             }
         };
-        let nodes = registry.nodes.iter().map(|node| {
-            // A node that has not reported its free space yet is assumed to have room.
-            let free_bytes = self.place.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
-            let seen = RepairNode {
-                rack: node.info.rack.clone(),
-                standing: standing(node.id),
-                lost: registry.lost_nodes.contains(&node.id),
-                draining: node.draining,
-                leaving: registry.state_of(self.place.datacenter(), node.id) == Some(NodeState::Leaving),
-                free_bytes: free_bytes.saturating_sub(PLACEMENT_FREE_BYTES_MIN),
-            };
-            (node.id, seen)
-        });
-        let nodes: BTreeMap<NodeId, RepairNode> = nodes.collect();
+        let nodes = repair_nodes(registry, &self.place, standing);
         let full = nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
         let stranded = full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id)));
         let mirrors = repair_mirrors(registry);
@@ -230,7 +228,7 @@ impl RepairPlanner {
         RepairState {
             stranded: stranded.collect(),
             nodes,
-            volumes: registry.volumes.iter().filter_map(repair_volume).collect(),
+            volumes: registry.volumes.iter().filter_map(|record| repair_volume(registry, record)).collect(),
             mirrors: mirrors.collect(),
             copies: copies
                 .map(|copy| RunningCopy { volume: copy.volume, replaces: copy.replaces, to: copy.to })
@@ -241,6 +239,40 @@ impl RepairPlanner {
             balances: registry.feature_level >= MAP_LEVEL && is_complete,
         }
     }
+}
+
+/// The registered nodes, with what gossip says about them.
+pub(crate) fn repair_nodes(
+    registry: &Registry,
+    place: &PlacementView,
+    standing: impl Fn(NodeId) -> Standing,
+) -> BTreeMap<NodeId, RepairNode> {
+    let nodes = registry.nodes.iter().map(|node| {
+        // A node that has not reported its free space yet is assumed to have room.
+        let free_bytes = place.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
+        let seen = RepairNode {
+            rack: node.info.rack.clone(),
+            standing: standing(node.id),
+            lost: registry.lost_nodes.contains(&node.id),
+            draining: node.draining,
+            leaving: registry.state_of(place.datacenter(), node.id) == Some(NodeState::Leaving),
+            free_bytes: free_bytes.saturating_sub(PLACEMENT_FREE_BYTES_MIN),
+        };
+        (node.id, seen)
+    });
+    nodes.collect()
+}
+
+fn remove_replica(
+    registry: &Registry,
+    volume: VolumeId,
+    node: NodeId,
+    primary: NodeId,
+) -> Option<(VolumeId, LayoutChange)> {
+    Some((
+        volume,
+        LayoutChange::RemoveReplica { replicas: registry.volume(volume)?.replicas().collect(), node, primary },
+    ))
 }
 
 /// The command that begins a copy. It names the replicas that the volume had when the copy was planned
@@ -278,7 +310,8 @@ fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
 
 /// Converts a volume's record for the repair planner. Returns `None` for a dropped (deleted) volume, which has no
 /// copies.
-fn repair_volume(record: &VolumeRecord) -> Option<RepairVolume> {
+fn repair_volume(registry: &Registry, record: &VolumeRecord) -> Option<RepairVolume> {
+    let stubs = segments::wanted_stubs(registry, record.id, record.code);
     Some(RepairVolume {
         volume: record.id,
         code: record.code,
@@ -286,9 +319,12 @@ fn repair_volume(record: &VolumeRecord) -> Option<RepairVolume> {
             VolumeState::Creating => RepairStage::Creating,
             VolumeState::Open => RepairStage::Open,
             VolumeState::Sealing => RepairStage::Sealing,
+            VolumeState::Sealed if stubs.is_some() => RepairStage::Sealed { size_bytes: 0 },
             VolumeState::Sealed => RepairStage::Sealed { size_bytes: record.sealed_length.unwrap_or(0) },
             VolumeState::Dropped => return None,
         },
         replicas: record.replicas().collect(),
+        stubs,
+        has_segments: registry.layouts.get(&record.id).is_some_and(|it| it.coded().next().is_some()),
     })
 }

@@ -201,7 +201,7 @@ fn is_due(state: &VolumeStatus, searched: &Searched, now: Instant) -> bool {
     let deleted = state.space.deleted_bytes;
     // Volumes without live needles are searched too. Such a volume is not dropped until its other replicas are empty as
     // well, so until then its space must be freed like that of any other volume.
-    if !(state.sealed || state.mirror) || state.failed.is_some() || deleted == 0 {
+    if !(state.sealed || state.mirror) || state.failed.is_some() || state.space.is_stub || deleted == 0 {
         return false;
     }
     match searched.get(&state.header.volume) {

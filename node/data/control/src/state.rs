@@ -9,6 +9,7 @@ pub(crate) mod error;
 pub(crate) mod expiring_volumes;
 pub(crate) mod group_restart;
 pub(crate) mod kept_volumes;
+pub(crate) mod layout_rows;
 pub(crate) mod machine;
 pub(crate) mod mirrors;
 pub(crate) mod rebuild;

@@ -106,6 +106,8 @@ pub(crate) enum Verb {
     End {
         length: u64,
     },
+    /// The body is a request for a segment. Generation and epoch are not used.
+    Segment,
 }
 
 /// The wire form of an acknowledged append.
@@ -136,6 +138,7 @@ impl Call {
             Verb::Deletes { skip } => ("deletes", vec![("skip", skip)]),
             Verb::Fence => ("fence", vec![]),
             Verb::End { length } => ("end", vec![("length", length)]),
+            Verb::Segment => ("segment", vec![]),
         };
         let mut path = format!(
             "{PATH_PREFIX}{name}?cluster={}&datacenter={}&from={}&to={}&volume={}&generation={}&epoch={}",
@@ -178,6 +181,7 @@ impl Call {
             "range" => Verb::Range { offset: fields.number("offset")?, length: fields.number("length")? },
             "deletes" => Verb::Deletes { skip: fields.number("skip")? },
             "fence" => Verb::Fence,
+            "segment" => Verb::Segment,
             "end" => Verb::End { length: fields.number("length")? },
             _ => return Err(Refusal::Call("no such verb".to_owned())),
         };

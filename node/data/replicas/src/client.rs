@@ -114,13 +114,7 @@ impl PeerClient {
     /// # Errors
     /// `Refused` if the peer has refused the call. After any other error it is unknown whether the peer performed the
     /// call.
-    pub(crate) async fn post(
-        &self,
-        path: &str,
-        body: &[Bytes],
-        limit: usize,
-        deadline: Duration,
-    ) -> Result<Bytes, PeerError> {
+    pub async fn post(&self, path: &str, body: &[Bytes], limit: usize, deadline: Duration) -> Result<Bytes, PeerError> {
         let wanted = Wanted { method: Method::POST, body, head_max: None, ..Wanted::get(path, limit) };
         Ok(self.fetch(wanted, deadline).await?.bytes)
     }

@@ -32,6 +32,8 @@ const PIECE_GRACE: Duration = Duration::from_secs(20);
 pub(crate) enum Source {
     Node(NodeId),
     Mirrors,
+    /// The segments, which have no deletes. They are the last resort.
+    Segments,
 }
 
 impl Replicas {
@@ -53,16 +55,23 @@ impl Replicas {
         let inner = &self.inner;
         let placement = inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
         let Stage::Sealed { length } = placement.stage else { return Err(ReplicaError::NoSuchVolume(volume)) };
-        if inner.volumes.state(volume).is_some_and(|status| status.sealed) {
-            return Ok(());
-        }
-        match inner.end_here(&placement, length).await {
-            Ok(()) => Ok(()),
-            Err(VolumeError::Incomplete { .. } | VolumeError::NoSuchVolume(_) | VolumeError::Filling(_)) => {
-                inner.copy(&placement, length).await
+        if !inner.volumes.state(volume).is_some_and(|status| status.sealed) {
+            if inner.volumes.is_stub(volume) && !inner.layouts.has_segments(volume) {
+                inner.volumes.remove(volume).await?; // it is unfinished, and can't be completed any more
             }
-            Err(error) => Err(error.into()),
+            match inner.end_here(&placement, length).await {
+                Err(VolumeError::Incomplete { .. } | VolumeError::NoSuchVolume(_) | VolumeError::Filling(_)) => {
+                    inner.copy(&placement, length).await?;
+                }
+                outcome => outcome?,
+            }
         }
+        // The volume may have returned to whole files since this node had it.
+        if inner.volumes.is_stub(volume) && !inner.layouts.wants_stub(volume) {
+            let restored = inner.layouts.restore(volume, &|_| {}).await;
+            restored.map_err(|reason| ReplicaError::Unreadable { volume, reason })?;
+        }
+        Ok(())
     }
 
     /// Completes the local replica with a gap if at most `lost` nodes have the rest of the volume (`lost-node-seals`).
@@ -135,7 +144,12 @@ impl Inner {
     /// Returns the offset of the first missing byte.
     async fn begin_filling(&self, placement: &Placement) -> Result<u64, VolumeError> {
         let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
-        let begun = meridian_env::spawn_blocking(move || volumes.begin_filling(header)).await;
+        let wants_stub = self.layouts.wants_stub(placement.volume);
+        let begun = meridian_env::spawn_blocking(move || {
+            wants_stub.then(|| volumes.create_stub(header, false)).transpose()?;
+            volumes.begin_filling(header)
+        });
+        let begun = begun.await;
         begun.map_err(|_| VolumeError::ShuttingDown)?
     }
 
@@ -163,6 +177,11 @@ impl Inner {
         }
         let mut offset = self.begin_filling(placement).await?;
         self.fenced(volume, epoch);
+        if offset < length && self.volumes.is_stub(volume) {
+            self.take_deletes_for_stub(placement, length).await?;
+            self.layouts.fill_stub(volume).await.map_err(|reason| ReplicaError::Unreadable { volume, reason })?;
+            offset = length;
+        }
         if offset < length {
             tracing::info!(%volume, from = offset, length, "copying a replica from the others");
             self.take_deletes(placement).await?;
@@ -219,7 +238,10 @@ impl Inner {
     pub(crate) fn sources(&self, placement: &Placement) -> Vec<Source> {
         let has_mirrors = placement.code.may_have_mirrors() && self.mirrors.get().is_some();
         let nodes = self.others(placement).into_iter().map(Source::Node);
-        nodes.chain(has_mirrors.then_some(Source::Mirrors)).collect()
+        let is_only_holder = || self.peers.directory().is_some_and(|it| it.is_only_holder(placement.volume));
+        let is_last =
+            self.layouts.has_segments(placement.volume) && is_only_holder() && !self.volumes.has_failed_disk();
+        nodes.chain(has_mirrors.then_some(Source::Mirrors)).chain(is_last.then_some(Source::Segments)).collect()
     }
 
     pub(crate) async fn piece(
@@ -239,7 +261,26 @@ impl Inner {
                 mirrors.range(placement.volume, placement.generation, offset, size as usize).await
             }
             (Source::Mirrors, None) => Err("no mirror can be read".to_owned()),
+            (Source::Segments, _) => {
+                self.layouts.stream_segments(placement.volume, offset, size).await.map_err(|error| error.to_string())
+            }
         }
+    }
+
+    /// Applies the deletes of all complete replicas, or else of a complete mirror. An unfinished one may have none yet.
+    async fn take_deletes_for_stub(&self, placement: &Placement, length: u64) -> Result<(), ReplicaError> {
+        let (volume, mut reasons, mut is_known) = (placement.volume, Vec::new(), false);
+        for source in self.sources(placement) {
+            if is_known && !matches!(source, Source::Node(_)) {
+                break;
+            }
+            let taken = match self.piece(source, placement, length, 1).await {
+                Ok(_) => self.take_deletes_of(source, placement).await?,
+                Err(reason) => Err(reason),
+            };
+            taken.map_or_else(|reason| reasons.push(reason), |()| is_known = true);
+        }
+        if is_known { Ok(()) } else { Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") }) }
     }
 
     /// Applies the union of the deletes of all other replicas. The mirrors are queried if no replica responds.
@@ -270,6 +311,7 @@ impl Inner {
                 }
                 (Source::Mirrors, Some(mirrors)) => mirrors.deletes(placement.volume, placement.generation, skip).await,
                 (Source::Mirrors, None) => Err("no mirror can be read".to_owned()),
+                (Source::Segments, _) => return Ok(Ok(())),
             };
             let deletes = encoded
                 .and_then(|bytes| decode_deletes(&bytes).ok_or_else(|| format!("{source:?} sent no list of deletes")));

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_types::{Fid, NeedleKey, NodeId, VolumeId};
-use meridian_volume::VolumeError;
+use meridian_volume::{VolumeError, VolumeLayout};
 
 use crate::call::Verb;
 use crate::directory::{Placement, Stage};
@@ -75,7 +75,7 @@ impl Replicas {
 
     async fn delete_if_present(&self, node: NodeId, placement: &Placement, fid: Fid) -> Result<(), ReplicaError> {
         if node == self.node() {
-            return match self.inner.volumes.delete(fid).await {
+            return match self.inner.layouts.delete(fid).await {
                 Err(VolumeError::NoSuchNeedle(_) | VolumeError::NoSuchVolume(_)) => Ok(()),
                 outcome => Ok(outcome?),
             };

@@ -1,10 +1,45 @@
 //! The interface for looking up which nodes store the replicas of a volume. This information comes from the volume
 //! registry, which the datacenter's control group (a raft group) stores.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_types::{Epoch, FileGeneration, NodeId, ReplicaCode, VolumeId};
+use meridian_types::{Epoch, FileGeneration, LayoutRecord, NodeId, ReplicaCode, VolumeId};
 use meridian_volume::VolumeHeader;
+
+/// Timeouts for calls to other replicas.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplicaTimings {
+    /// If a secondary needs longer than this to make a batch durable, the volume accepts no more appends.
+    pub acknowledge_max: Duration,
+    /// A shorter limit than `acknowledge_max`. It applies if another node can replace the slow secondary, so that
+    /// writers don't have to wait for that secondary.
+    pub slow_after: Duration,
+    /// After this time without a response to a read, a second replica is read in parallel.
+    pub hedge_after: Duration,
+    /// Longest duration of any other call.
+    pub call_max: Duration,
+    /// Sealing first fences the replicas, that is, makes them refuse further appends. This is how long it waits for
+    /// replicas that do not respond.
+    pub fence_max: Duration,
+    /// How long sealing waits for a replica if gossip reports that the replica's node is dead.
+    pub fence_silent_max: Duration,
+}
+
+impl Default for ReplicaTimings {
+    fn default() -> Self {
+        Self {
+            acknowledge_max: Duration::from_secs(3),
+            slow_after: Duration::from_secs(1),
+            hedge_after: Duration::from_millis(50),
+            call_max: Duration::from_secs(10),
+            fence_max: Duration::from_secs(5),
+            fence_silent_max: Duration::from_secs(1),
+        }
+    }
+}
 
 /// The stage of a volume in the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +115,29 @@ pub trait ReplicaDirectory: Send + Sync + 'static {
     fn volumes_on(&self, node: NodeId) -> Vec<Placement>;
 
     fn node(&self, node: NodeId) -> Option<NodeAddress>;
+
+    /// The layouts of a volume of any datacenter. `None` if it consists only of files.
+    fn layouts(&self, _volume: VolumeId) -> Option<Arc<LayoutRecord>> {
+        None
+    }
+
+    /// Makes the lookups reflect every change that was committed before the call.
+    ///
+    /// # Errors
+    /// As `file_holders`.
+    async fn catch_up(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// The nodes with a replica or the mirror of a volume. A datacenter of one node does not record its mirrors.
+    fn file_nodes(&self, _volume: VolumeId) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Whether no other file can have deletes of a volume: it has no mirrors, and its other replicas are lost.
+    fn is_only_holder(&self, _volume: VolumeId) -> bool {
+        false
+    }
 
     /// Whether gossip considers the node alive.
     fn is_live(&self, _node: NodeId) -> bool {

@@ -127,4 +127,7 @@ pub enum Refusal {
     NoSuchNeedle,
     #[error("{0}")]
     Failed(String),
+    /// Bit N of `failed` says that segment N can't be read.
+    #[error("{reason}")]
+    Segments { failed: u32, reason: String },
 }

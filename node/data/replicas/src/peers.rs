@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_streams::{BODY_SIZE_MAX, Method, PeerStreams};
-use meridian_types::{NodeId, VolumeId};
+use meridian_types::{Epoch, FileGeneration, NodeId, VolumeId};
 use meridian_wire::tls::Identity;
 use meridian_wire::{Dialer, LocalNode};
 use parking_lot::Mutex;
@@ -147,6 +147,29 @@ impl Peers {
         body: &[Bytes],
         (size_max, deadline): (usize, Duration),
     ) -> Result<Bytes, PeerError> {
+        let Placement { volume, generation, epoch, .. } = *placement;
+        self.send(node, (volume, generation, epoch), verb, body, (size_max, deadline)).await
+    }
+
+    /// Like `request`, for a segment of a volume of any datacenter.
+    pub(crate) async fn request_segment(
+        &self,
+        node: NodeId,
+        volume: VolumeId,
+        body: &[Bytes],
+        limits: (usize, Duration),
+    ) -> Result<Bytes, PeerError> {
+        self.send(node, (volume, FileGeneration(0), Epoch(0)), Verb::Segment, body, limits).await
+    }
+
+    async fn send(
+        &self,
+        node: NodeId,
+        (volume, generation, epoch): (VolumeId, FileGeneration, Epoch),
+        verb: Verb,
+        body: &[Bytes],
+        (size_max, deadline): (usize, Duration),
+    ) -> Result<Bytes, PeerError> {
         let lane = match verb {
             Verb::Begin { .. } | Verb::Write { .. } | Verb::Notify { .. } | Verb::Fence => Lane::Appends,
             _ => Lane::Others,
@@ -156,9 +179,9 @@ impl Peers {
             datacenter: self.local.datacenter,
             from: self.local.node,
             to: node,
-            volume: placement.volume,
-            generation: placement.generation,
-            epoch: placement.epoch,
+            volume,
+            generation,
+            epoch,
             verb,
         };
         let response = match self.request_on_stream(&call, body, size_max, deadline).await {
@@ -182,6 +205,8 @@ impl Peers {
                 body.iter().map(Bytes::len).sum()
             }
             Verb::Read { .. } => size_max,
+            // Requests without a response are rare, and may take long.
+            Verb::Segment if size_max > 0 => size_max,
             _ => return None,
         };
         let streams = self.streams.get().filter(|_| size <= STREAMED_SIZE_MAX)?;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use meridian_types::{Fid, NodeId, VolumeId};
-use meridian_volume::{ReplicaRole, VolumeError, VolumeStatus};
+use meridian_volume::{ReplicaRole, VolumeError, VolumeLayout, VolumeStatus};
 
 use crate::call::Verb;
 use crate::directory::{Placement, Stage};
@@ -32,11 +32,22 @@ impl Replicas {
             Ok(bytes) => return Ok(bytes),
             Err(error) => error,
         };
-        let Some(placement) = inner.elsewhere(fid, &error) else { return Err(error.into()) };
+        let is_final = matches!(error, VolumeError::NoSuchNeedle(_) | VolumeError::RangeOutside { .. });
+        let placement = inner.elsewhere(fid, &error);
+        // Boxed, so that the future of a local read stays small.
+        let from_segments = || Box::pin(inner.layouts.read_needle(fid, range.clone()));
+        if matches!(error, VolumeError::Stub(_))
+            || (inner.layouts.wants_stub(fid.volume) && (placement.is_some() || !is_final))
+        {
+            return Ok(from_segments().await?);
+        }
+        let Some(placement) = placement else { return Err(error.into()) };
         let Range { start, end } = range;
         let verb = Verb::Read { key: fid.key, cookie: fid.cookie, start, end };
-        // Boxed, so that the future of a local read stays small.
-        let bytes = Box::pin(inner.request_hedged(fid, &placement, verb, range.len())).await?;
+        let bytes = match Box::pin(inner.request_hedged(fid, &placement, verb, range.len())).await {
+            Err(ReplicaError::Unreadable { .. }) if inner.layouts.has_segments(fid.volume) => from_segments().await?,
+            outcome => outcome?,
+        };
         if bytes.len() != range.len() {
             let reason = format!("received {} bytes, expected {}", bytes.len(), range.len());
             return Err(ReplicaError::Unreadable { volume: fid.volume, reason });
@@ -55,7 +66,7 @@ impl Replicas {
     /// As `read`.
     pub async fn read_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), ReplicaError> {
         if !self.inner.is_unfinished_move(fid.volume)
-            && let Ok(found) = self.inner.volumes.read_prefix(fid, size_max).await
+            && let Ok(found) = self.inner.layouts.read_prefix(fid, size_max).await
         {
             return Ok(found);
         }
@@ -69,7 +80,7 @@ impl Replicas {
     /// As `read`.
     pub async fn needle_size(&self, fid: Fid) -> Result<u32, ReplicaError> {
         let may_miss_deletes = self.inner.is_unfinished_move(fid.volume);
-        let error = match self.inner.volumes.needle_size(fid) {
+        let error = match self.inner.layouts.needle_size(fid).await {
             Ok(_) if may_miss_deletes => VolumeError::Filling(fid.volume),
             Ok(size) => return Ok(size),
             Err(error) => error,
@@ -83,7 +94,7 @@ impl Replicas {
 
     /// Whether this node can read the volume up to `end_offset`.
     pub fn is_here(&self, volume: VolumeId, end_offset: u64) -> bool {
-        self.inner.volumes.state(volume).is_some_and(|state| state.committed >= end_offset)
+        self.inner.volumes.state(volume).is_some_and(|state| state.committed >= end_offset && !state.space.is_stub)
     }
 }
 

@@ -11,12 +11,11 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use meridian_types::{Cookie, Epoch, Fid, NeedleKey, NodeId, Timestamp, VolumeId};
-use meridian_volume::{Appended, ReplicaRole, VolumeError, VolumeSet, VolumeStatus};
+use meridian_volume::{Appended, ReplicaRole, VolumeError, VolumeLayout, VolumeSet, VolumeStatus};
 use meridian_wire::LocalNode;
 use meridian_wire::tls::Identity;
 use meridian_workers::Workers;
@@ -27,9 +26,10 @@ use tokio::time::Instant;
 use crate::MirrorReader;
 use crate::call::{AppendedResponse, Verb};
 use crate::copy_pace::CopyPace;
-use crate::directory::{Placement, ReplicaDirectory, Stage};
+use crate::directory::{Placement, ReplicaDirectory, ReplicaTimings, Stage};
 use crate::error::{PeerError, Refusal, ReplicaError};
 use crate::known_writes::KnownWrites;
+use crate::layouts::Layouts;
 use crate::peers::Peers;
 use crate::primary_replica::PrimaryReplica;
 use crate::protocol::Session;
@@ -37,38 +37,6 @@ use crate::secondary_replica::SecondaryReplica;
 
 /// Maximum total memory for the bodies of requests that this node receives, in KiB.
 const BODIES_KIB_MAX: usize = 256 << 10;
-
-/// Timeouts for calls to other replicas.
-#[derive(Debug, Clone, Copy)]
-pub struct ReplicaTimings {
-    /// If a secondary needs longer than this to make a batch durable, the volume accepts no more appends.
-    pub acknowledge_max: Duration,
-    /// A shorter limit than `acknowledge_max`. It applies if another node can replace the slow secondary, so that
-    /// writers don't have to wait for that secondary.
-    pub slow_after: Duration,
-    /// After this time without a response to a read, a second replica is read in parallel.
-    pub hedge_after: Duration,
-    /// Longest duration of any other call.
-    pub call_max: Duration,
-    /// Sealing first fences the replicas, that is, makes them refuse further appends. This is how long it waits for
-    /// replicas that do not respond.
-    pub fence_max: Duration,
-    /// How long sealing waits for a replica if gossip reports that the replica's node is dead.
-    pub fence_silent_max: Duration,
-}
-
-impl Default for ReplicaTimings {
-    fn default() -> Self {
-        Self {
-            acknowledge_max: Duration::from_secs(3),
-            slow_after: Duration::from_secs(1),
-            hedge_after: Duration::from_millis(50),
-            call_max: Duration::from_secs(10),
-            fence_max: Duration::from_secs(5),
-            fence_silent_max: Duration::from_secs(1),
-        }
-    }
-}
 
 /// Identity of this node, and its timeouts.
 #[derive(Debug, Clone, Copy)]
@@ -95,7 +63,8 @@ pub(crate) struct Inner {
     pub(crate) bodies: Arc<Semaphore>,
     pub(crate) mirrors: OnceLock<Arc<dyn MirrorReader>>,
     pub(crate) known_writes: KnownWrites,
-    pub(crate) copy_pace: CopyPace,
+    pub(crate) copy_pace: Arc<CopyPace>,
+    pub(crate) layouts: Arc<Layouts>,
     pub(crate) workers: Workers,
 }
 
@@ -105,7 +74,8 @@ impl Replicas {
     pub fn new(config: ReplicasConfig, identity: Option<Identity>, volumes: Arc<VolumeSet>, workers: &Workers) -> Self {
         let peers = Arc::new(Peers::new(config.local, identity));
         let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
-        let (primaries, secondaries) = (Mutex::default(), Mutex::default());
+        let (primaries, secondaries, copy_pace) = (Mutex::default(), Mutex::default(), Arc::default());
+        let layouts = Layouts::new(Arc::clone(&volumes), Arc::clone(&peers), config.timings, Arc::clone(&copy_pace));
         Self {
             inner: Arc::new(Inner {
                 config,
@@ -116,7 +86,8 @@ impl Replicas {
                 bodies,
                 mirrors: OnceLock::new(),
                 known_writes: KnownWrites::default(),
-                copy_pace: CopyPace::default(),
+                copy_pace,
+                layouts: Arc::new(layouts),
                 workers: workers.clone(),
             }),
         }
@@ -162,11 +133,11 @@ impl Replicas {
     /// The error of the first replica that failed. Replicas that did not fail have deleted the needle. `NoSuchVolume`
     /// when no node of this datacenter has the volume. `NoSuchNeedle` only if no replica had the needle.
     pub async fn delete(&self, fid: Fid) -> Result<(), ReplicaError> {
-        let Inner { volumes, peers, config, .. } = &*self.inner;
+        let Inner { volumes, layouts, peers, config, .. } = &*self.inner;
         let role = volumes.role(fid.volume);
         let was_filling = volumes.state(fid.volume).is_some_and(|status| status.filling);
         let here = match role {
-            Some(_) => volumes.delete(fid).await.map_err(ReplicaError::from),
+            Some(_) => layouts.delete(fid).await.map_err(ReplicaError::from),
             None => Ok(()),
         };
         let Some(placement) = peers.placement(fid.volume) else {
@@ -219,6 +190,11 @@ impl Replicas {
 
     pub fn volumes(&self) -> &Arc<VolumeSet> {
         &self.inner.volumes
+    }
+
+    /// The volumes of this node, with the bytes of those that are stored in segments.
+    pub fn layouts(&self) -> &Arc<Layouts> {
+        &self.inner.layouts
     }
 
     /// Ensures that every later append to a volume of this node gets a timestamp (stamp) greater than `t`

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use meridian_streams::{Handler, PeerStreams};
 use meridian_types::{Fid, NodeId};
-use meridian_volume::{DELETES_IN_MESSAGE_MAX, ReplicaRole, VolumeError, VolumeStatus, encode_deletes};
+use meridian_volume::{DELETES_IN_MESSAGE_MAX, ReplicaRole, VolumeError, VolumeLayout, VolumeStatus, encode_deletes};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -118,7 +118,7 @@ impl Inner {
     async fn perform(&self, call: Call, body: CallBody, replicas: &Replicas) -> Result<Bytes, Refusal> {
         let Call { volume, generation, epoch, verb, .. } = call;
         let fid = |key, cookie| Fid { volume, key, cookie };
-        if verb != Verb::Create {
+        if verb != Verb::Create && verb != Verb::Segment {
             self.status(&call)?;
         }
         match verb {
@@ -146,15 +146,15 @@ impl Inner {
             }
             Verb::Read { key, cookie, start, end } => {
                 let fid = fid(key, cookie);
-                self.volumes.read(fid, start..end).await.map_err(|error| self.unread(fid, &error))
+                self.layouts.read(fid, start..end).await.map_err(|error| self.unread(fid, &error))
             }
             Verb::Size { key, cookie } => {
                 let fid = fid(key, cookie);
-                json_of(&self.volumes.needle_size(fid).map_err(|error| self.unread(fid, &error))?)
+                json_of(&self.layouts.needle_size(fid).await.map_err(|error| self.unread(fid, &error))?)
             }
             Verb::Delete { key, cookie } => {
                 let fid = fid(key, cookie);
-                self.volumes.delete(fid).await.map_err(|error| match error {
+                self.layouts.delete(fid).await.map_err(|error| match error {
                     VolumeError::NoSuchNeedle(_) if self.is_unfinished_move(volume) => Refusal::NoSuchNeedle,
                     error => self.unread(fid, &error),
                 })?;
@@ -168,12 +168,16 @@ impl Inner {
             }
             Verb::Range { offset, length } => {
                 let size = length.min(RANGE_SIZE_MAX) as usize;
-                self.volumes.read_raw(volume, generation, offset, size).await.map_err(|error| Refusal::from(&error))
+                self.layouts.stream(volume, generation, offset, size).await.map_err(|error| Refusal::from(&error))
             }
             Verb::Deletes { skip } => {
                 let skip = usize::try_from(skip).unwrap_or(usize::MAX);
                 let deletes = self.volumes.deletes(volume, generation, skip, DELETES_IN_MESSAGE_MAX).await;
                 deletes.map(|deletes| encode_deletes(&deletes)).map_err(|error| Refusal::from(&error))
+            }
+            Verb::Segment => {
+                let (message, _budget) = self.body(body).await?;
+                self.layouts.serve_node(message).await
             }
             Verb::Fence => json_of(&self.fence_here(volume, epoch).await.map_err(|error| Refusal::from(&error))?),
             Verb::End { length } => {

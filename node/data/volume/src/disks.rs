@@ -5,20 +5,25 @@
 pub(crate) mod list;
 pub(crate) mod volume_disk;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use meridian_env::{Disk, DiskError};
 use meridian_types::DiskId;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::VolumeError;
+use crate::status::SegmentName;
 
 /// At most this many reads of needles wait for one device, so that a hanging device does not take all threads.
 const READS_AT_ONCE_MAX: usize = 64;
 /// The ending of a marker. The other files with the same stem are no copy of their volume, and are to be removed.
 pub(crate) const DISCARD: &str = ".discard";
+/// The id of the directory of stubs, which is in no list of disks.
+pub(crate) const STUBS: DiskId = DiskId(u64::MAX);
 
 #[derive(Debug)]
 pub(crate) struct DataDisk {
@@ -31,13 +36,33 @@ pub(crate) struct DataDisk {
     device_error: OnceLock<String>,
     reads: Arc<Semaphore>,
     running_changes: AtomicUsize,
+    /// The segments that are being written, with the bytes that each may still take.
+    pub(crate) drafts: Mutex<BTreeMap<SegmentName, u64>>,
+    /// The size of the largest segment, in bytes.
+    pub(crate) largest_segment: AtomicU64,
 }
 
 impl DataDisk {
     pub(crate) fn new(id: DiskId, directory: PathBuf, device: Arc<dyn Disk>) -> Arc<Self> {
-        let (failure, device_error, running_changes) = Default::default();
+        let (failure, device_error, running_changes, drafts, largest_segment) = Default::default();
         let reads = Arc::new(Semaphore::new(READS_AT_ONCE_MAX));
-        Arc::new(Self { id, directory, device, failure, device_error, reads, running_changes })
+        Arc::new(Self { id, directory, device, failure, device_error, reads, running_changes, drafts, largest_segment })
+    }
+
+    /// The free space that no draft has reserved. `None` if it is not known.
+    pub(crate) fn unreserved_bytes(&self) -> Option<u64> {
+        Some(self.device.free_bytes(&self.directory)?.saturating_sub(self.drafts.lock().values().sum()))
+    }
+
+    /// The free space for the files of volumes, which leave room for one segment (room-before-conversion).
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        Some(self.unreserved_bytes()?.saturating_sub(self.largest_segment.load(Ordering::Relaxed)))
+    }
+
+    /// Whether the two fail together (no-identity-no-writes).
+    pub(crate) fn shares_device_with(&self, other: &Self) -> bool {
+        let number = |disk: &Self| disk.device.device_number(&disk.directory);
+        self.id == other.id || number(self).is_some_and(|own| number(other) == Some(own))
     }
 
     /// Why the disk is out of use, if it is.

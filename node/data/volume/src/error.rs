@@ -6,6 +6,8 @@ use std::path::Path;
 use meridian_env::{ClockError, DiskError};
 use meridian_types::{Epoch, Fid, FileGeneration, NeedleKey, VolumeId};
 
+use crate::status::SegmentName;
+
 /// Why an operation on a volume failed.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
@@ -77,6 +79,17 @@ pub enum VolumeError {
     Moving(VolumeId),
     #[error("the file of volume {0} was lost with its disk")]
     Lost(VolumeId),
+    /// The needle may be live, but the file here has only its index. Read the segments.
+    #[error("the bytes of volume {0} are in segments")]
+    Stub(VolumeId),
+    #[error("no segment {0} here")]
+    NoSuchSegment(SegmentName),
+    #[error("segment {0} is damaged")]
+    DamagedSegment(SegmentName),
+    #[error("the new layout can't replace volume {volume}: {reason}")]
+    NotCovered { volume: VolumeId, reason: &'static str },
+    #[error("the segments of volume {volume} can't be read: {reason}")]
+    Undecodable { volume: VolumeId, reason: String },
     /// A data disk can't be used or changed as requested.
     #[error("{0}")]
     DiskRefused(String),

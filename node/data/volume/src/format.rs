@@ -3,6 +3,8 @@
 
 pub(crate) mod ahead;
 pub(crate) mod deletes;
+pub(crate) mod encoder;
+pub(crate) mod erasure;
 pub(crate) mod file_header;
 pub(crate) mod gap;
 pub(crate) mod index;
@@ -10,6 +12,7 @@ pub(crate) mod journal;
 pub(crate) mod needle;
 pub(crate) mod packed_file;
 pub(crate) mod scan;
+pub(crate) mod segment;
 pub(crate) mod sorted_index;
 pub(crate) mod state;
 pub(crate) mod window;

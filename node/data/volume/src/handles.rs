@@ -11,8 +11,8 @@ use meridian_types::{Fid, FileGeneration, NeedleKey, Timestamp, VolumeId};
 use tokio::sync::watch;
 
 use crate::{
-    NeedleSum, ReplicaRole, UnknownNeedles, VolumeCheck, VolumeError, VolumeHeader, VolumeSet, VolumeSpace,
-    VolumeStatus,
+    CheckedPart, NeedleSum, ReplicaRole, SegmentName, SegmentStatus, UnknownNeedles, VolumeCheck, VolumeError,
+    VolumeHeader, VolumeSet, VolumeSpace, VolumeStatus,
 };
 
 /// Defines a handle whose methods call those of `VolumeSet` with the same names.
@@ -57,6 +57,8 @@ handle! {
         fn replacements() -> u64;
         fn has_failed_disk() -> bool;
         fn has_room() -> bool;
+        fn segments() -> Vec<SegmentStatus>;
+        fn segment(name: SegmentName) -> Option<SegmentStatus>;
         fn changed() -> watch::Receiver<u64>;
     }
 }
@@ -66,6 +68,7 @@ handle! {
     GrowingFiles {
         fn close_through(t: Timestamp);
         fn create_mirror(header: VolumeHeader) -> Result<(), VolumeError>;
+        fn create_stub(header: VolumeHeader, is_mirror: bool) -> Result<(), VolumeError>;
         async fn mirror_append(volume: VolumeId, generation: FileGeneration, offset: u64, data: Bytes) -> u64;
     }
 }
@@ -77,6 +80,7 @@ handle! {
         fn damaged_volumes() -> Vec<VolumeId>;
         fn unopened() -> Vec<(String, String)>;
         async fn check(volume: VolumeId, offset: u64) -> VolumeCheck;
+        async fn check_segments(volume: VolumeId, offset: u64, size_max: u64) -> Option<CheckedPart>;
         async fn recheck_damage(volume: VolumeId) -> ();
         async fn record_damage(volume: VolumeId) -> ();
         async fn repair(volume: VolumeId, generation: FileGeneration, offset: u64, data: Bytes) -> ();

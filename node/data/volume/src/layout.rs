@@ -1,7 +1,8 @@
 //! The four operations that every way of storing a volume offers: read a needle, stream the volume, delete needles, and
 //! list the deletes. They are enough to serve a sealed volume, and to build another copy of it.
 //!
-//! Today the only layout is a file on this node, either a replica or a mirror. It serves open volumes too.
+//! A `VolumeSet` offers them for the files on this node, also of open volumes. For a stub, the reads need its segments,
+//! which may be on other nodes. `meridian_replicas::Layouts` adds those.
 
 use std::ops::Range;
 

@@ -20,25 +20,33 @@ mod error;
 mod format;
 mod handles;
 mod layout;
+mod segment_file;
 mod set;
 mod status;
 mod volume;
 
 pub use error::VolumeError;
 pub use format::deletes::{DELETES_IN_MESSAGE_MAX, decode_deletes, encode_deletes};
+pub use format::encoder::{Division, STRIPE_SIZE, SegmentEncoder};
+pub use format::erasure::{add_weighted, weights};
 pub use format::file_header::VOLUME_HEADER_SIZE;
 pub use format::needle::{BLOCK_SIZE, NEEDLE_HEADER_SIZE, NEEDLE_SPAN_MAX};
+pub use format::segment::{IndexedNeedle, NeedleHead, SegmentIndex, StreamPart};
 pub use handles::{FileChecks, GrowingFiles, NeedleLists, VolumeStates};
 pub use layout::VolumeLayout;
+pub use segment_file::SegmentDraft;
 pub use set::VolumeSet;
 pub use set::check::{CheckedPart, VolumeCheck};
 pub use set::data_disks::{DISKS_MAX, DiskSetup, DiskStatus};
 pub use set::delete_sets::DeleteCount;
 pub use set::live_needles::NeedleSum;
 pub use set::moving::DiskMove;
+pub use set::segments::SegmentStatus;
+pub use set::stubs::{NeedleList, Restoration};
 pub use set::unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use status::{
-    Appended, DamagedRange, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus,
+    Appended, DamagedRange, FenceReport, ReplicaRole, SegmentName, VolumeHeader, VolumeOptions, VolumeSpace,
+    VolumeStatus,
 };
 pub use volume::DISK_RESERVE_BYTES;
 pub use volume::hole_punch::HolePunch;

@@ -16,6 +16,8 @@ pub(crate) mod live_needles;
 mod loading;
 pub(crate) mod missing_file;
 pub(crate) mod moving;
+pub(crate) mod segments;
+pub(crate) mod stubs;
 pub(crate) mod unknown_needles;
 mod upkeep;
 
@@ -35,11 +37,13 @@ use tokio::sync::watch;
 
 use self::data_disks::{DiskSetup, DiskTable};
 use crate::VolumeError;
-use crate::disks::blocking;
 use crate::disks::volume_disk::VolumeDisk;
+use crate::disks::{DataDisk, STUBS, blocking};
 use crate::format::gap;
 use crate::format::needle::NEEDLE_HEADER_SIZE;
 use crate::format::state::Phase;
+use crate::segment_file::SegmentFile;
+use crate::status::SegmentName;
 use crate::status::{Appended, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus};
 use crate::volume::appender::Appender;
 use crate::volume::hole_punch::HolePunch;
@@ -72,6 +76,9 @@ pub struct VolumeSet {
     /// The disk, the stem of the files, and the reason.
     unopened: Mutex<Vec<(DiskId, String, String)>>,
     pub(crate) changes: Arc<Changes>,
+    segments: RwLock<BTreeMap<SegmentName, Arc<SegmentFile>>>,
+    /// The directory of the stubs.
+    stubs: Arc<DataDisk>,
 }
 
 struct Slot {
@@ -119,6 +126,8 @@ impl VolumeSet {
     ) -> Result<Arc<Self>, VolumeError> {
         let set = Self {
             table: RwLock::new(Arc::new(DiskTable::read(&setup)?)),
+            segments: RwLock::default(),
+            stubs: DataDisk::new(STUBS, setup.data().join("stubs"), (setup.new_handle)()),
             setup,
             storing: Mutex::default(),
             commanding: Mutex::default(),
@@ -133,6 +142,7 @@ impl VolumeSet {
             changes: Arc::new(Changes::new()),
         };
         set.load_disks()?;
+        set.load_stubs()?;
         Ok(Arc::new(set))
     }
 
@@ -156,10 +166,10 @@ impl VolumeSet {
     }
 
     /// Reopens a volume whose files were replaced.
-    pub(crate) fn reopen(&self, volume: &Volume) -> Result<(), VolumeError> {
+    pub(crate) fn reopen(&self, disk: &Arc<VolumeDisk>, volume: VolumeId) -> Result<(), VolumeError> {
         let _creating = self.creating.lock();
-        self.close(volume.id());
-        self.load_one(&volume.disk, true, false)
+        self.close(volume);
+        self.load_one(disk, true, false)
     }
 
     /// Removes a volume from the set. Its remaining files stay on the disk.
@@ -462,7 +472,32 @@ impl VolumeSet {
     /// As `read`; `DiskFull`; `Failed` when the journal cannot be written; `Gap` when a secondary does not learn in
     /// time whether the needle is committed.
     pub async fn delete(&self, fid: Fid) -> Result<(), VolumeError> {
-        let volume = self.slot(fid.volume)?.volume.clone();
+        self.across_switch(fid.volume, |volume| self.delete_in(volume, fid)).await
+    }
+
+    /// Repeats `change` if it has failed because a stub and a file have replaced each other meanwhile.
+    async fn across_switch<F: Future<Output = Result<(), VolumeError>>>(
+        &self,
+        id: VolumeId,
+        change: impl Fn(Arc<Volume>) -> F,
+    ) -> Result<(), VolumeError> {
+        let volume = self.opened(id)?;
+        let outcome = change(Arc::clone(&volume)).await;
+        if matches!(outcome, Err(VolumeError::Failed { .. } | VolumeError::Disk(_))) {
+            let mut changed = self.changed();
+            let is_switched = || self.opened(id).ok().filter(|used| used.disk.is_stub != volume.disk.is_stub);
+            let switch = async {
+                while volume.disk.is_closed() && is_switched().is_none() && changed.changed().await.is_ok() {}
+            };
+            let _ = tokio::time::timeout(COMMIT_WAIT_MAX, switch).await;
+            if let Some(used) = is_switched() {
+                return change(used).await;
+            }
+        }
+        outcome
+    }
+
+    async fn delete_in(&self, volume: Arc<Volume>, fid: Fid) -> Result<(), VolumeError> {
         let durable = volume.tail.lock().durable;
         let delete = || {
             let volume = Arc::clone(&volume);
@@ -513,8 +548,11 @@ impl VolumeSet {
     /// # Errors
     /// `NoSuchVolume`; `DiskFull`; `Failed` when the journal cannot be written.
     pub async fn delete_all(&self, volume: VolumeId, deletes: &[(NeedleKey, u64)]) -> Result<(), VolumeError> {
-        let (volume, deletes) = (self.slot(volume)?.volume.clone(), deletes.to_vec());
-        blocking(move || volume.delete_all(deletes)).await
+        let delete = |volume: Arc<Volume>| {
+            let deletes = deletes.to_vec();
+            blocking(move || volume.delete_all(deletes))
+        };
+        self.across_switch(volume, delete).await
     }
 
     /// The space usage of a local volume's file. Does not access the disk.
@@ -556,6 +594,7 @@ impl VolumeSet {
             }
             let prefix = format!("{volume}-");
             disks.values().try_for_each(|disk| disk.remove_files(&prefix))?;
+            set.stubs.remove_files(&prefix).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
             set.unopened.lock().retain(|(_, stem, _)| !stem.starts_with(&prefix));
             Ok(set.note_obsolete(std::iter::once((volume, None)))?)
         })

@@ -1,7 +1,9 @@
 //! The types in the interface of this crate: headers, statuses, acknowledgements.
 
+use std::fmt;
+
 use meridian_types::limits::VOLUME_SIZE_MAX;
-use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{Epoch, FileGeneration, LayoutId, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// The properties of a volume. Only its epoch ever changes. The epoch is a counter that increases when the volume is
@@ -12,6 +14,21 @@ pub struct VolumeHeader {
     pub generation: FileGeneration,
     pub epoch: Epoch,
     pub code: ReplicaCode,
+}
+
+/// Identifies a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SegmentName {
+    pub volume: VolumeId,
+    pub layout: LayoutId,
+    pub index: u8,
+}
+
+/// The stem of its file. It has no `-`, so that it is never taken for a file of a replica.
+impl fmt::Display for SegmentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.volume, self.layout, self.index)
+    }
 }
 
 /// The role of a file among the copies of its volume. The state file stores the index of the variant, so never reorder
@@ -74,6 +91,8 @@ pub struct VolumeSpace {
     pub deleted_bytes: u64,
     /// What the file occupies on the disk.
     pub occupied_bytes: u64,
+    /// The file has only the index and the deletes. The bytes are in segments.
+    pub is_stub: bool,
 }
 
 /// The state of a volume on this node.

@@ -227,9 +227,13 @@ impl Volume {
 
     fn space_of(&self, live_bytes: u64, committed: u64) -> VolumeSpace {
         VolumeSpace {
+            is_stub: self.disk.is_stub,
             live_bytes,
             deleted_bytes: committed.saturating_sub(VOLUME_HEADER_SIZE + live_bytes),
-            occupied_bytes: committed.saturating_sub(self.counters.holes.load(Ordering::Relaxed)),
+            occupied_bytes: match self.disk.is_stub {
+                true => 0,
+                false => committed.saturating_sub(self.counters.holes.load(Ordering::Relaxed)),
+            },
         }
     }
 
@@ -276,6 +280,11 @@ impl Volume {
     /// Refuses this many bytes of needles if they would use the disk's reserve.
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), VolumeError> {
         if has_room(&*self.disk, &self.files.data, bytes) { Ok(()) } else { Err(VolumeError::DiskFull(self.id())) }
+    }
+
+    /// Refuses to read or change the bytes of a stub.
+    pub(crate) fn check_has_bytes(&self) -> Result<(), VolumeError> {
+        if self.disk.is_stub { Err(VolumeError::Stub(self.id())) } else { Ok(()) }
     }
 
     pub(crate) fn check_generation(&self, requested: FileGeneration) -> Result<(), VolumeError> {

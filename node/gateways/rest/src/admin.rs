@@ -13,6 +13,7 @@ pub(crate) mod handlers;
 pub(crate) mod history;
 mod imports;
 pub(crate) mod kms;
+mod layout_rules;
 pub(crate) mod nodes;
 pub(crate) mod replication;
 pub(crate) mod secrets;

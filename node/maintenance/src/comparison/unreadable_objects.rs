@@ -118,6 +118,6 @@ impl Comparisons {
 /// Whether a chunk passes without being read. May wait for the disk.
 fn is_intact(census: &FileCensus, volumes: &VolumeStates, needles: &NeedleLists, chunk: &ChunkRef) -> bool {
     let is_here = volumes.state(chunk.fid.volume).is_some_and(|state| state.committed >= chunk.end_offset);
-    census.readable_bytes(chunk.fid.volume) >= chunk.end_offset
-        && (!is_here || chunk.fids().all(|fid| needles.needle_size(fid).is_ok()))
+    let is_live = |fid| matches!(needles.needle_size(fid), Ok(_) | Err(meridian_volume::VolumeError::Stub(_)));
+    census.readable_bytes(chunk.fid.volume) >= chunk.end_offset && (!is_here || chunk.fids().all(is_live))
 }

@@ -18,7 +18,7 @@ use meridian_env::local_disk;
 use meridian_replicas::Replicas;
 use meridian_topology::{FileToVerify, VerifyRound, VerifyStep};
 use meridian_types::{RecordError, RecordKind, VolumeId, decode_record, encode_record};
-use meridian_volume::{DamagedRange, VolumeCheck, VolumeError};
+use meridian_volume::{DamagedRange, VOLUME_HEADER_SIZE, VolumeCheck, VolumeError};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
@@ -191,6 +191,12 @@ impl ScrubWorker {
     }
 
     async fn try_verify_part(&mut self, volume: VolumeId, offset: u64) -> Result<(u64, u64), VolumeError> {
+        // The segments of a volume follow its file (`FileChecks::committed_lengths`).
+        let file = self.scrub.local.volumes.state(volume);
+        let start = file.map_or(0, |file| if file.space.is_stub { VOLUME_HEADER_SIZE } else { file.committed });
+        if offset >= start {
+            return self.verify_segments(volume, start, offset).await;
+        }
         let known = self.check.take().filter(|check| check.volume() == volume && offset > 0);
         let mut restored = known.as_ref().map_or(0, VolumeCheck::files_restored);
         let check = match known {
@@ -200,7 +206,7 @@ impl ScrubWorker {
         let (check, part) = check.step(STEP_SIZE).await?;
         restored = check.files_restored() - restored;
         let (reached, damaged, read_bytes) =
-            part.map_or((u64::MAX, 0, 0), |part| (part.offset, part.damaged, part.read_bytes));
+            part.map_or((start, 0, 0), |part| (part.offset, part.damaged, part.read_bytes));
         if part.is_some() {
             self.check = Some(check);
         }
@@ -215,6 +221,15 @@ impl ScrubWorker {
             self.repair(volume).await;
         }
         Ok((reached, damaged + restored))
+    }
+
+    /// A damaged segment is rebuilt by the worker `segments`.
+    async fn verify_segments(&self, volume: VolumeId, start: u64, offset: u64) -> Result<(u64, u64), VolumeError> {
+        let part = self.scrub.checks.check_segments(volume, offset - start, STEP_SIZE).await?;
+        let (Some(part), mut shared) = (part, self.scrub.state.shared.lock()) else { return Ok((u64::MAX, 0)) };
+        shared.verified_bytes += part.read_bytes;
+        shared.damaged += part.damaged;
+        Ok((start + part.offset, part.damaged))
     }
 
     /// Restores the deleted file of a volume. Returns the offset at which verification continues: 0 if the file was

@@ -115,6 +115,12 @@ impl Datacenters {
         if let Some(row) = exposure.filter(|row| row.deletes_without_copy > 0) {
             waits_for.push(format!("{} deletes of {name} have not reached a mirror", row.deletes_without_copy));
         }
+        let coded = self.layouts.coded_in(id).await;
+        if coded > 0 {
+            waits_for.push(format!(
+                "{coded} volumes with segments in {name} return to whole copies; see `meridian volume status`"
+            ));
+        }
         let assumed = exposure.into_iter().flat_map(|row| &row.assumed_copies);
         waits_for.extend(assumed.map(|other| format!("{other} can't be reached, so its copies can't be counted")));
         if mirrored_bytes > 0 {

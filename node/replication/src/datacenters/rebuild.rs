@@ -26,6 +26,7 @@ use meridian_workers::Health;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
+use crate::layouts::LayoutExchange;
 use crate::own_logs::kept_volumes;
 use crate::peers::Source;
 
@@ -49,6 +50,8 @@ impl Datacenters {
         }));
         let lists = lists.await.into_iter().collect::<Result<Vec<_>, String>>()?;
         let kept: Vec<KeptVolume> = kept_by_all(lists.iter().flatten()).into_values().collect();
+        // With their layouts, the replicas of coded volumes return as stubs. Otherwise they fetch all bytes first.
+        LayoutExchange::new(&self.layouts).round().await?;
         self.local.control.adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
         tracing::warn!(volumes = kept.len(), "the volumes of this datacenter are known again");
         self.local.control.advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())

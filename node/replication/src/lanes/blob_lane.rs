@@ -56,6 +56,8 @@ pub(crate) struct RemoteVolume {
     /// for that fetch (`old-mirror-counts`).
     fetched_again: bool,
     dropped: bool,
+    /// This datacenter has segments of it.
+    is_coded_across: bool,
     /// The length of the relay's mirror; `None` if the volume list came directly from the source.
     held: Option<u64>,
 }
@@ -364,6 +366,7 @@ fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
             unsettled: false,
             fetched_again: false,
             dropped: false,
+            is_coded_across: false,
             held: Some(info.held_bytes),
         })
     });
@@ -425,11 +428,16 @@ fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolu
 async fn create_mirror(lanes: &Arc<Lanes>, volume: &RemoteVolume) -> Result<(), String> {
     let header =
         VolumeHeader { volume: volume.id, generation: volume.generation, epoch: volume.epoch, code: volume.code };
-    let files = lanes.files.clone();
-    meridian_env::spawn_blocking(move || files.create_mirror(header))
-        .await
-        .map_err(|error| error.to_string())?
-        .map_err(|error| error.to_string())
+    let (files, wants_stub) = (lanes.files.clone(), lanes.layout.wants_stub(volume.id));
+    if volume.is_coded_across && lanes.local.control.layouts(volume.id).is_none() && lanes.local.rebuild().is_some() {
+        return Err("its layout has not arrived yet".to_owned()); // a stub is enough, so do not fetch all bytes
+    }
+    meridian_env::spawn_blocking(
+        move || if wants_stub { files.create_stub(header, true) } else { files.create_mirror(header) },
+    )
+    .await
+    .map_err(|error| error.to_string())?
+    .map_err(|error| error.to_string())
 }
 
 fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Result<RemoteVolume, String> {
@@ -451,6 +459,7 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
         unsettled: info.unsettled,
         fetched_again: false,
         dropped: info.dropped,
+        is_coded_across: info.coded_here,
         held: is_relayed.then_some(info.held_bytes),
     })
 }

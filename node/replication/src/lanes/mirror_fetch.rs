@@ -192,6 +192,7 @@ impl MirrorFetch {
                     }
                     Err(failure) => (to, Err(failure)),
                 },
+                Next::Fetch { to } if self.is_stub() => (to, self.fill_stub().await),
                 Next::Fetch { to } => (to, self.fetch_range(have, to).await),
                 Next::Wait => (have, self.take(have, WAIT_BYTES, WAIT).await.map(|(_, reached)| reached)),
             };
@@ -248,6 +249,16 @@ impl MirrorFetch {
             self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             FetchFailure { reason: format!("can't fetch its deletes: {reason}"), corrupt: false }
         })
+    }
+
+    fn is_stub(&self) -> bool {
+        self.lanes.local.volumes.state(self.volume).is_some_and(|file| file.space.is_stub)
+    }
+
+    /// A stub needs only the index, which comes from the segments. Returns its length.
+    async fn fill_stub(&self) -> Result<u64, FetchFailure> {
+        self.lanes.layout.fill_stub(self.volume).await.map_err(|reason| FetchFailure { reason, corrupt: false })?;
+        Ok(self.lanes.local.volumes.state(self.volume).map_or(0, |file| file.committed))
     }
 
     /// Fetches a range that is known to be committed.

@@ -69,6 +69,8 @@ impl SealedVolumes {
         }
         let is_whole = |(volume, length): (&VolumeId, &u64)| {
             let state = lanes.local.volumes.state(*volume).filter(|state| state.mirror && state.damaged.is_empty());
+            // An old stub does not replace a file after the volume has returned to whole files.
+            let state = state.filter(|state| !state.space.is_stub || lanes.layout.wants_stub(*volume));
             state.is_some_and(|state| state.committed >= *length).then_some(*volume)
         };
         let whole: Vec<VolumeId> = self.growing.iter().filter_map(is_whole).collect();

@@ -39,6 +39,10 @@ pub struct VolumeListing {
     pub ttl_ms: Option<u64>,
     #[serde(default)]
     pub expires_unix_ms: Option<u64>,
+    /// How its bytes are stored: `files`, an erasure code such as `4+2`, or one such as `5+4 across`. A conversion that
+    /// is not finished adds ` -> ` and the next layout.
+    #[serde(default)]
+    pub layout: String,
     pub copies: Vec<CopyListing>,
 }
 
@@ -100,7 +104,7 @@ impl Nodes {
             self.local.meta.partitions().filter_map(|partition| Some(self.local.meta.leader(partition)?.0)).collect();
         let count =
             |counts: &dyn Fn(&VolumeRecord) -> bool| volumes.iter().filter(|volume| counts(volume)).count() as u64;
-        let map = self.local.control.map();
+        let (map, segments) = (self.local.control.map(), self.local.control.segment_nodes());
         let state = |id: NodeId| {
             let known = map.as_ref().and_then(|map| map.node(id));
             known.map_or(NodeState::Member, |node| node.state).name().to_owned()
@@ -108,7 +112,7 @@ impl Nodes {
         let listing = |node: NodeRecord| NodeListing {
             state: state(node.id),
             bytes: {
-                let content = self.content_among(&volumes, &mirrors, (node.id, String::new()));
+                let content = self.content_among(&volumes, (&mirrors, &segments), (node.id, String::new()));
                 content.bytes + content.mirror_bytes
             },
             id: node.id.0,
@@ -216,6 +220,25 @@ impl Nodes {
                     live: copy.map(|copy| copy.live),
                 }
             }));
+            let layouts = self.local.control.layouts(record.id);
+            for (placed, coding) in layouts.iter().flat_map(|layouts| layouts.coded()) {
+                copies.extend((0..).zip(&coding.segments).map(|(index, segment)| {
+                    let (place, kind) =
+                        (placed.place(index), if index < coding.ratio.data() as u8 { "data" } else { "parity" });
+                    let (node, is_stored) =
+                        (place.and_then(|it| nodes.get(&it.node)), place.is_none_or(|it| it.is_complete));
+                    CopyListing {
+                        datacenter: self.peers.name_of(segment.datacenter),
+                        rack: node.map(|node| node.info.rack.clone()),
+                        node: node.map(|node| node.info.name.to_string()),
+                        role: format!("{kind} {index}"),
+                        length: is_stored.then_some(segment.length),
+                        live_bytes: None,
+                        occupied_bytes: is_stored.then_some(segment.length),
+                        live: place.map(|place| self.local.control.is_live(place.node)),
+                    }
+                }));
+            }
             let length = copies[0].length;
             let expiry = self.local.control.volume_expiry(record.id);
             VolumeListing {
@@ -228,6 +251,7 @@ impl Nodes {
                 epoch: record.epoch.0,
                 length,
                 committed: record.sealed_length.or(length),
+                layout: layouts.map_or_else(|| "files".to_owned(), |layouts| layout_name(&layouts)),
                 copies,
             }
         };
@@ -238,6 +262,17 @@ impl Nodes {
 fn by_volume(reply: MirrorsReply) -> BTreeMap<VolumeId, MirrorCopy> {
     let known = reply.mirrors.into_iter();
     known.filter_map(|copy| Some((fields::volume("volume", copy.volume).ok()?, copy))).collect()
+}
+
+fn layout_name(record: &meridian_types::LayoutRecord) -> String {
+    let name = |layout: &meridian_types::Layout| match &layout.coding {
+        Some(coding) if layout.id.is_shared() => format!("{} across", coding.ratio),
+        Some(coding) => coding.ratio.to_string(),
+        None => "files".to_owned(),
+    };
+    let first = record.layout(record.released).is_none().then(|| "files".to_owned());
+    let all = first.into_iter().chain(record.layouts.iter().chain(&record.pending).map(|placed| name(&placed.layout)));
+    all.collect::<Vec<_>>().join(" -> ")
 }
 
 fn state_name(state: VolumeState) -> &'static str {

@@ -86,19 +86,25 @@ impl Peers {
             let node = known.err().unwrap_or(longest);
             let info = nodes.get(&node).map(|node| &node.info);
             let (live_bytes, occupied_bytes) = self.space_at(node, volume).unwrap_or_default();
+            // The owner knows the segments of a shared layout, but not those of this datacenter alone.
+            let record = self.local.control.layouts(volume);
+            let own = record.iter().flat_map(|it| it.coded()).filter(|(placed, _)| !placed.layout.id.is_shared());
+            let occupied_bytes = occupied_bytes + own.flat_map(|(_, it)| &it.segments).map(|it| it.length).sum::<u64>();
             let (code, generation, epoch) = self.header_at(node, volume).unwrap_or_default();
+            // The owner must not give up a volume whose segments have outlived their stub.
+            let is_only_coded = known.is_ok_and(|length| length < self.coded_length(volume));
             MirrorCopy {
                 volume: volume.get(),
                 node: info.map_or_else(String::new, |info| info.name.to_string()),
                 rack: info.map_or_else(String::new, |info| info.rack.clone()),
                 length_bytes: self.length_at(node, volume).unwrap_or(0),
-                live: known.is_ok() && self.local.control.is_live(node),
+                live: known.is_ok() && !is_only_coded && self.local.control.is_live(node),
                 live_bytes,
                 occupied_bytes,
                 code,
                 generation,
                 epoch,
-                absent: files_on.iter().all(|node| self.is_absent_at(*node, volume)),
+                absent: !is_only_coded && files_on.iter().all(|node| self.is_absent_at(*node, volume)),
             }
         });
         MirrorsReply { mirrors: mirrors.collect() }
@@ -121,6 +127,18 @@ impl Peers {
     pub(crate) fn longest_mirror(&self, volume: VolumeId, nodes: impl Iterator<Item = NodeId>) -> Result<u64, NodeId> {
         let length = |node| self.length_at(node, volume).or_else(|| self.is_absent_at(node, volume).then_some(0));
         nodes.map(|node| length(node).ok_or(node)).try_fold(0, |longest, length| Ok(length?.max(longest)))
+    }
+
+    /// The length of a volume whose segments have replaced its mirror here, or 0 (forget-reads-layouts).
+    pub(crate) fn coded_length(&self, volume: VolumeId) -> u64 {
+        let record = self.local.control.layouts(volume).filter(|record| record.is_released_to_segments());
+        record.and_then(|record| Some(record.coded().next()?.1.length)).unwrap_or(0)
+    }
+
+    /// Whether a mirror of `length` bytes may be shorter than its volume.
+    pub(crate) fn may_be_short(&self, volume: VolumeId, length: u64) -> bool {
+        let source = self.sources.get(volume.datacenter());
+        source.is_some_and(|source| source.known_volumes.lock().end_of(volume).is_none_or(|end| length < end))
     }
 
     /// Whether this node's mirror, which has moved or was dropped, may have the last copy of some bytes.
@@ -176,6 +194,12 @@ impl Peers {
             ));
         }
         Ok(())
+    }
+
+    /// Whether a mirror of `length` bytes is complete, and its volume is sealed.
+    pub fn is_sealed_mirror(&self, volume: VolumeId, length: u64) -> bool {
+        let end = self.sources.get(volume.datacenter()).and_then(|source| source.known_volumes.lock().end_of(volume));
+        end == Some(length)
     }
 
     /// Whether a mirror here may be the last copy of its volume, because its datacenter is unreachable or gone.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_topology::{FileCensus, ReportedFile};
-use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
+use meridian_topology::{FileCensus, ReportedFile, ReportedSegment};
+use meridian_types::{DatacenterId, LayoutId, NodeId, Timestamp, VolumeId};
 use meridian_wire::replication::{RebuildStatus as RebuildMessage, StatusReply, StatusRequest, VolumeFile};
 use meridian_wire::{Peer, call};
 use meridian_workers::{Next, WorkError, Worker};
@@ -105,6 +105,11 @@ fn reported(file: &VolumeFile) -> Option<ReportedFile> {
         needles: file.needles,
         deletes: file.deletes,
         has_lost_bytes: file.has_lost_bytes,
+        segment: file.segment.map(|it| ReportedSegment {
+            layout: LayoutId { shared: it.shared, local: it.local, random: it.random },
+            index: it.index as u8,
+            needed: it.needed as usize,
+        }),
     })
 }
 

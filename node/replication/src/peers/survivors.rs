@@ -47,7 +47,9 @@ impl Peers {
                      remove the node if it is lost"
                 )
             })?;
-            mirrors.insert(volume, length);
+            let coded = self.coded_length(volume);
+            let is_ignored = coded > 0 && Planted::ForgetIgnoresLayouts.is_enabled();
+            mirrors.insert(volume, if is_ignored { 0 } else { length.max(coded) });
         }
         self.check_disks()?;
         Ok(Remains {

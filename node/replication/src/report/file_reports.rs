@@ -11,9 +11,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_control::{NodeState, VolumeRecord, VolumeState};
 use meridian_topology::FileCensus;
-use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
-use meridian_volume::VolumeStatus;
-use meridian_wire::replication::VolumeFile;
+use meridian_types::{Coding, DatacenterId, Layout, NodeId, Planted, SegmentPlace, Timestamp, VolumeId};
+use meridian_volume::{SegmentName, VolumeStatus};
+use meridian_wire::replication::{SegmentFile, VolumeFile};
 
 use crate::peers::census_of;
 use crate::report::Reporter;
@@ -29,6 +29,7 @@ struct FileFacts {
     deletes: u64,
     is_empty: bool,
     is_filling: bool,
+    is_stub: bool,
 }
 
 impl FileFacts {
@@ -41,6 +42,7 @@ impl FileFacts {
             deletes,
             is_empty: state.needles == 0 && state.damaged.is_empty() && !state.filling,
             is_filling: state.filling,
+            is_stub: state.space.is_stub,
         }
     }
 
@@ -52,15 +54,38 @@ impl FileFacts {
         let stored_bytes = if takes_appends && !self.is_filling { u64::MAX } else { self.stored_bytes };
         let intact_bytes = self.first_damage.unwrap_or(stored_bytes);
         let is_complete = intact_bytes >= length_bytes;
+        // If a volume can't be read although a stub of it remains, a copy was lost.
+        let is_stub = self.is_stub && !Planted::StubsCountAsCopies.is_enabled();
         VolumeFile {
             volume: volume.get(),
             node: node.0,
             length_bytes: if self.is_empty && is_complete { 0 } else { length_bytes },
-            intact_bytes,
+            intact_bytes: if is_stub { 0 } else { intact_bytes },
             needles: self.needles,
             deletes: self.deletes,
-            has_lost_bytes: record.is_some() && !is_complete,
+            has_lost_bytes: is_stub || (record.is_some() && !is_complete),
+            segment: None,
         }
+    }
+}
+
+fn listed_segment((layout, coding): (&Layout, &Coding), index: u8, node: NodeId, is_intact: bool) -> VolumeFile {
+    let (id, needed) = (layout.id, coding.ratio.data() as u32);
+    VolumeFile {
+        volume: layout.volume.get(),
+        node: node.0,
+        length_bytes: coding.length,
+        intact_bytes: if is_intact { coding.length } else { 0 },
+        needles: coding.segments.iter().map(|segment| segment.needles).sum(),
+        deletes: 0,
+        has_lost_bytes: !is_intact,
+        segment: Some(SegmentFile {
+            shared: id.shared,
+            local: id.local,
+            random: id.random,
+            index: index.into(),
+            needed,
+        }),
     }
 }
 
@@ -85,20 +110,47 @@ impl Reporter {
                 return Some(facts.listed(volume, node, Some(&record)));
             }
             let has_lost_bytes = self.local.control.is_fetched_again(volume) || is_below_watermark(volume);
-            Some(VolumeFile { has_lost_bytes, ..facts.listed(volume, node, None) })
+            let file = facts.listed(volume, node, None);
+            Some(VolumeFile { has_lost_bytes: has_lost_bytes || file.has_lost_bytes, ..file })
         };
-        self.local.volumes.states().iter().filter_map(listed).collect()
+        let segments = self.local.volumes.segments().into_iter().filter_map(|segment| {
+            let (SegmentName { volume, layout, index }, is_intact) = (segment.name, !segment.is_damaged);
+            let record = self.local.control.layouts(volume)?;
+            let (placed, coding) = record.coded().find(|(placed, _)| placed.layout.id == layout)?;
+            // Only these nodes are asked for it.
+            placed.place(index).filter(|place| place.node == node || place.former == Some(node))?;
+            Some(listed_segment((&placed.layout, coding), index, node, is_intact))
+        });
+        self.local.volumes.states().iter().filter_map(listed).chain(segments).collect()
     }
 
     /// Completes `files`, which came from the nodes in `responded`, with the assigned files that are not in it.
     pub(crate) fn add_unlisted_files(&self, files: &mut Vec<VolumeFile>, responded: &BTreeSet<NodeId>) {
-        let listed: BTreeSet<(u32, u32)> = files.iter().map(|file| (file.volume, file.node)).collect();
+        let whole = files.iter().filter(|file| file.segment.is_none());
+        let listed: BTreeSet<(u32, u32)> = whole.map(|file| (file.volume, file.node)).collect();
+        self.add_unlisted_segments(files, responded);
         let (records, mirrors) = (self.local.control.volumes(), self.local.control.mirrors());
         let kept = records.iter().filter(|record| record.state != VolumeState::Dropped);
         let replicas = kept.flat_map(|record| record.replicas().map(move |node| (record.id, node, Some(record))));
         for (volume, node, record) in replicas.chain(mirrors.into_iter().map(|(volume, node)| (volume, node, None))) {
             if !listed.contains(&(volume.get(), node.0)) {
                 files.push(self.unlisted_file(volume, node, record, responded.contains(&node)));
+            }
+        }
+    }
+
+    fn add_unlisted_segments(&self, files: &mut Vec<VolumeFile>, responded: &BTreeSet<NodeId>) {
+        let key = |file: &VolumeFile| file.segment.map(|it| (file.volume, it.random, it.index, file.node));
+        let listed: BTreeSet<_> = files.iter().filter_map(key).collect();
+        for record in self.local.control.all_layouts().values() {
+            for (placed, coding) in record.coded() {
+                for SegmentPlace { index, node, is_complete, .. } in placed.places.iter().copied() {
+                    let is_slow = || self.peers.siblings().get(node).is_some_and(|sibling| !sibling.is_failing());
+                    let is_intact =
+                        is_complete && !responded.contains(&node) && self.local.control.is_live(node) && is_slow();
+                    let file = listed_segment((&placed.layout, coding), index, node, is_intact);
+                    files.extend(key(&file).is_some_and(|key| !listed.contains(&key)).then_some(file));
+                }
             }
         }
     }
@@ -128,6 +180,7 @@ impl Reporter {
             deletes: last.deletes,
             is_empty: last.live_bytes == 0 && last.needles == 0,
             is_filling: false,
+            is_stub: last.occupied_bytes == 0 && self.local.control.layouts(volume).is_some(),
         };
         let file = facts.listed(volume, node, record);
         match self.local.control.is_live(node) && is_reached {

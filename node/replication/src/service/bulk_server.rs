@@ -21,11 +21,13 @@
 //!                                            All numbers are little-endian
 //! ANY /v1/s3/…                                an S3 request that another datacenter has forwarded; see `forward`
 //! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/data/replicas`
+//! POST /v1/layouts                           between the datacenters of a shared layout; see `layouts`
 //! ```
 //!
 //! The response to a range request gives the volume's committed length in the header `meridian-committed`.
 //!
-//! The port serves only what this node stores: a proxied request is never proxied again. It returns 404 if the data is
+//! The port serves only the volumes of which this node has a file: a proxied request is never proxied again. If that
+//! file is a stub, the bytes come from the segments. The port returns 404 if the data is
 //! not on this node, 409 if the file has another generation, and 416 for an offset beyond the committed length. Any
 //! other failure of a volume returns 503. The body contains the reason as text.
 
@@ -40,18 +42,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http::header::CONNECTION;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
-use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, PeerHandler};
+use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, Refusal, Replicas, SEGMENT_CALL_SIZE_MAX};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, FileGeneration, Planted, VolumeId};
-use meridian_volume::{
-    DELETES_IN_MESSAGE_MAX, VolumeError, VolumeLayout, VolumeSet, VolumeStates, VolumeStatus, encode_deletes,
-};
+use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeLayout, VolumeStates, VolumeStatus, encode_deletes};
 use meridian_wire::tls::Identity;
 use meridian_wire::{Handshakes, Listener, Members};
 use meridian_workers::contain_panics;
@@ -60,6 +60,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use crate::lanes::encode_counts;
+use crate::layouts::LAYOUTS_PATH;
 use crate::peers::{DELETE_COUNTS_PATH, PREFIX_LENGTH_SIZE, RANGE_BYTES_MAX};
 use crate::requests::{FORWARD_PREFIX, ForwardBody, ForwardedClient, RESPONDED_HEADER, patient, unwrapped};
 use crate::service::ReplicationService;
@@ -85,12 +86,12 @@ pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
-    (volumes, service): (Arc<VolumeSet>, ReplicationService),
-    replicas: PeerHandler,
+    (replicas, service): (Replicas, ReplicationService),
     forwarded: ForwardHandler,
     shutdown: impl Future<Output = ()>,
 ) {
-    let volumes = Volumes { states: VolumeStates::of(&volumes), layout: volumes, service: Arc::new(service) };
+    let (states, layout) = (VolumeStates::of(replicas.volumes()), replicas.layouts().clone());
+    let (volumes, replicas) = (Volumes { states, layout, service: Arc::new(service) }, replicas.handler());
     let mut tls: Option<(u64, TlsAcceptor)> = None;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
@@ -153,6 +154,8 @@ pub async fn serve_bulk(
                         last_refusal(StatusCode::FORBIDDEN, "the certificate names no node of this cluster")
                     } else if request.uri().path().starts_with(PATH_PREFIX) {
                         replicas(certificate, request).await.map(PortBody::Own)
+                    } else if request.uri().path() == LAYOUTS_PATH {
+                        Box::pin(reply_on_layouts(&volumes, request)).await.map(PortBody::Own)
                     } else if request.uri().path().starts_with(FORWARD_PREFIX) {
                         contain_panics(respond_forwarded(&forwarded, slots, request)).await
                     } else {
@@ -270,6 +273,20 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
         }
         Err(_) if needle.is_some_and(is_awaited) => refuse(StatusCode::SERVICE_UNAVAILABLE, "its volume is missing"),
         Err(error) => refuse(status_of(&error), &error.to_string()),
+    }
+}
+
+async fn reply_on_layouts(volumes: &Volumes, request: Request<Incoming>) -> HttpResponse {
+    let Ok(served) = volumes.service.served() else {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, "this node is starting");
+    };
+    let outcome = match Limited::new(request.into_body(), SEGMENT_CALL_SIZE_MAX).collect().await {
+        Ok(body) => served.replication.layouts.serve(body.to_bytes()).await,
+        Err(error) => Err(Refusal::Call(error.to_string())),
+    };
+    match outcome {
+        Ok(bytes) => Response::new(Full::new(bytes)),
+        Err(refusal) => refuse(StatusCode::CONFLICT, &serde_json::to_string(&refusal).unwrap_or_default()),
     }
 }
 
@@ -395,7 +412,6 @@ mod tests {
     use super::*;
     use crate::peers::{delete_counts_path, deletes_path, is_prefix, needle_path, prefix_path, range_path};
     use futures::StreamExt as _;
-    use http_body_util::BodyExt as _;
 
     #[test]
     fn paths_of_the_bulk_port_round_trip() {

@@ -93,6 +93,9 @@ impl VolumeLists {
                     dropped: record.state == VolumeState::Dropped,
                     stored_in: record.mirrors.iter().chain([&self.local.own()]).map(|id| u32::from(id.get())).collect(),
                     held_bytes: 0,
+                    coded_here: self.local.control.layouts(record.id).is_some_and(|layouts| {
+                        layouts.coded().any(|(placed, _)| placed.layout.datacenters.contains(&peer.datacenter))
+                    }),
                 }
             })
             .collect();
@@ -188,6 +191,7 @@ impl VolumeLists {
         for info in &mut listed {
             let holder = VolumeId::from_raw(info.volume).ok().and_then(|volume| self.peers.mirror_here(volume));
             (info.primary, info.held_bytes) = holder.map_or((0, 0), |(node, length)| (node.0, length));
+            info.coded_here = false;
             info.mirrored_here = !info.dropped && info.stored_in.contains(&caller);
         }
         let is_settled = |info: &VolumeInfo| info.sealed && info.held_bytes >= info.committed_bytes;

@@ -142,8 +142,16 @@ mod tests {
     fn writes_are_at_risk_again_when_their_mirror_is_lost_or_their_datacenter_is_forgotten() {
         let report = |datacenter, intact_bytes, has_lost_bytes| {
             let volume = VolumeId::new(5, dc(1)).unwrap().get();
-            let file =
-                VolumeFile { volume, node: 1, length_bytes: 900, intact_bytes, needles: 4, deletes: 0, has_lost_bytes };
+            let file = VolumeFile {
+                volume,
+                node: 1,
+                length_bytes: 900,
+                intact_bytes,
+                needles: 4,
+                deletes: 0,
+                has_lost_bytes,
+                segment: None,
+            };
             StatusReply { datacenter, files: vec![file], lists_files: true, ..StatusReply::default() }
         };
         let sole = |id, reports: &[&StatusReply]| {

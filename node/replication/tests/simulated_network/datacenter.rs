@@ -101,11 +101,11 @@ impl Datacenter {
         let bulk = Port::counted(BULK_PORT, taken.bulk.clone()).await.unwrap();
         {
             let identity = identity.clone();
-            let (volumes, handler) = ((volumes.clone(), service.clone()), replicas.handler());
+            let volumes = (replicas.clone(), service.clone());
             let forwarded: meridian_replication::ForwardHandler =
                 std::sync::Arc::new(|_, _| Box::pin(async { panic!("unexpected forwarded request") }));
             servers.spawn(async move {
-                serve_bulk(bulk, (identity, members()), volumes, handler, forwarded, std::future::pending()).await;
+                serve_bulk(bulk, (identity, members()), volumes, forwarded, std::future::pending()).await;
             });
         }
         let meta = Meta::start(MetaConfig::new(local.datacenter, PARTITIONS, one.clone()), host.clone(), clock.clone());
@@ -113,9 +113,9 @@ impl Datacenter {
         let control = control_config(index, node, one);
         let workers = Workers::for_tests();
         let control = Control::start(control, host.clone(), clock.clone(), replicas.clone(), &workers).await.unwrap();
-        let (meta_too, control_too, volumes_too) = (meta.clone(), control.clone(), volumes.clone());
+        let (meta_too, control_too) = (meta.clone(), control.clone());
         let replication =
-            Replication::start(config(index), &identity, meta_too, control_too, volumes_too, clock.clone(), &workers)
+            Replication::start(config(index), &identity, meta_too, control_too, &replicas, clock.clone(), &workers)
                 .unwrap();
         control.attach_known_lengths(replication.committed_lengths());
         service.set(replication.clone());

@@ -137,8 +137,7 @@ impl Consensus {
         let bulk = serve_bulk(
             listeners.bulk,
             (tls.clone(), members.clone()),
-            (Arc::clone(volumes), service.clone()),
-            replicas.handler(),
+            (replicas.clone(), service.clone()),
             forwarding::through(forwarded.clone()),
             workers.serving.stopped(),
         );

@@ -47,7 +47,7 @@ impl ReplicationParts {
             &self.tls,
             meta.clone(),
             control.clone(),
-            Arc::clone(&storage.volumes),
+            replicas,
             Arc::clone(&storage.clock),
             &workers.all,
         )?;
@@ -103,6 +103,7 @@ pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
         verification: VerifyConfig { file: config.data.join("verification"), period },
         comparison: CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD },
         smart_reports: config.smart_reports.clone(),
+        coded_bytes_min: config.limits.coded_kib_min.saturating_mul(1024),
     }
 }
 

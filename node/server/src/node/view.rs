@@ -220,7 +220,9 @@ impl NodeView for View {
                 without: missed.iter().map(name_of).collect(),
             })
             .collect();
-        let (verification, disks) = tokio::join!(self.maintenance.scrub.verification(), self.maintenance.disks.list());
+        let Maintenance { scrub, disks, conversions, .. } = &self.maintenance;
+        let (verification, disks, layouts) =
+            tokio::join!(scrub.verification(), disks.list(), conversions.listing_here());
         let readiness = self.readiness();
         let own = (self.config.member.id, self.config.member.name.as_str());
         Status {
@@ -237,6 +239,7 @@ impl NodeView for View {
             short_volumes,
             verification,
             disks,
+            layouts,
             rebuilds: self.replication.reporter.rebuilds(),
             unreachable_datacenters: self.replication.peers.unreachable_datacenters(),
             failing_workers: workers::failing(own, &self.workers, &self.gossip),

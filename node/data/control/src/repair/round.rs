@@ -8,7 +8,7 @@ use meridian_index::kv::KvRead;
 use meridian_topology::{RepairNode, RepairState, RepairStep, ReplacedFile, RunningCopy};
 use meridian_types::{NodeId, Timestamp, VolumeId};
 
-use super::{begin_copy, repair_mirrors, repair_volume};
+use super::{begin_copy, remove_replica, repair_mirrors, repair_volume};
 use crate::state::command::Command;
 use crate::state::error::ControlError;
 use crate::state::records::VolumeRecord;
@@ -31,7 +31,7 @@ impl RepairRound {
     pub fn state(&self, nodes: BTreeMap<NodeId, RepairNode>) -> RepairState {
         let mut state = RepairState::default();
         state.nodes.extend(nodes);
-        state.volumes.extend(self.volumes().iter().filter_map(repair_volume));
+        state.volumes.extend(self.volumes().iter().filter_map(|record| repair_volume(&self.0, record)));
         state.mirrors.extend(repair_mirrors(&self.0));
         let copy = |copy: &CopyRecord| RunningCopy { volume: copy.volume, replaces: copy.replaces, to: copy.to };
         state.copies.extend(self.copies().map(copy));
@@ -47,6 +47,9 @@ impl RepairRound {
             RepairStep::Cancel { volume, to } => Some(Command::CancelCopy { volume, to }),
             RepairStep::MoveMirror { volume, from, to } => {
                 Some(Command::MoveMirrors { volumes: vec![volume], from, to })
+            }
+            RepairStep::Remove { volume, node, primary } => {
+                Some(Command::Layouts(vec![remove_replica(&self.0, volume, node, primary)?]))
             }
             RepairStep::Drop { volume, node } => Some(Command::DropFiles { node, volumes: vec![volume] }),
             RepairStep::Copy { volume, replaces, to, primary } => {

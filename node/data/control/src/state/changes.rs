@@ -18,10 +18,10 @@ use meridian_index::{Machine, MachineError};
 use parking_lot::Mutex;
 
 use super::machine::ControlMachine;
-use super::records::{MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
+use super::records::{LAYOUTS, MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
 
 /// The prefixes of the rows that are tracked.
-pub(crate) const NOTED: [u8; 2] = [VOLUMES, MIRRORS];
+pub(crate) const NOTED: [u8; 3] = [VOLUMES, MIRRORS, LAYOUTS];
 /// Maximum number of tracked changes. Above this limit, tracking is reset, because rereading all rows is then no more
 /// expensive than rereading the changed rows.
 const CHANGES_MAX: usize = 10_000;

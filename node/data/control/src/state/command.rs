@@ -17,6 +17,7 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 use super::cluster_map::{DatacenterMap, GroupMap, NodeAddresses, NodeState};
+use super::layout_rows::{LayoutChange, NodeDisks};
 use super::rebuild::RebuildStage;
 use super::records::{NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord, VolumeState};
 use super::repair_rows::{CopyRecord, RepairSettings};
@@ -139,6 +140,12 @@ pub enum Command {
     AdvanceRebuild { incarnation: Incarnation, to: RebuildStage },
     /// Sets, for each listed volume, the datacenters that mirror it.
     SetMirrors { volumes: Vec<(VolumeId, Vec<DatacenterId>)> },
+    /// Changes the layouts of up to `MIRRORS_IN_COMMAND_MAX` volumes of any datacenter.
+    Layouts(Vec<(VolumeId, LayoutChange)>),
+    /// Records how many segments of one layout a node can put on different disks.
+    ReportDisks(NodeDisks),
+    /// An operator wants the space of all data back that was deleted before `at`.
+    Compact { at: Timestamp },
 }
 
 /// The result of applying a command.

@@ -18,6 +18,7 @@ use meridian_types::{DatacenterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Refusal, Response};
+use super::layout_rows::drop_layouts;
 use super::machine::{Failure, put, read_volume};
 use super::records::{
     ControlState, REPLACED_FILES, Row, VolumeRecord, VolumeState, copy_key, empty_volume_key, expiry_key, mirror_key,
@@ -66,6 +67,7 @@ pub(crate) fn drop_volume(view: &mut Overlay<'_>, mut volume: VolumeRecord) -> R
     let id = volume.id;
     view.delete(empty_volume_key(id));
     view.delete(expiry_key(id));
+    drop_layouts(view, id)?;
     // Former replicas may still have a file of the volume, so they must delete it too.
     let former = Row::read_all(view, REPLACED_FILES)?.into_iter().filter_map(|row| match row {
         Row::ReplacedFile(file) if file.volume == id => Some(file.node),
@@ -93,6 +95,7 @@ pub(crate) fn drop_mirrors(
     }
     for volume in volumes {
         view.delete(mirror_key(volume));
+        drop_layouts(view, volume)?;
         replace_file(view, ReplacedFile { node, volume, whole: true, dropped: true })?;
     }
     Ok(committed(view, state))

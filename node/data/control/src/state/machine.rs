@@ -27,7 +27,7 @@ use super::records::{
 };
 use super::renewal::{RenewalFailure, renew};
 use super::watermarks::take_report;
-use super::{cluster_map, dropped_volumes, expiring_volumes, rebuild, repair_rows};
+use super::{cluster_map, dropped_volumes, expiring_volumes, layout_rows, rebuild, repair_rows};
 
 /// Applies the commands of one datacenter's control group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -251,6 +251,12 @@ impl ControlMachine {
             Command::FoundAgain { incarnation, began } => rebuild::found_again(view, state, (incarnation, began)),
             Command::AdoptVolumes { volumes } => rebuild::adopt(view, state, (self.datacenter, volumes)),
             Command::AdvanceRebuild { incarnation, to } => rebuild::advance(view, state, (incarnation, to)),
+            Command::Layouts(changes) => layout_rows::change_layouts(view, state, self.datacenter, changes),
+            Command::ReportDisks(disks) => {
+                put(view, Row::Disks(disks));
+                Ok(repair_rows::committed(view, state))
+            }
+            Command::Compact { at } => layout_rows::compact(view, state, at),
         }
     }
 

@@ -22,6 +22,9 @@
 //! g  datacenter (u8)    the cluster map of a datacenter
 //! x  volume id (u32 BE) when a volume of expiring blobs stops assigning fids, and when it expires
 //! u                     the last loss of all disks of this datacenter, and the progress of its rebuild
+//! y  volume id (u32 BE) the layouts of a volume of any datacenter
+//! k  node id (u32 BE)   the number of a node's disks
+//! z                     the time of the last request for compaction
 //! ```
 //!
 //! These are plain values; the code that changes them is in `machine`. Invariants: each row's value is one record of
@@ -32,14 +35,15 @@ use std::collections::BTreeMap;
 
 use meridian_index::kv::{KvError, KvRead, Step};
 use meridian_types::{
-    DatacenterId, Epoch, FeatureLevel, FileGeneration, Incarnation, NodeId, NodeName, PartitionId, RecordError,
-    RecordKind, ReplicaCode, RequestId, Timestamp, VolumeId, decode_record, encode_record,
+    DatacenterId, Epoch, FeatureLevel, FileGeneration, Incarnation, LayoutRecord, NodeId, NodeName, PartitionId,
+    RecordError, RecordKind, ReplicaCode, RequestId, Timestamp, VolumeId, decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
 
 use super::cluster_map::DatacenterMap;
 use super::dropped_volumes::EmptyVolume;
 use super::expiring_volumes::VolumeExpiry;
+use super::layout_rows::NodeDisks;
 use super::rebuild::RebuildRecord;
 use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 
@@ -266,6 +270,9 @@ pub(crate) enum Row {
     Map(DatacenterMap),
     Expiry(VolumeExpiry),
     Rebuild(RebuildRecord),
+    Layouts(LayoutRecord),
+    Disks(NodeDisks),
+    Compaction(Timestamp),
 }
 
 /// Why a row can't be read: the store failed, or the row is damaged.
@@ -295,6 +302,9 @@ pub(crate) const EMPTY_VOLUMES: u8 = b'e';
 pub(crate) const MAPS: u8 = b'g';
 pub(crate) const EXPIRIES: u8 = b'x';
 pub(crate) const REBUILD_KEY: &[u8] = b"u";
+pub(crate) const LAYOUTS: u8 = b'y';
+pub(crate) const DISKS: u8 = b'k';
+pub(crate) const COMPACTION_KEY: &[u8] = b"z";
 
 pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
     [&[NODES], node.0.to_be_bytes().as_slice()].concat()
@@ -331,6 +341,10 @@ pub(crate) fn empty_volume_key(volume: VolumeId) -> Vec<u8> {
 
 pub(crate) fn expiry_key(volume: VolumeId) -> Vec<u8> {
     [&[EXPIRIES], volume.get().to_be_bytes().as_slice()].concat()
+}
+
+pub(crate) fn layouts_key(volume: VolumeId) -> Vec<u8> {
+    [&[LAYOUTS], volume.get().to_be_bytes().as_slice()].concat()
 }
 
 pub(crate) fn copy_key(volume: VolumeId) -> Vec<u8> {
@@ -382,6 +396,9 @@ impl Row {
             Row::Map(map) => map_key(map.datacenter),
             Row::Expiry(expiry) => expiry_key(expiry.volume),
             Row::Rebuild(_) => REBUILD_KEY.to_vec(),
+            Row::Layouts(record) => layouts_key(record.volume),
+            Row::Disks(disks) => [&[DISKS], disks.node.0.to_be_bytes().as_slice()].concat(),
+            Row::Compaction(_) => COMPACTION_KEY.to_vec(),
         }
     }
 

@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use meridian_index::kv::KvRead;
 use meridian_raft::GroupMembers;
-use meridian_types::{DatacenterId, FeatureLevel, NodeId, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, FeatureLevel, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId};
 
 use super::changes::{Changes, NOTED, registry_version};
 use super::cluster_map::{DatacenterMap, NodeState};
 use super::expiring_volumes::VolumeExpiry;
 use super::rebuild::RebuildRecord;
 use super::records::{
-    COPIES, ControlState, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY, LOST_NODES, MAPS, MIRRORS, NODES, NodeProgress,
-    NodeRecord, PEERS, PROGRESS, PeerRecord, REBUILD_KEY, REPAIR_KEY, REPLACED_FILES, Row, RowError, STATE_KEY,
-    VOLUMES, VolumeRecord, VolumeState, WATERMARKS, WatermarkReport,
+    COMPACTION_KEY, COPIES, ControlState, DISKS, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY, LAYOUTS, LOST_NODES, MAPS,
+    MIRRORS, NODES, NodeProgress, NodeRecord, PEERS, PROGRESS, PeerRecord, REBUILD_KEY, REPAIR_KEY, REPLACED_FILES,
+    Row, RowError, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, WATERMARKS, WatermarkReport,
 };
 use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
 
@@ -51,6 +51,11 @@ pub(crate) struct Registry {
     /// The expiry record of each volume whose blobs expire.
     pub(crate) expiries: BTreeMap<VolumeId, VolumeExpiry>,
     pub(crate) rebuild: Option<RebuildRecord>,
+    pub(crate) layouts: BTreeMap<VolumeId, Arc<LayoutRecord>>,
+    /// The number of disks of each node that has reported one.
+    pub(crate) disks: BTreeMap<NodeId, u32>,
+    /// The time of the last request for compaction.
+    pub(crate) compaction: Timestamp,
 }
 
 impl Registry {
@@ -72,7 +77,7 @@ impl Registry {
     /// Reads the rows whose prefixes are wanted.
     fn load_some(kv: &dyn KvRead, is_wanted: impl Fn(u8) -> bool) -> Result<Self, RowError> {
         let mut registry = Self::default();
-        for key in [STATE_KEY, FEATURE_LEVEL_KEY, REPAIR_KEY, REBUILD_KEY] {
+        for key in [STATE_KEY, FEATURE_LEVEL_KEY, REPAIR_KEY, REBUILD_KEY, COMPACTION_KEY] {
             Row::read(kv, key)?.into_iter().for_each(|row| registry.take(row));
         }
         let prefixes = [
@@ -88,6 +93,8 @@ impl Registry {
             EMPTY_VOLUMES,
             MAPS,
             EXPIRIES,
+            LAYOUTS,
+            DISKS,
         ];
         for prefix in prefixes {
             if is_wanted(prefix) {
@@ -105,6 +112,7 @@ impl Registry {
         let mut next = Self::load_some(kv, |prefix| !NOTED.contains(&prefix))?;
         next.volumes = std::mem::take(&mut self.volumes);
         next.mirrors = std::mem::take(&mut self.mirrors);
+        next.layouts = std::mem::take(&mut self.layouts);
         next.sealed_mirrors = std::mem::take(&mut self.sealed_mirrors);
         for (key, row) in rows {
             next.forget(&key);
@@ -114,12 +122,14 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes the volume or mirror whose row has this key.
+    /// Removes the volume, mirror or layouts whose row has this key.
     fn forget(&mut self, key: &[u8]) {
         let Some((prefix, id)) = key.split_first() else { return };
         let id = <[u8; 4]>::try_from(id).ok().and_then(|id| VolumeId::from_raw(u32::from_be_bytes(id)).ok());
         let Some(volume) = id else { return };
-        if *prefix == MIRRORS {
+        if *prefix == LAYOUTS {
+            self.layouts.remove(&volume);
+        } else if *prefix == MIRRORS {
             self.mirrors.remove(&volume);
             self.sealed_mirrors.remove(&volume);
         } else if let Ok(place) = self.place(volume) {
@@ -171,6 +181,9 @@ impl Registry {
                 self.expiries.insert(expiry.volume, expiry);
             }
             Row::Rebuild(record) => self.rebuild = Some(record),
+            Row::Layouts(record) => _ = self.layouts.insert(record.volume, Arc::new(record)),
+            Row::Disks(disks) => _ = self.disks.insert(disks.node, disks.count),
+            Row::Compaction(at) => self.compaction = at,
             Row::Applied(_) => {} // only the state machine reads these rows
         }
     }
@@ -193,9 +206,13 @@ impl Registry {
         Some(self.maps.get(&own)?.node(node)?.state)
     }
 
-    /// Whether a node is still needed: it holds a volume or a mirror, is involved in a copy, or has a file to delete.
+    /// Whether a node is still needed: it holds a volume, a mirror or a segment, is involved in a copy, or has a file
+    /// to delete.
     pub(crate) fn needs(&self, node: NodeId) -> bool {
-        self.replaced_files.iter().any(|file| file.node == node)
+        let mut places = self.layouts.values().flat_map(|record| &record.layouts).flat_map(|placed| &placed.places);
+        let is_former = |former: Option<NodeId>| former == Some(node) && !self.lost_nodes.contains(&node);
+        places.any(|place| place.node == node || is_former(place.former))
+            || self.replaced_files.iter().any(|file| file.node == node)
             || self.mirrors.values().any(|holder| *holder == node)
             || self.copies.values().any(|copy| copy.to == node || copy.replaces == node)
             || self.volumes.iter().any(|volume| volume.is_on(node))

@@ -29,7 +29,7 @@ pub struct CopyRecord {
     pub epoch: Epoch,
     /// The replicas of the volume when the copy was planned. The primary comes first.
     pub replicas: Vec<NodeId>,
-    /// The replica that the copy replaces.
+    /// The replica that the copy replaces. It is `to` if the volume gets one more stub.
     pub replaces: NodeId,
     pub to: NodeId,
     /// The primary after the copy.
@@ -99,7 +99,8 @@ fn is_current(copy: &CopyRecord, volume: &VolumeRecord) -> bool {
         && volume.epoch == copy.epoch
         && volume.replicas().eq(copy.replicas.iter().copied());
     let after = |node: &NodeId| *node == copy.to || (*node != copy.replaces && copy.replicas.contains(node));
-    is_as_planned && copy.replicas.contains(&copy.replaces) && !copy.replicas.contains(&copy.to) && after(&copy.primary)
+    let is_replaced = copy.replicas.contains(&copy.replaces) || copy.replaces == copy.to;
+    is_as_planned && is_replaced && !copy.replicas.contains(&copy.to) && after(&copy.primary)
 }
 
 /// Records that a copy is complete. The new file becomes a replica as planned. If the replicas have changed meanwhile,
@@ -118,7 +119,9 @@ pub(crate) fn finish_copy(
         let remaining = copy.replicas.iter().copied().filter(|node| *node != copy.replaces).chain([to]);
         volume.secondaries = remaining.filter(|node| *node != copy.primary).collect();
         volume.primary = copy.primary;
-        replace_file(view, ReplacedFile { node: copy.replaces, volume: id, whole: true, dropped: false })?;
+        if copy.replaces != to {
+            replace_file(view, ReplacedFile { node: copy.replaces, volume: id, whole: true, dropped: false })?;
+        }
         put(view, Row::Volume(volume));
     } else {
         replace_file(view, ReplacedFile { node: to, volume: id, whole: true, dropped: true })?;
@@ -222,7 +225,7 @@ fn change_each(
 }
 
 /// The node that holds the mirror of another datacenter's volume.
-fn mirror_holder(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<NodeId>, Failure> {
+pub(crate) fn mirror_holder(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<NodeId>, Failure> {
     Ok(match Row::read(view, &mirror_key(volume))? {
         Some(Row::Mirror(mirror)) => Some(mirror.node),
         Some(Row::SealedMirror(mirror)) => Some(mirror.node),

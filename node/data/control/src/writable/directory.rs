@@ -3,11 +3,11 @@
 //! Invariants: results come from this node's own copy of the registry; after `Control` is dropped, lookups find
 //! nothing.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use meridian_replicas::{FileHolders, NodeAddress, Placement, ReplicaDirectory, Stage};
-use meridian_types::{DatacenterName, NodeId, VolumeId};
+use meridian_types::{DatacenterName, LayoutRecord, NodeId, VolumeId};
 use meridian_wire::tls::server_name;
 
 use super::Writable;
@@ -68,6 +68,28 @@ impl ReplicaDirectory for Directory {
         let record = registry.nodes.iter().find(|record| record.id == node)?;
         let server_name = server_name(&record.info.name, &self.datacenter);
         Some(NodeAddress { bulk: record.info.bulk.clone(), server_name })
+    }
+
+    fn layouts(&self, volume: VolumeId) -> Option<Arc<LayoutRecord>> {
+        self.writable.upgrade()?.proposing.registry().layouts.get(&volume).cloned()
+    }
+
+    async fn catch_up(&self) -> Result<(), String> {
+        let writable = self.writable.upgrade().ok_or("the node is stopping")?;
+        writable.proposing.current_registry().await.map(drop).map_err(|error| error.to_string())
+    }
+
+    fn file_nodes(&self, volume: VolumeId) -> Vec<NodeId> {
+        let Some(registry) = self.writable.upgrade().map(|it| it.proposing.registry()) else { return Vec::new() };
+        let replicas = registry.volume(volume).into_iter().flat_map(VolumeRecord::replicas);
+        replicas.chain(registry.mirrors.get(&volume).copied()).collect()
+    }
+
+    fn is_only_holder(&self, volume: VolumeId) -> bool {
+        let Some(writable) = self.writable.upgrade() else { return false };
+        let (registry, own) = (writable.proposing.registry(), writable.proposing.node());
+        let is_gone = |node| node == own || registry.lost_nodes.contains(&node);
+        registry.volume(volume).is_some_and(|record| record.mirrors.is_empty() && record.replicas().all(is_gone))
     }
 
     fn is_live(&self, node: NodeId) -> bool {

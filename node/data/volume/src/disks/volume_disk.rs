@@ -18,7 +18,7 @@ use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::Planted;
 use parking_lot::{Mutex, RwLock};
 
-use super::DataDisk;
+use super::{DataDisk, STUBS};
 use crate::error::invalid;
 
 /// The bytes that one step of a move copies.
@@ -31,6 +31,8 @@ pub(crate) struct VolumeDisk {
     own: Weak<Self>,
     /// `VOLUME-GENERATION`.
     pub(crate) stem: String,
+    /// The files are those of a stub, which never moves.
+    pub(crate) is_stub: bool,
     disk: RwLock<Arc<DataDisk>>,
     /// Every change holds this lock as a reader. It is true if changes are refused.
     is_closed: RwLock<bool>,
@@ -52,8 +54,9 @@ fn name_of(path: &Path) -> String {
 
 impl VolumeDisk {
     pub(crate) fn new(disk: &Arc<DataDisk>, stem: &str) -> Arc<Self> {
+        let (stem, is_stub) = (stem.to_owned(), disk.id == STUBS);
         let ((is_closed, copied, files), disk) = (Default::default(), RwLock::new(Arc::clone(disk)));
-        Arc::new_cyclic(|own| Self { own: own.clone(), stem: stem.to_owned(), disk, is_closed, copied, files })
+        Arc::new_cyclic(|own| Self { own: own.clone(), stem, is_stub, disk, is_closed, copied, files })
     }
 
     pub(crate) fn current(&self) -> Arc<DataDisk> {
@@ -63,6 +66,10 @@ impl VolumeDisk {
     /// Waits for running changes. Further ones are refused while `is_closed`.
     pub(crate) fn set_closed(&self, is_closed: bool) {
         *self.is_closed.write() = is_closed;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.try_read().is_none_or(|is_closed| *is_closed)
     }
 
     pub(crate) fn is_moving(&self) -> bool {
@@ -270,8 +277,7 @@ impl Disk for VolumeDisk {
     }
 
     fn free_bytes(&self, _: &Path) -> Option<u64> {
-        let disk = self.current();
-        disk.device.free_bytes(&disk.directory)
+        self.current().free_bytes()
     }
 
     fn failed(&self) -> Option<String> {

@@ -8,7 +8,7 @@
 //! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; a check adds nothing
 //! to the page cache.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io::IoSlice;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use meridian_env::{Disk, DiskFile};
 use meridian_types::{NeedleKey, VolumeId};
 
 use crate::disks::blocking;
+use crate::disks::volume_disk::VolumeDisk;
 use crate::format::deletes::{Delete, DeleteJournal, DeletesPoint};
 use crate::format::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
 use crate::format::index::NeedleLocation;
@@ -24,6 +25,7 @@ use crate::format::needle::{span, verify};
 use crate::format::state::VolumeState;
 use crate::format::window::Window;
 use crate::volume::index_rebuild::rebuild_index;
+use crate::volume::overview::Summary;
 use crate::volume::{Volume, repair};
 use crate::{DamagedRange, VolumeError, VolumeSet};
 
@@ -60,15 +62,31 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `FileMissing`: see `restore_file`; `NoSuchVolume`; `Disk`.
-    pub async fn check(&self, volume: VolumeId, offset: u64) -> Result<VolumeCheck, VolumeError> {
-        let volume = self.opened(volume)?;
-        blocking(move || VolumeCheck::begin(volume, offset)).await
+    pub async fn check(self: &Arc<Self>, volume: VolumeId, offset: u64) -> Result<VolumeCheck, VolumeError> {
+        let (set, volume) = (Arc::clone(self), self.opened(volume)?);
+        blocking(move || {
+            // The journal of a stub can't be rebuilt from its data. Opened again, the stub ends at the damage, and is
+            // completed like an unfinished copy.
+            let is_cut = volume.disk.is_stub && volume.visit_entries(&mut |_| {}).is_err();
+            if is_cut {
+                volume.stop();
+                drop(volume.forget_positions()?);
+                volume.disk.set_closed(true);
+                set.reopen(&VolumeDisk::new(&set.stubs, &volume.disk.stem), volume.id())?;
+            }
+            let mut check = VolumeCheck::begin(set.opened(volume.id())?, offset)?;
+            check.files_restored += u64::from(is_cut);
+            Ok(check)
+        })
+        .await
     }
 
-    /// Returns the id and the committed length of every volume on this node. A check covers the bytes up to that
-    /// length.
+    /// The bytes to check of every volume on this node, by id: those of its file, followed by those of its segments.
     pub fn committed_lengths(&self) -> Vec<(VolumeId, u64)> {
-        self.summaries().iter().map(|it| (it.volume, it.committed)).collect()
+        let of_file = |it: &Summary| (it.volume, if it.is_stub { VOLUME_HEADER_SIZE } else { it.committed });
+        let mut lengths: BTreeMap<VolumeId, u64> = self.summaries().iter().map(of_file).collect();
+        self.segments().iter().for_each(|it| *lengths.entry(it.name.volume).or_default() += it.occupied_bytes);
+        lengths.into_iter().collect()
     }
 
     /// Returns the volumes on this node that have damaged ranges. This is cheaper than `VolumeSet::states`.
@@ -160,6 +178,9 @@ impl VolumeCheck {
         if volume.tail.lock().stopping {
             // `stopping` is also set while the volume's files are being deleted.
             return Err(VolumeError::ShuttingDown);
+        }
+        if volume.disk.is_stub {
+            return Ok(None);
         }
         let committed = volume.committed();
         let start = self.offset;
@@ -258,6 +279,7 @@ fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleL
 /// The needles in the lost part then fail their check. Returns how many files were damaged.
 fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     match volume.disk.open(&volume.files.data) {
+        Err(error) if error.is_not_found() && volume.disk.is_stub => {} // the next start writes it again
         Err(error) if error.is_not_found() => return Err(VolumeError::FileMissing(volume.id())),
         opened => drop(opened?),
     }
@@ -266,7 +288,7 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
         return Ok(0);
     }
     let mut restored = 0;
-    {
+    if !volume.disk.is_stub {
         let _journal = volume.journal.lock();
         let committed = volume.committed();
         let length = volume.data.length()?;

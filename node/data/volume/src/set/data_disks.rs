@@ -50,6 +50,7 @@ pub struct DiskStatus {
     pub drain: Option<String>,
     /// Why it is out of use, if it is.
     pub failure: Option<String>,
+    /// Replicas, mirrors and segments.
     pub volumes: u64,
     pub occupied_bytes: u64,
     /// `None` if it is not known.
@@ -65,7 +66,7 @@ pub(super) struct DiskTable {
 }
 
 impl DiskSetup {
-    fn data(&self) -> &Path {
+    pub(super) fn data(&self) -> &Path {
         self.directory.parent().unwrap_or(Path::new("."))
     }
 
@@ -102,6 +103,12 @@ impl DiskTable {
     /// The disks that get new files.
     fn active(&self) -> impl Iterator<Item = &Arc<DataDisk>> {
         self.working().filter(|(record, _)| record.drain.is_none()).map(|(_, disk)| disk)
+    }
+
+    /// One of the disks that get new files for each device.
+    pub(super) fn devices(&self) -> impl Iterator<Item = &Arc<DataDisk>> {
+        let mut seen = BTreeSet::new();
+        self.active().filter(move |disk| disk.device.device_number(&disk.directory).is_none_or(|it| seen.insert(it)))
     }
 
     pub(super) fn get(&self, id: DiskId) -> Result<(&DiskRecord, &Arc<DataDisk>), VolumeError> {
@@ -157,9 +164,10 @@ impl VolumeSet {
     /// The disks in the order in which they were added. Reads their free space.
     pub fn disks(&self) -> Vec<DiskStatus> {
         let mut used = BTreeMap::<DiskId, (u64, u64)>::new();
-        for volume in self.all_opened() {
-            let (count, bytes) = used.entry(volume.disk.current().id).or_default();
-            (*count, *bytes) = (*count + 1, *bytes + volume.space().occupied_bytes);
+        let volumes = self.all_opened().into_iter().map(|it| (it.disk.current().id, it.space().occupied_bytes));
+        for (disk, occupied_bytes) in volumes.chain(self.segments().iter().map(|it| (it.disk, it.occupied_bytes))) {
+            let (count, bytes) = used.entry(disk).or_default();
+            (*count, *bytes) = (*count + 1, *bytes + occupied_bytes);
         }
         let status = |(record, disk): (&DiskRecord, &Arc<DataDisk>)| {
             let DiskRecord { id, path, disk_type, device, drain, .. } = record.clone();
@@ -183,17 +191,12 @@ impl VolumeSet {
 
     /// The directories that get new files, one for each file system, with its free bytes.
     pub fn active_directories(&self) -> Vec<(PathBuf, u64)> {
-        let (table, mut seen) = (self.table(), BTreeSet::new());
-        let is_new =
-            |disk: &&Arc<DataDisk>| disk.device.device_number(&disk.directory).is_none_or(|it| seen.insert(it));
-        let free = |disk: &Arc<DataDisk>| Some((disk.directory.clone(), disk.device.free_bytes(&disk.directory)?));
-        table.active().filter(is_new).filter_map(free).collect()
+        self.table().devices().filter_map(|disk| Some((disk.directory.clone(), disk.free_bytes()?))).collect()
     }
 
     /// Whether a disk that gets new files has more free space than its reserve, which needles may not use.
     pub fn has_room(&self) -> bool {
-        let free = |disk: &Arc<DataDisk>| disk.device.free_bytes(&disk.directory);
-        self.table().active().any(|disk| free(disk).is_none_or(|free| free >= DISK_RESERVE_BYTES))
+        self.table().active().any(|disk| disk.free_bytes().is_none_or(|free| free >= DISK_RESERVE_BYTES))
     }
 
     /// Whether the disk of a volume has room for more needles. True if the volume is not here.
@@ -256,6 +259,7 @@ impl VolumeSet {
         if !self.has_failed_disk() {
             return Ok(());
         }
+        self.segments.write().retain(|_, segment| segment.disk.works());
         let closed: Vec<_> = self.slots.write().extract_if(.., |_, slot| !slot.volume.disk.current().works()).collect();
         for (volume, slot) in closed {
             slot.volume.stop();
@@ -342,7 +346,7 @@ impl VolumeSet {
                 return Err(refused(format!("it is inside {}, which this node uses already", outer.display())));
             }
         }
-        let new = self.setup.disk(DiskId(entropy::below(u64::MAX) + 1), path);
+        let new = self.setup.disk(DiskId(entropy::below(u64::MAX - 1) + 1), path);
         let found = match DiskIdentity::read(&*new.device, &new.directory) {
             Err(error) if error.is_not_found() => None,
             Ok(found) if found.owner != self.setup.owner => {
@@ -424,6 +428,9 @@ impl VolumeSet {
                 let mut volumes = names.iter().filter_map(|name| super::loading::volume_of(name));
                 if let Some(volume) = volumes.find(|volume| !is_elsewhere(*volume)) {
                     return Err(refused(format!("it still has files of volume {volume}")));
+                }
+                if let Some(name) = names.iter().find(|name| name.contains(crate::segment_file::SEGMENT_ENDING)) {
+                    return Err(refused(format!("it still has the segment {name}")));
                 }
                 self.probe_disk(id)?; // the directory of an unmounted disk looks empty too
             }

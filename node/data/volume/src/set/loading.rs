@@ -12,7 +12,7 @@ use meridian_env::DiskError;
 use meridian_types::{Planted, VolumeId};
 
 use crate::disks::volume_disk::VolumeDisk;
-use crate::disks::{DISCARD, DataDisk};
+use crate::disks::{DISCARD, DataDisk, STUBS};
 use crate::format::state::Phase;
 use crate::volume::{Files, Volume, open};
 use crate::{ReplicaRole, VolumeError, VolumeSet};
@@ -25,15 +25,19 @@ impl VolumeSet {
         self.unopened.lock().retain(|(other, ..)| *other != disk.id);
         for (stem, has_state) in stems(&disk.device.list(&disk.directory)?) {
             let (_creating, table) = (self.creating.lock(), self.table());
-            let Ok((record, listed)) = table.get(disk.id) else { break };
-            if volume_of(&stem).is_some_and(|volume| record.obsolete.contains(&volume)) {
+            let listed = table.get(disk.id).ok();
+            if listed.is_none() && disk.id != STUBS {
+                break;
+            }
+            let has_returned = listed.is_some_and(|(_, listed)| !listed.works());
+            if volume_of(&stem).zip(listed).is_some_and(|(volume, (record, _))| record.obsolete.contains(&volume)) {
                 disk.remove_files(&format!("{stem}."))?;
-            } else if let Err(error) = self.load_one(&VolumeDisk::new(disk, &stem), has_state, !listed.works()) {
+            } else if let Err(error) = self.load_one(&VolumeDisk::new(disk, &stem), has_state, has_returned) {
                 tracing::error!(file = stem, %error, "volume not opened");
                 self.unopened.lock().push((disk.id, stem, error.to_string()));
             }
         }
-        Ok(())
+        self.load_segments(disk)
     }
 
     /// `has_returned` means that this process may have had the volume open before its disk failed.
@@ -75,7 +79,8 @@ impl VolumeSet {
     fn merge(&self, known: Arc<Volume>, found: Arc<Volume>) -> Result<(), VolumeError> {
         let rank = |volume: &Volume| {
             let status = volume.status();
-            (status.sealed, status.durable, !status.filling, status.header.epoch, status.damaged.is_empty())
+            let has_bytes = !status.space.is_stub;
+            (status.sealed, status.durable, !status.filling, has_bytes, status.header.epoch, status.damaged.is_empty())
         };
         let is_better = rank(&found) > rank(&known);
         let (used, other) = if is_better { (found, known) } else { (known, found) };
@@ -94,7 +99,7 @@ impl VolumeSet {
         other.stop();
         let (status, disk) = (used.status(), other.disk.current());
         let is_intact = status.damaged.is_empty() && status.durable >= other.committed();
-        if is_intact || other.status().needles == 0 {
+        if is_intact || other.status().needles == 0 || other.disk.is_stub {
             disk.mark(&other.disk.stem)?;
             disk.remove_marked(&other.disk.stem)?;
         }

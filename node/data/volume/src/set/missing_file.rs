@@ -43,13 +43,13 @@ impl VolumeSet {
             match copy_data(&volume) {
                 Ok(()) => {
                     tracing::warn!(volume = %volume.id(), "the deleted file of a volume was written again");
-                    set.reopen(&volume)?;
+                    set.reopen(&volume.disk, volume.id())?;
                     Ok(true)
                 }
                 // The volume is packed: its remaining blobs were moved to another file to save space. Reopening the
                 // volume recreates the data file.
                 Err(error) if error.is_not_found() && volume.data.packed_through() > 0 => {
-                    set.reopen(&volume)?;
+                    set.reopen(&volume.disk, volume.id())?;
                     Ok(true)
                 }
                 Err(error) if error.is_not_found() => {

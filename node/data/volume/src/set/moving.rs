@@ -14,7 +14,7 @@ use crate::disks::volume_disk::STEP_BYTES;
 use crate::disks::{DataDisk, blocking};
 use crate::format::state::Phase;
 use crate::volume::{Files, Volume, has_room, open};
-use crate::{DISK_RESERVE_BYTES, ReplicaRole, VolumeError, VolumeHeader, VolumeSet};
+use crate::{DISK_RESERVE_BYTES, ReplicaRole, SegmentStatus, VolumeError, VolumeHeader, VolumeSet};
 
 /// A mirror is never sealed. It counts as growing while it is shorter than this.
 const NEW_MIRROR_BYTES: u64 = 1 << 20;
@@ -42,10 +42,14 @@ impl VolumeSet {
         self.disk_types.lock().get(&code.class()).cloned()
     }
 
-    fn planned_disks(&self, may_move: impl Fn(VolumeId) -> bool) -> Vec<PlannedDisk> {
+    pub(super) fn planned_disks(
+        &self,
+        may_move: impl Fn(VolumeId) -> bool,
+        free_bytes: impl Fn(&DataDisk) -> Option<u64>,
+    ) -> Vec<PlannedDisk> {
         let table = self.table();
         let disks = table.working().map(|(record, disk)| {
-            let free_bytes = disk.device.free_bytes(&disk.directory).unwrap_or(UNKNOWN_FREE_BYTES);
+            let free_bytes = free_bytes(disk).unwrap_or(UNKNOWN_FREE_BYTES);
             PlannedDisk {
                 id: record.id,
                 disk_type: record.disk_type.clone(),
@@ -66,6 +70,12 @@ impl VolumeSet {
                 disk.files.push(PlannedFile { volume: volume.id(), occupied_bytes, is_growing, may_move, disk_type });
             }
         }
+        for SegmentStatus { name, disk, occupied_bytes, .. } in self.segments() {
+            let (volume, is_growing, may_move, disk_type) = (name.volume, false, false, None);
+            if let Some(disk) = disks.iter_mut().find(|it| it.id == disk) {
+                disk.files.push(PlannedFile { volume, occupied_bytes, is_growing, may_move, disk_type });
+            }
+        }
         disks
     }
 
@@ -74,7 +84,7 @@ impl VolumeSet {
         &self,
         VolumeHeader { volume, code, .. }: VolumeHeader,
     ) -> Result<Arc<DataDisk>, VolumeError> {
-        let mut disks = self.planned_disks(|_| false);
+        let mut disks = self.planned_disks(|_| false, DataDisk::free_bytes);
         disks.retain(|disk| *self.moving.lock() != Some((volume, disk.id)));
         while let Some(id) = choose_disk(&disks, self.disk_type(code).as_deref()) {
             if self.probe_disk(id).is_ok() {
@@ -85,9 +95,14 @@ impl VolumeSet {
         Err(refused("no disk of this node works; see `meridian disk list`"))
     }
 
-    /// The volume that should move next, and its new disk. Reads the free space of the disks.
+    /// The volume that should move next, and its new disk. Reads the free space of the disks. While a segment is
+    /// written, only draining goes on, because two moves that each even out the disks would together reverse them.
     pub fn next_move(&self, may_move: impl Fn(VolumeId) -> bool) -> Option<(VolumeId, DiskId)> {
-        plan_disk_move(&self.planned_disks(may_move))
+        let writes_segment = self.table().working().any(|(_, disk)| !disk.drafts.lock().is_empty());
+        let mut disks = self.planned_disks(may_move, DataDisk::free_bytes);
+        let staying = disks.iter_mut().filter(|disk| writes_segment && !disk.is_draining);
+        staying.flat_map(|disk| &mut disk.files).for_each(|file| file.may_move = false);
+        plan_disk_move(&disks)
     }
 
     /// Begins to move a volume. It stays in use, but the space of its deleted needles is not freed meanwhile.
@@ -99,7 +114,7 @@ impl VolumeSet {
         blocking(move || {
             let _creating = set.creating.lock();
             let (volume, to) = (set.opened(volume)?, Arc::clone(set.table().get(to)?.1));
-            if set.moving.lock().is_some() || volume.disk.current().id == to.id {
+            if set.moving.lock().is_some() || volume.disk.current().id == to.id || volume.disk.is_stub {
                 return Err(refused("another volume is moving, or this one has moved"));
             }
             set.probe_disk(to.id)?;

@@ -81,6 +81,14 @@ impl UnknownNeedles {
         self.end
     }
 
+    /// If the volume is a stub, takes the keys and ranges of the next needles, which the caller reads from the
+    /// segments. They are empty if there are no more.
+    pub fn step_in_stub(&mut self) -> Option<Vec<(NeedleKey, std::ops::Range<u64>)>> {
+        let count = self.volume.disk.is_stub.then(|| self.left.len().saturating_sub(NEEDLES_IN_STEP))?;
+        let places = self.left.split_off(count).into_iter().rev();
+        Some(places.map(|(key, place)| (key, place.offset()..place.offset() + span(place.length))).collect())
+    }
+
     /// Reads the next needles; `None` if there are no more.
     ///
     /// # Errors

@@ -151,6 +151,9 @@ impl Volume {
         let committed = self.committed();
         let header = FileHeader { identity: self.identity, code: self.code };
         let (through, mut damaged) = IndexJournal::visit(&*self.disk, &self.files.index, &header, visit)?;
+        if through < committed && self.disk.is_stub {
+            return Err(crate::error::invalid(&self.files.index, "the index journal of a stub is damaged"));
+        }
         if through < committed {
             tracing::warn!(volume = %self.id(), through, committed, "the index journal ends early: reading the data");
             let found = scan(self.data.clone(), self.identity, through, committed)?;

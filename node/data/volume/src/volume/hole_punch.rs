@@ -95,6 +95,7 @@ impl HolePunch {
 }
 
 fn check_takes_holes(volume: &Volume) -> Result<(), VolumeError> {
+    volume.check_has_bytes()?;
     let tail = volume.tail.lock();
     if let Some(reason) = &tail.failed {
         return Err(VolumeError::Failed { volume: volume.id(), reason: reason.clone() });

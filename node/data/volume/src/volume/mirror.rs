@@ -43,6 +43,7 @@ struct Verified {
 pub(crate) fn append(volume: &Volume, offset: u64, data: &Bytes) -> Result<u64, VolumeError> {
     let mut journal = volume.journal.lock(); // one append at a time
     volume.check_takes_copies()?;
+    volume.check_has_bytes()?;
     let committed = volume.committed();
     if offset > committed {
         return Err(VolumeError::Gap { volume: volume.id(), offset, committed });

@@ -113,7 +113,7 @@ fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHe
 /// Opens the volume's data file. A packed volume keeps its needles in a separate packed file, and its data file
 /// contains only a header. Such a data file is recreated if it was deleted. Without a data file, the volume would count
 /// as missing, and a new copy of the volume would replace the packed needles.
-fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
+fn open_data(disk: &VolumeDisk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
     let missing = match disk.open(&files.data) {
         Err(error) if error.is_not_found() => error,
         opened => return opened,
@@ -122,7 +122,7 @@ fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskEr
     let identity = FileIdentity { volume: state.volume, generation: state.generation };
     let header = FileHeader { identity, code: state.code };
     for names in &files.packed {
-        if Packed::open(disk, names, &header)?.is_some() {
+        if disk.is_stub || Packed::open(disk, names, &header)?.is_some() {
             tracing::error!(file = %files.data.display(), "the file of a packed volume was deleted: writing it again");
             replace_file(disk, &files.data, &file_header::encode(FileKind::Data, &header))?;
             return disk.open(&files.data);
@@ -136,20 +136,22 @@ fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskEr
 /// # Errors
 /// `BadFile` when the volume cannot be identified; `Disk`.
 pub(crate) fn open(disk: &Arc<VolumeDisk>, files: &Files, changes: &Arc<Changes>) -> Result<Volume, VolumeError> {
-    let file = VolumeFile::new(open_data(&**disk, files)?);
+    let file = VolumeFile::new(open_data(disk, files)?);
     let data: Arc<dyn DiskFile> = file.clone();
     let mut first = [0; VOLUME_HEADER_SIZE as usize];
     let read = data.read_at(&mut first, 0)?;
     let found = file_header::decode(FileKind::Data, &first[..read]);
     let mut damaged = Vec::new();
     let mut failed = None;
-    let state = match (VolumeState::read(&**disk, &files.state)?, &found) {
+    let mut state = match (VolumeState::read(&**disk, &files.state)?, &found) {
         (Ok(state), Ok(found))
             if (state.volume, state.generation) != (found.identity.volume, found.identity.generation) =>
         {
             return Err(bad_file(files, format!("it belongs to volume {}", found.identity.volume)));
         }
         (Ok(state), Ok(_)) => state,
+        (Ok(state), Err(_)) if disk.is_stub => state,
+        (Err(error), _) if disk.is_stub => return Err(bad_file(files, format!("its state file is damaged: {error}"))),
         (Ok(state), Err(reason)) => {
             tracing::error!(file = %files.data.display(), reason, "volume file header damaged");
             damaged.push(DamagedRange { offset: 0, length: VOLUME_HEADER_SIZE, key: None });
@@ -182,6 +184,9 @@ pub(crate) fn open(disk: &Arc<VolumeDisk>, files: &Files, changes: &Arc<Changes>
         })?,
         None => recovery.run(None)?,
     };
+    if disk.is_stub && matches!(state.phase, Phase::Sealed { length } if recovered.committed < length) {
+        state.phase = Phase::Filling; // its index journal is damaged, and is completed from the segments
+    }
     recovered.damaged.extend(damaged);
     let failed = failed.or(recovered.failed);
     recovered.damaged.sort_unstable_by_key(|range| range.offset);
@@ -257,7 +262,8 @@ impl Recovery<'_> {
     /// A sorted index is a file that lists needles by key. Returns the usable sorted index that covers the most
     /// needles, if there is one. Removes any other sorted index file that a crash left behind.
     fn sorted_index(&self) -> Result<Option<SortedIndex>, DiskError> {
-        let end = self.sealed().unwrap_or(u64::MAX).min(self.data.length()?);
+        let present = if self.disk.is_stub { u64::MAX } else { self.data.length()? };
+        let end = self.sealed().unwrap_or(u64::MAX).min(present);
         let mut best: Option<SortedIndex> = None;
         for path in &self.files.sorted {
             let found = SortedIndex::open(&**self.disk, path, &self.header)?;
@@ -287,7 +293,7 @@ impl Recovery<'_> {
         let (disk, path) = (Arc::clone(self.disk), self.files.deletes.clone());
         let deletes = DeleteJournal::load(disk, path, self.header, covered.deletes)?;
         let in_file = recovered.index.sorted().map_or(Ok(Total::default()), |it| it.delete(&deletes.deletes))?;
-        let arrived = if self.sealed().is_some() { u64::MAX } else { recovered.committed };
+        let arrived = if self.sealed().is_some() && !self.disk.is_stub { u64::MAX } else { recovered.committed };
         recovered.index.delete(&deletes.deletes, in_file, arrived);
         // Remove deleted needles from the damaged ranges, because they need no repair.
         let is_deleted = |range: &DamagedRange| range.key.is_some_and(|key| !recovered.index.is_at(key, range.offset));
@@ -310,7 +316,7 @@ impl Recovery<'_> {
                 let end = place.offset() + span(place.length);
                 if sealed.is_none_or(|sealed| end <= sealed) {
                     index.insert(key, place);
-                    if end > present {
+                    if end > present && !self.disk.is_stub {
                         missing.push(DamagedRange {
                             offset: place.offset(),
                             length: end - place.offset(),
@@ -320,6 +326,11 @@ impl Recovery<'_> {
                 }
             })?;
         let mut journal = loaded.journal;
+        if self.disk.is_stub {
+            let (end, last, pending, damaged) = (journal.through(), journal.stamp(), Pending::default(), Vec::new());
+            let (committed, durable, acknowledged, failed) = (end, end, end, None);
+            return Ok(Recovered { index, journal, committed, durable, pending, acknowledged, last, damaged, failed });
+        }
         let mut length = self.cut_to_sealed(sealed)?.min(VOLUME_SIZE_MAX);
         let copied = self.state.role == ReplicaRole::Mirror || self.state.phase == Phase::Filling;
         let has_ahead = sealed.is_none() && !copied;

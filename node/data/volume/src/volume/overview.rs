@@ -22,6 +22,7 @@ pub(crate) struct Summary {
     pub(crate) role: ReplicaRole,
     pub(crate) committed: u64,
     pub(crate) is_sealed: bool,
+    pub(crate) is_stub: bool,
     /// Whether the volume had damaged ranges when this summary was made. The flag may still be true after a repair.
     pub(crate) was_damaged: bool,
     pub(crate) deletes: u64,
@@ -81,6 +82,7 @@ impl Volume {
             role: self.role,
             committed: tail.committed,
             is_sealed: matches!(tail.phase, Phase::Sealed { .. }),
+            is_stub: self.disk.is_stub,
             was_damaged: !tail.damaged.is_empty(),
             deletes: self.deletes.written_count(),
         }

@@ -63,6 +63,7 @@ impl Drop for Packing {
 
 impl Packing {
     pub(crate) fn begin(volume: Arc<Volume>) -> Result<Self, VolumeError> {
+        volume.check_has_bytes()?;
         if !volume.may_sort() {
             return Err(VolumeError::Unsealed(volume.id()));
         }

@@ -62,6 +62,7 @@ async fn read_at(
     place: NeedleLocation,
     range: Range<u32>,
 ) -> Result<Bytes, VolumeError> {
+    volume.check_has_bytes()?;
     if range.start > range.end || range.end > place.length {
         let Range { start, end } = range;
         let checked = volume.clone();
@@ -97,6 +98,7 @@ pub(crate) fn size(volume: &Volume, fid: Fid) -> Result<u32, VolumeError> {
 /// The location of a needle, after checking its cookie. May wait for the device.
 pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, VolumeError> {
     let place = volume.find(fid)?;
+    volume.check_has_bytes()?;
     NeedleRead { fid, place, range: 0..0 }.run_blocking(volume)?;
     Ok(place)
 }
@@ -105,6 +107,7 @@ pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, Volume
 /// bytes if the committed length is reached. If `offset` is at a deleted needle whose space was freed, the result
 /// starts with a gap header instead, which marks a range of deleted needles (see `gap`).
 pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) -> Result<Bytes, VolumeError> {
+    volume.check_has_bytes()?;
     let committed = volume.committed();
     if offset > committed {
         return Err(VolumeError::Gap { volume: volume.id(), offset, committed });

@@ -75,6 +75,7 @@ impl Content {
 
 /// Writes whole needles over the damaged range that starts at `offset`. Blocks.
 pub(crate) fn repair(volume: &Volume, offset: u64, data: &Bytes) -> Result<(), VolumeError> {
+    volume.check_has_bytes()?;
     let id = volume.id();
     let end = offset + data.len() as u64;
     let committed = volume.committed();

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_env::disk::{SimulatedDisk, replace_file};
 use meridian_env::{Disk, OnDemandDisk, RealDisk};
-use meridian_types::{DiskId, Epoch, NeedleKey};
-use meridian_volume::{DiskSetup, VolumeError, VolumeOptions, VolumeSet};
+use meridian_types::{DiskId, Epoch, LayoutId, NeedleKey};
+use meridian_volume::{DiskSetup, SegmentName, VolumeError, VolumeOptions, VolumeSet};
 
 use crate::setup::{GENERATION, append, assert_reads, clock, fid, fill, header, volume};
 
@@ -204,4 +204,20 @@ async fn directories_that_may_hold_other_data_are_refused() {
     }
     set.drain_disk(DiskId(0), Some(String::new())).unwrap();
     assert!([false, true].into_iter().all(|is_lost| set.remove_disk(DiskId(0), is_lost).is_err()), "it has a volume");
+}
+
+/// Two moves that each even out the disks would together reverse them, again and again.
+#[tokio::test]
+async fn no_volume_is_balanced_while_a_segment_is_written() {
+    let set = open(&SimulatedDisk::new()).await;
+    for counter in [1, 2] {
+        set.create(header(counter)).unwrap();
+        append(&set, counter, 0, 1 << 20).await.unwrap();
+    }
+    add(&set, "/new").await.unwrap();
+    let name = SegmentName { volume: volume(3), layout: LayoutId::default(), index: 0 };
+    let draft = set.begin_segment(name, 1000, None).await.unwrap();
+    assert_eq!(set.next_move(|_| true), None);
+    drop(draft);
+    assert!(set.next_move(|_| true).is_some());
 }

@@ -10,8 +10,8 @@ use meridian_types::{DatacenterId, ReplicaCode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::{AdminState, layout_rules};
 
 /// The first digit of a replica code counts the other datacenters of a class.
 const DATACENTERS_MAX: usize = 10;
@@ -28,6 +28,15 @@ pub struct ClassInfo {
     /// `off`, `unencrypted` or `all`.
     #[schema(value_type = String)]
     pub compression: Compression,
+    /// How sealed volumes are stored, by age: `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]`.
+    #[serde(default)]
+    pub layouts: Vec<String>,
+    /// For each layout, what it costs and survives.
+    #[serde(default)]
+    pub effects: Vec<String>,
+    /// The live bytes that the responding datacenter has written: one copy, after compression.
+    #[serde(default)]
+    pub data_bytes: u64,
     /// The number of volumes that the responding datacenter has written.
     pub volumes: u64,
     /// The space that the reported copies of these volumes occupy, by datacenter.
@@ -47,6 +56,9 @@ pub struct ClassRequest {
     /// `off`, `unencrypted` or `all`.
     #[schema(value_type = Option<String>)]
     pub compression: Option<Compression>,
+    /// Replaces all layouts. An empty list, or `none`, means whole files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layouts: Option<Vec<String>>,
 }
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
@@ -73,11 +85,14 @@ async fn change(State(state): State<AdminState>, request: Sent<ClassRequest>) ->
 }
 
 async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<ClassInfo> {
-    let ClassRequest { name, replication, datacenters, disk_type, compression } = request;
+    let ClassRequest { name, replication, datacenters, disk_type, compression, layouts } = request;
+    let layouts = layouts.map(|texts| layout_rules::parse_all(&texts)).transpose().map_err(Refusal::bad_request)?;
     let code = replication.map(|text| text.parse::<ReplicaCode>()).transpose().map_err(Refusal::bad_request)?;
     let datacenters = datacenters.map(|names| datacenters_named(state, &names)).transpose()?;
     let disk_type = disk_type.map(|tag| Some(tag).filter(|tag| tag != "any"));
-    if let Some(Some(tag)) = &disk_type {
+    let of_layouts = layouts.iter().flatten().filter_map(|rule| rule.disk_type.clone());
+    let tags: Vec<String> = of_layouts.chain(disk_type.clone().flatten()).collect();
+    for tag in &tags {
         let nodes = state.maintenance.disks.list().await.nodes;
         if let Some(without) = nodes.iter().find(|node| node.disks.iter().all(|disk| disk.disk_type != *tag)) {
             let reason = format!("{} has no disk of the type {tag:?}; see `meridian disk add --type`", without.node);
@@ -89,6 +104,7 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
         settings.datacenters = datacenters.unwrap_or_else(|| settings.datacenters.clone());
         settings.disk_type = disk_type.unwrap_or_else(|| settings.disk_type.clone());
         settings.compression = compression.unwrap_or(settings.compression);
+        settings.layouts = layouts.unwrap_or_else(|| settings.layouts.clone());
     };
     let settings = state.objects.buckets().put_class(&name, is_new, change).await?;
     Ok(Json(info(state, name, settings, &state.replication.nodes.volumes().await)))
@@ -111,7 +127,13 @@ fn info(state: &AdminState, name: String, settings: ClassSettings, volumes: &[Vo
     for copy in own.iter().flat_map(|volume| &volume.copies) {
         *occupied_bytes.entry(copy.datacenter.clone()).or_default() += copy.occupied_bytes.unwrap_or(0);
     }
+    let nodes = state.replication.local.control.segment_nodes();
+    let disks: Vec<usize> = nodes.values().filter(|node| node.is_member()).map(|node| node.disks).collect();
+    let count = state.objects.buckets().datacenter_count(&settings);
     ClassInfo {
+        layouts: settings.layouts.iter().map(layout_rules::text).collect(),
+        effects: settings.layouts.iter().map(|rule| layout_rules::effect(rule, count, &disks)).collect(),
+        data_bytes: own.iter().filter_map(|volume| volume.copies.iter().find_map(|copy| copy.live_bytes)).sum(),
         replication: settings.code.map(|code| code.to_string()),
         datacenters: (!settings.datacenters.is_empty()).then(|| state.objects.buckets().names_of(&settings)),
         disk_type: settings.disk_type,

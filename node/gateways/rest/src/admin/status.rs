@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Query, State};
-use meridian_maintenance::{DiskListing, VerificationListing};
+use meridian_maintenance::{DatacenterLayouts, DiskListing, VerificationListing};
 use meridian_replication::{RebuildListing, StableStatus};
 use meridian_workers::WorkerReport;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,8 @@ pub struct Status {
     pub verification: VerificationListing,
     #[serde(default)]
     pub disks: DiskListing,
+    #[serde(default)]
+    pub layouts: DatacenterLayouts,
     pub rebuilds: Vec<RebuildListing>,
     pub unreachable_datacenters: Vec<String>,
     #[serde(default)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use meridian_maintenance::{RepairListing, VerificationListing, VerifyRequest};
+use meridian_maintenance::{LayoutListing, RepairListing, VerificationListing, VerifyRequest};
 use meridian_replication::{CopyListing, VolumeListing};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -50,6 +50,8 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
         .get("volumes", list, "volumes", "List the volumes of this datacenter with all copies")
         .get("volumes/summary", summary, "volumeSummary", "Count the volumes, and list those that miss a copy")
+        .get("volumes/layouts", layouts, "volumeLayouts", "Show the erasure codes and conversions of all datacenters")
+        .post("volumes/compact", compact, "compactVolumes", "Free the space of all deleted data, in all datacenters")
         .get("repair", repair, "repair", "Show the repair of missing copies")
         .post("repair", pause_repair, "pauseRepair", "Pause repair, or continue it")
         .get("verification", verification, "verification", "Show how far volumes were read again, and what is damaged")
@@ -62,6 +64,14 @@ async fn list(State(state): State<AdminState>) -> Json<Vec<VolumeListing>> {
 
 async fn summary(State(state): State<AdminState>) -> Json<VolumeSummary> {
     Json(summarized(state.replication.nodes.volumes().await))
+}
+
+async fn layouts(State(state): State<AdminState>) -> Json<LayoutListing> {
+    Json(state.maintenance.conversions.listing().await)
+}
+
+async fn compact(State(state): State<AdminState>) -> Json<LayoutListing> {
+    Json(state.maintenance.conversions.compact().await)
 }
 
 async fn repair(State(state): State<AdminState>) -> Json<RepairListing> {
@@ -81,7 +91,8 @@ async fn verify(State(state): State<AdminState>, request: Sent<VerifyRequest>) -
 }
 
 fn is_available(copy: &CopyListing) -> bool {
-    copy.live == Some(true) && copy.length.is_some()
+    // Only its own datacenter knows the node of a segment.
+    (copy.live == Some(true) || (copy.live.is_none() && copy.node.is_none())) && copy.length.is_some()
 }
 
 fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
@@ -134,6 +145,7 @@ mod tests {
             committed: Some(64),
             ttl_ms: None,
             expires_unix_ms: None,
+            layout: String::new(),
             copies: vec![copy("dc-a", Some(true)), copy("dc-b", live)],
         }
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_types::{ClassId, DatacenterId, ReplicaCode, Stamp};
+use meridian_types::{ClassId, DatacenterId, LayoutRule, ReplicaCode, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -35,6 +35,8 @@ pub struct ClassSettings {
     /// `None`: any disk.
     pub disk_type: Option<String>,
     pub compression: Compression,
+    /// How sealed volumes are stored, by age. Without a rule, they stay whole files. From feature level 6 on.
+    pub layouts: Vec<LayoutRule>,
 }
 
 /// Which objects are compressed, if their content shrinks. Discriminants are on disk.
@@ -54,6 +56,7 @@ enum Setting {
     Datacenter(DatacenterId),
     DiskType(String),
     Compression(Compression),
+    Layout(LayoutRule),
 }
 
 impl From<Vec<Setting>> for ClassSettings {
@@ -65,6 +68,7 @@ impl From<Vec<Setting>> for ClassSettings {
                 Setting::Datacenter(id) => _ = settings.datacenters.insert(id),
                 Setting::DiskType(tag) => settings.disk_type = Some(tag),
                 Setting::Compression(compression) => settings.compression = compression,
+                Setting::Layout(rule) => settings.layouts.push(rule),
             }
         }
         settings
@@ -72,9 +76,10 @@ impl From<Vec<Setting>> for ClassSettings {
 }
 
 impl From<ClassSettings> for Vec<Setting> {
-    fn from(ClassSettings { code, datacenters, disk_type, compression }: ClassSettings) -> Self {
+    fn from(ClassSettings { code, datacenters, disk_type, compression, layouts }: ClassSettings) -> Self {
         let places = code.map(Setting::Code).into_iter().chain(datacenters.into_iter().map(Setting::Datacenter));
-        places.chain(disk_type.map(Setting::DiskType)).chain([Setting::Compression(compression)]).collect()
+        let storage = disk_type.map(Setting::DiskType).into_iter().chain([Setting::Compression(compression)]);
+        places.chain(storage).chain(layouts.into_iter().map(Setting::Layout)).collect()
     }
 }
 

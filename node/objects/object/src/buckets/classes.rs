@@ -14,7 +14,9 @@ use meridian_index::{
     STANDARD_CLASS, SettingChange, is_class_name, query,
 };
 use meridian_rows::{ObjectError, meta_error, unexpected};
-use meridian_types::{BucketName, ClassId, FeatureLevel, PartitionId, Planted, ReplicaCode, Timestamp};
+use meridian_types::{
+    BucketName, ClassId, FeatureLevel, LAYOUTS_LEVEL, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
+};
 
 use super::Buckets;
 
@@ -22,6 +24,8 @@ use super::Buckets;
 const CLASSES_LEVEL: FeatureLevel = FeatureLevel(5);
 /// The maximum number of classes. Each class that a node writes to keeps two volumes open there.
 pub const CLASSES_MAX: usize = 32;
+/// The maximum number of layouts of one class.
+const LAYOUTS_MAX: usize = 8;
 /// The classes of S3. Until an operator creates one, it is only a label.
 const LABELS: [&str; 7] =
     ["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "DEEP_ARCHIVE", "GLACIER_IR"];
@@ -76,6 +80,10 @@ impl Buckets {
             (None, false) => return Err(unknown(name)),
             (None, true) => self.check_new(name, &settings, &classes)?,
         }
+        if !settings.layouts.is_empty() {
+            self.check_layouts(&settings)?;
+            self.rows.require_level(LAYOUTS_LEVEL, "have erasure codes").await?;
+        }
         let (name, seen) = (name.to_owned(), known.map(|row| row.updated));
         let operation = Operation::PutClass { name, settings: settings.clone(), seen };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
@@ -98,6 +106,37 @@ impl Buckets {
             }
             None => return settings.code.map_or(Ok(()), |code| self.check_code(code)),
         }))
+    }
+
+    /// The number of datacenters that store a class, unless its buckets have other replica codes.
+    pub fn datacenter_count(&self, settings: &ClassSettings) -> usize {
+        match settings.datacenters.is_empty() {
+            true => 1 + usize::from(settings.code.unwrap_or(self.node.default_code).other_datacenters()),
+            false => self.names_of(settings).len(),
+        }
+    }
+
+    fn check_layouts(&self, settings: &ClassSettings) -> Result<(), ObjectError> {
+        let (rules, count) = (&settings.layouts, self.datacenter_count(settings));
+        if rules.len() > LAYOUTS_MAX || !rules.is_sorted_by(|one, next| one.after_ms < next.after_ms) {
+            return Err(refused(format!("a class has at most {LAYOUTS_MAX} layouts, each for another age")));
+        }
+        for rule in rules.iter().filter(|rule| rule.scope == Scope::Across) {
+            if count < 3 {
+                return Err(refused(format!(
+                    "a code across datacenters needs copies in three of them, and this class has them in {count}; see \
+                     --replication and --datacenters"
+                )));
+            }
+            if let Some(ratio) =
+                rule.ratio.filter(|it| it.segments().div_ceil(count) > it.parity() || it.segments() < count)
+            {
+                return Err(refused(format!(
+                    "{ratio} does not survive the loss of one of {count} datacenters; choose more parity, or `auto`"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Existing volumes can get further mirrors, but can't lose any.

@@ -53,7 +53,7 @@ async fn filled(disk: Arc<dyn Disk>, is_sealed: bool) -> Arc<VolumeSet> {
 
 /// Checks the whole volume in small steps. Returns the number of damaged needles, and the number of restored headers,
 /// state files and journals.
-async fn check(set: &VolumeSet) -> (u64, u64) {
+async fn check(set: &Arc<VolumeSet>) -> (u64, u64) {
     let (mut check, mut damaged) = (set.check(id(), 0).await.unwrap(), 0);
     loop {
         let (next, part) = check.step(500).await.unwrap();

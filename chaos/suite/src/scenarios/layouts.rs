@@ -1,0 +1,496 @@
+//! Erasure codes, inside a datacenter and across datacenters.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures::future::try_join_all;
+use meridian_env::Disk;
+use meridian_simulator::Link;
+
+use super::scene::{Scene, mentions, pass, request, row, rows};
+use super::{Scenario, scenario, shape};
+use crate::cluster::Node;
+use crate::data_disks::DataDisks;
+use crate::history::Value;
+use crate::plan::Settings;
+use crate::requests::Request;
+use crate::testbed::{DiskChange, LOGS_CUT, Stop};
+
+/// The sizes of objects that fill several blocks of each segment.
+const SIZES: Range<usize> = 100_000..100_024;
+const KEPT: Range<usize> = 100_012..100_024;
+const ACROSS: &str = "5+4,scope=across";
+
+fn coded(datacenters: u64, nodes: u64) -> Settings {
+    shape(datacenters, nodes).with("limits", "coded_kib_min", 1)
+}
+
+pub fn all() -> Vec<Scenario> {
+    vec![
+        scenario!(segments_replace_replicas, coded(1, 6), SegmentsOfAnyLayout),
+        scenario!(segments_on_the_disks_of_one_node, coded(1, 1)),
+        scenario!(segments_of_a_lost_node, coded(1, 4)),
+        scenario!(segment_damaged_while_another_is_down, coded(1, 6), UncheckedBlocksDecoded),
+        scenario!(segments_damaged_while_written, coded(1, 3), ReleasedUnverified),
+        scenario!(conversions_under_power_cuts, coded(2, 3)),
+        scenario!(deletes_during_conversions, coded(1, 3), StubForgetsDeletes),
+        scenario!(weaker_layout_is_held, coded(1, 3), WeakerLayoutAccepted),
+        scenario!(layouts_follow_the_age, coded(1, 5)),
+        scenario!(coded_mirror_of_a_forgotten_datacenter, coded(2, 3), ForgetIgnoresLayouts),
+        scenario!(coded_mirror_outlives_its_stub, coded(2, 4)),
+        scenario!(last_segments_are_not_given_up, coded(1, 1)),
+        scenario!(coded_mirror_rebuilds_its_owner, coded(2, 3)),
+        scenario!(undecodable_mirror_is_no_copy, coded(2, 1), StubsCountAsCopies),
+        scenario!(code_across_survives_a_datacenter_and_a_node, coded(3, 3)),
+        scenario!(code_across_of_a_forgotten_owner, coded(3, 1)),
+        scenario!(code_across_of_a_forgotten_holder, coded(3, 1)),
+        scenario!(code_across_of_rebuilt_datacenters, coded(3, 1)),
+        scenario!(code_across_of_a_leaving_datacenter, coded(3, 1)),
+        scenario!(code_across_waits_for_all, coded(3, 1), ReleasedAlone),
+        scenario!(code_across_is_chosen_by_the_owner, coded(3, 1), AnyHolderChoosesLayout),
+    ]
+}
+
+/// The files of a node with volumes or segments, on all its disks.
+fn files(scene: Scene<'_>, node: &Node) -> Vec<PathBuf> {
+    let device = scene.simulator().disk(node.machine.number);
+    let disks = (0..40).map(|number| PathBuf::from(format!("/disks/{number}"))).chain([node.machine.home.join("data")]);
+    let list = |it: PathBuf| device.list(&it).unwrap_or_default().into_iter().map(move |name| it.join(name));
+    disks.map(|disk| disk.join("volumes")).flat_map(list).collect()
+}
+
+fn is_segment(path: &std::path::Path) -> bool {
+    path.extension().is_some_and(|it| it == "segment")
+}
+
+/// The numbers of the segments in `places`, and of the other files that have the last object.
+fn stored(scene: Scene<'_>, places: &str) -> (usize, usize) {
+    let (start, mut counts) = (Value(SIZES.end - 1).bytes().slice(..32), (0, 0));
+    for node in scene.at(places) {
+        for path in files(scene, &node) {
+            let content = scene.simulator().disk(node.machine.number).content(&path).unwrap_or_default();
+            match is_segment(&path) {
+                true => counts.0 += 1,
+                false => counts.1 += usize::from(content.windows(start.len()).any(|window| *window == start)),
+            }
+        }
+    }
+    counts
+}
+
+async fn expect_stored(scene: Scene<'_>, places: &str, counts: (usize, usize)) -> Result<()> {
+    scene.note(format!("waiting for {counts:?} segments and files in {places}"));
+    let read = async || {
+        pass(2).await;
+        (stored(scene, places), scene.json(places.split(',').next().unwrap_or_default(), "volume status").await)
+    };
+    scene.until(read, |(found, _)| *found == counts).await.map(drop)
+}
+
+/// Writes the objects at the first node, so that one volume has them all.
+async fn begin(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "key", SIZES).await?;
+    scene.settle().await
+}
+
+async fn convert(scene: Scene<'_>, layout: &str) -> Result<()> {
+    scene.run("dc-a", &format!("class set STANDARD --layout {layout}")).await?;
+    scene.settle().await?;
+    scene.run("dc-a", "volume compact").await.map(drop)
+}
+
+async fn begin_as(scene: Scene<'_>, layout: &str) -> Result<()> {
+    begin(scene).await?;
+    convert(scene, layout).await
+}
+
+/// The first attempt of each read must succeed.
+async fn read_all(scene: Scene<'_>, place: &str, sizes: Range<usize>) -> Result<()> {
+    for size in sizes {
+        let body = scene.call(place, request("GET", &format!("key/{size}")), 200).await?.body;
+        ensure!(body == Value(size).bytes(), "key/{size} has other bytes");
+    }
+    Ok(())
+}
+
+async fn segment_bytes(scene: Scene<'_>) -> u64 {
+    let status = scene.json("dc-a", "volume status").await;
+    rows(&status["datacenters"]).filter_map(|it| it["summary"]["segment_bytes"].as_u64()).sum()
+}
+
+/// Deletes half of the objects, and checks that compaction frees their space.
+async fn compact_half(scene: Scene<'_>) -> Result<()> {
+    let before = segment_bytes(scene).await;
+    for size in SIZES.start..KEPT.start {
+        scene.delete("dc-a", &format!("key/{size}")).await?;
+    }
+    let compacted = async || {
+        pass(5).await;
+        let printed = scene.command(None, "volume compact").await;
+        (segment_bytes(scene).await, printed)
+    };
+    scene.until(compacted, |(after, _)| *after < before * 7 / 10).await.map(drop)
+}
+
+async fn add_disks(scene: Scene<'_>, node: &Node, count: usize) -> Result<Vec<String>> {
+    let first = DataDisks(&scene, node).replace_all().await?;
+    Ok([vec![first], try_join_all((1..count).map(|_| DataDisks(&scene, node).add())).await?].concat())
+}
+
+async fn segments_replace_replicas(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "4+2").await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    compact_half(scene).await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    for node in ["dc-a-1", "dc-a-2", "dc-a-3"] {
+        scene.restart(node).await?;
+        scene.expect_all("dc-a-6", "key", KEPT).await?;
+    }
+    convert(scene, "none").await?;
+    expect_stored(scene, "dc-a", (0, 2)).await?;
+    read_all(scene, "dc-a", KEPT).await
+}
+
+/// Two of eight disks fail. No read fails, and their segments are rebuilt, so that two more may fail.
+async fn segments_on_the_disks_of_one_node(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    let node = scene.node("dc-a");
+    add_disks(scene, &node, 8).await?;
+    begin_as(scene, "4+2").await?;
+    for _ in 0..2 {
+        expect_stored(scene, "dc-a", (6, 0)).await?;
+        let segments = files(scene, &node).into_iter().filter(|path| is_segment(path));
+        let lost: Vec<String> = segments.filter_map(|it| Some(it.parent()?.parent()?.to_str()?.to_owned())).collect();
+        let unplug = try_join_all(lost[..2].iter().map(|path| DataDisks(&scene, &node).unplug(path)));
+        tokio::try_join!(unplug, read_all(scene, "dc-a", SIZES))?;
+    }
+    read_all(scene, "dc-a", SIZES).await?;
+    let status = scene.shown("dc-a", "volume status", |it| it["datacenters"][0]["summary"]["crowded_volumes"] == 1);
+    status.await?;
+    for disk in DataDisks(&scene, &node).list().await.unwrap_or_default().iter().filter(|it| it["state"] == "failed") {
+        DataDisks(&scene, &node).plug_in(disk["path"].as_str().unwrap_or_default()).await?;
+    }
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    read_all(scene, "dc-a", SIZES).await
+}
+
+/// The first node has the primary stub. The next one that is lost finds all segments rebuilt.
+async fn segments_of_a_lost_node(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1").await?;
+    expect_stored(scene, "dc-a", (3, 0)).await?;
+    let has_segment = |node: &Node| files(scene, node).iter().any(|path| is_segment(path));
+    let lost = scene.at("dc-a").into_iter().find(|node| has_segment(node)).expect("there are three segments");
+    scene.retire(std::slice::from_ref(&lost)).await?;
+    scene.expect_all("dc-a", "key", SIZES).await?;
+    pass(30).await;
+    scene.run("dc-a", &format!("node remove {} --lost", lost.machine.name)).await?;
+    expect_stored(scene, "dc-a", (3, 0)).await?;
+    scene.settle().await?;
+    for node in scene.at("dc-a") {
+        scene.kill(&node.machine.name).await?;
+        scene.expect_all(&scene.nodes_except(std::slice::from_ref(&node))[0].machine.name, "key", SIZES).await?;
+        scene.start(&node.machine.name);
+        scene.settle().await?;
+    }
+    Ok(())
+}
+
+fn damage(content: &mut [u8]) {
+    content.iter_mut().skip(1000).step_by(20_000).for_each(|byte| *byte ^= 1);
+}
+
+async fn segment_damaged_while_another_is_down(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "4+2").await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    scene.run("dc-a", "repair pause").await?;
+    let place = |index: u8| {
+        let is_wanted = |path: &PathBuf| path.to_string_lossy().ends_with(&format!(".{index}.segment"));
+        let found =
+            scene.at("dc-a").into_iter().find_map(|it| Some((files(scene, &it).into_iter().find(is_wanted)?, it)));
+        found.expect("all segments exist")
+    };
+    let ((_, down), (path, damaged)) = (place(0), place(1));
+    scene.kill(&down.machine.name).await?;
+    pass(15).await;
+    let disk = scene.simulator().disk(damaged.machine.number);
+    let intact = disk.content(&path);
+    disk.corrupt(&path, |content| damage(content));
+    read_all(scene, &damaged.machine.name, SIZES).await?;
+    scene.start(&down.machine.name);
+    scene.run("dc-a", "repair resume").await?;
+    scene.until(async || disk.content(&path) == intact, |is_repaired| *is_repaired).await.map(drop)
+}
+
+/// The disks store other bytes than they were given, during the first attempt.
+async fn segments_damaged_while_written(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let slow = scene.impair("dc-a", "dc-a", Link { delay_us: 20_000, ..Link::default() })?;
+    let damage_drafts = try_join_all(scene.at("dc-a").into_iter().map(async |node| {
+        let disk = scene.simulator().disk(node.machine.number);
+        let is_written = |path: &PathBuf| {
+            path.to_string_lossy().ends_with("draft") && disk.content(path).is_some_and(|it| it.len() > 500_000)
+        };
+        for _ in 0..30_000 {
+            if let Some(path) = files(scene, &node).into_iter().find(is_written) {
+                disk.corrupt(&path, |content| damage(&mut content[..500_000]));
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        anyhow::bail!("{} has written no segment", node.machine.name)
+    }));
+    tokio::try_join!(convert(scene, "2+1"), damage_drafts)?;
+    scene.heal_links(slow)?;
+    expect_stored(scene, "dc-a", (3, 0)).await?;
+    read_all(scene, "dc-a", SIZES).await
+}
+
+async fn conversions_under_power_cuts(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let (nodes, mut random) = (scene.nodes(), meridian_env::Random::new(meridian_env::entropy::below(u64::MAX)));
+    for (layout, counts) in [("2+1,scope=each", (6, 0)), ("none", (0, 3)), ("2+1,scope=each", (6, 0))] {
+        scene.run("dc-a", &format!("class set STANDARD --layout {layout}")).await?;
+        scene.run("dc-a", "volume compact --no-wait").await?;
+        for _ in 0..6 {
+            tokio::time::sleep(Duration::from_millis(random.below(4000))).await;
+            let node = [nodes[random.index(nodes.len())].clone()];
+            scene.hold(&node, Stop::PowerCut).await?;
+            scene.release(&node);
+        }
+        expect_stored(scene, "dc-a,dc-b", counts).await?;
+        scene.expect_all("dc-a-2,dc-b-2", "key", SIZES).await?;
+    }
+    Ok(())
+}
+
+async fn deletes_during_conversions(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let (blobs, deleted) = (scene.put_blobs("dc-a", 300).await?, Cell::new(0));
+    scene.impair("dc-a", "dc-a", Link { delay_us: 30_000, ..Link::default() })?;
+    for (layout, counts) in [("2+1", (3, 0)), ("none", (0, 2))] {
+        let is_done = Cell::new(false);
+        let deletes = async {
+            while let Some(blob) = blobs.get(deleted.get()).filter(|_| !is_done.get()) {
+                Request::rest("DELETE", blob).insist(&scene, &scene.node("dc-a")).await?;
+                deleted.set(deleted.get() + 1);
+            }
+            Ok(())
+        };
+        let conversion = async {
+            scene.run("dc-a", &format!("class set STANDARD --layout {layout}")).await?;
+            scene.run("dc-a", "volume compact --no-wait").await?;
+            expect_stored(scene, "dc-a", counts).await.map(|()| is_done.set(true))
+        };
+        tokio::try_join!(deletes, conversion)?;
+    }
+    for (number, blob) in blobs.iter().enumerate() {
+        for node in ["dc-a-1", "dc-a-2", "dc-a-3"] {
+            scene.call(node, Request::rest("GET", blob), if number < deleted.get() { 404 } else { 200 }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// With three segments on each node, 7+2 would not survive the loss of one.
+async fn weaker_layout_is_held(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    try_join_all(scene.at("dc-a").into_iter().map(async |node| add_disks(scene, &node, 3).await)).await?;
+    begin_as(scene, "7+2").await?;
+    ensure!(stored(scene, "dc-a") == (0, 2), "the volume is converted");
+    let status = scene.json("dc-a", "volume status").await;
+    ensure!(mentions(&status, "would not survive the loss of 1 node"), "{status}");
+    convert(scene, "auto").await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    scene.kill("dc-a-1").await?;
+    scene.expect_all("dc-a-2", "key", SIZES).await.map(|()| scene.start("dc-a-1"))
+}
+
+async fn layouts_follow_the_age(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1,after=1m --layout 3+2,after=3m").await?;
+    ensure!(stored(scene, "dc-a") == (0, 2), "the volume is converted too early");
+    pass(50).await;
+    expect_stored(scene, "dc-a", (3, 0)).await?;
+    pass(100).await;
+    expect_stored(scene, "dc-a", (5, 0)).await?;
+    read_all(scene, "dc-a", SIZES).await
+}
+
+async fn coded_mirror_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1,scope=each").await?;
+    expect_stored(scene, "dc-b", (3, 0)).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    scene.expect_all("dc-b", "key", SIZES).await
+}
+
+async fn coded_mirror_outlives_its_stub(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1,scope=each").await?;
+    expect_stored(scene, "dc-b", (3, 0)).await?;
+    let has_stub = |node: &Node| {
+        let names = scene.simulator().disk(node.machine.number).list(&node.machine.home.join("data/stubs"));
+        names.unwrap_or_default().iter().any(|name| name.ends_with(".data"))
+    };
+    let lost = scene.at("dc-b").into_iter().find(|node| has_stub(node)).expect("the mirror is a stub");
+    scene.kill("dc-a").await?;
+    scene.retire(std::slice::from_ref(&lost)).await?;
+    pass(30).await;
+    scene.run("dc-b", &format!("node remove {} --lost", lost.machine.name)).await?;
+    pass(30).await;
+    scene.forget("dc-b", "dc-a").await?;
+    scene.expect_all("dc-b", "key", SIZES).await
+}
+
+/// Three disks of 4+2 drop out together, as with their controller. None has an open volume.
+async fn last_segments_are_not_given_up(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let node = scene.node("dc-a");
+    let (disks, mut paths) = (DataDisks(&scene, &node), Vec::new());
+    for _ in 0..7 {
+        paths.push(disks.add().await?);
+    }
+    convert(scene, "4+2").await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    let on = |disk: &String| files(scene, &node).into_iter().filter(|path| path.starts_with(disk)).collect::<Vec<_>>();
+    let has_data = |disk: &String| on(disk).iter().any(|path| path.extension().is_some_and(|it| it == "data"));
+    paths.retain(|disk| on(disk).iter().any(|path| is_segment(path)) && !has_data(disk));
+    ensure!(paths.len() >= 3, "only {paths:?} have a segment and no volume");
+    try_join_all(paths[..3].iter().map(|path| disks.unplug(path))).await?;
+    let removal = scene.json("dc-a", &format!("disk remove dc-a-1 {} --lost", paths[0])).await;
+    ensure!(mentions(&removal, "--force"), "{removal}");
+    try_join_all(paths[..3].iter().map(|path| disks.plug_in(path))).await?;
+    scene.expect_all("dc-a", "key", SIZES).await
+}
+
+async fn rebuild(scene: Scene<'_>, place: &str) -> Result<()> {
+    scene.change_disks(place, DiskChange::Wipe).await?;
+    scene.start(place);
+    scene.settle().await
+}
+
+async fn coded_mirror_rebuilds_its_owner(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1,scope=each").await?;
+    compact_half(scene).await?;
+    for place in ["dc-a", "dc-b"] {
+        expect_stored(scene, "dc-a,dc-b", (6, 0)).await?;
+        rebuild(scene, place).await?;
+        scene.expect_all(place, "key", KEPT).await?;
+    }
+    expect_stored(scene, "dc-a,dc-b", (6, 0)).await
+}
+
+/// The stub of the mirror remains, but half of its segments are gone.
+async fn undecodable_mirror_is_no_copy(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    let node = scene.node("dc-b");
+    let paths = add_disks(scene, &node, 6).await?;
+    begin_as(scene, "4+2,scope=each").await?;
+    expect_stored(scene, "dc-b", (6, 0)).await?;
+    scene.run("dc-b", "repair pause").await?;
+    try_join_all(paths[..3].iter().map(|path| DataDisks(&scene, &node).unplug(path))).await?;
+    let is_exposed = |status: &serde_json::Value| {
+        let exposure = row(&status["exposure"], "datacenter", "dc-a");
+        ["only_here_bytes", "unmirrored_bytes"].iter().any(|figure| exposure[figure].as_u64() > Some(1_000_000))
+    };
+    scene.shown("dc-a", "replication status", is_exposed).await?;
+    read_all(scene, "dc-b", SIZES).await?;
+    scene.run("dc-b", "repair resume").await?;
+    for path in &paths[..3] {
+        DataDisks(&scene, &node).add().await?;
+        // It may have the only replica of an open volume.
+        scene.run("dc-b", &format!("disk remove dc-b-1 {path} --lost --force")).await?;
+    }
+    expect_stored(scene, "dc-b", (6, 0)).await?;
+    scene.kill("dc-a").await?;
+    read_all(scene, "dc-b", SIZES).await.map(|()| scene.start("dc-a"))
+}
+
+async fn begin_across(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, ACROSS).await?;
+    expect_stored(scene, "dc-a,dc-b,dc-c", (9, 0)).await
+}
+
+async fn code_across_survives_a_datacenter_and_a_node(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    compact_half(scene).await?;
+    expect_stored(scene, "dc-a,dc-b,dc-c", (9, 0)).await?;
+    for (down, readers) in [("dc-a,dc-b-1", "dc-b-2,dc-c-1"), ("dc-c,dc-a-1", "dc-a-2,dc-b-3")] {
+        scene.kill(down).await?;
+        scene.expect_all(readers, "key", KEPT).await?;
+        scene.start(down);
+        scene.settle().await?;
+    }
+    convert(scene, "none").await?;
+    expect_stored(scene, "dc-a,dc-b,dc-c", (0, 4)).await
+}
+
+/// The survivors return to whole files, and each of them then has everything.
+async fn expect_files_in(scene: Scene<'_>, [one, other]: [&str; 2]) -> Result<()> {
+    expect_stored(scene, &format!("{one},{other}"), (0, 2)).await?;
+    for (down, reader) in [(one, other), (other, one)] {
+        scene.settle().await?;
+        scene.kill(down).await?;
+        scene.expect_all(reader, "key", SIZES).await?;
+        scene.start(down);
+    }
+    Ok(())
+}
+
+async fn code_across_of_a_forgotten_owner(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    expect_files_in(scene, ["dc-b", "dc-c"]).await
+}
+
+async fn code_across_of_a_forgotten_holder(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    scene.forget("dc-b", "dc-c").await?;
+    expect_files_in(scene, ["dc-a", "dc-b"]).await
+}
+
+async fn code_across_of_rebuilt_datacenters(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    for place in ["dc-b", "dc-a", "dc-c"] {
+        rebuild(scene, place).await?;
+        expect_stored(scene, "dc-a,dc-b,dc-c", (9, 0)).await?;
+        scene.expect_all(place, "key", SIZES).await?;
+        scene.settle().await?;
+    }
+    Ok(())
+}
+
+async fn code_across_of_a_leaving_datacenter(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    scene.run("dc-b", "dc remove dc-a").await?;
+    scene.retire(&scene.at("dc-a")).await?;
+    expect_files_in(scene, ["dc-b", "dc-c"]).await
+}
+
+/// One datacenter has its segments, but fails before it has checked them.
+async fn code_across_waits_for_all(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    scene.run("dc-a", &format!("class set STANDARD --layout {ACROSS}")).await?;
+    scene.run("dc-a", "volume compact --no-wait").await?;
+    while scene.json("dc-a", "volume status").await["datacenters"][0]["summary"]["segments"] != 3 {
+        ensure!(scene.now().as_secs() < 100, "the segments are not written");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    scene.kill("dc-c").await?;
+    pass(60).await;
+    let found = stored(scene, "dc-a,dc-b,dc-c");
+    ensure!(found == (9, 3), "there are {found:?} segments and files");
+    scene.start("dc-c");
+    expect_stored(scene, "dc-a,dc-b,dc-c", (9, 0)).await
+}
+
+async fn code_across_is_chosen_by_the_owner(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    let cut = scene.impair("dc-c", "dc-a,dc-b", LOGS_CUT)?;
+    scene.run("dc-c", "class set STANDARD --layout none").await?;
+    pass(40).await;
+    ensure!(stored(scene, "dc-a,dc-b,dc-c") == (9, 0), "a datacenter has followed its own version of the class");
+    scene.heal_links(cut)?;
+    expect_stored(scene, "dc-a,dc-b,dc-c", (0, 3)).await
+}

@@ -1,0 +1,76 @@
+//! The layouts of the volumes that have segments in this datacenter, and the nodes that can store segments.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use meridian_topology::{SegmentNodes, Standing};
+use meridian_types::{LAYOUTS_LEVEL, LayoutRecord, NodeId, Timestamp, VolumeId};
+
+use super::Control;
+use crate::repair::repair_nodes;
+use crate::repair::segments::segment_nodes;
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX};
+use crate::state::error::ControlError;
+use crate::state::layout_rows::{LayoutChange, NodeDisks};
+
+impl Control {
+    /// The record of each volume of any datacenter that has or had segments here.
+    pub fn all_layouts(&self) -> BTreeMap<VolumeId, Arc<LayoutRecord>> {
+        self.inner.proposing.registry().layouts.clone()
+    }
+
+    pub fn layouts(&self, volume: VolumeId) -> Option<Arc<LayoutRecord>> {
+        self.inner.proposing.registry().layouts.get(&volume).cloned()
+    }
+
+    /// The nodes as they are now. One that gossip misses counts as `Missed`.
+    pub fn segment_nodes(&self) -> SegmentNodes {
+        let (registry, place) = (self.inner.proposing.registry(), &self.inner.place);
+        let standing = |node| if place.is_live(node) { Standing::Live } else { Standing::Missed };
+        segment_nodes(&registry, &repair_nodes(&registry, place, standing))
+    }
+
+    /// Commits the changes. The caller reads the records afterwards to see which of them had an effect.
+    ///
+    /// # Errors
+    /// `Unavailable` below the feature level of layouts, and the errors that any command can return. A retry is safe.
+    pub async fn change_layouts(&self, changes: Vec<(VolumeId, LayoutChange)>) -> Result<(), ControlError> {
+        for changes in changes.chunks(MIRRORS_IN_COMMAND_MAX) {
+            self.commit_at_layouts_level(Command::Layouts(changes.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits how many devices of this node get new files, unless that is known.
+    ///
+    /// # Errors
+    /// As `change_layouts`.
+    pub async fn report_disks(&self, count: u32) -> Result<(), ControlError> {
+        let node: NodeId = self.inner.config.node;
+        // A node without a row counts as one disk.
+        if self.inner.proposing.registry().disks.get(&node).copied().unwrap_or(1) == count {
+            return Ok(());
+        }
+        self.commit_at_layouts_level(Command::ReportDisks(NodeDisks { node, count })).await
+    }
+
+    /// Asks all nodes of this datacenter to free the space of everything that is deleted, whatever its share.
+    ///
+    /// # Errors
+    /// As `change_layouts`.
+    pub async fn request_compaction(&self) -> Result<(), ControlError> {
+        self.commit_at_layouts_level(Command::Compact { at: self.inner.proposing.stamp().await? }).await
+    }
+
+    /// The time of the last `request_compaction`, or zero.
+    pub fn compaction_requested(&self) -> Timestamp {
+        self.inner.proposing.registry().compaction
+    }
+
+    async fn commit_at_layouts_level(&self, command: Command) -> Result<(), ControlError> {
+        if self.feature_level() < LAYOUTS_LEVEL {
+            return Err(ControlError::Unavailable { reason: "not all nodes support erasure codes yet".to_owned() });
+        }
+        self.inner.proposing.commit_repair(command).await
+    }
+}

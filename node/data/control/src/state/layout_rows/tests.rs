@@ -1,0 +1,98 @@
+//! The steps of layouts, and their golden bytes.
+
+use meridian_types::{Coding, FileGeneration, NeedleKey, Ratio, ReplicaCode, Segment};
+
+use super::super::command::Command;
+use super::*;
+
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+fn volume() -> VolumeId {
+    VolumeId::from_raw(769).unwrap()
+}
+
+fn layout(local: u32) -> Layout {
+    let (datacenter, first_key) = (volume().datacenter(), NeedleKey(5));
+    let segment = Segment { datacenter, first_key, needles: 1, index_position: 64, length: 99, hash: [7; 32] };
+    let coding = Coding {
+        ratio: Ratio::new(2, 1).unwrap(),
+        generation: FileGeneration(1),
+        code: ReplicaCode::NONE,
+        length: 4096,
+        newest: Timestamp::ZERO,
+        built: Timestamp::ZERO,
+        segments: vec![segment; 3],
+    };
+    let id = LayoutId { shared: 0, local, random: 9 };
+    Layout { volume: volume(), id, datacenters: vec![datacenter], coding: Some(coding) }
+}
+
+fn begin(local: u32) -> LayoutChange {
+    LayoutChange::Begin { layout: layout(local), nodes: NODES.into(), converter: Some(NODES[0]) }
+}
+
+/// The record after the first layout was released, and then `changes` were applied.
+fn after(changes: Vec<LayoutChange>) -> LayoutRecord {
+    let (mut record, own) = (LayoutRecord::new(volume()), volume().datacenter());
+    apply(&mut record, own, begin(1));
+    apply(&mut record, own, LayoutChange::Finish { layout: layout(1) });
+    release(&mut record, layout(1).id);
+    changes.into_iter().for_each(|change| apply(&mut record, own, change));
+    record
+}
+
+#[test]
+fn a_repair_and_a_conversion_exclude_each_other() {
+    let repair = || LayoutChange::Move { id: layout(1).id, index: 0, from: NODES[0], to: NodeId(4) };
+    assert!(after(vec![begin(2)]).pending.is_some());
+    assert!(after(vec![repair(), begin(2)]).pending.is_none());
+    let record = after(vec![begin(2), repair(), LayoutChange::Finish { layout: layout(2) }]);
+    assert_eq!((record.newest_id(), &record.cancelled[..]), (layout(1).id, &[layout(2).id][..]));
+    assert!(!record.gives_up(layout(1).id, 0, NODES[0]), "the new place is not complete yet");
+}
+
+#[test]
+fn a_written_layout_is_never_cancelled_and_waits_for_every_holder() {
+    let id = layout(2).id;
+    let (finish, checked) = (LayoutChange::Finish { layout: layout(2) }, LayoutChange::Checked { id, node: NODES[0] });
+    let record = after(vec![begin(2), finish, LayoutChange::Cancel { id }, checked]);
+    assert_eq!(record.newest_id(), id);
+    assert!(may_confirm(&record, &NODES[..1]) && !may_confirm(&record, &NODES[..2]));
+    assert!(!record.gives_up(layout(1).id, 0, NODES[0]));
+}
+
+#[test]
+fn golden_bytes() {
+    let (id, node, disks) = (layout(1).id, NODES[0], NodeDisks { node: NODES[1], count: 4 });
+    let files = || Layout { coding: None, ..layout(2) };
+    let changes = [
+        LayoutChange::Begin { layout: files(), nodes: vec![node], converter: Some(node) },
+        LayoutChange::Cancel { id },
+        LayoutChange::Finish { layout: files() },
+        LayoutChange::Adopt { layout: files(), nodes: vec![node] },
+        LayoutChange::Report { id, index: 2, node, is_complete: true },
+        LayoutChange::Checked { id, node },
+        LayoutChange::Confirm,
+        LayoutChange::Release { id },
+        LayoutChange::Move { id, index: 2, from: node, to: NODES[1] },
+        LayoutChange::RemoveReplica { replicas: NODES.into(), node, primary: NODES[1] },
+        LayoutChange::Drop,
+    ];
+    let at = Timestamp::ZERO;
+    let commands = [Command::Layouts(changes.map(|it| (volume(), it)).into()), Command::ReportDisks(disks)];
+    let commands = commands.into_iter().chain([Command::Compact { at }]).map(|command| command.encode().to_vec());
+    let rows = [Row::Layouts(after(Vec::new())), Row::Disks(disks), Row::Compaction(at)].map(|row| row.encode());
+    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let found: Vec<String> = commands.chain(rows).map(|it| hex(it).replace(&"07".repeat(32), "HASH")).collect();
+    let expected = [
+        "0d01230b81060081060002090101000101010181060100010981060281060002090101008106038106000209010100010181060400\
+         01090201018106050001090181060681060700010981060800010902010281060903010203010281060a900fa1d9",
+        "0d01240204fffe411a",
+        "0d012500bd3ba69f",
+        "0e011281060181060001090101010201010330303080200000030105014063HASH0105014063HASH0105014063HASH03000100010102\
+         0001020300010000000109000000002890193c",
+        "0e01130204fcac64b7",
+        "0e011400703868ae",
+    ];
+    assert_eq!(found, expected);
+}

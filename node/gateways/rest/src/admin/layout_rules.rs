@@ -1,0 +1,123 @@
+//! The text form of a class's layouts, `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]`, and what each one means for an
+//! operator.
+
+use meridian_topology::{default_ratio, ratio_across};
+use meridian_types::{LayoutRule, Scope};
+
+const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
+const SCOPES: [(&str, Scope); 3] = [("owner", Scope::Owner), ("each", Scope::Each), ("across", Scope::Across)];
+/// The greatest age: 100 years.
+const AFTER_MS_MAX: u64 = 36_525 * UNITS[0].1;
+
+/// The rules in the order of their ages. The single text `none` means that there are none.
+pub(super) fn parse_all(texts: &[String]) -> Result<Vec<LayoutRule>, String> {
+    let texts = if texts == ["none"] { &[] } else { texts };
+    let mut rules = texts.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
+    rules.sort_by_key(|rule| rule.after_ms);
+    Ok(rules)
+}
+
+fn parse(text: &str) -> Result<LayoutRule, String> {
+    let (mut parts, mut seen) = (text.split(','), Vec::new());
+    let ratio = parts.next().filter(|code| *code != "auto").map(str::parse).transpose();
+    let mut rule =
+        LayoutRule { ratio: ratio.map_err(|error| format!("{error}; or use `auto`"))?, ..LayoutRule::default() };
+    for part in parts {
+        let wrong = || format!("{part:?} is not after=AGE such as 7d, scope=owner|each|across, or disk-type=TAG");
+        let (name, value) = part.split_once('=').filter(|(name, _)| !seen.contains(name)).ok_or_else(wrong)?;
+        seen.push(name);
+        let age = |(unit, ms): (&str, u64)| value.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(ms);
+        match name {
+            "after" => {
+                rule.after_ms = UNITS.into_iter().find_map(age).filter(|ms| *ms <= AFTER_MS_MAX).ok_or_else(wrong)?
+            }
+            "scope" => rule.scope = SCOPES.iter().find(|(known, _)| *known == value).ok_or_else(wrong)?.1,
+            "disk-type" if !value.is_empty() => rule.disk_type = Some(value.to_owned()),
+            _ => return Err(wrong()),
+        }
+    }
+    Ok(rule)
+}
+
+fn age(after_ms: u64) -> String {
+    let (unit, ms) = UNITS.into_iter().find(|(_, ms)| after_ms.is_multiple_of(*ms)).unwrap_or(UNITS[3]);
+    format!("{}{unit}", after_ms / ms)
+}
+
+/// The text that `parse_all` takes.
+pub(super) fn text(rule: &LayoutRule) -> String {
+    let scope = SCOPES.iter().find(|(_, scope)| *scope == rule.scope && *scope != Scope::Owner);
+    let parts = [
+        Some(rule.ratio.map_or_else(|| "auto".to_owned(), |ratio| ratio.to_string())),
+        (rule.after_ms > 0).then(|| format!("after={}", age(rule.after_ms))),
+        scope.map(|(name, _)| format!("scope={name}")),
+        rule.disk_type.as_ref().map(|tag| format!("disk-type={tag}")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(",")
+}
+
+/// What a rule costs and survives, if the class is stored in `datacenters`, whose nodes have as many `disks` as those
+/// of this one.
+pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> String {
+    let when =
+        if rule.after_ms > 0 { format!("After {}", age(rule.after_ms)) } else { "Once a volume is sealed".to_owned() };
+    let default = match rule.scope {
+        Scope::Across => ratio_across(datacenters, disks.len()),
+        _ => default_ratio(disks, datacenters > 1),
+    };
+    let Some(ratio) = rule.ratio.or(default) else {
+        return format!("{when}: no erasure code yet, because there are too few nodes or disks.");
+    };
+    let (overhead, parity, mirrors) = (ratio.overhead(), ratio.parity(), datacenters.saturating_sub(1) as f64);
+    if rule.scope == Scope::Across {
+        let each = ratio.segments().div_ceil(datacenters.max(1));
+        let more = match parity.saturating_sub(each) {
+            0 => String::new(),
+            count if disks.len() >= each => format!(" and {count} more of the nodes"),
+            count => format!(" and {count} more of the disks, if the segments have disks of their own"),
+        };
+        return format!(
+            "{when}: {ratio} across {datacenters} datacenters, {overhead:.2} bytes of disk for each byte. It survives \
+             the loss of one datacenter{more}. Most reads cross to another datacenter. A datacenter that is cut off \
+             from all others returns 503 for the objects whose segments it does not hold, which are most of them."
+        );
+    }
+    let total = if rule.scope == Scope::Each { overhead * (1.0 + mirrors) } else { overhead + mirrors };
+    let domain = if disks.len() >= ratio.segments() { "nodes" } else { "disks" };
+    let usable: usize = disks.iter().sum();
+    let short = if usable < ratio.segments() {
+        format!(" It waits for more disks: this datacenter has {usable}.")
+    } else {
+        String::new()
+    };
+    let place = if rule.scope == Scope::Each { "each datacenter" } else { "the datacenter that has written it" };
+    format!(
+        "{when}: {ratio} inside {place}, {total:.2} bytes of disk for each byte in all. It survives the loss of \
+         {parity} of the {domain} there. A datacenter that is cut off reads as much as before.{short}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_survive_a_round_trip_and_wrong_ones_are_refused() {
+        let texts = ["auto", "4+2,after=90m,scope=each", "5+4,after=30d,scope=across,disk-type=hdd"].map(String::from);
+        let rules = parse_all(&[texts[2].clone(), texts[0].clone(), texts[1].clone()]).unwrap();
+        assert_eq!(rules.iter().map(text).collect::<Vec<_>>(), texts);
+        assert_eq!(parse_all(&["none".to_owned()]), Ok(Vec::new()));
+        let wrong =
+            ["", "4", "4+2,", "4+2,after=7", "auto,scope=all", "auto,after=1d,after=2d", "auto,after=99999999d"];
+        wrong.into_iter().for_each(|text| assert!(parse(text).is_err(), "{text}"));
+    }
+
+    #[test]
+    fn a_code_across_datacenters_names_its_price() {
+        let said = effect(&parse("auto,scope=across").unwrap(), 3, &[1, 1, 1]);
+        for part in ["5+4 across 3", "1.80 bytes", "one datacenter and 1 more of the nodes", "503"] {
+            assert!(said.contains(part), "{said}");
+        }
+        assert!(effect(&parse("auto").unwrap(), 3, &[1; 6]).contains("3.50 bytes"));
+    }
+}

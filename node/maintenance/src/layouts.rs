@@ -1,0 +1,328 @@
+//! Converts volumes between layouts, and keeps their segments complete (docs/design/erasure-codes.md). Each node runs
+//! three workers, so that a long conversion delays no repair:
+//!
+//! - `converter` begins conversions and writes new segments, for the volumes of which this node has the primary replica
+//!   or the mirror.
+//! - `segments` reports, rebuilds, moves and deletes the segments of this node.
+//! - `files` checks the replicas and mirrors of this node against a new layout, and exchanges files and stubs.
+//!
+//! Invariants: the workers remember no progress. Each finds its work in the committed rows and the local files, so a
+//! restart repeats at most one task. Work that fails does not hold up that of other volumes.
+
+mod converter;
+mod files;
+mod segments;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_env::Backoff;
+use meridian_index::STANDARD_CLASS;
+use meridian_replicas::Layouts;
+use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts};
+use meridian_types::{ClassId, LAYOUTS_LEVEL, NodeId, PlacedLayout, VolumeId};
+use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet};
+use meridian_workers::Workers;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+/// How often a worker looks for work.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The pauses before failed work on a volume is tried again.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+/// The most failures that a node lists.
+const FAILURES_LISTED_MAX: usize = 20;
+
+/// The conversions of all datacenters. Field names are part of the API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LayoutListing {
+    pub datacenters: Vec<DatacenterLayouts>,
+    /// The datacenters and nodes that did not respond, with the reasons.
+    pub silent: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatacenterLayouts {
+    pub datacenter: String,
+    pub summary: LayoutSummary,
+    pub nodes: Vec<NodeLayouts>,
+}
+
+/// The segments of one datacenter, according to its committed rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct LayoutSummary {
+    /// The volumes of any datacenter that have segments here.
+    pub coded_volumes: u64,
+    pub segments: u64,
+    pub segment_bytes: u64,
+    /// Segments that are damaged, are not rebuilt yet, or are on a node that is down.
+    pub missing_segments: u64,
+    /// Volumes with more segments on a node than it has disks. They survive fewer failures than their code.
+    pub crowded_volumes: u64,
+    /// Volumes whose new layout is not released yet.
+    pub converting_volumes: u64,
+}
+
+/// The work of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct NodeLayouts {
+    pub node: String,
+    pub running: Vec<LayoutWork>,
+    /// The volumes for which this node has work, including the running and the failed, and their bytes.
+    pub waiting: u64,
+    pub waiting_bytes: u64,
+    /// The number of volumes that stay as they are although their class asks for more, by reason.
+    pub held: BTreeMap<String, u64>,
+    /// Work that has failed, and will be tried again.
+    pub failures: Vec<String>,
+    pub classes: BTreeMap<String, ClassBytes>,
+}
+
+/// What a node has of a storage class. The sums over all nodes of all datacenters are those of the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClassBytes {
+    /// The live bytes of the volumes whose primary it is: one copy, after compression.
+    pub data_bytes: u64,
+    /// The space that its replicas, mirrors and segments occupy.
+    pub stored_bytes: u64,
+}
+
+/// A running task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LayoutWork {
+    pub volume: u32,
+    /// `encode`, `rebuild` or `decode`.
+    pub task: String,
+    pub bytes: u64,
+    pub bytes_total: u64,
+    pub seconds: u64,
+}
+
+/// One worker's part of a report: its volumes, each with the bytes to write.
+type Waiting = Vec<(VolumeId, u64)>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    Encode,
+    Rebuild,
+    Decode,
+    Check,
+    Delete,
+}
+
+struct Failure {
+    reason: String,
+    retry_at: Instant,
+    pauses: Backoff,
+}
+
+/// See the module.
+pub struct Conversions {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    shared: Arc<SharedLayouts>,
+    layouts: Arc<Layouts>,
+    volumes: Arc<VolumeSet>,
+    /// A volume with fewer live bytes stays in its files.
+    coded_bytes_min: u64,
+    running: Mutex<BTreeMap<Task, (Instant, LayoutWork)>>,
+    failures: Mutex<BTreeMap<(Task, VolumeId), Failure>>,
+}
+
+impl Conversions {
+    pub(crate) fn start(
+        replication: &Replication,
+        (layouts, volumes): (&Arc<Layouts>, &Arc<VolumeSet>),
+        coded_bytes_min: u64,
+        workers: &Workers,
+    ) -> Arc<Self> {
+        let Replication { local, peers, layouts: shared, .. } = replication.clone();
+        let (layouts, volumes, running, failures) =
+            (Arc::clone(layouts), Arc::clone(volumes), Mutex::default(), Mutex::default());
+        let conversions = Arc::new(Self { local, peers, shared, layouts, volumes, coded_bytes_min, running, failures });
+        let weak = Arc::downgrade(&conversions);
+        let report = move || weak.upgrade().and_then(|it| serde_json::to_string(&(it.summary(), it.own_work())).ok());
+        conversions.shared.serve_status(move || report().unwrap_or_default());
+        workers.spawn(converter::Converter(Arc::clone(&conversions)));
+        workers.spawn(segments::SegmentKeeper(Arc::clone(&conversions)));
+        workers.spawn(files::FileKeeper(Arc::clone(&conversions)));
+        conversions
+    }
+
+    fn has_level(&self) -> bool {
+        self.local.control.feature_level() >= LAYOUTS_LEVEL
+    }
+
+    /// The nodes with a replica or the mirror of a volume. The first decides about its conversions.
+    fn holders(&self, volume: VolumeId) -> Vec<NodeId> {
+        let control = &self.local.control;
+        match control.volume(volume) {
+            Some(record) => record.replicas().collect(),
+            None => control
+                .mirror_node(volume)
+                .or(self.peers.siblings().is_empty().then(|| self.local.node()))
+                .into_iter()
+                .collect(),
+        }
+    }
+
+    fn may_try(&self, task: Task, volume: VolumeId) -> bool {
+        self.failures.lock().get(&(task, volume)).is_none_or(|failure| failure.retry_at <= Instant::now())
+    }
+
+    /// Forgets the failures of `task` for the volumes that no longer need it.
+    fn keep_failures(&self, task: Task, volumes: impl Iterator<Item = VolumeId>) {
+        let volumes: BTreeSet<VolumeId> = volumes.collect();
+        self.failures.lock().retain(|(other, volume), _| *other != task || volumes.contains(volume));
+    }
+
+    fn note(&self, task: Task, volume: VolumeId, outcome: Result<(), String>) {
+        self.running.lock().remove(&task);
+        let mut failures = self.failures.lock();
+        let mut pauses = failures.remove(&(task, volume)).map_or(RETRY_PAUSES, |failure| failure.pauses);
+        if let Err(reason) = outcome {
+            tracing::warn!(%volume, ?task, reason, "work on a layout has failed; will retry");
+            failures.insert((task, volume), Failure { reason, retry_at: Instant::now() + pauses.next_pause(), pauses });
+        }
+    }
+
+    /// Lists a task as running until `note` is called. Returns the function that takes its progress.
+    fn begin(&self, task: Task, volume: VolumeId, bytes_total: u64) -> impl Fn(u64) + Sync {
+        let work = LayoutWork { volume: volume.get(), task: task.name(), bytes: 0, bytes_total, seconds: 0 };
+        self.running.lock().insert(task, (Instant::now(), work));
+        move |bytes| self.running.lock().get_mut(&task).into_iter().for_each(|(_, work)| work.bytes = bytes)
+    }
+
+    pub fn summary(&self) -> LayoutSummary {
+        let (control, mut summary) = (&self.local.control, LayoutSummary::default());
+        let (records, nodes) = (control.all_layouts(), control.segment_nodes());
+        for record in records.values() {
+            summary.coded_volumes += u64::from(record.coded().next().is_some());
+            summary.converting_volumes += u64::from(!record.is_settled());
+            let is_crowded = |placed: &PlacedLayout| {
+                let on = |node: NodeId| placed.places.iter().filter(|place| place.node == node).count();
+                placed
+                    .places
+                    .iter()
+                    .any(|place| on(place.node) > nodes.get(&place.node).map_or(1, |it| it.disks.max(1)))
+            };
+            summary.crowded_volumes +=
+                u64::from(record.coded().any(|(it, _)| !it.layout.id.is_shared() && is_crowded(it)));
+            for (placed, coding) in record.coded() {
+                for place in &placed.places {
+                    let holder = if place.is_complete { Some(place.node) } else { place.former };
+                    summary.segments += 1;
+                    summary.segment_bytes += coding.segments[usize::from(place.index)].length;
+                    summary.missing_segments += u64::from(!holder.is_some_and(|node| control.is_live(node)));
+                }
+            }
+        }
+        summary
+    }
+
+    /// This node's part of the listing, without its name.
+    pub fn own_work(&self) -> NodeLayouts {
+        let survey = self.survey();
+        let mut waiting = BTreeMap::<VolumeId, u64>::new();
+        for (volume, bytes) in [survey.waiting(), self.segment_work().waiting(), self.waiting_files()].concat() {
+            *waiting.entry(volume).or_default() += bytes;
+        }
+        let running = self
+            .running
+            .lock()
+            .values()
+            .map(|(began, work)| LayoutWork { seconds: began.elapsed().as_secs(), ..work.clone() })
+            .collect();
+        let failure = |((task, volume), it): (&(Task, VolumeId), &Failure)| {
+            format!("{} volume {volume}: {}", task.name(), it.reason)
+        };
+        NodeLayouts {
+            node: String::new(),
+            running,
+            waiting: waiting.len() as u64,
+            waiting_bytes: waiting.values().sum(),
+            held: survey.held,
+            failures: self.failures.lock().iter().take(FAILURES_LISTED_MAX).map(failure).collect(),
+            classes: self.class_bytes(),
+        }
+    }
+
+    fn class_bytes(&self) -> BTreeMap<String, ClassBytes> {
+        let (control, mut sums) = (&self.local.control, BTreeMap::<Option<ClassId>, ClassBytes>::new());
+        let registry = control.registry();
+        let is_primary = |volume: VolumeId| {
+            let found = registry.volumes().binary_search_by_key(&volume, |record| record.id);
+            found.is_ok_and(|at| registry.volumes()[at].primary == control.node())
+        };
+        for file in self.volumes.states() {
+            let sum = sums.entry(file.header.code.class()).or_default();
+            sum.data_bytes += if is_primary(file.header.volume) { file.bytes } else { 0 };
+            sum.stored_bytes += file.space.occupied_bytes.saturating_sub(VOLUME_HEADER_SIZE);
+        }
+        for segment in self.volumes.segments() {
+            let record = control.layouts(segment.name.volume);
+            let class = record.as_ref().and_then(|record| record.coded().next()?.1.code.class());
+            sums.entry(class).or_default().stored_bytes += segment.occupied_bytes;
+        }
+        let classes = self.local.meta.classes().unwrap_or_default();
+        let name = |id: ClassId| {
+            classes.0.iter().find(|row| row.id() == Some(id)).map_or_else(|| id.0.to_string(), |row| row.name.clone())
+        };
+        sums.into_iter().map(|(class, sum)| (class.map_or_else(|| STANDARD_CLASS.to_owned(), name), sum)).collect()
+    }
+
+    /// Like `listing`, for this datacenter alone. Nodes that do not respond are left out.
+    pub async fn listing_here(&self) -> DatacenterLayouts {
+        let mut listing = LayoutListing::default();
+        listing.add(self.local.config.datacenter_name.to_string(), self.shared.reports_here().await);
+        DatacenterLayouts { summary: self.summary(), ..listing.datacenters.remove(0) }
+    }
+
+    /// What the nodes of all datacenters do, and what is left.
+    pub async fn listing(&self) -> LayoutListing {
+        let mut listing = LayoutListing::default();
+        for (datacenter, reports) in self.shared.reports().await {
+            match reports {
+                Ok(reports) => listing.add(datacenter, reports),
+                Err(reason) => _ = listing.silent.insert(datacenter, reason),
+            }
+        }
+        listing
+    }
+
+    /// Makes all datacenters free the space of everything that is deleted, and convert what their classes ask for
+    /// without waiting for open volumes to fill. Those that can't be asked are listed as silent.
+    pub async fn compact(&self) -> LayoutListing {
+        let failed = self.shared.request_compaction().await;
+        let mut listing = self.listing().await;
+        listing.silent.extend(failed);
+        listing
+    }
+}
+
+impl LayoutListing {
+    fn add(&mut self, datacenter: String, reports: NodeReports) {
+        let mut added = DatacenterLayouts { datacenter, ..DatacenterLayouts::default() };
+        for (node, report) in reports {
+            match report.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())) {
+                Ok((summary, work)) => {
+                    added.summary = summary;
+                    added.nodes.push(NodeLayouts { node, ..work });
+                }
+                Err(reason) => _ = self.silent.insert(node, reason),
+            }
+        }
+        self.datacenters.push(added);
+    }
+}
+
+impl Task {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}

@@ -1,0 +1,144 @@
+//! Keeps the segments of this node as the committed rows say: it reports which are intact, rebuilds the others, moves
+//! them between disks, and deletes those that are given up.
+//!
+//! Invariants: one worker both reports and deletes, so no report names a deleted file. A segment is deleted only if a
+//! current row gives it up (`rows-delete-files`), and while its replacement has all of its bytes.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use meridian_control::LayoutChange;
+use meridian_replication::in_words;
+use meridian_types::{Planted, VolumeId};
+use meridian_volume::SegmentName;
+use meridian_workers::{Next, WorkError, Worker};
+
+use super::{Conversions, INTERVAL, Task, Waiting};
+
+#[derive(Default)]
+pub(super) struct SegmentWork {
+    reports: Vec<(VolumeId, LayoutChange)>,
+    /// With their lengths. Those of the layouts that are closest to a loss come first.
+    missing: Vec<(SegmentName, u64)>,
+    obsolete: Vec<SegmentName>,
+}
+
+impl SegmentWork {
+    pub(super) fn waiting(&self) -> Waiting {
+        let missing = self.missing.iter().map(|(name, length)| (name.volume, *length));
+        let reported = self.reports.iter().map(|(volume, _)| *volume);
+        missing.chain(reported.chain(self.obsolete.iter().map(|name| name.volume)).map(|volume| (volume, 0))).collect()
+    }
+}
+
+pub(super) struct SegmentKeeper(pub(super) Arc<Conversions>);
+
+impl Worker for SegmentKeeper {
+    fn name(&self) -> String {
+        "segments".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        let (conversions, control) = (&self.0, &self.0.local.control);
+        conversions.layouts.free_unused();
+        if !conversions.has_level() || !control.is_led() {
+            return Ok(Next::After(INTERVAL));
+        }
+        let volumes = Arc::clone(&conversions.volumes);
+        // A node without a list of disks has one, and need not look.
+        if !volumes.probed_disks().is_empty() || volumes.has_failed_disk() {
+            control.report_disks(meridian_env::spawn_blocking(move || volumes.device_count() as u32).await?).await?;
+        }
+        let SegmentWork { reports, missing, obsolete } = conversions.segment_work();
+        control.change_layouts(reports).await?;
+        conversions.keep_failures(Task::Delete, obsolete.iter().map(|name| name.volume));
+        if control.is_repair_paused() {
+            return Ok(Next::After(INTERVAL));
+        }
+        for name in obsolete.into_iter().filter(|name| conversions.may_try(Task::Delete, name.volume)) {
+            conversions.note(Task::Delete, name.volume, conversions.delete_segment(name).await);
+        }
+        let moved = conversions.next_segment_move().await;
+        conversions.keep_failures(
+            Task::Rebuild,
+            missing.iter().map(|(name, _)| name.volume).chain(conversions.stored_volumes()),
+        );
+        let next = missing.into_iter().find(|(name, _)| conversions.may_try(Task::Rebuild, name.volume));
+        let Some((SegmentName { volume, layout, index }, length)) = next.or(moved) else {
+            return Ok(Next::After(INTERVAL));
+        };
+        let outcome =
+            conversions.layouts.rebuild(volume, layout, index, &conversions.begin(Task::Rebuild, volume, length)).await;
+        conversions.note(
+            Task::Rebuild,
+            volume,
+            outcome.inspect(|()| tracing::info!(%volume, index, "a segment is rebuilt")),
+        );
+        Ok(Next::Now)
+    }
+}
+
+impl Conversions {
+    pub(super) fn segment_work(&self) -> SegmentWork {
+        let (control, node, mut work) = (&self.local.control, self.local.node(), SegmentWork::default());
+        let (records, mut missing) = (control.all_layouts(), Vec::new());
+        for (placed, coding) in records.values().flat_map(|record| record.coded()) {
+            let (volume, id) = (placed.layout.volume, placed.layout.id);
+            for place in placed.places.iter().filter(|place| place.node == node) {
+                let (index, name) = (place.index, SegmentName { volume, layout: id, index: place.index });
+                let is_complete = self.volumes.segment(name).is_some_and(|segment| !segment.is_damaged);
+                if is_complete != place.is_complete {
+                    work.reports.push((volume, LayoutChange::Report { id, index, node, is_complete }));
+                }
+                if !is_complete {
+                    let holders = placed.places.iter().map(|it| if it.is_complete { Some(it.node) } else { it.former });
+                    let lost = holders.filter(|holder| !holder.is_some_and(|node| control.is_live(node))).count();
+                    let urgency = Reverse(lost as isize - coding.ratio.parity() as isize);
+                    missing.push((urgency, name, coding.segments[usize::from(index)].length));
+                }
+            }
+        }
+        missing.sort();
+        work.missing = missing.into_iter().map(|(_, name, length)| (name, length)).collect();
+        let is_obsolete =
+            |it: &SegmentName| records.get(&it.volume).is_some_and(|record| record.gives_up(it.layout, it.index, node));
+        work.obsolete = self.volumes.segments().into_iter().map(|segment| segment.name).filter(is_obsolete).collect();
+        work
+    }
+
+    /// The volumes whose segments a failed move may have left on a disk that is being drained.
+    fn stored_volumes(&self) -> impl Iterator<Item = VolumeId> {
+        let has_waited = |volume: &VolumeId| !self.may_try(Task::Rebuild, *volume);
+        self.volumes.segments().into_iter().map(|segment| segment.name.volume).filter(has_waited)
+    }
+
+    async fn next_segment_move(self: &Arc<Self>) -> Option<(SegmentName, u64)> {
+        let conversions = Arc::clone(self);
+        let find = move || {
+            let disk_type = |name: SegmentName| {
+                let record = conversions.local.control.layouts(name.volume)?;
+                let (placed, coding) = record.coded().find(|(placed, _)| placed.layout.id == name.layout)?;
+                placed.place(name.index).filter(|place| place.node == conversions.local.node())?;
+                conversions.may_try(Task::Rebuild, name.volume).then(|| conversions.layouts.disk_type(coding))
+            };
+            let name = conversions.volumes.next_segment_move(disk_type)?;
+            Some((name, conversions.volumes.segment(name)?.occupied_bytes))
+        };
+        if self.volumes.probed_disks().len() < 2 { None } else { meridian_env::spawn_blocking(find).await.ok()? }
+    }
+
+    async fn delete_segment(&self, name: SegmentName) -> Result<(), String> {
+        let control = &self.local.control;
+        control.catch_up().await.map_err(in_words)?;
+        let record = control.layouts(name.volume).filter(|it| it.gives_up(name.layout, name.index, self.local.node()));
+        let Some(record) = record else { return Ok(()) };
+        let is_replaced = name.layout < record.released && !Planted::ReleasedAlone.is_enabled();
+        if let Some(released) = record.layout(record.released).filter(|_| is_replaced) {
+            self.layouts.probe(released).await?;
+        }
+        if let Some(moved) = record.layout(name.layout) {
+            self.layouts.probe_segment(moved, name.index).await?;
+        }
+        self.volumes.remove_segment(name).await.map_err(in_words)
+    }
+}
