@@ -10,7 +10,7 @@
 //! makes this check at the gRPC port, and `tls::Identity::rustls_server` makes it at the bulk port. Neither port can be
 //! constructed without a `Members` value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -113,11 +113,16 @@ pub struct Members(Arc<RwLock<Known>>, LinkGate, watch::Sender<()>);
 
 type Names = BTreeMap<Peer, String>;
 
+/// The most certificates that are remembered as those of members.
+const ACCEPTED_MAX: usize = 4096;
+
 #[derive(Debug)]
 struct Known {
     /// Incremented each time the list of members is replaced.
     version: u64,
     members: Arc<Names>,
+    /// Certificates that name one of `members`. Without them, each request would compare its own with every name.
+    accepted: Arc<RwLock<BTreeSet<Vec<u8>>>>,
     /// Names of removed nodes, and of the nodes of forgotten datacenters. These nodes get an error that states the
     /// reason.
     removed: Arc<Vec<String>>,
@@ -127,11 +132,9 @@ struct Known {
 impl Members {
     pub fn new(members: impl IntoIterator<Item = (Peer, String)>) -> Self {
         let members = Arc::new(members.into_iter().collect());
-        Self(
-            Arc::new(RwLock::new(Known { version: 1, members, removed: Arc::default(), forgotten: Arc::default() })),
-            LinkGate::default(),
-            watch::Sender::new(()),
-        )
+        let (accepted, removed, forgotten) = Default::default();
+        let known = Known { version: 1, members, accepted, removed, forgotten };
+        Self(Arc::new(RwLock::new(known)), LinkGate::default(), watch::Sender::new(()))
     }
 
     /// The gate that closes connections from other datacenters during a drill.
@@ -143,8 +146,8 @@ impl Members {
     pub fn replace(&self, members: impl IntoIterator<Item = (Peer, String)>, removed: Vec<String>) {
         let members = Arc::new(members.into_iter().collect());
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let forgotten = Arc::clone(&known.forgotten);
-        *known = Known { version: known.version + 1, members, removed: Arc::new(removed), forgotten };
+        let (accepted, forgotten) = (Arc::default(), Arc::clone(&known.forgotten));
+        *known = Known { version: known.version + 1, members, accepted, removed: Arc::new(removed), forgotten };
         drop(known);
         self.2.send_replace(());
     }
@@ -189,7 +192,21 @@ impl Members {
 
     /// Whether a certificate, verified by the handshake, belongs to any member.
     pub fn include(&self, certificate: &CertificateDer<'_>) -> bool {
-        names_any(certificate, self.names().values())
+        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let (names, accepted) = (Arc::clone(&known.members), Arc::clone(&known.accepted));
+        drop(known);
+        if accepted.read().unwrap_or_else(PoisonError::into_inner).contains(certificate.as_ref()) {
+            return true;
+        }
+        let is_member = names_any(certificate, names.values());
+        if is_member {
+            let mut accepted = accepted.write().unwrap_or_else(PoisonError::into_inner);
+            if accepted.len() >= ACCEPTED_MAX {
+                accepted.clear();
+            }
+            accepted.insert(certificate.to_vec());
+        }
+        is_member
     }
 
     /// Whether the certificate belongs to a node of this datacenter.
