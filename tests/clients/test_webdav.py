@@ -220,13 +220,14 @@ def test_a_copy_that_fails_halfway_restores_its_destination(cluster, s3, folder)
 
 
 @pytest.mark.parametrize("method", ["COPY", "MOVE"])
-def test_a_folder_replaces_a_folder_and_keeps_its_encryption(cluster, s3, folder, method):
+def test_a_folder_replaces_a_folder_and_keeps_its_encryption_and_class(cluster, s3, folder, method):
     fill(s3, folder)
-    s3.put_object(Bucket=folder, Key="a/one", Body=b"one", ServerSideEncryption="AES256")
+    s3.put_object(Bucket=folder, Key="a/one", Body=b"one", ServerSideEncryption="AES256", StorageClass="STANDARD_IA")
     assert dav(cluster, method, f"/dav/{folder}/a/", headers={"Destination": f"/dav/{folder}/b/"})[0] == 204
     source = ["a/deep/three", "a/one", "a/two"] if method == "COPY" else []
     assert list(contents(s3, folder)) == [*source, "b/deep/three", "b/one", "b/two", "top"]
-    assert s3.head_object(Bucket=folder, Key="b/one")["ServerSideEncryption"] == "AES256"
+    head = s3.head_object(Bucket=folder, Key="b/one")
+    assert (head["ServerSideEncryption"], head.get("StorageClass")) == ("AES256", "STANDARD_IA")
 
 
 def test_a_saved_file_keeps_its_attributes(cluster, s3, folder):

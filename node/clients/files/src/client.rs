@@ -36,8 +36,9 @@ use crate::text::{form_decoded, percent_decoded, percent_encoded};
 const METADATA_PREFIX: &str = "x-amz-meta-";
 const KEEP_HEADER: &str = "x-meridian-keep";
 const VERSION_HEADER: &str = "x-amz-version-id";
-/// The headers in which the store reports the encryption of an object, and in which a write requests it.
-const ENCRYPTION_HEADERS: [&str; 3] = [
+/// The headers in which the store reports the encryption and the class of an object, and a write requests them.
+const KEPT_HEADERS: [&str; 4] = [
+    "x-amz-storage-class",
     "x-amz-server-side-encryption",
     "x-amz-server-side-encryption-aws-kms-key-id",
     "x-amz-server-side-encryption-bucket-key-enabled",
@@ -310,7 +311,7 @@ impl Client {
         Ok(true)
     }
 
-    /// Copies an object within a bucket. The copy is encrypted in the same way as the object.
+    /// Copies an object within a bucket. The copy has the encryption and the storage class of the object.
     ///
     /// # Errors
     /// `NotFound`; `Changed` if the object is replaced at the same time.
@@ -319,7 +320,7 @@ impl Client {
         let etag = head_of(source.headers()).etag;
         let mut headers =
             vec![("x-amz-copy-source", path_of(bucket, from)), ("x-amz-copy-source-if-match", format!("\"{etag}\""))];
-        for name in ENCRYPTION_HEADERS {
+        for name in KEPT_HEADERS {
             headers.extend(source.headers().get(name).and_then(|value| Some((name, value.to_str().ok()?.to_owned()))));
         }
         checked(&self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await?)

@@ -32,8 +32,9 @@ use crate::session::{Call, Session, delete_below, each_key, is_folder, object_pa
 use crate::target::Target;
 use crate::xml::element;
 
-/// The headers with which S3 both reports and requests the encryption of an object.
-const ENCRYPTION_HEADERS: [&str; 2] = ["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];
+/// The headers with which S3 both reports and requests the encryption and the storage class of an object.
+const KEPT_HEADERS: [&str; 3] =
+    ["x-amz-storage-class", "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];
 
 /// How long the claim of a MOVE on its destination lasts if it is not renewed, as after the failure of a node.
 const CLAIM_KEPT: Duration = Duration::from_secs(60);
@@ -368,11 +369,12 @@ impl Copies {
     }
 }
 
-/// A CopyObject request that encrypts the copy like its source. Without the headers, S3 would store plain text.
+/// A CopyObject request that stores the copy like its source. Without the headers, S3 would store plain text, and
+/// perhaps outside the datacenters of its class.
 async fn copy_call(session: &Session, bucket: &str, from: &str, to: &str) -> Result<Call, Failure> {
     let source = session.call(&Call::new(Method::HEAD, bucket, from), Bytes::new()).await?;
     let mut call = Call::new(Method::PUT, bucket, to).header("x-amz-copy-source", object_path(bucket, from));
-    for name in ENCRYPTION_HEADERS {
+    for name in KEPT_HEADERS {
         if let Some(value) = source.headers().get(name).and_then(|value| value.to_str().ok()) {
             call = call.header(name, value);
         }
