@@ -22,6 +22,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(disk_lost_with_the_only_replica, shape(2, 1)),
         scenario!(disk_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
         scenario!(disk_not_mounted_at_the_start, shape(2, 1).code([0, 0, 0]), DiskIdentityIgnored),
+        scenario!(disks_return_at_each_others_paths, shape(1, 1)),
         scenario!(disk_returns_with_the_only_deletes, shape(2, 1), ReturningDiskForgetsDeletes),
         scenario!(disk_returns_with_an_inherited_mirror, shape(2, 3)),
         scenario!(forgetting_beside_a_failed_disk, shape(2, 1), FailedDiskCountsAsEmpty),
@@ -166,6 +167,25 @@ async fn disk_not_mounted_at_the_start(scene: Scene<'_>) -> Result<()> {
     }
     disks.activate("/elsewhere").await?;
     scene.call("dc-a", Request::rest("GET", &blob), 200).await.map(drop)
+}
+
+async fn disks_return_at_each_others_paths(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let node = scene.node("dc-a");
+    let (disks, device) = (DataDisks(&scene, &node), scene.simulator().disk(node.machine.number));
+    let (one, other) = (disks.replace_all().await?, disks.add().await?);
+    scene.put_all("dc-a", "key", SIZES).await?;
+    scene.kill("dc-a").await?;
+    for (from, to) in [(&*one, "/aside"), (&other, &one), ("/aside", &other)] {
+        device.remount(Path::new(from), Path::new(to));
+    }
+    scene.start("dc-a");
+    disks.await_failure(&one).await?;
+    for path in [&one, &other] {
+        disks.activate(path).await?;
+        scene.restart("dc-a").await?;
+    }
+    scene.expect_all("dc-a", "key", SIZES).await
 }
 
 /// The volume is rebuilt from a mirror that has missed a delete. The delete returns with the disk.

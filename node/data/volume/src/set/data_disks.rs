@@ -318,6 +318,10 @@ impl VolumeSet {
             if table.disks.insert(disk.id, Arc::clone(&disk)).is_none() {
                 table.list.disks.push(new_record(disk.id, None));
             }
+            if let Some((other, _)) = at_path.filter(|(record, _)| record.id != disk.id) {
+                let free_path = table.get(disk.id).ok().and_then(|(record, _)| record.path.clone());
+                table.list.change(other.id, |record| record.path = free_path);
+            }
             table.list.change(disk.id, |record| {
                 record.disk_type = disk_type.unwrap_or_else(|| record.disk_type.clone());
                 record.device = device.or(record.device.take());
@@ -354,7 +358,8 @@ impl VolumeSet {
             }
             found => Some(found?.id),
         };
-        if expected.is_some() && found != expected {
+        // Two disks may return at each other's paths.
+        if expected.is_some() && found.is_none_or(|id| !table.disks.contains_key(&id)) {
             return Err(refused(
                 "the failed disk of this path is not there; mount it, or use `meridian disk remove --lost` first",
             ));
