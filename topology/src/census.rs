@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, LayoutId, NodeId, VolumeId};
+use meridian_types::{DatacenterId, LayoutId, NeedleKey, NodeId, Remnant, VolumeId};
 
 /// The files of all volumes in the datacenters that have reported.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -51,6 +51,8 @@ pub struct ReportedSegment {
     pub index: u8,
     /// The number of segments that a decode needs.
     pub needed: usize,
+    /// It has the needles from the first key up to, but not including, the second.
+    pub keys: (NeedleKey, NeedleKey),
 }
 
 /// The offset before which these files have all bytes of their volume. Too few segments count as nothing, although
@@ -58,7 +60,7 @@ pub struct ReportedSegment {
 fn readable<'a>(files: impl Iterator<Item = &'a ReportedFile>) -> u64 {
     let (mut found, mut bytes) = (BTreeMap::<LayoutId, BTreeSet<u8>>::new(), 0);
     for file in files.filter(|file| file.intact_bytes > 0) {
-        let is_enough = file.segment.is_none_or(|ReportedSegment { layout, index, needed }| {
+        let is_enough = file.segment.is_none_or(|ReportedSegment { layout, index, needed, .. }| {
             let found = found.entry(layout).or_default();
             found.insert(index);
             found.len() >= needed
@@ -94,6 +96,19 @@ impl FileCensus {
     #[must_use]
     pub fn unreadable_without(&self, is_gone: impl Fn(FileHolder) -> bool) -> Vec<Shortfall> {
         self.shortfalls(&is_gone, |volume| self.length_bytes(volume))
+    }
+
+    /// The volumes that have segments, and that neither a decode nor a file can deliver without the holders that
+    /// `is_gone` selects (forget-reads-layouts).
+    #[must_use]
+    pub fn undecodable_without(&self, is_gone: impl Fn(FileHolder) -> bool) -> BTreeMap<VolumeId, Remnant> {
+        let remnant = |volume: VolumeId| {
+            let files = || self.files(volume).filter(|(holder, _)| !is_gone(*holder)).map(|(_, file)| file);
+            let intact = files().filter(|file| file.intact_bytes > 0).filter_map(|file| file.segment);
+            let keys = intact.map(|it| it.keys.0..it.keys.1).filter(|keys| !keys.is_empty()).collect();
+            files().any(|file| file.segment.is_some()).then(|| (volume, Remnant { length: readable(files()), keys }))
+        };
+        self.unreadable_without(&is_gone).into_iter().filter_map(|shortfall| remnant(shortfall.volume)).collect()
     }
 
     /// What can be read now, and can't be read without the holders that `is_gone` selects, by volume id.
@@ -266,5 +281,19 @@ mod tests {
         assert!(damaged.may_hold(volume(), 100) && !damaged.may_hold(volume(), 101));
         assert_eq!(unreadable(&census(&[(2, &[file(1, 100, 0)])])), Some(100));
         assert_eq!(unreadable(&census(&[(1, &[]), (2, &[file(1, 100, 0)])])), None);
+    }
+
+    #[test]
+    fn too_few_segments_leave_the_keys_of_their_data_segments() {
+        let segment = |index: u8, first, end| {
+            let (layout, keys) = (LayoutId::default(), (NeedleKey(first), NeedleKey(end)));
+            ReportedFile { segment: Some(ReportedSegment { layout, index, needed: 2, keys }), ..file(1, 100, 100) }
+        };
+        let coded = census(&[(1, &[segment(0, 0, 5)]), (2, &[segment(1, 5, 9)]), (3, &[segment(2, 9, 9)])]);
+        let left = |ids: &[u8]| coded.undecodable_without(|it| !ids.contains(&it.datacenter.get())).remove(&volume());
+        assert_eq!((left(&[2, 3]), left(&[3])), (None, Some(Remnant::default())));
+        let remnant = left(&[2]).unwrap();
+        assert_eq!([4, 5, 8, 9].map(|key| remnant.has(NeedleKey(key), 50)), [false, true, true, false]);
+        assert!(census(&[(1, &[file(1, 100, 0)])]).undecodable_without(|_| false).is_empty(), "it is not coded");
     }
 }

@@ -7,6 +7,9 @@ use meridian_types::{DatacenterId, Layout, LayoutRule, Planted, Ratio, ReplicaCo
 
 use crate::coding::{SegmentNodes, Tolerance, default_ratio, ratio_across, spread};
 
+/// A volume keeps its layout although it seems so much too young for it, because a clock may have been set back.
+const AGE_TOLERANCE_MS: u64 = 3600 * 1000;
+
 /// A sealed volume, as the node with its primary replica or its mirror sees it.
 #[derive(Debug, Clone)]
 pub struct ConvertedVolume<'a> {
@@ -70,9 +73,11 @@ pub fn plan_conversion(volume: &ConvertedVolume<'_>, nodes: &SegmentNodes) -> Co
         false => Conversion::Decode,
     });
     let wanted = match rule_at(rules, volume.age_ms) {
-        _ if rules.is_empty() => Conversion::Decode,
-        None => Conversion::None,
-        Some(rule) if rule.scope == Scope::Across => volume.across(rule),
+        None => match rule_at(rules, volume.age_ms.saturating_add(AGE_TOLERANCE_MS)) {
+            Some(rule) if !is_across || rule.scope == Scope::Across => Conversion::None,
+            _ => Conversion::Decode,
+        },
+        Some(rule) if rule.scope == Scope::Across => volume.across(rule, nodes),
         Some(rule) if is_across || (volume.mirrors.is_none() && rule.scope == Scope::Owner) => Conversion::Decode,
         Some(rule) => volume.inside(rule, nodes, present.as_ref()),
     };
@@ -97,10 +102,11 @@ impl ConvertedVolume<'_> {
         Tolerance::new(ratio, if self.mirrors.is_some() { self.code } else { ReplicaCode::NONE })
     }
 
-    fn across(&self, rule: &LayoutRule) -> Conversion {
+    fn across(&self, rule: &LayoutRule, nodes: &SegmentNodes) -> Conversion {
         let Some(mirrors) = &self.mirrors else { return Conversion::None };
         let datacenters: Vec<DatacenterId> = [self.own].into_iter().chain(mirrors.iter().map(|it| it.0)).collect();
-        let nodes = mirrors.iter().map(|(_, nodes)| *nodes).min().unwrap_or(0);
+        let own_nodes = nodes.values().filter(|node| node.is_member()).count();
+        let nodes = mirrors.iter().map(|(_, nodes)| *nodes).fold(own_nodes, usize::min);
         // A ratio that was the default stays, so that a new node does not send all data over the WAN again.
         let present = self.layout.filter(|it| it.id.is_shared() && it.datacenters.len() == datacenters.len());
         let defaults = [3, 4].map(|nodes| ratio_across(datacenters.len(), nodes));

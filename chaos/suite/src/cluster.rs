@@ -89,6 +89,9 @@ pub struct Cluster {
     counter: Cell<usize>,
 }
 
+/// The most segments that a random plan puts into one datacenter of a few nodes.
+const SEGMENTS_MAX: usize = 6;
+
 type Pairs = BTreeSet<(usize, usize)>;
 
 impl Cluster {
@@ -374,13 +377,28 @@ impl Cluster {
     /// Waits until every node reports a healthy cluster (C17), and every write has arrived everywhere (C8).
     pub async fn settle(&self) -> Result<()> {
         for node in self.nodes() {
-            self.eventually("C17", "", async || self.command(Some(&node), "status").await).await?;
+            self.eventually("C17", "", async || self.status_at(&node).await).await?;
         }
         let all: Vec<String> = self.datacenters().iter().map(|datacenter| datacenter.name.clone()).collect();
         let (wait, node) = (format!("replication wait --in {}", all.join(",")), &self.nodes()[0]);
         self.eventually("C8", "", async || self.command(Some(node), &wait).await).await?;
         self.note("the cluster has settled");
         Ok(())
+    }
+
+    /// Runs `status`. If it asks for a disk, and the nodes have fewer disks than a code may have segments, adds one.
+    async fn status_at(&self, node: &Node) -> Result<String, String> {
+        let status = self.command(Some(node), "status").await;
+        if status.as_ref().is_err_and(|text| text.contains("SEGMENTS SHARE DISKS")) {
+            let listing = self.command_json(node, "disk list").await;
+            let nodes = listing["nodes"].as_array().into_iter().flatten();
+            let disks: Vec<usize> = nodes.filter_map(|it| Some(it["disks"].as_array()?.len())).collect();
+            if disks.len() > 1 && disks.iter().sum::<usize>() < SEGMENTS_MAX {
+                let line = format!("disk add {} /disks/{}", node.machine.name, self.new_number());
+                self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
+            }
+        }
+        status
     }
 }
 

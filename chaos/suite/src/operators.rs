@@ -97,7 +97,11 @@ impl<'o> Operator<'o> {
                 }
                 Ok(())
             }
-            Operation::UseClass => self.use_class().await,
+            Operation::UseClass => self.use_class("").await,
+            Operation::NameDatacenters => {
+                let names: Vec<String> = cluster.datacenters().iter().map(|it| it.name.clone()).collect();
+                self.use_class(&format!(" --datacenters {}", names.join(","))).await
+            }
             Operation::ChangeLayout => self.change_layout(pause).await,
             Operation::ReplaceDisks => DataDisks(cluster, &node).replace_all().await.map(drop),
             Operation::UnplugDisk | Operation::LoseDisk => {
@@ -130,7 +134,7 @@ impl<'o> Operator<'o> {
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
-            Operation::UseClass | Operation::ChangeLayout => is_newest,
+            Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout => is_newest,
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
@@ -221,10 +225,10 @@ impl<'o> Operator<'o> {
         self.add(&format!("node replace {} {}", lost[0].machine.name, self.new_node_name())).await
     }
 
-    /// Gives every bucket a new class, with the copies that the checkers expect. Then changes its compression.
-    async fn use_class(&mut self) -> Result<()> {
+    /// Gives every bucket a new class, with at least the copies that the checkers expect. Then changes its compression.
+    async fn use_class(&mut self, options: &str) -> Result<()> {
         let (cluster, node, class) = (self.cluster, Rc::clone(&self.node), format!("C{}", self.cluster.new_number()));
-        self.run(Some(&node), &format!("class create {class}")).await?;
+        self.run(Some(&node), &format!("class create {class}{options}")).await?;
         let buckets = cluster.command_json(&node, "bucket list").await;
         for name in buckets.as_array().into_iter().flatten().filter_map(|bucket| bucket["name"].as_str()) {
             // A client may delete the bucket at any time.
@@ -251,7 +255,8 @@ impl<'o> Operator<'o> {
         if cluster.settings.nodes < 3 && cluster.testbed.simulator().is_some() {
             for node in cluster.nodes() {
                 for number in 0..4 {
-                    command(&format!("disk add {} /coded/{number}", node.machine.name)).await;
+                    let line = format!("disk add {} /coded/{number}", node.machine.name);
+                    let _ = timeout(DETECTION_TIME, cluster.command(Some(&node), &line)).await;
                 }
             }
         }

@@ -88,6 +88,7 @@ pub enum Operation {
     UnplugDisk,
     LoseDisk,
     UseClass,
+    NameDatacenters,
     ChangeLayout,
 }
 
@@ -96,7 +97,13 @@ impl Operation {
     const GROUPS: [&[Self]; 6] = [
         &[Self::AddNode, Self::RemoveNode, Self::DrainNode, Self::ReplaceLostNode, Self::RestoreOldDisk],
         &[Self::AddDatacenter, Self::RebuildDatacenter, Self::MoveHome, Self::RotateSecret],
-        &[Self::RemoveDatacenter, Self::ForgetDatacenter, Self::RebuildDatacenter, Self::UseClass],
+        &[
+            Self::RemoveDatacenter,
+            Self::ForgetDatacenter,
+            Self::RebuildDatacenter,
+            Self::UseClass,
+            Self::NameDatacenters,
+        ],
         &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome],
         &[Self::TrustStatus, Self::FlipBit, Self::DrainNode],
         &[Self::AddDisks, Self::ReplaceDisks, Self::UnplugDisk, Self::LoseDisk, Self::UseClass],
@@ -226,6 +233,7 @@ impl Settings {
             Operation::Upgrade | Operation::RotateSecret => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
             Operation::ChangeLayout => true,
+            Operation::NameDatacenters => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
             }
@@ -263,6 +271,9 @@ impl Plan {
             let length_ms = random.between(10_000, 30_000);
             let operation = random.chance(operated_per_mille).then(|| *pick(random, group));
             let operation = if upgrade_round == Some(round) { Some(Operation::Upgrade) } else { operation };
+            // A new datacenter would refuse the writes of a class that does not name it.
+            let is_closed = plan.steps().any(|it| matches!(it.action, Action::Operator(Operation::NameDatacenters)));
+            let operation = operation.filter(|operation| *operation != Operation::AddDatacenter || !is_closed);
             let mut add = |random: &mut Random, action, begins_ms_max, lasts_ms: (u64, u64)| {
                 let (begins, lasts) = (random.below(begins_ms_max), random.between(lasts_ms.0, lasts_ms.1));
                 plan.add(action, Duration::from_millis(begins), Duration::from_millis(lasts), random.next_u64());

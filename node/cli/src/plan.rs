@@ -34,12 +34,12 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// What `parity` covers of `segments` that are spread over `nodes`.
+/// What `parity` covers of `segments` that are spread over `nodes`. The metadata survives the loss of only one node.
 fn covered(parity: usize, segments: usize, nodes: usize) -> String {
-    match parity / segments.div_ceil(nodes) {
-        0 => counted(parity, "disk"),
-        lost if segments <= nodes => counted(lost, "node"),
-        lost => format!("{} or {}", counted(lost, "node"), counted(parity, "disk")),
+    match parity {
+        _ if segments.div_ceil(nodes) > parity => counted(parity, "disk"),
+        1 => "1 node".to_owned(),
+        _ => format!("1 node or {parity} disks"),
     }
 }
 
@@ -140,5 +140,10 @@ mod tests {
     #[test]
     fn one_node_survives_only_the_loss_of_disks() {
         assert_eq!(lines(1, 1), ["000  1.0 6 nothing", "000 4+2,scope=each 1.5 9 2 disks"]);
+    }
+
+    #[test]
+    fn no_code_promises_more_nodes_than_the_metadata_survives() {
+        assert!(lines(1, 14)[2].ends_with("10+4,scope=each 1.4 1 1 node or 4 disks"), "{:?}", lines(1, 14));
     }
 }

@@ -211,8 +211,9 @@ impl Conversions {
                     .iter()
                     .any(|place| on(place.node) > nodes.get(&place.node).map_or(1, |it| it.disks.max(1)))
             };
-            summary.crowded_volumes +=
-                u64::from(record.coded().any(|(it, _)| !it.layout.id.is_shared() && is_crowded(it)));
+            // A code across datacenters promises nothing about the disks of a single node.
+            let counts = |placed: &PlacedLayout| !placed.layout.id.is_shared() || !self.peers.siblings().is_empty();
+            summary.crowded_volumes += u64::from(record.coded().any(|(it, _)| counts(it) && is_crowded(it)));
             for (placed, coding) in record.coded() {
                 for place in &placed.places {
                     let holder = if place.is_complete { Some(place.node) } else { place.former };
@@ -295,7 +296,7 @@ impl Conversions {
         listing
     }
 
-    /// Makes all datacenters free the space of everything that is deleted, and convert what their classes ask for
+    /// Makes all datacenters free the deleted bytes of coded volumes, and convert what their classes ask for
     /// without waiting for open volumes to fill. Those that can't be asked are listed as silent.
     pub async fn compact(&self) -> LayoutListing {
         let failed = self.shared.request_compaction().await;

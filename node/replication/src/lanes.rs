@@ -5,6 +5,7 @@ mod arrival_traces;
 mod blob_lane;
 mod delete_sets;
 mod handed_over_mirrors;
+mod lost_stubs;
 mod metadata_lane;
 mod mirror_fetch;
 mod sealed_volumes;
@@ -77,6 +78,8 @@ impl Lanes {
         workers.every("handed-over mirrors", handed_over_mirrors::LOOK_INTERVAL, move || {
             Arc::clone(&lanes).complete_mirrors()
         });
+        let lanes = Arc::clone(self);
+        workers.every("lost stubs", lost_stubs::LOOK_INTERVAL, move || Arc::clone(&lanes).restore_stubs());
     }
 
     /// Starts pulling the logs, the bytes and the deletes of a source.

@@ -3,6 +3,7 @@
 //! These values are parts of rows, so the order of their fields and variants is on disk (docs/formats/control.md).
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -178,6 +179,12 @@ impl Coding {
         self.data_segments().partition_point(|segment| segment.first_key <= key).saturating_sub(1)
     }
 
+    /// The keys for which `segment_of` returns `index`. Empty for a parity segment.
+    pub fn keys_of(&self, index: usize) -> Range<NeedleKey> {
+        let first = |index: usize| self.data_segments().get(index).map_or(NeedleKey(u64::MAX), |it| it.first_key);
+        (if index == 0 { NeedleKey(0) } else { first(index) })..first(index + 1)
+    }
+
     pub fn data_segments(&self) -> &[Segment] {
         &self.segments[..self.ratio.data().min(self.segments.len())]
     }
@@ -203,6 +210,22 @@ impl Layout {
                 && coding.segments.iter().all(|it| it.index_position <= it.length && it.needles <= it.length)
         };
         !self.datacenters.is_empty() && self.coding.as_ref().is_none_or(fits)
+    }
+}
+
+/// What can still be read of a volume that has too few segments for a decode.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Remnant {
+    /// An incomplete file has all bytes before this offset.
+    pub length: u64,
+    /// The keys of the data segments that remain.
+    pub keys: Vec<Range<NeedleKey>>,
+}
+
+impl Remnant {
+    /// Whether the needle with this key can be read. It ends at or before `end_offset`.
+    pub fn has(&self, key: NeedleKey, end_offset: u64) -> bool {
+        end_offset <= self.length || self.keys.iter().any(|keys| keys.contains(&key))
     }
 }
 

@@ -29,7 +29,7 @@ pub use ids::{
     PartitionId, RequestId, UploadId, VolumeId,
 };
 pub use layout::{
-    Coding, LAYOUTS_LEVEL, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio,
+    Coding, LAYOUTS_LEVEL, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio, Remnant,
     SEGMENTS_MAX, Scope, Segment, SegmentPlace,
 };
 pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};

@@ -194,6 +194,12 @@ pub enum Planted {
     ReleasedAlone,
     /// A stub reports no bytes to the search for lost writes (forget-reads-layouts).
     ForgetIgnoresLayouts,
+    /// A conversion begins while a segment of its volume is being rebuilt (one-step-per-volume).
+    ConvertedDuringRepair,
+    /// Needles use the room that a disk keeps for compaction (room-before-conversion).
+    NoRoomForCompaction,
+    /// A node deletes a segment that has moved without probing the new file (verify-before-release).
+    MovedSegmentNotProbed,
 }
 
 impl Planted {
@@ -274,6 +280,9 @@ impl Planted {
         Planted::AnyHolderChoosesLayout,
         Planted::ReleasedAlone,
         Planted::ForgetIgnoresLayouts,
+        Planted::ConvertedDuringRepair,
+        Planted::NoRoomForCompaction,
+        Planted::MovedSegmentNotProbed,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.

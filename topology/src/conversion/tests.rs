@@ -97,3 +97,24 @@ fn a_layout_that_the_remaining_nodes_would_weaken_is_replaced() {
     let Conversion::Held(reason) = plan_conversion(&volume(&rules, None), &nodes(&[(1, 3); 2])) else { panic!() };
     assert!(reason.contains("loss of 1 node"), "{reason}");
 }
+
+#[test]
+fn a_layout_without_a_rule_ends_unless_a_clock_may_be_behind() {
+    let (three, across) = (nodes(&[(1, 1); 3]), coded(ratio("5+4"), &[1, 2, 3]));
+    let with = |after_ms, scope| plan_conversion(&volume(&[rule(after_ms, scope)], Some(&across)), &three);
+    assert_eq!(with(AGE_TOLERANCE_MS, Scope::Across), Conversion::None);
+    assert_eq!(
+        [with(2 * AGE_TOLERANCE_MS, Scope::Across), with(200, Scope::Each)],
+        [Conversion::Decode, Conversion::Decode]
+    );
+}
+
+#[test]
+fn the_default_across_datacenters_fits_the_smallest_one() {
+    let (rules, mirrors) = ([rule(0, Scope::Across)], Some(vec![(datacenter(2), 4), (datacenter(3), 4)]));
+    let volume = ConvertedVolume { mirrors, ..volume(&rules, None) };
+    for (count, expected) in [(3, "5+4"), (4, "7+5")] {
+        let planned = plan_conversion(&volume, &nodes(&vec![(1, 1); count]));
+        assert!(matches!(planned, Conversion::Across(it, _) if it == ratio(expected)), "{planned:?}");
+    }
+}

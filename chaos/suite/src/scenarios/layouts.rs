@@ -8,16 +8,17 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use meridian_env::Disk;
-use meridian_simulator::Link;
+use meridian_simulator::{FREE_BYTES, Link};
 
-use super::scene::{Scene, mentions, pass, request, row, rows};
+use super::scene::{Scene, mentions, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
-use crate::cluster::Node;
+use crate::cluster::{Node, Nodes};
 use crate::data_disks::DataDisks;
 use crate::history::Value;
 use crate::plan::Settings;
 use crate::requests::Request;
-use crate::testbed::{DiskChange, LOGS_CUT, Stop};
+use crate::run::Unrepairable;
+use crate::testbed::{BULK_CUT, DiskChange, LOGS_CUT, Stop};
 
 /// The sizes of objects that fill several blocks of each segment.
 const SIZES: Range<usize> = 100_000..100_024;
@@ -41,12 +42,28 @@ pub fn all() -> Vec<Scenario> {
         scenario!(layouts_follow_the_age, coded(1, 5)),
         scenario!(coded_mirror_of_a_forgotten_datacenter, coded(2, 3), ForgetIgnoresLayouts),
         scenario!(coded_mirror_outlives_its_stub, coded(2, 4)),
+        scenario!(coded_mirror_without_its_stub_rebuilds_its_owner, coded(2, 4)),
+        scenario!(conversion_waits_for_a_repair, coded(1, 5), ConvertedDuringRepair),
+        scenario!(full_disks_are_compacted, coded(1, 3), NoRoomForCompaction),
+        scenario!(returning_segment_awaits_its_replacement, coded(1, 4), MovedSegmentNotProbed),
+        scenario!(removal_warns_of_reassigned_segments, coded(1, 5)),
         scenario!(last_segments_are_not_given_up, coded(1, 1)),
+        scenario!(blob_without_its_segments_still_exists, coded(1, 1)),
+        scenario!(volume_heals_after_the_loss_of_three_segments, coded(1, 1)),
+        scenario!(volume_heals_after_damage_in_three_segments, coded(1, 1)),
+        scenario!(layout_needs_enough_disks_of_its_type, coded(1, 1)),
+        scenario!(code_across_ends_with_its_rule, coded(3, 1)),
         scenario!(coded_mirror_rebuilds_its_owner, coded(2, 3)),
+        scenario!(
+            undecodable_mirror_without_its_stub_is_fetched_again,
+            coded(2, 3).with("timing", "repair_after_ms", 60_000)
+        ),
+        scenario!(mirror_replaces_lost_stubs_and_segments, coded(2, 3)),
         scenario!(undecodable_mirror_is_no_copy, coded(2, 1), StubsCountAsCopies),
         scenario!(code_across_survives_a_datacenter_and_a_node, coded(3, 3)),
         scenario!(code_across_of_a_forgotten_owner, coded(3, 1)),
         scenario!(code_across_of_a_forgotten_holder, coded(3, 1)),
+        scenario!(code_across_of_two_forgotten_datacenters, coded(3, 1)),
         scenario!(code_across_of_rebuilt_datacenters, coded(3, 1)),
         scenario!(code_across_of_a_leaving_datacenter, coded(3, 1)),
         scenario!(code_across_waits_for_all, coded(3, 1), ReleasedAlone),
@@ -64,6 +81,15 @@ fn files(scene: Scene<'_>, node: &Node) -> Vec<PathBuf> {
 
 fn is_segment(path: &std::path::Path) -> bool {
     path.extension().is_some_and(|it| it == "segment")
+}
+
+fn has_segment(scene: Scene<'_>, node: &Node) -> bool {
+    files(scene, node).iter().any(|path| is_segment(path))
+}
+
+fn has_stub(scene: Scene<'_>, node: &Node) -> bool {
+    let names = scene.simulator().disk(node.machine.number).list(&node.machine.home.join("data/stubs"));
+    names.unwrap_or_default().iter().any(|name| name.ends_with(".data"))
 }
 
 /// The numbers of the segments in `places`, and of the other files that have the last object.
@@ -182,8 +208,7 @@ async fn segments_on_the_disks_of_one_node(scene: Scene<'_>) -> Result<()> {
 async fn segments_of_a_lost_node(scene: Scene<'_>) -> Result<()> {
     begin_as(scene, "2+1").await?;
     expect_stored(scene, "dc-a", (3, 0)).await?;
-    let has_segment = |node: &Node| files(scene, node).iter().any(|path| is_segment(path));
-    let lost = scene.at("dc-a").into_iter().find(|node| has_segment(node)).expect("there are three segments");
+    let lost = scene.at("dc-a").into_iter().find(|node| has_segment(scene, node)).expect("there are three segments");
     scene.retire(std::slice::from_ref(&lost)).await?;
     scene.expect_all("dc-a", "key", SIZES).await?;
     pass(30).await;
@@ -326,21 +351,110 @@ async fn coded_mirror_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> 
     scene.expect_all("dc-b", "key", SIZES).await
 }
 
-async fn coded_mirror_outlives_its_stub(scene: Scene<'_>) -> Result<()> {
-    begin_as(scene, "2+1,scope=each").await?;
+/// Switches dc-a off, and destroys the node of dc-b that has the stub. Returns a blob of that volume.
+async fn lose_owner_and_stub(scene: Scene<'_>) -> Result<String> {
+    begin(scene).await?;
+    let blob = scene.put_blobs("dc-a", 1).await?.remove(0);
+    convert(scene, "2+1,scope=each").await?;
     expect_stored(scene, "dc-b", (3, 0)).await?;
-    let has_stub = |node: &Node| {
-        let names = scene.simulator().disk(node.machine.number).list(&node.machine.home.join("data/stubs"));
-        names.unwrap_or_default().iter().any(|name| name.ends_with(".data"))
-    };
-    let lost = scene.at("dc-b").into_iter().find(|node| has_stub(node)).expect("the mirror is a stub");
+    let lost = scene.at("dc-b").into_iter().find(|node| has_stub(scene, node)).expect("the mirror is a stub");
     scene.kill("dc-a").await?;
     scene.retire(std::slice::from_ref(&lost)).await?;
     pass(30).await;
     scene.run("dc-b", &format!("node remove {} --lost", lost.machine.name)).await?;
     pass(30).await;
+    // The owner may return with deletes.
+    ensure!(!scene.at("dc-b").iter().any(|node| has_stub(scene, node)), "a stub was made without its deletes");
+    Ok(blob)
+}
+
+async fn coded_mirror_outlives_its_stub(scene: Scene<'_>) -> Result<()> {
+    let blob = lose_owner_and_stub(scene).await?;
     scene.forget("dc-b", "dc-a").await?;
-    scene.expect_all("dc-b", "key", SIZES).await
+    scene.expect_all("dc-b", "key", SIZES).await?;
+    scene.insist("dc-b", Request::rest("GET", &blob)).await.map(drop)
+}
+
+async fn coded_mirror_without_its_stub_rebuilds_its_owner(scene: Scene<'_>) -> Result<()> {
+    let blob = lose_owner_and_stub(scene).await?;
+    scene.at("dc-a").iter().try_for_each(|node| scene.testbed.change_disk(&node.machine, DiskChange::Wipe))?;
+    scene.start("dc-a");
+    scene.settle().await?;
+    expect_stored(scene, "dc-a,dc-b", (6, 0)).await?;
+    scene.kill("dc-b").await?;
+    scene.expect_all("dc-a", "key", SIZES).await?;
+    scene.insist("dc-a", Request::rest("GET", &blob)).await.map(|_| scene.start("dc-b"))
+}
+
+/// Converts to 2+1. Returns the nodes with segments, those without a stub first.
+async fn begin_with_three_segments(scene: Scene<'_>) -> Result<Nodes> {
+    begin_as(scene, "2+1").await?;
+    expect_stored(scene, "dc-a", (3, 0)).await?;
+    let mut holders = scene.at("dc-a");
+    holders.retain(|node| has_segment(scene, node));
+    holders.sort_by_key(|node| has_stub(scene, node));
+    Ok(holders)
+}
+
+async fn conversion_waits_for_a_repair(scene: Scene<'_>) -> Result<()> {
+    let node = begin_with_three_segments(scene).await?.remove(0);
+    let (name, others) = (&node.machine.name, scene.nodes_except(std::slice::from_ref(&node)));
+    let cut = scene.impair_links(std::slice::from_ref(&node), &others, true, BULK_CUT)?;
+    scene.kill(name).await?;
+    for path in files(scene, &node).into_iter().filter(|path| is_segment(path)) {
+        scene.simulator().disk(node.machine.number).remove(&path)?;
+    }
+    scene.start(name);
+    pass(20).await;
+    let asked = &others[0].machine.name;
+    scene.shown(asked, "volume status", |it| it["datacenters"][0]["summary"]["missing_segments"] == 1).await?;
+    scene.run(asked, "class set STANDARD --layout 2+2").await?;
+    pass(40).await;
+    let status = scene.json(asked, "volume status").await;
+    ensure!(stored(scene, "dc-a") == (2, 0) && !mentions(&status, "encode"), "a conversion has begun: {status}");
+    scene.heal_links(cut)?;
+    expect_stored(scene, "dc-a", (4, 0)).await?;
+    read_all(scene, "dc-a", SIZES).await
+}
+
+/// Beyond its reserve of 512 MiB, each disk has room for a new object, but not beside a segment.
+async fn full_disks_are_compacted(scene: Scene<'_>) -> Result<()> {
+    begin_with_three_segments(scene).await?;
+    scene.put("dc-a", "before", 50_000).await?;
+    let set_free = |bytes| {
+        scene.at("dc-a").iter().for_each(|it| scene.simulator().disk_faults(it.machine.number).set_free(Some(bytes)));
+    };
+    set_free((512 << 20) + 600_000);
+    let status = scene.send("dc-a", put("during", 50_001)).await.status;
+    ensure!(status >= 500, "a write to full disks has returned {status}");
+    compact_half(scene).await?;
+    set_free(FREE_BYTES);
+    read_all(scene, "dc-a", KEPT).await
+}
+
+async fn returning_segment_awaits_its_replacement(scene: Scene<'_>) -> Result<()> {
+    let holders = begin_with_three_segments(scene).await?;
+    let (name, replacement) = (&holders[0].machine.name, scene.nodes_except(&holders));
+    scene.kill(name).await?;
+    scene.until(async || has_segment(scene, &replacement[0]), |is_rebuilt| *is_rebuilt).await?;
+    let cut = scene.impair_links(&replacement, &holders, true, BULK_CUT)?;
+    scene.start(name);
+    pass(40).await;
+    ensure!(has_segment(scene, &holders[0]), "{name} has deleted its segment");
+    scene.heal_links(cut)?;
+    expect_stored(scene, "dc-a", (3, 0)).await
+}
+
+/// Two of three segments are down. They are assigned to other nodes, which can't rebuild them.
+async fn removal_warns_of_reassigned_segments(scene: Scene<'_>) -> Result<()> {
+    let holders = begin_with_three_segments(scene).await?;
+    scene.hold(&holders[..2], Stop::Kill).await?;
+    pass(60).await;
+    let line = format!("node remove {} --lost --dry-run", holders[0].machine.name);
+    let removal = scene.json(&holders[2].machine.name, &line).await;
+    ensure!(removal["unreadable_bytes"].as_u64() > Some(1_000_000), "{removal}");
+    scene.release(&holders[..2]);
+    scene.expect_all("dc-a", "key", SIZES).await
 }
 
 /// Three disks of 4+2 drop out together, as with their controller. None has an open volume.
@@ -364,6 +478,74 @@ async fn last_segments_are_not_given_up(scene: Scene<'_>) -> Result<()> {
     scene.expect_all("dc-a", "key", SIZES).await
 }
 
+/// Changes the files of segment 0 and of both parity segments, so that the first needles are lost.
+async fn lose_three_segments(scene: Scene<'_>, is_damaged: bool) -> Result<()> {
+    let node = scene.node("dc-a");
+    scene.put_all("dc-a", "key", SIZES).await?;
+    add_disks(scene, &node, 6).await?;
+    convert(scene, "4+2").await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    scene.kill("dc-a").await?;
+    let is_lost =
+        |path: &PathBuf| [0, 4, 5].iter().any(|it| path.to_string_lossy().ends_with(&format!(".{it}.segment")));
+    for path in files(scene, &node).into_iter().filter(is_lost) {
+        let disk = scene.simulator().disk(node.machine.number);
+        match is_damaged {
+            true => disk.corrupt(&path, |content| content[10_000..20_000].fill(1)),
+            false => disk.remove(&path)?,
+        }
+    }
+    scene.start("dc-a");
+    pass(20).await;
+    Ok(())
+}
+
+async fn blob_without_its_segments_still_exists(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let blob = scene.put_blobs("dc-a", 1).await?.remove(0);
+    lose_three_segments(scene, false).await?;
+    for method in ["GET", "DELETE"] {
+        scene.call("dc-a", Request::rest(method, &blob), 503).await?;
+    }
+    Err(Unrepairable.into())
+}
+
+/// The operator deletes the objects that can't be read. The others get all their segments again.
+async fn heal_without_three_segments(scene: Scene<'_>, is_damaged: bool) -> Result<()> {
+    scene.begin().await?;
+    lose_three_segments(scene, is_damaged).await?;
+    let mut first_kept = SIZES.start;
+    while scene.send("dc-a", request("GET", &format!("key/{first_kept}"))).await.status == 503 {
+        scene.delete("dc-a", &format!("key/{first_kept}")).await?;
+        first_kept += 1;
+    }
+    ensure!(first_kept > SIZES.start, "no object is lost");
+    let _ = scene.command(None, "volume verify --all").await;
+    pass(20).await;
+    scene.run("dc-a", "volume compact").await?;
+    scene.run("dc-a", "volume status").await?;
+    expect_stored(scene, "dc-a", (6, 0)).await?;
+    read_all(scene, "dc-a", first_kept..SIZES.end).await
+}
+
+async fn volume_heals_after_the_loss_of_three_segments(scene: Scene<'_>) -> Result<()> {
+    heal_without_three_segments(scene, false).await
+}
+
+async fn volume_heals_after_damage_in_three_segments(scene: Scene<'_>) -> Result<()> {
+    heal_without_three_segments(scene, true).await
+}
+
+async fn layout_needs_enough_disks_of_its_type(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    for number in 0..3 {
+        scene.run("dc-a", &format!("disk add dc-a-1 /disks/{number} --type hdd")).await?;
+        let class = scene.json("dc-a", "class set STANDARD --layout 2+1,disk-type=hdd").await;
+        ensure!(mentions(&class, "needs 3 disks of the type") == (number < 2), "{class}");
+    }
+    Ok(())
+}
+
 async fn rebuild(scene: Scene<'_>, place: &str) -> Result<()> {
     scene.change_disks(place, DiskChange::Wipe).await?;
     scene.start(place);
@@ -379,6 +561,45 @@ async fn coded_mirror_rebuilds_its_owner(scene: Scene<'_>) -> Result<()> {
         scene.expect_all(place, "key", KEPT).await?;
     }
     expect_stored(scene, "dc-a,dc-b", (6, 0)).await
+}
+
+/// The new holder of the mirror has begun a stub before the segments are given up.
+async fn undecodable_mirror_without_its_stub_is_fetched_again(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1,scope=each").await?;
+    expect_stored(scene, "dc-b", (3, 0)).await?;
+    let mut nodes = scene.at("dc-b");
+    nodes.sort_by_key(|node| !has_stub(scene, node));
+    let (lost, damaged) = (&nodes[0].machine.name, &nodes[1]);
+    scene.kill(&damaged.machine.name).await?;
+    for path in files(scene, damaged).into_iter().filter(|path| is_segment(path)) {
+        scene.simulator().disk(damaged.machine.number).remove(&path)?;
+    }
+    scene.retire(&nodes[..1]).await?;
+    scene.start(&damaged.machine.name);
+    scene.until(async || nodes[1..].iter().any(|node| has_stub(scene, node)), |has_begun| *has_begun).await?;
+    scene.run(&damaged.machine.name, &format!("node replace {lost} dc-b-4")).await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    expect_stored(scene, "dc-b", (3, 0)).await?;
+    scene.kill("dc-a").await?;
+    read_all(scene, "dc-b", SIZES).await.map(|()| scene.start("dc-a"))
+}
+
+async fn mirror_replaces_lost_stubs_and_segments(scene: Scene<'_>) -> Result<()> {
+    begin_with_three_segments(scene).await?;
+    scene.kill("dc-a").await?;
+    for node in scene.at("dc-a").into_iter().filter(|node| has_stub(scene, node)) {
+        let (disk, stubs) = (scene.simulator().disk(node.machine.number), node.machine.home.join("data/stubs"));
+        let segments = files(scene, &node).into_iter().filter(|path| is_segment(path));
+        for path in disk.list(&stubs)?.into_iter().map(|name| stubs.join(name)).chain(segments) {
+            disk.remove(&path)?;
+        }
+    }
+    scene.start("dc-a");
+    expect_stored(scene, "dc-a", (3, 0)).await?;
+    scene.settle().await?;
+    scene.kill("dc-b").await?;
+    read_all(scene, "dc-a", SIZES).await.map(|()| scene.start("dc-b"))
 }
 
 /// The stub of the mirror remains, but half of its segments are gone.
@@ -426,6 +647,12 @@ async fn code_across_survives_a_datacenter_and_a_node(scene: Scene<'_>) -> Resul
     expect_stored(scene, "dc-a,dc-b,dc-c", (0, 4)).await
 }
 
+async fn code_across_ends_with_its_rule(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    convert(scene, "2+1,after=30d,scope=each").await?;
+    expect_stored(scene, "dc-a,dc-b,dc-c", (0, 3)).await
+}
+
 /// The survivors return to whole files, and each of them then has everything.
 async fn expect_files_in(scene: Scene<'_>, [one, other]: [&str; 2]) -> Result<()> {
     expect_stored(scene, &format!("{one},{other}"), (0, 2)).await?;
@@ -448,6 +675,23 @@ async fn code_across_of_a_forgotten_holder(scene: Scene<'_>) -> Result<()> {
     begin_across(scene).await?;
     scene.forget("dc-b", "dc-c").await?;
     expect_files_in(scene, ["dc-a", "dc-b"]).await
+}
+
+/// dc-b keeps two of the five data segments. Exactly the objects of the others are listed, and none is reverted.
+async fn code_across_of_two_forgotten_datacenters(scene: Scene<'_>) -> Result<()> {
+    begin_across(scene).await?;
+    let preview = scene.json("dc-b", "dc forget dc-a --dry-run").await;
+    ensure!(preview["undecodable"] == 0, "{preview}");
+    scene.retire(&scene.at("dc-a,dc-c")).await?;
+    let printed = scene.run("dc-b", "dc forget dc-a dc-c --lost").await?;
+    let listed = scene.json("dc-b", "dc lost-writes dc-a").await;
+    let count = rows(&listed).count();
+    ensure!((1..SIZES.len()).contains(&count) && printed.contains(&format!("{count} more objects")), "{printed}");
+    for key in SIZES.map(|size| format!("key/{size}")) {
+        let is_listed = row(&listed, "key", &key)["kept"] == true;
+        scene.call("dc-b", request("GET", &key), if is_listed { 503 } else { 200 }).await?;
+    }
+    Err(Unrepairable.into())
 }
 
 async fn code_across_of_rebuilt_datacenters(scene: Scene<'_>) -> Result<()> {

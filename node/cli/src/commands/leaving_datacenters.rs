@@ -48,6 +48,8 @@ struct Departure {
     lost_writes: u64,
     /// The lost writes whose keys were reverted to an older version.
     replaced_by_older: u64,
+    /// The versions that can't be read because too few of their segments remain. They are listed too, and are kept.
+    undecodable: u64,
     /// A time in milliseconds since the Unix epoch. The other datacenters know of every write that the departing
     /// datacenter acknowledged up to this time. Later writes may be lost without appearing in the list of lost writes.
     known_until_ms: u64,
@@ -208,6 +210,7 @@ async fn preview(client: &AdminClient, name: &str, args: &ForgetDatacenterArgs) 
     let mut list = earlier_list(path.as_deref(), &state)?;
     list.fetch(client, request).await?;
     list.fetch_reverted(client, name).await?;
+    list.fetch_undecodable(client, name, true).await?;
     if let Some(path) = &path {
         save(&list, path, &state)?;
     }
@@ -248,6 +251,7 @@ async fn forget_one(client: &AdminClient, name: &str, args: &ForgetDatacenterArg
         fall_back(client, name, list.count()).await?;
     }
     list.fetch_reverted(client, name).await?;
+    list.fetch_undecodable(client, name, false).await?;
     save(&list, &path, &agreed)?;
     let forgotten = finish(client, name, &mut progress).await?;
     let departure = Departure::of(name, &forgotten, &agreed, Listed::of(&list), Some(path));
@@ -271,11 +275,12 @@ async fn agree(client: &AdminClient, name: &str, progress: &mut Progress) -> Res
 struct Listed {
     lost: u64,
     replaced_by_older: u64,
+    undecodable: u64,
 }
 
 impl Listed {
     fn of(list: &LostList) -> Self {
-        Self { lost: list.count(), replaced_by_older: list.replaced_by_older() }
+        Self { lost: list.count(), replaced_by_older: list.replaced_by_older(), undecodable: list.kept() }
     }
 }
 
@@ -336,6 +341,7 @@ impl Departure {
             state: now.state.clone(),
             lost_writes: listed.lost,
             replaced_by_older: listed.replaced_by_older,
+            undecodable: listed.undecodable,
             known_until_ms: agreed.known_until_ms,
             unknown_writes: agreed.unknown_writes,
             bytes_on_one_disk: agreed.bytes_on_one_disk,
@@ -361,6 +367,13 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
         text += &format!(", at least {unknown_writes} of them");
     }
     text.push('.');
+    if departure.undecodable > 0 {
+        text += &format!(
+            "\n{} more objects can't be read, because too few of their segments remain. They are kept, and return \
+             503 until segments return, or until they are overwritten or deleted.",
+            departure.undecodable
+        );
+    }
     if let Some(path) = &departure.report {
         text += &format!("\nThe list: {}", path.display());
     }
@@ -425,7 +438,7 @@ mod tests {
             bytes_on_one_disk: 4096,
             homes: vec!["photos".to_owned()],
         };
-        let listed = Listed { lost: 7, replaced_by_older: 2 };
+        let listed = Listed { lost: 7, replaced_by_older: 2, undecodable: 0 };
         let departure = Departure::of("dc-a", &state("forgotten"), &state("lost"), listed, None);
         let text = serde_json::to_value(&departure).unwrap();
         assert_eq!((&text["lost_writes"], &text["unknown_writes"]), (&7.into(), &3.into()));

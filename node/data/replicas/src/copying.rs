@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_types::{NodeId, VolumeId};
-use meridian_volume::{DELETES_IN_MESSAGE_MAX, NEEDLE_SPAN_MAX, VolumeError, decode_deletes};
+use meridian_volume::{DELETES_IN_MESSAGE_MAX, NEEDLE_SPAN_MAX, VOLUME_HEADER_SIZE, VolumeError, decode_deletes};
 use tokio::time::Instant;
 
 use crate::call::Verb;
@@ -153,6 +153,24 @@ impl Inner {
         begun.map_err(|_| VolumeError::ShuttingDown)?
     }
 
+    /// Replaces an empty stub whose segments can't be read for `reason`, if a mirror has the bytes. The volume needs a
+    /// replica before it can give up these segments. Returns the offset of the first missing byte.
+    async fn begin_whole_file(&self, placement: &Placement, length: u64, reason: String) -> Result<u64, ReplicaError> {
+        let (volumes, volume, header) = (Arc::clone(&self.volumes), placement.volume, placement.header());
+        let is_empty = volumes.state(volume).is_some_and(|stub| stub.committed <= VOLUME_HEADER_SIZE);
+        let size = (length - VOLUME_HEADER_SIZE).min(PIECE_SIZE_MAX as u64);
+        let has_mirror = async || {
+            self.piece(Source::Mirrors, placement, VOLUME_HEADER_SIZE, size).await.is_ok_and(|bytes| !bytes.is_empty())
+        };
+        if !is_empty || !placement.code.may_have_mirrors() || !has_mirror().await {
+            return Err(ReplicaError::Unreadable { volume, reason });
+        }
+        tracing::warn!(%volume, reason, "the segments of a volume can't be read; copying it from a mirror");
+        volumes.remove(volume).await?;
+        let begun = meridian_env::spawn_blocking(move || volumes.begin_filling(header)).await;
+        Ok(begun.map_err(|_| VolumeError::ShuttingDown)??)
+    }
+
     /// Fails unless a source has bytes after `end`, where the fenced local replica ends. Until then, the replica stays
     /// fenced, which is how `give_up_rest` recognises the file that took the appends.
     async fn check_rest(&self, placement: &Placement, end: u64, length: u64) -> Result<(), ReplicaError> {
@@ -179,8 +197,10 @@ impl Inner {
         self.fenced(volume, epoch);
         if offset < length && self.volumes.is_stub(volume) {
             self.take_deletes_for_stub(placement, length).await?;
-            self.layouts.fill_stub(volume).await.map_err(|reason| ReplicaError::Unreadable { volume, reason })?;
-            offset = length;
+            offset = match self.layouts.fill_stub(volume).await {
+                Ok(()) => length,
+                Err(reason) => self.begin_whole_file(placement, length, reason).await?,
+            };
         }
         if offset < length {
             tracing::info!(%volume, from = offset, length, "copying a replica from the others");
@@ -311,7 +331,11 @@ impl Inner {
                 }
                 (Source::Mirrors, Some(mirrors)) => mirrors.deletes(placement.volume, placement.generation, skip).await,
                 (Source::Mirrors, None) => Err("no mirror can be read".to_owned()),
-                (Source::Segments, _) => return Ok(Ok(())),
+                (Source::Segments, _) => {
+                    let volume = placement.volume;
+                    tracing::error!(%volume, "the only stub of a volume is lost; its deleted blobs may exist again");
+                    return Ok(Ok(()));
+                }
             };
             let deletes = encoded
                 .and_then(|bytes| decode_deletes(&bytes).ok_or_else(|| format!("{source:?} sent no list of deletes")));

@@ -53,6 +53,11 @@ impl ReplicaError {
         }
     }
 
+    /// Whether a file here lists the needle, but its bytes can't be read.
+    pub fn is_of_existing_needle(&self) -> bool {
+        matches!(self, Self::Volume(VolumeError::Undecodable { .. } | VolumeError::CorruptNeedle { .. }))
+    }
+
     /// Whether it is certain that the needle does not exist.
     pub fn is_no_such_needle(&self) -> bool {
         matches!(self, Self::NoSuchNeedle(_) | Self::Volume(VolumeError::NoSuchNeedle(_)))

@@ -56,7 +56,9 @@ impl DataDisk {
 
     /// The free space for the files of volumes, which leave room for one segment (room-before-conversion).
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        Some(self.unreserved_bytes()?.saturating_sub(self.largest_segment.load(Ordering::Relaxed)))
+        let is_kept = !meridian_types::Planted::NoRoomForCompaction.is_enabled();
+        let kept_bytes = if is_kept { self.largest_segment.load(Ordering::Relaxed) } else { 0 };
+        Some(self.unreserved_bytes()?.saturating_sub(kept_bytes))
     }
 
     /// Whether the two fail together (no-identity-no-writes).

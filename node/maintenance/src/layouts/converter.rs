@@ -15,8 +15,8 @@ use meridian_topology::{
     Conversion, ConvertedVolume, FileCensus, SegmentNodes, Standing, Tolerance, place_inside, plan_conversion,
 };
 use meridian_types::{
-    Coding, DatacenterId, Layout, LayoutId, LayoutRecord, LayoutRule, NodeId, Ratio, ReplicaCode, SegmentPlace,
-    VolumeId,
+    Coding, DatacenterId, Layout, LayoutId, LayoutRecord, LayoutRule, NodeId, Planted, Ratio, ReplicaCode,
+    SegmentPlace, VolumeId,
 };
 use meridian_volume::VolumeStatus;
 use meridian_workers::{Next, WorkError, Worker};
@@ -192,7 +192,9 @@ impl Conversions {
         let is_lost =
             |it: &&SegmentPlace| !(if it.is_complete { Some(it.node) } else { it.former }).is_some_and(remains);
         let has_other_copy = !is_released || own.is_none_or(|own| !own.mirrors.is_empty());
-        has_other_copy && placed.places.iter().filter(is_lost).count() > coding.ratio.parity()
+        // Without another copy, that succeeds once the operator has deleted the objects that can't be read.
+        let may_succeed = has_other_copy || coding.built < self.local.control.compaction_requested();
+        may_succeed && placed.places.iter().filter(is_lost).count() > coding.ratio.parity()
     }
 
     /// Whether all copies of a volume are complete and reachable (one-step-per-volume).
@@ -210,7 +212,7 @@ impl Conversions {
             let mirrors = mirrors.get_or_insert_with(|| self.peers.reachable_mirrors());
             is_shared || mirrors.complete_copies(volume, own.sealed_length.unwrap_or(0)) >= own.mirrors.len()
         };
-        places.all(|place| place.is_complete)
+        (places.all(|place| place.is_complete) || Planted::ConvertedDuringRepair.is_enabled())
             && self.holders(volume).into_iter().all(|node| control.is_live(node))
             && own.is_none_or(has_mirrors)
     }

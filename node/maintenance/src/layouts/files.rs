@@ -71,8 +71,15 @@ impl Conversions {
         let is_unchecked = !newest.is_confirmed && !newest.checked.contains(&node);
         // Further stubs of a volume are removed, and get no bytes.
         let is_kept = position <= usize::from(file.header.code.other_racks() + file.header.code.same_rack());
+        // The segments of this datacenter may be undecodable, and the owner has the bytes.
+        let is_fetched = || {
+            let has_owner = self.peers.sources().get(volume.datacenter()).is_some_and(|owner| owner.responds());
+            !is_complete && !newest.layout.id.is_shared() && has_owner
+        };
         match (newest.layout.coding.is_some(), file.space.is_stub) {
-            (false, true) if file.mirror && file.needles == 0 && length.is_none() => Some(Step::Remove),
+            (false, true) if file.mirror && file.needles == 0 && (length.is_none() || is_fetched()) => {
+                Some(Step::Remove)
+            }
             _ if !is_complete => None,
             (false, true) => is_kept.then_some(Step::Restore(file.space.live_bytes)),
             (false, false) => (is_unchecked && self.layouts.has_file(volume)).then_some(Step::Check),

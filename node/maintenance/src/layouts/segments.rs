@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_control::LayoutChange;
 use meridian_replication::in_words;
@@ -14,6 +15,10 @@ use meridian_volume::SegmentName;
 use meridian_workers::{Next, WorkError, Worker};
 
 use super::{Conversions, INTERVAL, Task, Waiting};
+
+/// After a start, gossip needs some seconds to find the other nodes. Until then, a decode would avoid their segments,
+/// and use those of other datacenters.
+const START_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct SegmentWork {
@@ -36,6 +41,10 @@ pub(super) struct SegmentKeeper(pub(super) Arc<Conversions>);
 impl Worker for SegmentKeeper {
     fn name(&self) -> String {
         "segments".to_owned()
+    }
+
+    fn first_pause(&self) -> Option<Duration> {
+        Some(START_PAUSE)
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
@@ -136,7 +145,7 @@ impl Conversions {
         if let Some(released) = record.layout(record.released).filter(|_| is_replaced) {
             self.layouts.probe(released).await?;
         }
-        if let Some(moved) = record.layout(name.layout) {
+        if let Some(moved) = record.layout(name.layout).filter(|_| !Planted::MovedSegmentNotProbed.is_enabled()) {
             self.layouts.probe_segment(moved, name.index).await?;
         }
         self.volumes.remove_segment(name).await.map_err(in_words)

@@ -22,8 +22,8 @@ pub use kinds::{
     Classes, Conflicts, Datacenters, Entries, FreezeOutcome, FullCopy, Group, Groups, GuardsLocks, HasReached, Head,
     ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListVersions, LostVersions,
     MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read, RemovedAt, RemovedImports,
-    RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed, Upload, Uploads, UsedIn, UsedNeedles,
-    UsedOf, User, UserChanges, Users, Which, WholeThrough,
+    RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed, UndecodableVersions, Upload, Uploads,
+    UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which, WholeThrough,
 };
 
 const VERSION: u8 = 1;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use meridian_index::{
-    DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostVersion, LostWriteRow, Operation, Outcome,
+    DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostPage, LostVersion, LostWriteRow, Operation, Outcome,
     VersionSummary, query,
 };
 use meridian_replicator::{Difference, OriginCursor};
@@ -29,6 +29,7 @@ use utoipa::ToSchema;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
+use crate::peers::REPORT_DEADLINE;
 
 /// The first feature level at which a fall-back records its lost write.
 const LOST_WRITES_LEVEL: FeatureLevel = FeatureLevel(3);
@@ -67,6 +68,9 @@ pub struct DepartureRequest {
     /// Lists the lost writes that the responding datacenter has already reverted, instead of searching for lost writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reverted: bool,
+    /// Lists the versions that can't be read because too few segments remain, instead of searching for lost writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undecodable: bool,
 }
 
 impl DepartureRequest {
@@ -113,6 +117,9 @@ pub struct LostWriteListing {
     pub written_ms: u64,
     /// What clients find in place of the lost write: an older version, or nothing.
     pub now: Option<OlderVersion>,
+    /// Too few of its segments remain. It is not reverted, and can be read again if segments return.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept: bool,
 }
 
 /// The version that a key falls back to.
@@ -275,7 +282,8 @@ impl Datacenters {
         let (found, next) = if request.reverted {
             self.reverted_page(request).await?
         } else {
-            let (found, next) = self.search(request).await?;
+            let (found, next) =
+                if request.undecodable { self.undecodable_page(request).await? } else { self.search(request).await? };
             (found.iter().map(|(_, lost)| lost).filter(|lost| lost.is_write()).map(LostWriteRow::of).collect(), next)
         };
         let name_of =
@@ -287,7 +295,8 @@ impl Datacenters {
             // The catalog also has the name of a datacenter that has just been forgotten.
             let writer = datacenters.iter().find(|row| row.id == lost.stamp.datacenter);
             let writer = writer.map_or_else(|| self.peers.name_of(lost.stamp.datacenter), |row| row.name.to_string());
-            writes.push(Self::listing(bucket, writer, lost));
+            let kept = request.undecodable && !request.reverted;
+            writes.push(LostWriteListing { kept, ..Self::listing(bucket, writer, lost) });
         }
         Ok(LostWritePage { writes, next })
     }
@@ -497,11 +506,38 @@ impl Datacenters {
         self.search_page(&lost, request.after.as_ref()).await
     }
 
+    /// Returns one page of the versions in volumes that can't be decoded now (forget-reads-layouts). A dry run does
+    /// not count the files of the named datacenter.
+    async fn undecodable_page(
+        &self,
+        request: &DepartureRequest,
+    ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
+        let (row, _) = self.row_of(&request.name).await?;
+        let is_gone = |id| (request.dry_run && id == row.id) || self.peers.is_given_up(id);
+        // A datacenter that lists no files runs a release without layouts.
+        let census = self.reporter.reachable_files(REPORT_DEADLINE).await.unwrap_or_default();
+        let volumes = census.undecodable_without(|holder| is_gone(holder.datacenter));
+        if volumes.is_empty() {
+            return Ok((Vec::new(), None));
+        }
+        let step = |after| query::UndecodableVersions { after, rows_max: ROWS_IN_STEP, volumes: volumes.clone() };
+        self.page_of(step, request.after.as_ref()).await
+    }
+
     /// Returns one page of the versions that have lost bytes, and the token of the next page. `after` is the token from
     /// the previous page.
     pub(crate) async fn search_page(
         &self,
         lost: &LostBytes,
+        after: Option<&String>,
+    ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
+        self.page_of(|after| query::LostVersions { after, rows_max: ROWS_IN_STEP, lost: lost.clone() }, after).await
+    }
+
+    /// `step` returns the query for the rows after a row key.
+    async fn page_of<Q: query::Query<Reply = LostPage>>(
+        &self,
+        step: impl Fn(Option<Vec<u8>>) -> Q,
         after: Option<&String>,
     ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
         let mut place = Place::after(after)?;
@@ -510,8 +546,7 @@ impl Datacenters {
             if found.len() >= WRITES_IN_PAGE || Instant::now() >= until {
                 return Ok((found, Some(place.to_text())));
             }
-            let step = query::LostVersions { after: place.row.clone(), rows_max: ROWS_IN_STEP, lost: lost.clone() };
-            let page = self.local.query(place.partition, "read a partition", step).await?;
+            let page = self.local.query(place.partition, "read a partition", step(place.row.clone())).await?;
             found.extend(page.versions.into_iter().map(|lost| (place.partition, lost)));
             place = place.next(page.next);
         }
@@ -581,6 +616,7 @@ impl Datacenters {
             written_in,
             written_ms,
             now: row.now.map(|now| OlderVersion { size: now.size, etag: now.etag, written_ms: now.written_ms }),
+            kept: false,
         }
     }
 }

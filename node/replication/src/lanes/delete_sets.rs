@@ -172,6 +172,13 @@ pub(crate) async fn follow_mirrors(lanes: Arc<Lanes>, owner: DatacenterId, healt
     }
 }
 
+/// Fetches the deletes of the volumes of `owner` from every node of the other datacenters that are not given up.
+pub(super) async fn take_from_all(lanes: &Lanes, owner: DatacenterId) -> Result<(), String> {
+    let others = lanes.peers.sources().all().into_iter().filter(|source| !lanes.peers.is_given_up(source.id()));
+    let links = others.filter(|source| source.id() != owner).flat_map(|source| links_of(&source, false));
+    Holders::new(owner, true).round(lanes, links.collect()).await
+}
+
 /// A client for a node, and the token that the node has announced, or 0.
 type Announced = (Arc<PeerClient>, u64);
 

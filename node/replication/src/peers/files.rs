@@ -3,7 +3,7 @@
 //!
 //! Invariant: while a mirror moves, the files of its former holders count too (`old-mirror-counts`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control::{NodeRecord, VolumeRecord, VolumeState};
 use meridian_index::ChunkRef;
@@ -53,7 +53,11 @@ impl Peers {
         let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
             let states = self.local.volumes.states();
             let mirrors = states.iter().filter(|state| state.mirror);
-            mirrors.map(|state| (state.header.volume, self.local.node())).collect()
+            // Segments may outlive their stub.
+            let records = self.local.control.all_layouts().into_values();
+            let coded = records.filter(|it| it.is_released_to_segments() && it.volume.datacenter() != self.local.own());
+            let volumes = mirrors.map(|state| state.header.volume).chain(coded.map(|record| record.volume));
+            volumes.collect::<BTreeSet<_>>().into_iter().map(|volume| (volume, self.local.node())).collect()
         } else {
             self.local.control.mirrors().into_iter().collect()
         };

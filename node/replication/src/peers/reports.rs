@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_topology::{FileCensus, ReportedFile, ReportedSegment};
-use meridian_types::{DatacenterId, LayoutId, NodeId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, LayoutId, NeedleKey, NodeId, Timestamp, VolumeId};
 use meridian_wire::replication::{RebuildStatus as RebuildMessage, StatusReply, StatusRequest, VolumeFile};
 use meridian_wire::{Peer, call};
 use meridian_workers::{Next, WorkError, Worker};
@@ -109,6 +109,7 @@ fn reported(file: &VolumeFile) -> Option<ReportedFile> {
             layout: LayoutId { shared: it.shared, local: it.local, random: it.random },
             index: it.index as u8,
             needed: it.needed as usize,
+            keys: (NeedleKey(it.first_key), NeedleKey(it.end_key)),
         }),
     })
 }

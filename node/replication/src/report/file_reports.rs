@@ -70,7 +70,7 @@ impl FileFacts {
 }
 
 fn listed_segment((layout, coding): (&Layout, &Coding), index: u8, node: NodeId, is_intact: bool) -> VolumeFile {
-    let (id, needed) = (layout.id, coding.ratio.data() as u32);
+    let (id, needed, keys) = (layout.id, coding.ratio.data() as u32, coding.keys_of(index.into()));
     VolumeFile {
         volume: layout.volume.get(),
         node: node.0,
@@ -85,6 +85,8 @@ fn listed_segment((layout, coding): (&Layout, &Coding), index: u8, node: NodeId,
             random: id.random,
             index: index.into(),
             needed,
+            first_key: keys.start.0,
+            end_key: keys.end.0,
         }),
     }
 }

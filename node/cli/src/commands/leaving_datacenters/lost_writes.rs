@@ -2,8 +2,8 @@
 //!
 //! The file has one line of JSON for each lost write, and a last line with a summary. The whole list is kept in memory.
 //!
-//! Invariants: the file is replaced atomically; a write that was listed after a datacenter was declared lost is never
-//! erased.
+//! Invariants: the file is replaced atomically; a reverted write that was listed after a datacenter was declared
+//! lost is never erased.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,8 +28,14 @@ use crate::output::{remark, say, say_json, table};
 pub(super) struct LostList(BTreeMap<(String, String, String, u64, String), LostWriteListing>);
 
 impl LostList {
+    /// The number of writes that are reverted.
     pub fn count(&self) -> u64 {
-        self.0.len() as u64
+        self.0.len() as u64 - self.kept()
+    }
+
+    /// The number of versions that are kept, although too few of their segments remain.
+    pub fn kept(&self) -> u64 {
+        self.0.values().filter(|write| write.kept).count() as u64
     }
 
     /// The number of writes whose keys have an older version again.
@@ -39,7 +45,10 @@ impl LostList {
 
     fn add(&mut self, write: LostWriteListing) {
         let LostWriteListing { bucket, key, version, written_ms, etag, .. } = write.clone();
-        self.0.insert((bucket, key, version, written_ms, etag), write);
+        let name = (bucket, key, version, written_ms, etag);
+        if !write.kept || !self.0.contains_key(&name) {
+            self.0.insert(name, write);
+        }
     }
 
     /// Adds the writes from all pages of a request.
@@ -62,6 +71,12 @@ impl LostList {
     /// Adds the writes that were lost with the datacenter `name`, and that the client's datacenter has reverted.
     pub async fn fetch_reverted(&mut self, client: &AdminClient, name: &str) -> Result<()> {
         self.fetch(client, DepartureRequest { reverted: true, ..DepartureRequest::of(name) }).await
+    }
+
+    /// Replaces the kept versions by those that can't be decoded now, or without `name` if `dry_run` is set.
+    pub async fn fetch_undecodable(&mut self, client: &AdminClient, name: &str, dry_run: bool) -> Result<()> {
+        self.0.retain(|_, write| !write.kept);
+        self.fetch(client, DepartureRequest { undecodable: true, dry_run, ..DepartureRequest::of(name) }).await
     }
 
     /// Reads the list that an earlier run has saved. The name of the datacenter and `known_until_ms` identify the loss.
@@ -134,6 +149,7 @@ pub async fn lost_writes(connection: &ConnectionArgs, name: &str) -> Result<Exit
             fetched.await.with_context(|| format!("ask {} (--endpoint asks only one datacenter)", asked.name))?;
         }
     }
+    list.fetch_undecodable(&client, name, false).await?;
     if connection.json {
         say_json(&list.0.values().collect::<Vec<_>>())?;
     } else if list.0.is_empty() {
@@ -141,7 +157,8 @@ pub async fn lost_writes(connection: &ConnectionArgs, name: &str) -> Result<Exit
     } else {
         let mut rows = table(&["BUCKET", "KEY", "VERSION", "SIZE", "WRITTEN", "NOW"]);
         for write in list.0.into_values() {
-            let now = write.now.map_or_else(|| "removed".to_owned(), |now| format!("as of {}", time(now.written_ms)));
+            let fate = if write.kept { "kept; too few segments" } else { "removed" };
+            let now = write.now.map_or_else(|| fate.to_owned(), |now| format!("as of {}", time(now.written_ms)));
             let (size, written) = (short_bytes(write.size), time(write.written_ms));
             rows.add_row(vec![write.bucket, write.key, write.version, size, written, now]);
         }

@@ -54,7 +54,7 @@ impl Control {
         self.commit_at_layouts_level(Command::ReportDisks(NodeDisks { node, count })).await
     }
 
-    /// Asks all nodes of this datacenter to free the space of everything that is deleted, whatever its share.
+    /// Asks all nodes of this datacenter to free the deleted bytes of coded volumes, whatever its share.
     ///
     /// # Errors
     /// As `change_layouts`.

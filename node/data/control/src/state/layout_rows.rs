@@ -143,6 +143,7 @@ fn apply(record: &mut LayoutRecord, own: DatacenterId, change: LayoutChange) {
     match change {
         LayoutChange::Begin { layout, nodes, converter } => {
             let is_healthy = record.layouts.iter().flat_map(|it| &it.places).all(|place| place.is_complete);
+            let is_healthy = is_healthy || Planted::ConvertedDuringRepair.is_enabled();
             let is_free = converter.is_none() || (record.is_settled() && is_healthy);
             let is_new = record.layout(layout.id).is_none() && !record.cancelled.contains(&layout.id);
             if let Some(placed) = placed(record, own, layout, nodes).filter(|_| is_free && is_new) {

@@ -352,7 +352,7 @@ impl Layouts {
         if failed == 0 { Ok(sum.into()) } else { Err(Refusal::Segments { failed, reason: reasons.join("; ") }) }
     }
 
-    /// The needles of a layout, from the indexes of its data segments.
+    /// The needles of a layout, from the indexes of its data segments. Deleted ones may be left out.
     ///
     /// # Errors
     /// Why an index can't be read.
@@ -366,9 +366,19 @@ impl Layouts {
         for (index, segment) in (0..).zip(coding.data_segments()) {
             let pages = SegmentIndex::of(name_of(placed, index), segment);
             for start in pages.pages().step_by(PIECE_SIZE_MAX as usize) {
-                let bytes =
-                    self.content(placed, index, start..pages.pages().end.min(start + PIECE_SIZE_MAX), false).await?;
-                pages.decode_pages(start, &bytes, &mut needles).ok_or("an index fails its checksum")?;
+                let range = start..pages.pages().end.min(start + PIECE_SIZE_MAX);
+                match self.content(placed, index, range, false).await {
+                    Ok(bytes) => {
+                        pages.decode_pages(start, &bytes, &mut needles).ok_or("an index fails its checksum")?
+                    }
+                    Err(reason) => {
+                        let (keys, live) = (coding.keys_of(index.into()), self.live_needles(placed).await);
+                        if live.is_none_or(|live| live.iter().any(|needle| keys.contains(&needle.key))) {
+                            return Err(reason);
+                        }
+                        break; // all of its needles are deleted
+                    }
+                }
             }
         }
         let sort = move || {
@@ -381,6 +391,12 @@ impl Layouts {
         lists.truncate(LISTS_CACHED_MAX - 1);
         lists.push_front((id, list.clone(), Instant::now()));
         Ok(list)
+    }
+
+    /// The needles that the local file has not deleted, by offset. `None` unless that file is complete.
+    async fn live_needles(&self, placed: &PlacedLayout) -> Option<Arc<Vec<IndexedNeedle>>> {
+        let list = self.volumes.list_needles(placed.layout.volume).await.ok()?;
+        (list.length == coding_of(placed).length).then_some(list.needles)
     }
 
     /// Frees what is no longer used: cached lists, and the drafts of layouts that are not pending. Call it regularly.
@@ -403,6 +419,20 @@ impl Layouts {
         read_ranges(&ranges, &|index, range| self.content(placed, index as u8, range, false).boxed()).await
     }
 
+    /// A range of the volume, with gaps between `needles`.
+    async fn stream_part(
+        &self,
+        placed: &PlacedLayout,
+        needles: &[IndexedNeedle],
+        range: Range<u64>,
+    ) -> Result<Bytes, String> {
+        let (mut part, needles) = StreamPart::new((placed.layout.volume, coding_of(placed)), needles, range);
+        for (needle, bytes) in needles.iter().zip(self.needle_bytes(placed, needles).await?) {
+            part.put(needle.in_volume().start, &bytes);
+        }
+        Ok(part.finish())
+    }
+
     /// At most `size_max` bytes of the volume from `offset` on, with gaps for the needles that no segment has. The
     /// oldest layout comes first, because it has all needles of the later ones.
     pub(crate) async fn stream_segments(
@@ -416,11 +446,16 @@ impl Layouts {
             let streamed = async {
                 let list = self.needles_of(placed).await?;
                 let range = offset.min(coding.length)..offset.saturating_add(size_max).min(coding.length);
-                let (mut part, needles) = StreamPart::new((volume, coding), &list.needles, range);
-                for (needle, bytes) in needles.iter().zip(self.needle_bytes(placed, needles).await?) {
-                    part.put(needle.in_volume().start, &bytes);
-                }
-                Ok(part.finish())
+                let reason = match self.stream_part(placed, &list.needles, range.clone()).await {
+                    Ok(bytes) => return Ok(bytes),
+                    Err(reason) => reason,
+                };
+                // The loss of deleted needles must not keep the others from being copied.
+                let live = self.live_needles(placed).await.ok_or(reason)?;
+                let start = |needle: &IndexedNeedle| needle.in_volume().start;
+                let is_live = |needle: &&IndexedNeedle| live.binary_search_by_key(&start(needle), start).is_ok();
+                let needles: Vec<IndexedNeedle> = list.needles.iter().filter(is_live).copied().collect();
+                self.stream_part(placed, &needles, range).await
             };
             match streamed.boxed().await {
                 Ok(bytes) => return Ok(bytes),

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use meridian_object::{ClassSettings, Compression, STANDARD_CLASS};
 use meridian_replication::VolumeListing;
-use meridian_types::{DatacenterId, ReplicaCode};
+use meridian_types::{DatacenterId, LayoutRule, ReplicaCode, Scope};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -98,6 +98,17 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
             let reason = format!("{} has no disk of the type {tag:?}; see `meridian disk add --type`", without.node);
             return Err(Refusal::bad_request(reason));
         }
+        let count = nodes.iter().flat_map(|node| &node.disks).filter(|disk| disk.disk_type == *tag).count();
+        let is_on_tag = |rule: &&LayoutRule| {
+            rule.scope != Scope::Across && rule.disk_type.as_ref().or(disk_type.iter().flatten().next()) == Some(tag)
+        };
+        let ratio = |rule| layout_rules::ratio(rule, 1, &disks_of_nodes(state));
+        if let Some(ratio) =
+            layouts.iter().flatten().filter(is_on_tag).filter_map(ratio).find(|it| it.segments() > count)
+        {
+            let reason = format!("{ratio} needs {} disks of the type {tag:?}, and there are {count}", ratio.segments());
+            return Err(Refusal::bad_request(reason));
+        }
     }
     let change = |settings: &mut ClassSettings| {
         settings.code = code.or(settings.code);
@@ -121,14 +132,19 @@ fn datacenters_named(state: &AdminState, names: &[String]) -> Result<BTreeSet<Da
         .collect()
 }
 
+/// The number of disks of each node of this datacenter.
+fn disks_of_nodes(state: &AdminState) -> Vec<usize> {
+    let nodes = state.replication.local.control.segment_nodes();
+    nodes.values().filter(|node| node.is_member()).map(|node| node.disks).collect()
+}
+
 fn info(state: &AdminState, name: String, settings: ClassSettings, volumes: &[VolumeListing]) -> ClassInfo {
     let own: Vec<_> = volumes.iter().filter(|volume| volume.class == name && volume.state != "dropped").collect();
     let mut occupied_bytes = BTreeMap::new();
     for copy in own.iter().flat_map(|volume| &volume.copies) {
         *occupied_bytes.entry(copy.datacenter.clone()).or_default() += copy.occupied_bytes.unwrap_or(0);
     }
-    let nodes = state.replication.local.control.segment_nodes();
-    let disks: Vec<usize> = nodes.values().filter(|node| node.is_member()).map(|node| node.disks).collect();
+    let disks = disks_of_nodes(state);
     let count = state.objects.buckets().datacenter_count(&settings);
     ClassInfo {
         layouts: settings.layouts.iter().map(layout_rules::text).collect(),

@@ -2,7 +2,7 @@
 //! operator.
 
 use meridian_topology::{default_ratio, ratio_across};
-use meridian_types::{LayoutRule, Scope};
+use meridian_types::{LayoutRule, Ratio, Scope};
 
 const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
 const SCOPES: [(&str, Scope); 3] = [("owner", Scope::Owner), ("each", Scope::Each), ("across", Scope::Across)];
@@ -56,16 +56,20 @@ pub(super) fn text(rule: &LayoutRule) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(",")
 }
 
+/// The default ratio depends on the number of `datacenters` of the class, and on the `disks` of each node here.
+pub(super) fn ratio(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> Option<Ratio> {
+    rule.ratio.or_else(|| match rule.scope {
+        Scope::Across => ratio_across(datacenters, disks.len()),
+        _ => default_ratio(disks, datacenters > 1),
+    })
+}
+
 /// What a rule costs and survives, if the class is stored in `datacenters`, whose nodes have as many `disks` as those
-/// of this one.
+/// of this one. No code survives the loss of two nodes, because a partition has three replicas.
 pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> String {
     let when =
         if rule.after_ms > 0 { format!("After {}", age(rule.after_ms)) } else { "Once a volume is sealed".to_owned() };
-    let default = match rule.scope {
-        Scope::Across => ratio_across(datacenters, disks.len()),
-        _ => default_ratio(disks, datacenters > 1),
-    };
-    let Some(ratio) = rule.ratio.or(default) else {
+    let Some(ratio) = ratio(rule, datacenters, disks) else {
         return format!("{when}: no erasure code yet, because there are too few nodes or disks.");
     };
     let (overhead, parity, mirrors) = (ratio.overhead(), ratio.parity(), datacenters.saturating_sub(1) as f64);
@@ -73,7 +77,9 @@ pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> 
         let each = ratio.segments().div_ceil(datacenters.max(1));
         let more = match parity.saturating_sub(each) {
             0 => String::new(),
-            count if disks.len() >= each => format!(" and {count} more of the nodes"),
+            count if disks.len() >= each => {
+                format!(" and {count} more of the nodes, if each datacenter has {each} of them")
+            }
             count => format!(" and {count} more of the disks, if the segments have disks of their own"),
         };
         return format!(
@@ -83,7 +89,7 @@ pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> 
         );
     }
     let total = if rule.scope == Scope::Each { overhead * (1.0 + mirrors) } else { overhead + mirrors };
-    let domain = if disks.len() >= ratio.segments() { "nodes" } else { "disks" };
+    let node = if disks.len() >= ratio.segments() { ", or of one node" } else { "" };
     let usable: usize = disks.iter().sum();
     let short = if usable < ratio.segments() {
         format!(" It waits for more disks: this datacenter has {usable}.")
@@ -93,7 +99,7 @@ pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> 
     let place = if rule.scope == Scope::Each { "each datacenter" } else { "the datacenter that has written it" };
     format!(
         "{when}: {ratio} inside {place}, {total:.2} bytes of disk for each byte in all. It survives the loss of \
-         {parity} of the {domain} there. A datacenter that is cut off reads as much as before.{short}"
+         {parity} of the data disks there{node}. A datacenter that is cut off reads as much as before.{short}"
     )
 }
 

@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use meridian_replicator::{Cursor, DeliveryProgress, OriginCursor};
 use meridian_types::{
-    BucketId, BucketName, DatacenterId, Incarnation, LogPosition, NeedleKey, ObjectKey, Sequence, Stamp, Timestamp,
-    UploadId, VolumeId,
+    BucketId, BucketName, DatacenterId, Incarnation, LogPosition, NeedleKey, ObjectKey, Remnant, Sequence, Stamp,
+    Timestamp, UploadId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::kv::KvRead;
 use crate::query::{Effort, Query, appended, run_as};
 use crate::{
-    BucketRow, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow, IndexError,
-    KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent, ObjectVersion, OldName,
-    OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId, VersionListPage,
-    VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, keys, present, queries,
+    BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow,
+    IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent,
+    ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId,
+    VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, keys, present, queries,
 };
 
 macro_rules! queries {
@@ -144,6 +144,16 @@ queries! { kv;
         crate::lost_versions(kv, after.as_deref(), *rows_max, &|chunk| lost.contains(chunk));
     34 Range RevertedWrites { lost_with: DatacenterId, after: Option<Vec<u8>>, limit: usize }
         -> Vec<(Vec<u8>, LostWriteRow)> = crate::reverted_writes(kv, *lost_with, after.as_deref(), *limit);
+    /// The versions with a needle in one of these volumes that its remnant does not have. They have no fall-back.
+    35 Range UndecodableVersions { after: Option<Vec<u8>>, rows_max: usize, volumes: BTreeMap<VolumeId, Remnant> }
+        -> LostPage = {
+        let is_in = |chunk: &ChunkRef, rest: &Remnant| chunk.fids().all(|fid| rest.has(fid.key, chunk.end_offset));
+        let is_lost = |chunk: &ChunkRef| volumes.get(&chunk.fid.volume).is_some_and(|rest| !is_in(chunk, rest));
+        let mut page = crate::lost_versions(kv, after.as_deref(), *rows_max, &is_lost)?;
+        page.versions.retain(|found| found.version.body().is_some());
+        page.versions.iter_mut().for_each(|found| found.falls_back_to = None);
+        Ok(page)
+    };
 
     /// The stamp of the last entry of each log, which together cover everything that the partition has applied.
     40 Lookup LastStamps { own: DatacenterId } -> Vec<Stamp> = Ok(last_stamps(kv, *own));

@@ -101,11 +101,17 @@ impl Blobs {
             Err(error) => error,
         };
         // Only the datacenter that owns the volume can report a blob as missing. A mirror may just be lagging.
-        if fid.volume.datacenter() == self.rows.datacenter() && error.is_no_such_needle() {
+        let is_own = fid.volume.datacenter() == self.rows.datacenter();
+        if is_own && error.is_no_such_needle() {
             return Err(BlobError::NotFound);
         }
+        let may_exist = error.is_of_existing_needle() || (is_own && self.replicas.layouts().wants_stub(fid.volume));
         match self.remote.fetch_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => Ok(found),
+            Err(RemoteError::NotFound { .. }) if may_exist => {
+                tracing::warn!(?fid, %error, "a blob can't be read");
+                Err(BlobError::Unavailable("the blob's bytes are missing or damaged; see `meridian status`".to_owned()))
+            }
             Err(RemoteError::NotFound { .. }) => Err(BlobError::NotFound),
             Err(RemoteError::Unreachable { datacenter, reason }) => {
                 tracing::debug!(?fid, %error, reason, "a blob can't be read");
