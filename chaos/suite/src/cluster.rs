@@ -393,7 +393,7 @@ impl Cluster {
             let listing = self.command_json(node, "disk list").await;
             let nodes = listing["nodes"].as_array().into_iter().flatten();
             let disks: Vec<usize> = nodes.filter_map(|it| Some(it["disks"].as_array()?.len())).collect();
-            if disks.len() > 1 && disks.iter().sum::<usize>() < SEGMENTS_MAX {
+            if !disks.is_empty() && disks.iter().sum::<usize>() < SEGMENTS_MAX {
                 let line = format!("disk add {} /disks/{}", node.machine.name, self.new_number());
                 self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
             }
