@@ -20,6 +20,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(class_stays_in_its_datacenters, shape(3, 1), ClassDatacentersIgnored),
         scenario!(class_survives_a_rebuild_and_a_removal, shape(4, 1).code([1, 0, 0])),
         scenario!(class_of_a_forgotten_datacenter, shape(3, 2)),
+        scenario!(class_contains_the_home, shape(3, 1)),
+        scenario!(class_changed_on_both_sides_of_a_cut, shape(3, 1)),
         scenario!(class_chooses_its_disks, shape(2, 1)),
         scenario!(compression_is_invisible, shape(2, 1), CompressionGuessedFromBytes),
         scenario!(compression_waits_for_the_upgrade, shape(2, 1).with("node", "feature_level_max", 4)),
@@ -104,6 +106,31 @@ async fn class_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {
     expect_only_in(scene, &["dc-b"]).await?;
     scene.run("dc-b", "class set EU --datacenters dc-b,dc-c").await?;
     expect_only_in(scene, &["dc-b", "dc-c"]).await
+}
+
+async fn class_contains_the_home(scene: Scene<'_>) -> Result<()> {
+    begin_in(scene, "dc-a,dc-b").await?;
+    scene.run("dc-a", "bucket create other --home dc-c").await?;
+    for line in ["set bucket --home dc-c", "set other --class EU", "create third --class EU --home dc-c"] {
+        let refusal = scene.json("dc-a", &format!("bucket {line}")).await;
+        ensure!(mentions(&refusal, "stored only in dc-a, dc-b"), "{line}: {refusal}");
+    }
+    scene.run("dc-a", "bucket set bucket --home dc-b").await?;
+    scene.put("dc-c", "forwarded", SIZE + 1).await.map(drop)
+}
+
+/// The later change undoes the addition of dc-c, which has accepted an object meanwhile.
+async fn class_changed_on_both_sides_of_a_cut(scene: Scene<'_>) -> Result<()> {
+    begin_in(scene, "dc-a,dc-b").await?;
+    let cut = scene.cut_off(&scene.at("dc-c"))?;
+    scene.run("dc-c", "class set EU --datacenters dc-a,dc-b,dc-c").await?;
+    scene.put("dc-c", "during", SIZE + 1).await?;
+    scene.run("dc-a", "class set EU --compression off").await?;
+    scene.heal_links(cut)?;
+    scene.settle().await?;
+    scene.call("dc-c", put("after", SIZE + 2), 400).await?;
+    scene.forget("dc-a", "dc-c").await?;
+    scene.expect("dc-a,dc-b", "during", Some(SIZE + 1)).await
 }
 
 async fn class_chooses_its_disks(scene: Scene<'_>) -> Result<()> {

@@ -138,7 +138,8 @@ impl Datacenters {
             let (named, class) = (&class.settings.datacenters, &class.name);
             if named.contains(&id) && !named.iter().any(stays) {
                 waits_for.push(format!(
-                    "class {class} has no other datacenter: meridian class set {class} --datacenters {name},…"
+                    "class {class} has no other datacenter; run this in one that stays: meridian class set {class} \
+                     --datacenters {name},…"
                 ));
             }
         }

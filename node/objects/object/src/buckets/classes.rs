@@ -15,7 +15,7 @@ use meridian_index::{
 };
 use meridian_rows::{ObjectError, meta_error, unexpected};
 use meridian_types::{
-    BucketName, ClassId, FeatureLevel, LAYOUTS_LEVEL, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
+    BucketName, ClassId, DatacenterId, FeatureLevel, LAYOUTS_LEVEL, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
 };
 
 use super::Buckets;
@@ -168,9 +168,24 @@ impl Buckets {
     pub async fn set_default_class(&self, name: &BucketName, class: &str) -> Result<Arc<BucketRow>, ObjectError> {
         let (text, row) = (self.class_document(class).await?, self.bucket_row_linearizable(name).await?);
         if text.as_deref() != Self::default_class(&row) {
+            self.check_home(text.as_deref(), row.settings.home).await?;
             self.change_bucket(name, SettingChange::Document(DocumentKind::StorageClass, text)).await?;
         }
         self.bucket_row_linearizable(name).await
+    }
+
+    /// Refuses a home that could accept no write to a bucket with this default class.
+    pub(super) async fn check_home(&self, class: Option<&str>, home: Option<DatacenterId>) -> Result<(), ObjectError> {
+        let Some((name, home)) = class.zip(home) else { return Ok(()) };
+        match self.classes().await?.named(name).filter(|row| !row.settings.allows(home)) {
+            Some(row) => Err(refused(format!(
+                "the home {} could accept no writes, because class {name} is stored only in {}; choose one of these \
+                 as the home, or another class",
+                self.rows.name_of(home),
+                self.names_of(&row.settings).join(", ")
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Refuses a class that a client has named, unless it exists.

@@ -92,6 +92,7 @@ impl Buckets {
         if home.is_none() && row.home().is_none() {
             return Ok(row); // the bucket never had a home
         }
+        self.check_home(Self::default_class(&row), home).await?;
         let change = Operation::ChangeBucket { bucket: row.id, change: SettingChange::Home(home) };
         self.agree_on_home(name, row.id, home, change).await?;
         self.bucket_row_linearizable(name).await
@@ -111,6 +112,7 @@ impl Buckets {
             Some(row) => row.deletions,
             None => 0,
         };
+        self.check_home(settings.document(meridian_index::DocumentKind::StorageClass), settings.home).await?;
         let (id, home) = (BucketId::derive(name, deletions), settings.home);
         let create = Operation::CreateBucket { name: name.clone(), settings, owner: owner.to_owned() };
         let existed = match self.agree_on_home(name, id, home, create).await? {
