@@ -391,10 +391,15 @@ impl Cluster {
         let status = self.command(Some(node), "status").await;
         if status.as_ref().is_err_and(|text| text.contains("SEGMENTS SHARE DISKS")) {
             let listing = self.command_json(node, "disk list").await;
+            let rows = |list: &serde_json::Value| list.as_array().cloned().unwrap_or_default();
+            let count = |disks| rows(disks).iter().filter(|disk| disk["state"] == "active").count();
             let nodes = listing["nodes"].as_array().into_iter().flatten();
-            let disks: Vec<usize> = nodes.filter_map(|it| Some(it["disks"].as_array()?.len())).collect();
-            if !disks.is_empty() && disks.iter().sum::<usize>() < SEGMENTS_MAX {
-                let line = format!("disk add {} /disks/{}", node.machine.name, self.new_number());
+            let disks: Vec<_> = nodes.filter_map(|it| Some((count(&it["disks"]), it["node"].as_str()?))).collect();
+            // Segments are spread over the nodes first.
+            let each = SEGMENTS_MAX.div_ceil(disks.len().max(1));
+            let is_short = disks.iter().map(|(count, _)| each.min(*count)).sum::<usize>() < SEGMENTS_MAX;
+            if let Some((_, name)) = disks.iter().min().filter(|_| is_short) {
+                let line = format!("disk add {name} /disks/{}", self.new_number());
                 self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
             }
         }
