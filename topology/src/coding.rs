@@ -7,7 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use meridian_types::{DatacenterId, LayoutId, NodeId, Planted, Ratio, ReplicaCode, SegmentPlace, VolumeId};
+use meridian_types::{
+    Coding, DatacenterId, Layout, LayoutId, NodeId, Planted, Ratio, ReplicaCode, SegmentPlace, VolumeId,
+};
 
 use crate::repair::{RepairNode, Standing};
 
@@ -63,6 +65,10 @@ impl SegmentNode {
         !(self.node.lost || self.node.leaving || self.node.draining)
     }
 
+    pub fn is_up(&self) -> bool {
+        self.node.standing == Standing::Live && !self.node.lost
+    }
+
     fn takes(&self, size_bytes: u64) -> bool {
         let has_room = self.disks > 0 && self.node.free_bytes >= size_bytes.max(1);
         self.is_member() && self.node.standing == Standing::Live && has_room
@@ -70,6 +76,10 @@ impl SegmentNode {
 }
 
 pub type SegmentNodes = BTreeMap<NodeId, SegmentNode>;
+
+fn is_served(nodes: &SegmentNodes, place: &SegmentPlace) -> bool {
+    place.is_complete && nodes.get(&place.node).is_some_and(SegmentNode::is_up)
+}
 
 /// What the segments of one layout in one datacenter must survive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +105,24 @@ impl Tolerance {
     pub fn new(ratio: Ratio, code: ReplicaCode) -> Self {
         let racks = usize::from(code.other_racks());
         Self { parity: ratio.parity(), nodes: racks + usize::from(code.same_rack()), racks }
+    }
+
+    /// For the segments of `layout` in the datacenter `own`.
+    pub fn of(layout: &Layout, coding: &Coding, own: DatacenterId) -> Self {
+        let replaces_replicas = layout.volume.datacenter() == own && !layout.id.is_shared();
+        Self::new(coding.ratio, if replaces_replicas { coding.code } else { ReplicaCode::NONE })
+    }
+
+    /// Whether `node` must keep its file of a segment that is assigned to another node (old-segments-stay-usable).
+    /// That is so while the other node can't serve it, or shares more with the other segments than `node` does.
+    pub fn needs_old_file(self, nodes: &SegmentNodes, places: &[SegmentPlace], index: u8, node: NodeId) -> bool {
+        let Some(place) = places.iter().find(|it| it.index == index && it.node != node) else { return false };
+        // A segment that is being moved counts where its bytes are.
+        let others: Vec<NodeId> =
+            places.iter().filter(|it| it.index != index).filter_map(|it| it.holders().next()).collect();
+        let may_keep = nodes.get(&node).is_some_and(|it| it.is_member() && it.disks > 0);
+        let is_safer = self.crowding(nodes, &others, node) < self.crowding(nodes, &others, place.node);
+        !Planted::OldSegmentsUnused.is_enabled() && (!is_served(nodes, place) || (may_keep && is_safer))
     }
 
     /// Why these places do not survive what the replica code survives (never-weaker), if they don't.
@@ -189,9 +217,8 @@ pub fn plan_segment_moves(nodes: &SegmentNodes, layouts: &[RepairLayout], balanc
     for place in layouts.iter().flat_map(|layout| &layout.places).filter(|place| !place.is_complete) {
         *running.entry(place.node).or_default() += 1;
     }
-    let is_up = |node: &SegmentNode| node.node.standing == Standing::Live && !node.node.lost;
     let spare = |layout: &RepairLayout| {
-        let is_missing = |place: &&SegmentPlace| !place.is_complete || !nodes.get(&place.node).is_some_and(is_up);
+        let is_missing = |place: &&SegmentPlace| !is_served(&nodes, place);
         layout.tolerance.parity as isize - layout.places.iter().filter(is_missing).count() as isize
     };
     let mut layouts: Vec<(isize, &RepairLayout)> = layouts.iter().map(|layout| (spare(layout), layout)).collect();

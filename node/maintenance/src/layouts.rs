@@ -216,10 +216,9 @@ impl Conversions {
             summary.crowded_volumes += u64::from(record.coded().any(|(it, _)| counts(it) && is_crowded(it)));
             for (placed, coding) in record.coded() {
                 for place in &placed.places {
-                    let holder = if place.is_complete { Some(place.node) } else { place.former };
                     summary.segments += 1;
                     summary.segment_bytes += coding.segments[usize::from(place.index)].length;
-                    summary.missing_segments += u64::from(!holder.is_some_and(|node| control.is_live(node)));
+                    summary.missing_segments += u64::from(!place.holders().any(|node| control.is_live(node)));
                 }
             }
         }

@@ -234,10 +234,17 @@ impl Remnant {
 pub struct SegmentPlace {
     pub index: u8,
     pub node: NodeId,
-    /// The last node that had the segment. It keeps its file until `node` has one.
+    /// Another node that has the segment, and keeps it while it is needed (old-segments-stay-usable).
     pub former: Option<NodeId>,
     /// What `node` has last reported.
     pub is_complete: bool,
+}
+
+impl SegmentPlace {
+    /// The nodes that have the segment, according to their reports.
+    pub fn holders(&self) -> impl Iterator<Item = NodeId> {
+        self.is_complete.then_some(self.node).into_iter().chain(self.former)
+    }
 }
 
 /// A layout, with what this datacenter has done for it.
@@ -320,7 +327,7 @@ impl LayoutRecord {
     /// stays, because the record may be from a restored disk.
     pub fn gives_up(&self, id: LayoutId, index: u8, node: NodeId) -> bool {
         match self.layout(id) {
-            Some(placed) => placed.place(index).is_some_and(|place| place.node != node && place.is_complete),
+            Some(placed) => placed.place(index).is_some_and(|it| it.is_complete && !it.holders().any(|it| it == node)),
             None => self.is_dropped || id < self.released || self.cancelled.contains(&id),
         }
     }

@@ -200,6 +200,8 @@ pub enum Planted {
     NoRoomForCompaction,
     /// A node deletes a segment that has moved without probing the new file (verify-before-release).
     MovedSegmentNotProbed,
+    /// A node deletes or hides its file of a segment that was rebuilt elsewhere (old-segments-stay-usable).
+    OldSegmentsUnused,
 }
 
 impl Planted {
@@ -283,6 +285,7 @@ impl Planted {
         Planted::ConvertedDuringRepair,
         Planted::NoRoomForCompaction,
         Planted::MovedSegmentNotProbed,
+        Planted::OldSegmentsUnused,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.

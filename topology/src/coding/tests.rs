@@ -126,3 +126,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_old_file_is_needed_until_the_segments_are_spread_again() {
+    let (mut nodes, tolerance) = (nodes(&[(1, 1); 3]), Tolerance::new(ratio("2+1"), ReplicaCode::NONE));
+    let mut places = layout(1, tolerance, &[1, 3, 1].map(NodeId)).places;
+    let is_needed = |nodes: &_, places: &[_]| tolerance.needs_old_file(nodes, places, 2, NodeId(2));
+    assert!(is_needed(&nodes, &places));
+    places[0] = SegmentPlace { index: 0, node: NodeId(2), former: Some(NodeId(1)), is_complete: false };
+    assert!(is_needed(&nodes, &places), "the first node still has two segments");
+    (places[0].former, places[0].is_complete) = (None, true);
+    assert!(!is_needed(&nodes, &places));
+    nodes.entry(NodeId(1)).and_modify(|it| it.node.standing = Standing::Missed);
+    assert!(is_needed(&nodes, &places));
+}

@@ -46,6 +46,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(conversion_waits_for_a_repair, coded(1, 5), ConvertedDuringRepair),
         scenario!(full_disks_are_compacted, coded(1, 3), NoRoomForCompaction),
         scenario!(returning_segment_awaits_its_replacement, coded(1, 4), MovedSegmentNotProbed),
+        scenario!(returning_segment_relieves_a_crowded_node, coded(1, 3), OldSegmentsUnused),
+        scenario!(returning_segment_outlives_its_replacement, coded(1, 5)),
         scenario!(removal_warns_of_reassigned_segments, coded(1, 5)),
         scenario!(last_segments_are_not_given_up, coded(1, 1)),
         scenario!(blob_without_its_segments_still_exists, coded(1, 1)),
@@ -442,6 +444,44 @@ async fn returning_segment_awaits_its_replacement(scene: Scene<'_>) -> Result<()
     pass(40).await;
     ensure!(has_segment(scene, &holders[0]), "{name} has deleted its segment");
     scene.heal_links(cut)?;
+    expect_stored(scene, "dc-a", (3, 0)).await
+}
+
+/// The node that has got a second segment is destroyed before one of them has moved back.
+async fn returning_segment_relieves_a_crowded_node(scene: Scene<'_>) -> Result<()> {
+    let holders = begin_with_three_segments(scene).await?;
+    let name = &holders[0].machine.name;
+    scene.kill(name).await?;
+    expect_stored(scene, "dc-a", (4, 0)).await?;
+    let count = |node: &Node| files(scene, node).iter().filter(|path| is_segment(path)).count();
+    let crowded = holders.iter().max_by_key(|node| count(node)).expect("there are three");
+    pass(10).await;
+    let slow = scene.impair_links(&holders[..1], &holders[1..], true, Link { us_per_byte: 60, ..Link::default() })?;
+    scene.start(name);
+    pass(30).await;
+    ensure!(count(crowded) == 2, "a segment has moved back already");
+    scene.retire(std::slice::from_ref(crowded)).await?;
+    scene.heal_links(slow)?;
+    scene.expect_all(name, "key", SIZES).await?;
+    scene.run(name, &format!("node replace {} dc-a-4", crowded.machine.name)).await?;
+    scene.adopt_new_nodes()?;
+    expect_stored(scene, "dc-a", (3, 0)).await
+}
+
+/// While a node is down, the replacement of its segment and one more segment are lost.
+async fn returning_segment_outlives_its_replacement(scene: Scene<'_>) -> Result<()> {
+    let down = [begin_with_three_segments(scene).await?.remove(0)];
+    scene.hold(&down, Stop::Kill).await?;
+    expect_stored(scene, "dc-a", (4, 0)).await?;
+    pass(10).await;
+    let (others, kept) = (scene.nodes_except(&down), files(scene, &down[0]));
+    scene.hold(&others, Stop::Kill).await?;
+    let all = others.iter().flat_map(|node| files(scene, node).into_iter().map(move |path| (node, path)));
+    let mut segments: Vec<_> = all.filter(|(_, path)| is_segment(path)).collect();
+    segments.sort_by_key(|(_, path)| kept.iter().all(|it| it.file_name() != path.file_name()));
+    segments[..2].iter().try_for_each(|(node, path)| scene.simulator().disk(node.machine.number).remove(path))?;
+    scene.release(&scene.nodes());
+    scene.expect_all("dc-a", "key", SIZES).await?;
     expect_stored(scene, "dc-a", (3, 0)).await
 }
 

@@ -189,8 +189,7 @@ impl Conversions {
             return placed.layout.datacenters.iter().any(|id| self.shared.is_departing(*id) || !has_copy(id));
         }
         let remains = |node: NodeId| nodes.get(&node).is_some_and(|it| !it.node.lost);
-        let is_lost =
-            |it: &&SegmentPlace| !(if it.is_complete { Some(it.node) } else { it.former }).is_some_and(remains);
+        let is_lost = |it: &&SegmentPlace| !it.holders().any(remains);
         let has_other_copy = !is_released || own.is_none_or(|own| !own.mirrors.is_empty());
         // Without another copy, that succeeds once the operator has deleted the objects that can't be read.
         let may_succeed = has_other_copy || coding.built < self.local.control.compaction_requested();

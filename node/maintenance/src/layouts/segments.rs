@@ -2,15 +2,19 @@
 //! them between disks, and deletes those that are given up.
 //!
 //! Invariants: one worker both reports and deletes, so no report names a deleted file. A segment is deleted only if a
-//! current row gives it up (`rows-delete-files`), and while its replacement has all of its bytes.
+//! current row gives it up (`rows-delete-files`), and while its replacement has all of its bytes. Until then, the file
+//! of a segment that has moved away is offered to readers (`old-segments-stay-usable`).
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_control::LayoutChange;
 use meridian_replication::in_words;
-use meridian_types::{Planted, VolumeId};
+use meridian_topology::Tolerance;
+use meridian_types::{Planted, SegmentPlace, VolumeId};
 use meridian_volume::SegmentName;
 use meridian_workers::{Next, WorkError, Worker};
 
@@ -90,28 +94,46 @@ impl Worker for SegmentKeeper {
 impl Conversions {
     pub(super) fn segment_work(&self) -> SegmentWork {
         let (control, node, mut work) = (&self.local.control, self.local.node(), SegmentWork::default());
-        let (records, mut missing) = (control.all_layouts(), Vec::new());
+        let (records, mut missing, mut kept) = (control.all_layouts(), Vec::new(), BTreeSet::new());
+        let (files, nodes) = (self.volumes.segments(), LazyCell::new(|| control.segment_nodes()));
+        let stored: BTreeMap<SegmentName, bool> = files.iter().map(|it| (it.name, !it.is_damaged)).collect();
         for (placed, coding) in records.values().flat_map(|record| record.coded()) {
             let (volume, id) = (placed.layout.volume, placed.layout.id);
             for place in placed.places.iter().filter(|place| place.node == node) {
                 let (index, name) = (place.index, SegmentName { volume, layout: id, index: place.index });
-                let is_complete = self.volumes.segment(name).is_some_and(|segment| !segment.is_damaged);
+                let is_complete = stored.get(&name) == Some(&true);
                 if is_complete != place.is_complete {
                     work.reports.push((volume, LayoutChange::Report { id, index, node, is_complete }));
                 }
                 if !is_complete {
-                    let holders = placed.places.iter().map(|it| if it.is_complete { Some(it.node) } else { it.former });
-                    let lost = holders.filter(|holder| !holder.is_some_and(|node| control.is_live(node))).count();
+                    let lost = placed.places.iter().filter(|it| !it.holders().any(|it| control.is_live(it))).count();
                     let urgency = Reverse(lost as isize - coding.ratio.parity() as isize);
                     missing.push((urgency, name, coding.segments[usize::from(index)].length));
                 }
+            }
+            let tolerance = Tolerance::of(&placed.layout, coding, self.local.own());
+            for &SegmentPlace { index, former: seen, .. } in placed.places.iter().filter(|place| place.node != node) {
+                let name = SegmentName { volume, layout: id, index };
+                let is_needed = || tolerance.needs_old_file(&nodes, &placed.places, index, node);
+                let former = match stored.get(&name) {
+                    Some(is_intact) if is_needed() => {
+                        kept.insert(name);
+                        let is_free = !seen.is_some_and(|other| control.is_live(other));
+                        if *is_intact && is_free { Some(node) } else { seen }
+                    }
+                    // The file may return with its disk.
+                    None if seen != Some(node) || (self.volumes.has_failed_disk() && is_needed()) => seen,
+                    _ => seen.filter(|other| *other != node),
+                };
+                work.reports
+                    .extend((former != seen).then_some((volume, LayoutChange::Former { id, index, seen, former })));
             }
         }
         missing.sort();
         work.missing = missing.into_iter().map(|(_, name, length)| (name, length)).collect();
         let is_obsolete =
             |it: &SegmentName| records.get(&it.volume).is_some_and(|record| record.gives_up(it.layout, it.index, node));
-        work.obsolete = self.volumes.segments().into_iter().map(|segment| segment.name).filter(is_obsolete).collect();
+        work.obsolete = stored.into_keys().filter(|name| is_obsolete(name) && !kept.contains(name)).collect();
         work
     }
 

@@ -58,12 +58,10 @@ pub(crate) fn plan(
             changes.push((*volume, LayoutChange::Confirm));
         }
         for (placed, coding) in record.coded() {
-            let id = placed.layout.id;
-            let code = if volume.datacenter() == own && !id.is_shared() { coding.code } else { ReplicaCode::NONE };
             layouts.push(RepairLayout {
                 volume: *volume,
-                id,
-                tolerance: Tolerance::new(coding.ratio, code),
+                id: placed.layout.id,
+                tolerance: Tolerance::of(&placed.layout, coding, own),
                 size_bytes: coding.segments.iter().map(|segment| segment.length).max().unwrap_or(0),
                 places: placed.places.clone(),
                 is_converting: !record.is_settled(),
@@ -71,10 +69,17 @@ pub(crate) fn plan(
         }
     }
     if !layouts.is_empty() && !registry.repair.paused {
-        for step in plan_segment_moves(&segment_nodes(registry, nodes), &layouts, balances) {
+        let nodes = segment_nodes(registry, nodes);
+        let is_up = |node: &NodeId| nodes.get(node).is_some_and(SegmentNode::is_up);
+        for step in plan_segment_moves(&nodes, &layouts, balances) {
             let SegmentMove { volume, id, index, from, to } = step;
             tracing::info!(%volume, index, %from, %to, "a segment moves to another node");
             changes.push((volume, LayoutChange::Move { id, index, from, to }));
+            // The move names `from` as the former holder, which must not hide one that can be read.
+            let former = registry.layouts[&volume].layout(id).and_then(|placed| placed.place(index)?.former);
+            if former.as_ref().is_some_and(is_up) && !is_up(&from) {
+                changes.push((volume, LayoutChange::Former { id, index, seen: Some(from), former }));
+            }
         }
     }
     changes

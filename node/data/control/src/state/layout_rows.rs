@@ -81,6 +81,13 @@ pub enum LayoutChange {
     },
     /// The owner has dropped the volume.
     Drop,
+    /// Names another node that has a segment, or none, unless the row no longer names `seen`.
+    Former {
+        id: LayoutId,
+        index: u8,
+        seen: Option<NodeId>,
+        former: Option<NodeId>,
+    },
 }
 
 /// The number of devices of a node that get new files.
@@ -182,6 +189,11 @@ fn apply(record: &mut LayoutRecord, own: DatacenterId, change: LayoutChange) {
             let former = if place.is_complete { Some(from) } else { place.former };
             *place = SegmentPlace { index, node: to, former: former.filter(|node| *node != to), is_complete: false };
             cancel(record);
+        }
+        LayoutChange::Former { id, index, seen, former } => {
+            if let Some(place) = place_mut(record, id, index).filter(|it| it.former == seen) {
+                place.former = former.filter(|node| *node != place.node);
+            }
         }
         LayoutChange::Drop => *record = dropped(record),
         LayoutChange::Cancel { .. } | LayoutChange::Confirm | LayoutChange::RemoveReplica { .. } => {}

@@ -211,7 +211,7 @@ impl Registry {
     pub(crate) fn needs(&self, node: NodeId) -> bool {
         let mut places = self.layouts.values().flat_map(|record| &record.layouts).flat_map(|placed| &placed.places);
         let is_former = |former: Option<NodeId>| former == Some(node) && !self.lost_nodes.contains(&node);
-        places.any(|place| place.node == node || is_former(place.former))
+        places.any(|place| place.node == node || (!place.is_complete && is_former(place.former)))
             || self.replaced_files.iter().any(|file| file.node == node)
             || self.mirrors.values().any(|holder| *holder == node)
             || self.copies.values().any(|copy| copy.to == node || copy.replaces == node)

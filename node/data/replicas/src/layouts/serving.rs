@@ -75,7 +75,7 @@ impl Layouts {
             let datacenter = segment.ok_or_else(|| Refusal::Call("no such segment".to_owned()))?.datacenter;
             return self.call_datacenter(datacenter, request, data).await;
         };
-        let mut nodes: Vec<NodeId> = place.former.into_iter().chain([place.node]).collect();
+        let mut nodes: Vec<NodeId> = place.holders().chain((!place.is_complete).then_some(place.node)).collect();
         if nodes.len() > 1 {
             nodes.sort_by_key(|node| !self.is_up(*node));
         }

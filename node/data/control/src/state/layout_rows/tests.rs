@@ -62,6 +62,18 @@ fn a_written_layout_is_never_cancelled_and_waits_for_every_holder() {
 }
 
 #[test]
+fn a_former_holder_keeps_its_file_until_it_withdraws() {
+    let (id, old) = (layout(1).id, NodeId(4));
+    let former = |seen, former| LayoutChange::Former { id, index: 0, seen, former };
+    let gives_up = |changes| after(changes).gives_up(id, 0, old);
+    assert!(gives_up(Vec::new()) && !gives_up(vec![former(None, Some(old))]));
+    assert!(!gives_up(vec![former(None, Some(old)), former(None, Some(NodeId(5)))]));
+    assert!(gives_up(vec![former(None, Some(old)), former(Some(old), None)]));
+    let command = Command::Layouts(vec![(volume(), former(None, Some(old)))]).encode();
+    assert_eq!(command[..command.len() - 4], [0x0d, 1, 0x23, 1, 0x81, 6, 0x0b, 0, 1, 9, 0, 0, 1, 4]);
+}
+
+#[test]
 fn golden_bytes() {
     let (id, node, disks) = (layout(1).id, NODES[0], NodeDisks { node: NODES[1], count: 4 });
     let files = || Layout { coding: None, ..layout(2) };
