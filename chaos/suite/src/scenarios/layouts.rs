@@ -449,7 +449,9 @@ async fn returning_segment_awaits_its_replacement(scene: Scene<'_>) -> Result<()
 
 /// The node that has got a second segment is destroyed before one of them has moved back.
 async fn returning_segment_relieves_a_crowded_node(scene: Scene<'_>) -> Result<()> {
-    let holders = begin_with_three_segments(scene).await?;
+    let mut holders = begin_with_three_segments(scene).await?;
+    // The first segment of a crowded node moves, so the one that returns must have the last.
+    holders.sort_by_key(|node| !files(scene, node).iter().any(|path| path.to_string_lossy().ends_with(".2.segment")));
     let name = &holders[0].machine.name;
     scene.kill(name).await?;
     expect_stored(scene, "dc-a", (4, 0)).await?;
