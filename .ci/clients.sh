@@ -13,6 +13,11 @@ command -v python3 >/dev/null && python3 -c 'import venv, ensurepip' 2>/dev/null
 for name in s3cmd rclone restic litmus git gcc make rsync vim fio; do
     command -v "$name" >/dev/null || missing+=("$name")
 done
+[ -x /usr/sbin/nats-server ] || missing+=(nats-server)
+[ -x /usr/sbin/slapd ] || missing+=(slapd)
+command -v ldapmodify >/dev/null || missing+=(ldap-utils)
+command -v npm >/dev/null || missing+=(npm)
+command -v openssl >/dev/null || missing+=(openssl)
 install_packages() { # The arguments are names of Debian packages.
     local sudo=""
     [ "$(id -u)" = 0 ] || sudo="sudo -n"
@@ -47,6 +52,16 @@ export PATH="$PATH:$MERIDIAN_CACHE/stores/terraform/bin"
 if ! command -v terraform >/dev/null &&
     ! micromamba create -y -q -p "$MERIDIAN_CACHE/stores/terraform" -c conda-forge terraform >/dev/null 2>&1; then
     echo "warning: could not install terraform with micromamba; its example is skipped" >&2
+fi
+export PATH="$PATH:$MERIDIAN_CACHE/stores/vault/bin"
+if ! command -v vault >/dev/null &&
+    ! micromamba create -y -q -p "$MERIDIAN_CACHE/stores/vault" -c conda-forge vault >/dev/null 2>&1; then
+    echo "warning: could not install vault with micromamba; the tests of an external KMS are skipped" >&2
+fi
+export OIDC_MODULES="$MERIDIAN_CACHE/stores/oidc-provider-8.8.1"
+if [ ! -d "$OIDC_MODULES/node_modules/oidc-provider" ] &&
+    ! npm install --silent --ignore-scripts --prefix "$OIDC_MODULES" oidc-provider@8.8.1; then
+    echo "warning: could not install oidc-provider with npm; the tests of OpenID Connect are skipped" >&2
 fi
 # The web console is tested in a real browser, and its code is type-checked with tsc.
 if ! command -v chromium >/dev/null || ! command -v tsc >/dev/null; then

@@ -46,7 +46,7 @@ pub use event_delivery::{
 };
 pub use exposure::{Exposed, HeldCopies, HoldingReport, RebuildReport, Sequences, exposed};
 pub use finished_reads::FinishedReads;
-pub use log::{LogEntry, LogHead};
+pub use log::{LogEntry, LogHead, RequestKind, Requester};
 pub use loss_budget::{Acknowledgement, KnownCopy, LossBudget, LossBudgetError, WhenUnreachable, WhenUnreachableError};
 pub use pressure::{LAG_MS_FREE, Turn, WriteDelay, WritePressure};
 pub use pull::{PullDecision, PullRefusal, decide_pull};

@@ -10,6 +10,8 @@
 //! Invariants: encoding is a function of the entry alone; bytes that fail the checksum or have trailing data are
 //! refused.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use meridian_types::{
     EntryHash, Incarnation, LogPosition, RecordError, RecordKind, Sequence, Stamp, Timestamp, TraceContext,
@@ -24,6 +26,27 @@ const LOG_ENTRY_VERSION: u8 = 1;
 /// The version of the durable form with a trace context at the end. It is written only when all nodes understand it
 /// (feature level 2 and later).
 const TRACED_ENTRY_VERSION: u8 = 2;
+/// The versions with a `Requester` at the end, without and with a trace context before it. From feature level 7 on.
+const REQUESTED_ENTRY_VERSION: u8 = 3;
+const NEWEST_ENTRY_VERSION: u8 = 4;
+
+/// The request that has caused a mutation, for its event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Requester {
+    pub kind: RequestKind,
+    /// The id of the user or session. `None` for a request without a signature.
+    pub principal: Option<String>,
+    pub address: Option<IpAddr>,
+    pub request_id: String,
+}
+
+/// Distinguishes requests that write the same mutation. Discriminants are on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RequestKind {
+    Other,
+    Form,
+    Copy,
+}
 
 /// One mutation in the log of its origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,29 +66,40 @@ pub struct LogEntry {
     /// shows whether this field is present.
     #[serde(skip)]
     pub trace: Option<TraceContext>,
+    /// Present if the bucket had event rules. The version of the record shows that too.
+    #[serde(skip)]
+    pub requester: Option<Box<Requester>>,
 }
 
 impl LogEntry {
     pub fn encode(&self) -> Vec<u8> {
-        match self.trace {
-            None => encode_record(RecordKind::LogEntry, LOG_ENTRY_VERSION, self),
-            Some(trace) => encode_record(RecordKind::LogEntry, TRACED_ENTRY_VERSION, &(self, trace)),
+        let kind = RecordKind::LogEntry;
+        match (self.trace, &self.requester) {
+            (None, None) => encode_record(kind, LOG_ENTRY_VERSION, self),
+            (Some(trace), None) => encode_record(kind, TRACED_ENTRY_VERSION, &(self, trace)),
+            (None, Some(requester)) => encode_record(kind, REQUESTED_ENTRY_VERSION, &(self, requester)),
+            (Some(trace), Some(requester)) => encode_record(kind, NEWEST_ENTRY_VERSION, &(self, trace, requester)),
         }
     }
 
     /// # Errors
     /// The bytes are not a valid entry. The error names the check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        if !Self::is_traced(bytes) {
-            return decode_record(RecordKind::LogEntry, TRACED_ENTRY_VERSION, bytes);
+        fn read<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
+            decode_record(RecordKind::LogEntry, NEWEST_ENTRY_VERSION, bytes)
         }
-        let (entry, trace): (Self, TraceContext) = decode_record(RecordKind::LogEntry, TRACED_ENTRY_VERSION, bytes)?;
-        Ok(Self { trace: Some(trace), ..entry })
+        let (entry, trace, requester) = match bytes.get(1).copied() {
+            Some(TRACED_ENTRY_VERSION) => read(bytes).map(|(entry, trace)| (entry, Some(trace), None))?,
+            Some(REQUESTED_ENTRY_VERSION) => read(bytes).map(|(entry, requester)| (entry, None, Some(requester)))?,
+            Some(NEWEST_ENTRY_VERSION) => read(bytes).map(|(entry, trace, it)| (entry, Some(trace), Some(it)))?,
+            _ => return read(bytes),
+        };
+        Ok(Self { trace, requester, ..entry })
     }
 
     /// Whether an encoded entry has a trace context, without decoding it.
     pub fn is_traced(bytes: &[u8]) -> bool {
-        bytes.get(1) == Some(&TRACED_ENTRY_VERSION)
+        matches!(bytes.get(1), Some(&(TRACED_ENTRY_VERSION | NEWEST_ENTRY_VERSION)))
     }
 
     /// The position of the entry without its hash.
@@ -117,6 +151,7 @@ mod tests {
             cursors: [(dc(1), at(1, 128)), (dc(3), at(2, 1))].into_iter().collect(),
             mutation: Bytes::from_static(b"mutation"),
             trace: None,
+            requester: None,
         }
     }
 
@@ -142,6 +177,19 @@ mod tests {
         assert_eq!(hex, GOLDEN_TRACED);
         assert_eq!(LogEntry::decode(&encoded).unwrap(), traced);
         assert!(LogEntry::is_traced(&encoded) && !LogEntry::is_traced(&golden().encode()));
+    }
+
+    #[test]
+    fn a_requester_is_encoded_after_the_trace_context() {
+        let (principal, address, request_id) = (Some("u".to_owned()), Some([10, 0, 0, 1].into()), "R".to_owned());
+        let requester = Some(Box::new(Requester { kind: RequestKind::Copy, principal, address, request_id }));
+        for (version, trace) in [(3, None), (4, Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] }))] {
+            let entry = LogEntry { trace, requester: requester.clone(), ..golden() };
+            let (encoded, plain) = (entry.encode(), LogEntry { trace, ..golden() }.encode());
+            let added = [2, 1, 1, b'u', 1, 0, 10, 0, 0, 1, 1, b'R'];
+            assert_eq!(encoded[..encoded.len() - 4], [&[2, version], &plain[2..plain.len() - 4], &added].concat());
+            assert_eq!((LogEntry::decode(&encoded).unwrap(), LogEntry::is_traced(&encoded)), (entry, version == 4));
+        }
     }
 
     #[test]
@@ -171,6 +219,7 @@ mod tests {
                     .collect(),
                 mutation: Bytes::from(mutation),
                 trace: trace.map(|(trace, span)| TraceContext { trace, span }),
+                requester: None,
             }
         }
     }

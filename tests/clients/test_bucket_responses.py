@@ -187,7 +187,7 @@ def test_a_lifecycle_returns_its_minimum_object_size(s3, raw, bucket):
         b"<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
     )
     response = raw("PUT", f"/{bucket}?lifecycle", {"x-amz-transition-default-minimum-object-size": "tiny"}, document)
-    assert (response.status, response.code) == (400, "InvalidArgument")
+    assert (response.status, response.code) == (400, "InvalidRequest")
 
 
 class TestPolicyStatus:

@@ -31,6 +31,7 @@ DATACENTERS = ["dc-a", "dc-b", "dc-c"]
 # How long the page may take to show something, in milliseconds. A slow machine must not fail the tests.
 DEADLINE = 60_000
 NARROW = {"width": 360, "height": 740}
+PAGES = {"Replication": "Links", "Overview": "Capacity", "Objects": "Buckets", "Cluster": "Nodes", "Access": "Users"}
 
 
 @pytest.fixture(scope="module")
@@ -51,8 +52,8 @@ def browser():
 class Console:
     """A tab with the console of one datacenter. The test fails if the page reports an error or calls another host."""
 
-    def __init__(self, browser, rest, **options):
-        self.rest, self.problems = rest, []
+    def __init__(self, browser, rest, also="data:", **options):
+        self.rest, self.also, self.problems = rest, also, []
         self.context = browser.new_context(accept_downloads=True, **options)
         self.context.set_default_timeout(DEADLINE)
         self.page = self.context.new_page()
@@ -69,7 +70,7 @@ class Console:
             self.problems.append(message.text)
 
     def check(self, request):
-        if not request.url.startswith((self.rest, "data:", "blob:")):
+        if not request.url.startswith((self.rest, self.also, "data:", "blob:")):
             self.problems.append(f"a request to {request.url}")
 
     def sign_in(self, access_key, secret_key):
@@ -129,6 +130,10 @@ def test_every_datacenter_shows_the_replication_state_of_the_cluster(console, cl
     for name in DATACENTERS:
         one = console(rest=cluster.datacenters[name]["rest"])
         one.heading(re.compile("Every datacenter has everything up to"))
+        expect(one.page.locator(".map .site.ok")).to_have_count(3)
+        expect(one.page.locator(".map .link")).to_have_count(3)
+        expect(one.page.locator(".figure", has_text=re.compile(r"dc-.*iB free"))).to_have_count(3)
+        one.open("Replication")
         cells = one.page.locator(".matrix .cell")
         expect(cells).to_have_count(6)
         expect(one.page.locator(".tile")).to_have_count(3)
@@ -261,8 +266,9 @@ def test_commands_for_nodes_are_offered(console):
 
 
 def test_disks_and_classes_are_changed_with_buttons(console, cluster):
-    disk = cluster.directory / "second-disk"
+    disk, far = cluster.directory / "second-disk", cluster.directory / "far-disk"
     disk.mkdir()
+    far.mkdir()
     one = console()
     one.open("Cluster")
     one.press("Add a disk")
@@ -276,6 +282,15 @@ def test_disks_and_classes_are_changed_with_buttons(console, cluster):
         one.press("Change", one.row(disk.name))
         one.press(button, one.dialog())
     expect(one.row(disk.name)).to_have_count(0)
+
+    one.press("Add a disk in dc-b")
+    one.dialog().get_by_label("Directory").fill(str(far))
+    one.press("Add", one.dialog())
+    for state, button in [("active", "Drain"), ("drained", "Remove")]:
+        expect(one.row(far.name)).to_contain_text(re.compile(f"dc-b-1.*{state}"))
+        one.press("Change", one.row(far.name))
+        one.press(button, one.dialog())
+    expect(one.row(far.name)).to_have_count(0)
 
     one.press("New class")
     one.dialog().get_by_label("Name").fill("EUROPE")
@@ -335,6 +350,32 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     console(keys=(access_key, secret_key)).heading("Buckets")
 
 
+def test_the_overview_shows_rates_of_requests_and_errors(console, s3):
+    one = console()
+    refused = one.page.locator(".figure", has_text="Refused").locator(".large")
+    expect(refused).to_be_visible()
+    for _ in range(20):
+        with pytest.raises(s3.exceptions.ClientError):
+            s3.head_bucket(Bucket="missing")
+    expect(refused).to_have_text(re.compile(r"[1-9].* /s"))
+    expect(one.page.locator(".figure", has_text="Failed").locator(".large")).to_have_text("0.0 /s")
+
+
+def test_providers_are_added_and_removed_with_buttons(console, cluster):
+    one = console()
+    one.open("Access")
+    one.press("New provider")
+    one.dialog().get_by_label("Issuer").fill("https://login.example")
+    one.dialog().get_by_label("Claim with groups").fill("groups")
+    one.dialog().get_by_label("Clients").fill("app")
+    one.press("Save", one.dialog())
+    expect(one.row("login.example")).to_contain_text("claims and roles")
+    assert json.loads(cluster.cli("sso", "list", "--json"))[0]["settings"]["client_ids"] == ["app"]
+    one.press("Remove", one.row("login.example"))
+    one.press("Remove", one.dialog())
+    expect(one.row("login.example")).to_have_count(0)
+
+
 def test_html_objects_cannot_read_the_credentials_of_the_console(console, cluster, clients):
     s3, bucket = clients("admin"), fresh_name()
     s3.create_bucket(Bucket=bucket)
@@ -374,7 +415,7 @@ def test_requests_are_signed_where_browsers_have_no_webcrypto(console, cluster):
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_pages_fit_a_phone_and_are_used_by_keyboard(console, scheme):
     one = console(viewport=NARROW, color_scheme=scheme)
-    for page, heading in [("Replication", "Links"), ("Objects", "Buckets"), ("Cluster", "Nodes"), ("Access", "Users")]:
+    for page, heading in PAGES.items():
         link = one.page.get_by_role("link", name=page, exact=True)
         link.focus()
         one.page.keyboard.press("Enter")
@@ -395,6 +436,10 @@ def test_a_network_failure_and_the_recovery_are_shown(browser, console, tmp_path
         separate.processes["dc-c"].send_signal(signal.SIGSTOP)
         try:
             one.heading(re.compile("dc-a (and dc-b )?can't reach dc-c since"))
+            expect(one.page.locator(".map .link.bad")).to_have_count(2)
+            expect(one.page.locator(".figure", has_text="dc-c")).to_contain_text("unknown")
+            picture(one, "console-overview-cut")
+            one.open("Replication")
             expect(one.page.get_by_role("status").first).to_contain_text("Check that the nodes of dc-c run")
             expect(one.row("dc-a → dc-c")).to_contain_text("cut off")
             unknown = re.compile("amount unknown: any writes that it accepted after .* would be lost")
@@ -435,6 +480,10 @@ def test_every_node_of_a_healthy_datacenter_shows_that_it_works(console, cluster
             one = console(keys=(ready["access_key"], ready["secret_key"]), rest=node["rest"])
             one.open("Cluster")
             one.heading("dc-a works. All 4 nodes run.")
+        for button, state in [("Drain", "is emptied"), ("Use again", "runs")]:
+            one.press("Change", one.row("dc-a-3"))
+            one.press(button, one.dialog())
+            expect(one.row("dc-a-3")).to_contain_text(state)
         for process in processes[:2]:
             process.kill()
         one.heading(re.compile("partitions? can't be written now"))
@@ -484,7 +533,9 @@ def test_an_import_is_shown_with_its_rate_and_time_left(console, cluster, tmp_pa
         words = ["--from", source["s3"], "--access-key", keys[0], "--secret-key", keys[1], "--bandwidth", "100KiB"]
         cluster.cli("import", "start", bucket, *words)
         stack.callback(cluster.cli, "import", "cut-over", bucket, "--without-source")
-        row = console().row(bucket)
+        one = console()
+        one.open("Replication")
+        row = one.row(bucket)
         expect(row.locator("[data-label='Rate']")).to_contain_text(re.compile(r"KiB/s"))
         expect(row.locator("[data-label='Time left']")).to_contain_text(re.compile(r"\d"))
 
@@ -500,7 +551,8 @@ def test_the_sources_have_correct_types():
 def picture(one, name):
     if os.environ.get("SCREENSHOTS") == "1":
         IMAGES.mkdir(exist_ok=True)
-        one.page.screenshot(path=IMAGES / f"{name}.png")
+        one.page.evaluate("scrollTo(0, 0)")
+        one.page.screenshot(path=IMAGES / f"{name}.png", full_page="overview" in name or "bucket" in name)
 
 
 @pytest.mark.pictures
@@ -511,11 +563,38 @@ def test_pictures_for_the_documents(console, clients):
     for size in (2, 3):
         s3.put_object(Bucket="photos", Key="2026/beach.jpg", Body=os.urandom(size * MIB), ContentType="image/jpeg")
     one = console(viewport={"width": 1200, "height": 800})
-    pages = {"replication": "Links", "objects": "Buckets", "cluster": "Nodes", "access": "Users"}
-    for name, heading in pages.items():
-        one.open(name.capitalize())
+    for name, heading in PAGES.items():
+        one.open(name)
         one.heading(heading)
-        picture(one, f"console-{name}")
+        if name == "Overview":
+            for _ in range(150):
+                s3.head_bucket(Bucket="photos")
+                one.page.wait_for_timeout(100)
+        picture(one, f"console-{name.lower()}")
     one.page.goto(f"{one.rest}/ui#/object/photos/{'2026/beach.jpg'.replace('/', '%2F')}")
     one.heading("Where it is")
     picture(one, "console-object")
+
+
+def test_a_saved_form_widens_no_policy_and_a_refused_deletion_keeps_the_objects(console, s3, bucket):
+    resource = f"arn:aws:s3:::{bucket}"
+    read = {"Sid": "ConsolePublicRead", "Effect": "Allow", "Action": "s3:GetObject", "Resource": f"{resource}/open/*"}
+    deny = {"Effect": "Deny", "Action": "s3:DeleteBucket", "Resource": resource}
+    policy = {"Statement": [{**statement, "Principal": "*"} for statement in [read, deny]]}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+    s3.put_object(Bucket=bucket, Key="kept")
+    one = console(keys=KEYS["ann"])
+    one.open(bucket)
+    one.open("Settings")
+    one.press("Change access")
+    expect(one.dialog().get_by_label("Everyone")).not_to_be_checked()
+    one.press("Save", one.dialog())
+    expect(one.dialog()).to_have_count(0)
+    assert json.loads(s3.get_bucket_policy(Bucket=bucket)["Policy"]) == policy
+    one.press("Delete the bucket")
+    one.dialog().get_by_label("Also delete").check()
+    one.dialog().get_by_label("to confirm").fill(bucket)
+    one.press("Delete the bucket", one.dialog())
+    expect(one.dialog().get_by_role("alert")).to_contain_text("Access Denied")
+    s3.head_object(Bucket=bucket, Key="kept")
+    s3.delete_bucket_policy(Bucket=bucket)

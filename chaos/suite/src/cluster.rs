@@ -78,6 +78,8 @@ pub struct Cluster {
     pub has_shrunk: Cell<bool>,
     /// Whether new nodes have the newest feature level, whatever the settings say.
     pub is_upgraded: Cell<bool>,
+    /// Whether a home was taken over, so that two datacenters may have evaluated the conditions of writes.
+    pub has_had_two_homes: Cell<bool>,
     began: Instant,
     /// The nodes that have not left.
     nodes: RefCell<Nodes>,
@@ -116,6 +118,7 @@ impl Cluster {
             clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
             is_upgraded: Cell::new(false),
+            has_had_two_homes: Cell::new(false),
             began,
             nodes,
             names,

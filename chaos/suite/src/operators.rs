@@ -108,6 +108,8 @@ impl<'o> Operator<'o> {
                 self.fail_disk(operation == Operation::LoseDisk, pause).await
             }
             Operation::MoveHome => self.move_home(&node).await,
+            Operation::TakeOverHome => self.take_over_home(pause).await,
+            Operation::ChangeOwner => self.change_owner().await,
             Operation::FlipBit => self.flip_bit().await,
             Operation::ServeWhileCutOff => self.serve_while_cut_off(pause).await,
             Operation::TrustStatus => self.trust_status().await,
@@ -137,6 +139,8 @@ impl<'o> Operator<'o> {
             Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout => is_newest,
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
+            Operation::TakeOverHome => is_newest && has_others && self.workloads.has(Workload::HomeRegisters),
+            Operation::ChangeOwner => is_newest,
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }
@@ -190,6 +194,31 @@ impl<'o> Operator<'o> {
             self.run(Some(to), &format!("bucket set {HOME_BUCKET} --home {}", to.datacenter.name)).await?;
         }
         Ok(())
+    }
+
+    /// Cuts the home off, and lets another datacenter take over while clients write on both sides.
+    async fn take_over_home(&mut self, pause: Duration) -> Result<()> {
+        let (cluster, others) = (self.cluster, self.outside());
+        let heir = Rc::clone(pick(&mut self.random, &others));
+        self.move_home(&Rc::clone(&self.node)).await?;
+        cluster.has_had_two_homes.set(true);
+        let cut = cluster.cut_off(&self.inside())?;
+        let line = format!("bucket set {HOME_BUCKET} --home {} --force", heir.datacenter.name);
+        // It is refused if the cut has left the last move unfinished, or if another fault gets in the way.
+        let outcome = cluster.command(Some(&heir), &line).await;
+        cluster.journal.count(if outcome.is_ok() { "home taken over" } else { "takeover refused" });
+        sleep(pause).await;
+        cluster.heal_links(cut)?;
+        self.run(Some(&heir), &line).await
+    }
+
+    /// The clients are administrators, so they keep their rights.
+    async fn change_owner(&mut self) -> Result<()> {
+        let (node, user) = (Rc::clone(&self.node), format!("owner-{}", self.cluster.new_number()));
+        if self.cluster.command(Some(&node), &format!("user create {user}")).await.is_err() {
+            return Ok(());
+        }
+        self.run(Some(&node), &format!("bucket set archive --owner {user}")).await
     }
 
     /// Restarts the nodes one at a time with the newest feature level, within about `lasts`.

@@ -90,13 +90,15 @@ pub enum Operation {
     UseClass,
     NameDatacenters,
     ChangeLayout,
+    TakeOverHome,
+    ChangeOwner,
 }
 
 impl Operation {
     /// Operations that affect each other. A seed takes its operations from one group, or from all.
     const GROUPS: [&[Self]; 6] = [
         &[Self::AddNode, Self::RemoveNode, Self::DrainNode, Self::ReplaceLostNode, Self::RestoreOldDisk],
-        &[Self::AddDatacenter, Self::RebuildDatacenter, Self::MoveHome, Self::RotateSecret],
+        &[Self::AddDatacenter, Self::RebuildDatacenter, Self::MoveHome, Self::RotateSecret, Self::ChangeOwner],
         &[
             Self::RemoveDatacenter,
             Self::ForgetDatacenter,
@@ -104,7 +106,7 @@ impl Operation {
             Self::UseClass,
             Self::NameDatacenters,
         ],
-        &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome],
+        &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome, Self::TakeOverHome],
         &[Self::TrustStatus, Self::FlipBit, Self::DrainNode],
         &[Self::AddDisks, Self::ReplaceDisks, Self::UnplugDisk, Self::LoseDisk, Self::UseClass],
     ];
@@ -232,8 +234,8 @@ impl Settings {
             Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
             Operation::Upgrade | Operation::RotateSecret => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
-            Operation::ChangeLayout => true,
-            Operation::NameDatacenters => self.datacenters > 1,
+            Operation::ChangeLayout | Operation::ChangeOwner => true,
+            Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
             }

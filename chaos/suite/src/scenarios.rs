@@ -1,6 +1,7 @@
 //! Named scenarios: scripts for faults that a seed has found, and for behaviour that takes long in real time. Unlike a
 //! seed, a script keeps its meaning when the code or the random plans change. Each ends with the checks of every run.
 
+mod audit;
 mod classes;
 mod clocks;
 mod datacenters;
@@ -49,7 +50,8 @@ use scenario;
 
 pub fn all() -> Vec<Scenario> {
     let of_clusters = [clocks::all, datacenters::all, disks::all, large::all, leases::all, links::all, nodes::all];
-    let of_data = [classes::all, imports::all, layouts::all, objects::all, reclaim::all, renames::all, webhooks::all];
+    let of_data =
+        [audit::all, classes::all, imports::all, layouts::all, objects::all, reclaim::all, renames::all, webhooks::all];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }
 

@@ -14,6 +14,7 @@ pub mod kms;
 pub mod mount;
 pub mod plan;
 pub mod secrets;
+pub mod sso;
 pub mod users;
 mod workload;
 
@@ -33,6 +34,7 @@ pub use import::ImportCommand;
 pub use kms::{KeyPlace, KmsCommand};
 use mount::MountArgs;
 pub use secrets::SecretsCommand;
+pub use sso::SsoCommand;
 pub use users::{BucketCommand, GroupCommand, KeyCommand, Limit, PolicyCommand, UserCommand};
 pub use workload::Workload;
 
@@ -120,6 +122,9 @@ pub enum Command {
     /// Manage storage classes: in which datacenters and on which disks objects are, and whether they are compressed.
     #[command(subcommand)]
     Class(classes::ClassCommand),
+    /// Manage single sign-on with OpenID Connect providers.
+    #[command(subcommand)]
+    Sso(SsoCommand),
     /// Manage the named keys that encrypt objects (SSE-KMS).
     #[command(subcommand)]
     Kms(KmsCommand),

@@ -146,15 +146,24 @@ impl AdminClient {
 
     /// The body of the response to an unsigned GET, if its status is 200.
     async fn text(&self, uri: String, deadline: Duration) -> Option<String> {
-        let response = self.http.call(Request::get(uri).body(Bytes::new()).ok()?, deadline).await.ok()?;
+        self.text_of(Request::get(uri).body(Bytes::new()).ok()?, deadline).await
+    }
+
+    async fn text_of(&self, request: Request<Bytes>, deadline: Duration) -> Option<String> {
+        let response = self.http.call(request, deadline).await.ok()?;
         (response.status() == StatusCode::OK).then(|| String::from_utf8_lossy(response.body()).into_owned())
     }
 
-    /// Sends an unsigned GET to all endpoints, and returns each endpoint with its response body. The body is `None`
+    /// Sends a GET to all endpoints, and returns each endpoint with its response body. The body is `None`
     /// unless the endpoint responds with 200 in time.
     pub async fn texts(&self, path: &str) -> Vec<(String, Option<String>)> {
         let requests = self.endpoints.iter().map(|endpoint| async move {
-            (endpoint.clone(), self.text(format!("{endpoint}{path}"), ALIVE_DEADLINE).await)
+            let (request, payload) = (Request::get(format!("{endpoint}{path}")), PayloadHash::of(b""));
+            let text = match self.signer.sign(request, &PayloadClaim::Hash(payload), Bytes::new()) {
+                Ok(request) => self.text_of(request, ALIVE_DEADLINE).await,
+                Err(_) => None,
+            };
+            (endpoint.clone(), text)
         });
         futures::future::join_all(requests).await
     }

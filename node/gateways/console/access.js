@@ -4,6 +4,7 @@ import { address } from "./app.js";
 import { badge, copy, field, form, h, openDialog, section, table } from "./dom.js";
 import { date } from "./format.js";
 import { editQuota, usageOf } from "./objects.js";
+import { providerSection } from "./providers.js";
 
 const READ_ONLY = {
   Version: "2012-10-17",
@@ -22,7 +23,7 @@ const path = (...parts) => parts.map(encodeURIComponent).join("/");
 /**
  * Shows a warning above the page if other datacenters have not confirmed a change of rights.
  * @param {{ not_confirmed_by?: string[] } | null} done */
-function warnOfOldRights(done) {
+export function warnOfOldRights(done) {
   document.querySelector("body > .warning")?.remove();
   const names = (done?.not_confirmed_by ?? []).join(", ");
   if (!names) return;
@@ -393,6 +394,7 @@ async function overview(context) {
       ),
       h("button", { type: "button", onclick: createGroup }, "New group"),
     ),
+    await providerSection(context),
   ];
 }
 

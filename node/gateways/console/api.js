@@ -1,11 +1,13 @@
 // Requests to the node that served this page: its admin interface, and S3 below /ui/s3.
 
-import { Signer, encode, encodePath, queryText } from "./sign.js";
+import { Signer, encode, encodePath, queryText, sha256 } from "./sign.js";
 
 /** The path prefix of the S3 gateway. Signatures do not include this prefix. */
 const S3 = "/ui/s3";
 /** How long a request may take before it is given up, in milliseconds. */
 const DEADLINE = 30_000;
+/** How long a sign-in through a provider or the directory lasts, in seconds. */
+const SESSION_S = 8 * 3600;
 
 /** A failed request, with advice for the user. */
 export class RequestError extends Error {
@@ -63,6 +65,68 @@ export const all = (element, name) => element.children.filter((child) => child.n
  */
 export const textOf = (element, name) => all(element, name)[0]?.text ?? "";
 
+/**
+ * The text at the end of a path of names.
+ * @param {Element | null | undefined} element @param {...string} names @returns {string}
+ */
+export const textAt = (element, ...names) =>
+  names.length ? textAt(element && all(element, names[0])[0], ...names.slice(1)) : (element?.text ?? "");
+
+/**
+ * An element of a request, as XML. It is left out if its content is missing or false.
+ * @param {string} name @param {string | false | null | undefined | (string | false)[]} content Text, or elements.
+ */
+export function xml(name, content) {
+  if (content === null || content === undefined || content === false) return "";
+  const inner = Array.isArray(content)
+    ? content.filter(Boolean).join("")
+    : content.replace(/[<>&\r\n]/g, (char) => `&#${char.charCodeAt(0)};`);
+  return `<${name}>${inner}</${name}>`;
+}
+
+/**
+ * Turns a part of a response into XML again, so that a change keeps what the console does not know.
+ * @param {Element} element @returns {string}
+ */
+export const toXml = ({ name, text, children }) => xml(name, children.length ? children.map(toXml) : text);
+
+/** @param {string} text @returns {Promise<string>} Its SHA-256 in base64. */
+export const digest = async (text) => btoa(String.fromCharCode(...(await sha256(new TextEncoder().encode(text)))));
+
+/** @param {string} path @param {RequestInit} [options] */
+async function unsigned(path, options) {
+  const signal = /** @type {any} */ (AbortSignal).timeout(DEADLINE);
+  return fetch(path, { cache: "no-store", signal, ...options }).catch(() => {
+    throw new RequestError(0, "The node can't be reached.", "Check that it runs and that the network works.");
+  });
+}
+
+/**
+ * What the node tells everyone about signing in.
+ * @param {string} [path] @returns {Promise<any>}
+ */
+export async function signInFacts(path = "") {
+  const response = await unsigned("/ui/sign-in" + path);
+  const value = await response.json().catch(() => null);
+  if (!response.ok) throw new RequestError(response.status, value?.error ?? `HTTP ${response.status}`);
+  return value;
+}
+
+/**
+ * Gets temporary keys from STS.
+ * @param {Record<string, string>} fields @returns {Promise<Keys>}
+ */
+export async function temporaryKeys(fields) {
+  const body = new URLSearchParams({ Version: "2011-06-15", DurationSeconds: String(SESSION_S), ...fields });
+  const response = await unsigned(S3 + "/", { method: "POST", body });
+  const document = parseXml(await response.text());
+  if (!response.ok) throw new RequestError(response.status, textAt(document, "Error", "Message") || "It has failed.");
+  const part = (/** @type {string} */ name) => textAt(document.children[0], "Credentials", name);
+  return [part("AccessKeyId"), part("SecretAccessKey"), part("SessionToken"), Date.parse(part("Expiration"))];
+}
+
+/** @typedef {[accessKey: string, secretKey: string, token?: string, ends?: number]} Keys */
+
 /** @param {number} status */
 function adviceFor(status) {
   if (status === 403) return "Sign in with a key that may do this, or let an administrator change the policy.";
@@ -73,9 +137,11 @@ function adviceFor(status) {
 }
 
 export class Api {
-  /** @param {string} accessKey @param {string} secretKey */
-  constructor(accessKey, secretKey) {
-    this.signer = new Signer(accessKey, secretKey, location.host);
+  /** @param {string} accessKey @param {string} secretKey @param {string} [token] @param {number} [ends] */
+  constructor(accessKey, secretKey, token = "", ends = 0) {
+    this.signer = new Signer(accessKey, secretKey, location.host, token);
+    /** When the keys expire, in Unix milliseconds; 0: never. */
+    this.ends = ends;
     /** Whether the key may use the admin interface. */
     this.isAdmin = false;
   }
@@ -164,8 +230,43 @@ export class Api {
     const text = await response.text();
     const document = parseXml(text);
     // A long copy begins with 200 and reports its failure in the body.
-    if (!response.ok || document.name === "Error") throw s3Error(response.status, document);
-    return { document, headers: response.headers };
+    if (!response.ok || (method !== "GET" && document.name === "Error")) throw s3Error(response.status, document);
+    return { document, text, headers: response.headers };
+  }
+
+  /** The metrics of this node, as text. */
+  async metrics() {
+    const response = await this.#send("meridian", "GET", "/metrics", {});
+    if (!response.ok) throw new RequestError(response.status, "The metrics can't be read.", adviceFor(response.status));
+    return response.text();
+  }
+
+  /**
+   * Deletes up to 1000 objects or versions. Fails if any of them stays.
+   * @param {string} bucket @param {{key: string, version?: string}[]} objects
+   */
+  async deleteAll(bucket, objects) {
+    const items = objects.map(({ key, version }) => xml("Object", [xml("Key", key), xml("VersionId", version)]));
+    const body = xml("Delete", [xml("Quiet", "true"), ...items]);
+    const headers = { "x-amz-checksum-sha256": await digest(body), "x-amz-sdk-checksum-algorithm": "SHA256" };
+    const [kept, ...more] = all(
+      (await this.s3("POST", bucket, "", { delete: "" }, { body, headers })).document,
+      "Error",
+    );
+    if (!kept) return;
+    const others = more.length ? ` and ${more.length} more` : "";
+    throw new RequestError(403, `${textOf(kept, "Key")}${others} can't be deleted: ${textOf(kept, "Message")}`);
+  }
+
+  /**
+   * Like `link`, at the S3 port: other people need not reach the port of the console.
+   * @param {string} bucket @param {string} key @param {number} seconds
+   */
+  async sharedLink(bucket, key, seconds) {
+    const { s3_url: url, s3_port: port } = (await signInFacts()).addresses;
+    const { origin, host } = new URL(url ?? Object.assign(new URL(location.href), { port }));
+    const path = objectPath(bucket, key);
+    return `${origin}${path}?${await this.signer.presigned(path, {}, seconds, host)}`;
   }
 
   /**

@@ -4,12 +4,15 @@
 
 import { access } from "./access.js";
 import { Api, RequestError } from "./api.js";
+import { bucket } from "./bucket.js";
 import { cluster } from "./cluster.js";
-import { failure, field, form, h, update } from "./dom.js";
+import { failure, h, update } from "./dom.js";
 import { clock } from "./format.js";
 import { object } from "./object.js";
 import { objects } from "./objects.js";
+import { overview } from "./overview.js";
 import { replication } from "./replication.js";
+import { keysFromProvider, signInPage } from "./sign-in.js";
 
 /**
  * The context that is passed to every page.
@@ -31,7 +34,7 @@ import { replication } from "./replication.js";
 
 const SESSION = "meridian-key";
 /** @type {Record<string, Page>} */
-const PAGES = { replication, objects, object, cluster, access };
+const PAGES = { overview, replication, objects, object, bucket, cluster, access };
 
 const header = /** @type {HTMLElement} */ (document.getElementById("header"));
 const main = /** @type {HTMLElement} */ (document.getElementById("main"));
@@ -65,7 +68,7 @@ function decoded(text) {
 
 function route() {
   const [name, ...path] = location.hash.replace(/^#\/?/, "").split("/").map(decoded);
-  const first = api?.isAdmin ? "replication" : "objects";
+  const first = api?.isAdmin ? "overview" : "objects";
   const page = PAGES[name];
   return page && (api?.isAdmin || !page.forAdmins)
     ? { name, page, path }
@@ -89,7 +92,7 @@ function showHeader() {
       h("span", {}, where || "Meridian"),
     ),
     h("nav", { "aria-label": "Pages" }, links),
-    h("button.quiet", { type: "button", onclick: signOut, title: `Signed in as ${api?.signer.accessKey}` }, "Sign out"),
+    h("button.quiet", { type: "button", onclick: () => signOut(), title: `Key ${api?.signer.accessKey}` }, "Sign out"),
   );
   document.title = `${page.title} – Meridian`;
 }
@@ -97,6 +100,9 @@ function showHeader() {
 async function refresh() {
   clearTimeout(timer);
   if (!api) return;
+  if (api.ends && api.ends < Date.now() + api.signer.clockOffset) {
+    return signOut(new RequestError(403, "The session has ended.", "Sign in again."));
+  }
   const { page, path } = route();
   const current = visit;
   try {
@@ -150,10 +156,10 @@ function navigate() {
 
 /**
  * Finds out what a key may do.
- * @param {string} accessKey @param {string} secretKey
+ * @param {import("./api.js").Keys} keys
  */
-async function signIn(accessKey, secretKey) {
-  const candidate = new Api(accessKey, secretKey);
+async function signIn(keys) {
+  const candidate = new Api(...keys);
   try {
     const status = await candidate.get("replication/status");
     candidate.isAdmin = true;
@@ -162,79 +168,49 @@ async function signIn(accessKey, secretKey) {
     if (!(error instanceof RequestError) || error.status !== 403) throw error;
     // A key without the admin policy can still use S3, so the key is checked with an S3 request.
     await candidate.s3("GET", "").catch((refusal) => {
-      const isUnknown = ["InvalidAccessKeyId", "SignatureDoesNotMatch"].includes(refusal.code);
+      const isUnknown = ["InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken"].includes(refusal.code);
       if (!isUnknown) return;
       throw new RequestError(403, "The access key or the secret key is wrong.", "Copy both again, without spaces.");
     });
     where = "";
   }
   api = candidate;
-  sessionStorage.setItem(SESSION, JSON.stringify([accessKey, secretKey]));
+  sessionStorage.setItem(SESSION, JSON.stringify(keys));
 }
 
-function signOut() {
-  sessionStorage.removeItem(SESSION);
+/** @param {unknown} [reason] */
+function signOut(reason) {
+  sessionStorage.clear();
   api = null;
-  visit++;
   clearTimeout(timer);
   document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
   main.removeAttribute("aria-busy");
-  showSignIn();
+  main.replaceChildren();
+  return showSignIn(reason);
 }
 
-function showSignIn() {
+/** @param {unknown} [error] */
+async function showSignIn(error) {
+  const current = ++visit;
   header.hidden = true;
   document.title = "Sign in – Meridian";
-  const isOpen = !isSecureContext;
-  const fields = [
-    field("Access key", "accessKey", {
-      required: true,
-      autocomplete: "username",
-      spellcheck: "false",
-      autofocus: true,
-    }),
-    field("Secret key", "secretKey", { required: true, type: "password", autocomplete: "current-password" }),
-  ];
-  const enter = form(fields, "Sign in", async ({ accessKey, secretKey }) => {
-    await signIn(accessKey.trim(), secretKey.trim());
-    await navigate();
-  });
-  update(
-    main,
-    h(
-      "div.sign-in",
-      {},
-      h("img", { src: "/ui/icon.svg", alt: "", width: 48, height: 48 }),
-      h("h1", {}, "Meridian"),
-      enter,
-      h(
-        "p.note",
-        {},
-        "The administrator's keys are in ",
-        h("code", {}, "ready.json"),
-        ", which ",
-        h("code", {}, "meridian init"),
-        " has written. Other users see their buckets.",
-      ),
-      h("p.note", {}, "The secret key stays in this tab: it signs the requests here and is never sent."),
-      isOpen &&
-        h(
-          "p.warning",
-          {},
-          "This page came without TLS. An attacker in the network could change it and read the key: ",
-          "set up TLS, or use an SSH tunnel.",
-        ),
-    ),
-  );
-  /** @type {HTMLElement | null} */ (main.querySelector("input"))?.focus();
+  const page = await signInPage((keys) => signIn(keys).then(navigate), error);
+  if (current !== visit) return;
+  main.replaceChildren(page);
+  /** @type {HTMLElement | null} */ (main.querySelector("input, button"))?.focus();
 }
 
 async function start() {
+  try {
+    const keys = await keysFromProvider();
+    if (keys) sessionStorage.setItem(SESSION, JSON.stringify(keys));
+  } catch (error) {
+    return showSignIn(error);
+  }
   const stored = sessionStorage.getItem(SESSION);
   if (stored) {
     try {
-      const [accessKey, secretKey] = JSON.parse(stored);
-      await signIn(accessKey, secretKey);
+      await signIn(JSON.parse(stored));
     } catch (error) {
       if (!(error instanceof RequestError) || error.status === 403) sessionStorage.removeItem(SESSION);
       else {

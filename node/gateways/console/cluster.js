@@ -1,7 +1,8 @@
-// The nodes and volumes of the datacenter that serves this page, what it repairs, and the commands that change it.
+// The nodes and volumes of the datacenter that serves this page, what it repairs, and the disks of all datacenters.
 
-import { badge, command, h, openDialog, section, table } from "./dom.js";
+import { badge, command, confirmation, form, h, openDialog, section, table } from "./dom.js";
 import { count, counted, date, list, size, span } from "./format.js";
+import { disksOf, siteTables } from "./sites.js";
 import { allDisks, classTable, conversionTable, diskTable } from "./storage.js";
 
 const DAY = 864e5;
@@ -18,43 +19,57 @@ function freeName(nodes, datacenter) {
 /** @param {import("./app.js").Context} context @param {any} node @param {string} next */
 function change(context, node, next) {
   const isLive = node.gossip === "live";
-  const steps = [
-    [
-      "Replace it by a new machine",
-      isLive
-        ? "Its data moves first. Then the old node is removed."
-        : "It is given up as lost. Its data is copied from other nodes and datacenters.",
-      [`meridian node replace ${node.name} ${next}`],
-    ],
-    node.draining
-      ? ["Use it again", "New data is placed on it again.", [`meridian node drain ${node.name} --undo`]]
-      : [
-          "Empty it, for example before a longer maintenance",
-          "Its volumes move to other nodes. It stays a member.",
-          [`meridian node drain ${node.name}`],
-        ],
-    isLive
-      ? [
-          "Remove it",
-          "Its data moves to other nodes first. The second command does it.",
-          [`meridian node remove ${node.name} --dry-run`, `meridian node remove ${node.name}`],
-        ]
-      : [
-          "Give it up",
-          "Only if it never returns. What was stored only there is lost.",
-          [`meridian node remove --lost ${node.name}`],
-        ],
+  /** @param {string} text @param {string} path @param {any} body @param {import("./dom.js").Child} [fields] */
+  const act = (text, path, body, fields) => {
+    const send = async () => {
+      await context.api.admin("POST", path, {}, { node: node.name, ...body });
+      dialog.close();
+      await context.refresh();
+    };
+    return form(fields, text, send, fields ? "danger" : "primary");
+  };
+  /** @param {string} title @param {string} note @param {string[]} commands @param {Element} [action] */
+  const step = (title, note, commands, action) => [
+    h("h3", {}, title),
+    h("p.note", {}, note),
+    commands.map(command),
+    action,
   ];
-  openDialog(`Change ${node.name}`, () => [
+  const dialog = openDialog(`Change ${node.name}`, () => [
     isLive
       ? null
       : h("p", {}, badge("bad", "It does not run. Start it again first:"), command("sudo systemctl start meridian")),
-    steps.map(([title, note, commands]) => [
-      h("h3", {}, title),
-      h("p.note", {}, note),
-      /** @type {string[]} */ (commands).map(command),
-    ]),
-    h("p.note", {}, "Run them where ", h("code", {}, "meridian init"), " wrote the directory of the cluster."),
+    node.draining
+      ? step(
+          "Use it again",
+          "New data is placed on it again.",
+          [`meridian node drain ${node.name} --undo`],
+          act("Use again", "nodes/drain", { draining: false }),
+        )
+      : step(
+          "Empty it, for example before a longer maintenance",
+          "Its volumes move to other nodes. It stays a member.",
+          [`meridian node drain ${node.name}`],
+          act("Drain", "nodes/drain", { draining: true }),
+        ),
+    isLive
+      ? step(
+          "Remove it",
+          "Its data moves to other nodes first. The first command shows what would move.",
+          [`meridian node remove ${node.name} --dry-run`, `meridian node remove ${node.name}`],
+          act("Remove", "nodes/remove", { removal: "leave" }, confirmation(node.name)),
+        )
+      : step(
+          "Give it up",
+          "Only if it never returns. What was stored only there is lost. The first command shows what that is.",
+          [`meridian node remove --lost ${node.name} --dry-run`, `meridian node remove --lost ${node.name}`],
+          act("Give up", "nodes/remove", { removal: "lost" }, confirmation(node.name)),
+        ),
+    step(
+      "Replace it by a new machine",
+      "The command needs the key of the cluster's CA: run it where meridian init wrote the cluster's directory.",
+      [`meridian node replace ${node.name} ${next} --address HOST`],
+    ),
   ]);
 }
 
@@ -348,6 +363,8 @@ export const cluster = {
     ]);
     const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => partition.writable === false);
     const unreachable = status.unreachable_datacenters ?? [];
+    const isOther = (/** @type {any} */ it) => it.name !== status.datacenter && it.state !== "forgotten";
+    const others = await disksOf(api, (datacenters ?? []).filter(isOther));
     const down = nodes.filter((/** @type {any} */ node) => node.gossip !== "live");
     const disks = allDisks(status.disks);
     const problems = [
@@ -376,6 +393,7 @@ export const cluster = {
       section("Repair", null, repairs(repair, volumes), verified(repair.verification)),
       datacenters ? section("Datacenters", null, datacenterTable(datacenters, unreachable)) : null,
       status.disks ? section("Disks", null, diskTable(context, disks)) : null,
+      others.length ? section("Nodes and disks of other datacenters", null, siteTables(context, others)) : null,
       classes ? section("Storage classes", null, classTable(context, classes)) : null,
       status.layouts ? section("Erasure codes", null, conversionTable(context, status.layouts)) : null,
       section(

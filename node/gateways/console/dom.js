@@ -219,3 +219,41 @@ export function form(fields, action, send, kind = "primary") {
 /** @param {string} label @param {string} name @param {Record<string, any>} [attributes] @param {string} [note] */
 export const field = (label, name, attributes = {}, note) =>
   h("label", {}, h("span", {}, label), h("input", { name, ...attributes }), note ? h("small", {}, note) : null);
+
+/** @param {string} label @param {string} name @param {[string, string][]} options @param {string} now */
+export function choice(label, name, options, now) {
+  const items = options.map(([value, text]) => h("option", { value, selected: value === now }, text));
+  return h("label", {}, h("span", {}, label), h("select", { name }, items));
+}
+
+/** @param {string} label @param {string} name @param {boolean} [checked] */
+export const checkbox = (label, name, checked = false) =>
+  h("label.check", {}, h("input", { type: "checkbox", name, checked }), label);
+
+/** @param {string} text @param {() => unknown} onclick @param {string} [kind] Classes, such as `.small`. */
+export const button = (text, onclick, kind = "") => h(`button${kind}`, { type: "button", onclick }, text);
+
+/**
+ * A field that lets a form be sent only after the user has typed a name.
+ * @param {string} name
+ */
+export const confirmation = (name) =>
+  field(`Type ${name} to confirm`, "confirmed", {
+    required: true,
+    autocomplete: "off",
+    pattern: name.replace(/[.*+?^${}()|[\]\\]/g, "\\$&"),
+  });
+
+/**
+ * Opens a dialog with one form. After it was sent, the page is shown again.
+ * @param {{refresh: () => Promise<void>}} context @param {string} title @param {Child} fields @param {string} action
+ * @param {(fields: Record<string, string>) => Promise<unknown>} send @param {string} [kind]
+ */
+export function edit(context, title, fields, action, send, kind) {
+  const sent = (/** @type {() => void} */ close) => async (/** @type {Record<string, string>} */ values) => {
+    await send(values);
+    close();
+    await context.refresh();
+  };
+  openDialog(title, (close) => form(fields, action, sent(close), kind));
+}

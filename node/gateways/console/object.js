@@ -2,7 +2,7 @@
 
 import { RequestError, all, textOf } from "./api.js";
 import { encode, encodePath } from "./sign.js";
-import { badge, copy, field, form, h, openDialog, section, table } from "./dom.js";
+import { badge, copy, failure, field, form, h, openDialog, section, table } from "./dom.js";
 import { counted, date, size } from "./format.js";
 import { breadcrumbs } from "./objects.js";
 
@@ -10,6 +10,8 @@ const DAY = 86_400;
 /** The longest validity that S3 accepts for a presigned link. */
 const LINK_DAYS_MAX = 7;
 const VERSIONS_MAX = 100;
+/** How much of a text is shown, in bytes. */
+const PREVIEW_MAX = 64 << 10;
 
 /** @typedef {{id: string, size: number, at: number, etag: string, isLatest: boolean, isMarker: boolean}} Version */
 
@@ -41,6 +43,28 @@ async function download({ api }, bucket, key, version) {
   h("a", { href: await api.link(bucket, key, 3600, query), download: name }).click();
 }
 
+/**
+ * Shows a picture, a film or the start of a text. Markup is shown as text, so nothing in an object can run.
+ * @param {import("./app.js").Context} context @param {string} bucket @param {string} key @param {Headers} headers
+ */
+async function preview({ api }, bucket, key, headers) {
+  const [kind, length] = [headers.get("content-type")?.split("/")[0], Number(headers.get("content-length"))];
+  const start = async () => {
+    const range = { range: `bytes=0-${PREVIEW_MAX - 1}` };
+    const text = length ? (await api.s3("GET", bucket, key, {}, { headers: range })).text : "";
+    if (text.includes("\0")) return h("p.empty", {}, "This type has no preview. Download the object.");
+    return [h("pre", {}, text), length > PREVIEW_MAX && h("p.note", {}, `These are the first ${size(PREVIEW_MAX)}.`)];
+  };
+  const src = await api.link(bucket, key, 3600);
+  const content =
+    kind === "image"
+      ? h("img.preview", { src, alt: key })
+      : kind === "video" || kind === "audio"
+        ? h(`${kind}.preview`, { src, controls: true })
+        : await start().catch(failure);
+  openDialog(key, () => content);
+}
+
 /** @param {import("./app.js").Context} context @param {string} bucket @param {string} key */
 function share({ api }, bucket, key) {
   const result = h("div", {});
@@ -54,10 +78,11 @@ function share({ api }, bucket, key) {
     h(
       "p.note",
       {},
-      "Anybody with the link can read the object until it ends, if this address can be reached from there.",
+      "Anybody with the link can read the object until it ends.",
+      api.ends ? ` It ends with your session at the latest, ${date(api.ends)}.` : "",
     ),
     form(days, "Create the link", async (fields) => {
-      const link = await api.link(bucket, key, Number(fields.days) * DAY);
+      const link = await api.sharedLink(bucket, key, Number(fields.days) * DAY);
       const button = h("button.small", { type: "button", onclick: () => copy(link, button) }, "Copy");
       result.replaceChildren(h("div.command", {}, h("code", {}, link), button));
     }),
@@ -196,6 +221,7 @@ export const object = {
         {},
         h("h1", {}, last || key),
         head && act("Download", () => download(context, bucket, key), ".primary"),
+        head && act("Preview", () => preview(context, bucket, key, head.headers)),
         head && act("Share", () => share(context, bucket, key)),
         head && act("Delete", () => remove(context, bucket, key, isKept), ".danger"),
       ),

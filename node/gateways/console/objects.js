@@ -2,8 +2,9 @@
 
 import { all, textOf } from "./api.js";
 import { address } from "./app.js";
-import { badge, command, field, form, h, meter, openDialog, table } from "./dom.js";
-import { count, date, parseSize, size } from "./format.js";
+import { Settings, isPublic } from "./bucket.js";
+import { badge, button, command, edit, field, form, h, meter, openDialog, table } from "./dom.js";
+import { count, counted, date, parseSize, size } from "./format.js";
 import { chooseFiles, dropZone } from "./upload.js";
 
 const PAGE = 100;
@@ -16,6 +17,13 @@ let before = [];
 /** Identifies the listing that the tokens in `before` belong to. */
 let listed = "";
 let showsDeleted = false;
+/**
+ * The keys and folders that are marked in this listing.
+ * @type {Set<string>}
+ */
+const selected = new Set();
+/** The buckets that were opened by name in this tab. */
+const OPENED = "meridian-buckets";
 
 /** @param {any} usage @param {any} quota */
 export function usageOf(usage, quota) {
@@ -93,39 +101,95 @@ async function buckets(context) {
   const create = h("button.primary", { type: "button", onclick: () => createBucket(context) }, "New bucket");
   const head = h("div.row.title", {}, h("h1", {}, "Buckets"), create);
   if (!api.isAdmin) {
-    const { document } = await api.s3("GET", "");
-    const found = all(document, "Buckets").flatMap((list) => all(list, "Bucket"));
-    const rows = found.map((bucket) => [
-      link(textOf(bucket, "Name")),
-      date(Date.parse(textOf(bucket, "CreationDate"))),
-    ]);
-    return [head, table(["Name", "Created"], rows, "There is no bucket yet.")];
+    const listing = await api.s3("GET", "").catch(nullIfDenied);
+    const found = listing ? all(listing.document, "Buckets").flatMap((list) => all(list, "Bucket")) : [];
+    const created = new Map(found.map((it) => [textOf(it, "Name"), date(Date.parse(textOf(it, "CreationDate")))]));
+    /** @type {string[]} */
+    const opened = JSON.parse(sessionStorage.getItem(OPENED) ?? "[]");
+    const rows = [...new Set([...created.keys(), ...opened])].map((name) => [link(name), created.get(name) ?? "–"]);
+    const open = form(field("Bucket, or bucket/folder/", "place", { required: true }), "Open", async ({ place }) => {
+      const [name, ...folders] = place.trim().split("/");
+      await api.s3("GET", name, "", { "list-type": "2", prefix: folders.join("/"), delimiter: "/" });
+      sessionStorage.setItem(OPENED, JSON.stringify([...new Set([...opened, name])]));
+      context.go("objects", name, folders.join("/"));
+    });
+    return [
+      head,
+      table(["Name", "Created"], rows, listing ? "There is no bucket yet." : "Your policies allow no list of buckets."),
+      h("div.narrow", {}, open),
+    ];
   }
   /** @type {any[]} */
   const rows = await api.get("buckets");
+  // Only a policy or an ACL can make a bucket public.
+  const open = rows.filter((it) => ["policy", "acl"].some((name) => it.configurations.includes(name)));
+  await Promise.all(open.map(async (it) => (it.public = await isPublic(new Settings(context, it.name)))));
   return [
     head,
     table(
       ["Name", "Objects#", "Stored#", "Versions", "Writes", "Owner", ""],
       rows.map((bucket) => [
-        link(bucket.name),
+        [link(bucket.name), bucket.public ? [" ", badge("warn", "public")] : null],
         bucket.usage ? count(bucket.usage.objects) : "unknown",
         usageOf(bucket.usage, bucket.quota),
         bucket.versioning === "enabled" ? "kept" : bucket.versioning,
         bucket.home ? `only in ${bucket.home}` : "everywhere",
-        bucket.owner.length > 24 ? h("span", { title: bucket.owner }, `${bucket.owner.slice(0, 8)}…`) : bucket.owner,
-        h(
-          "button.small",
-          {
-            type: "button",
-            onclick: () => editQuota(context, `buckets/${encodeURIComponent(bucket.name)}`, bucket.quota),
-          },
-          "Quota",
-        ),
+        bucket.owner_name ?? h("span", { title: bucket.owner }, "a deleted user"),
+        h("a", { href: address("bucket", bucket.name), "aria-label": `Settings of ${bucket.name}` }, "Settings"),
       ]),
       "There is no bucket yet.",
     ),
   ];
+}
+
+/** @param {any} error */
+function nullIfDenied(error) {
+  if (error.code === "AccessDenied") return null;
+  throw error;
+}
+
+/**
+ * Deletes everything whose key begins with `prefix`.
+ * @param {import("./app.js").Context} context @param {string} bucket @param {string} prefix
+ * @param {boolean} withVersions @param {HTMLElement} progress Closing its dialog stops the work.
+ */
+export async function deleteBelow({ api }, bucket, prefix, withVersions, progress) {
+  for (let deleted = 0; ;) {
+    if (!progress.isConnected) throw new Error("Stopped.");
+    const { document } = await api.s3("GET", bucket, "", {
+      prefix,
+      [withVersions ? "versions" : "list-type"]: withVersions ? "" : "2",
+    });
+    const found = document.children.filter(({ name }) => ["Contents", "Version", "DeleteMarker"].includes(name));
+    if (!found.length) return;
+    const objects = found.map((it) => ({ key: textOf(it, "Key"), version: textOf(it, "VersionId") || undefined }));
+    await api.deleteAll(bucket, objects);
+    progress.textContent = `${count((deleted += objects.length))} are deleted${prefix ? ` in ${prefix}` : ""} …`;
+  }
+}
+
+/** @param {import("./app.js").Context} context @param {string} bucket @param {string[]} folders Those of the page. */
+function deleteSelected(context, bucket, folders) {
+  const [inner, files] = [true, false].map((is) => [...selected].filter((key) => folders.includes(key) === is));
+  const progress = h("p", { role: "status" });
+  const what = [files.length && counted(files.length, "object"), inner.length && counted(inner.length, "folder")];
+  const note = h("p", {}, "A folder is deleted with all that it contains. Only a bucket with versions can restore it.");
+  const send = async () => {
+    if (files.length)
+      await context.api.deleteAll(
+        bucket,
+        files.map((key) => ({ key })),
+      );
+    for (const prefix of inner) await deleteBelow(context, bucket, prefix, false, progress);
+    selected.clear();
+  };
+  edit(context, `Delete ${what.filter(Boolean).join(" and ")}?`, [note, progress], "Delete", send, "danger");
+}
+
+/** @param {import("./app.js").Context} context @param {string} bucket @param {string} parent */
+function createFolder(context, bucket, parent) {
+  const name = field("Name", "name", { required: true, autofocus: true, pattern: "(?!\\.\\.?$)[^\\/]+" });
+  edit(context, "New folder", name, "Create", ({ name }) => context.api.s3("PUT", bucket, `${parent}${name}/`));
 }
 
 /** @param {string} bucket */
@@ -195,17 +259,37 @@ async function page(context, bucket, prefix) {
 /** @param {import("./app.js").Context} context @param {string} bucket @param {string} prefix */
 async function folder(context, bucket, prefix) {
   const place = JSON.stringify([bucket, prefix, showsDeleted]);
-  if (place !== listed) [listed, before] = [place, []];
+  if (place !== listed) [listed, before] = [place, (selected.clear(), [])];
   const { folders, files, next } = await page(context, bucket, prefix);
+  const keys = showsDeleted ? [] : [...folders, ...files.map((file) => file.key)];
+  [...selected].filter((key) => !keys.includes(key)).forEach((key) => selected.delete(key));
+  /** @param {string} label @param {string[]} marked */
+  const box = (label, marked) => {
+    const checked = marked.every((key) => selected.has(key));
+    const onchange = () => {
+      const isOn = !marked.every((key) => selected.has(key));
+      marked.forEach((key) => (isOn ? selected.add(key) : selected.delete(key)));
+      context.refresh();
+    };
+    return (
+      keys.length > 0 && h("input", { type: "checkbox", "aria-label": label, "data-key": marked[0], checked, onchange })
+    );
+  };
   const inner = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   const rows = [
     ...folders.map((path) => [
-      h("a.folder", { href: address("objects", bucket, path) }, path.slice(inner.length)),
+      [
+        box(`Select ${path}`, [path]),
+        h("a.folder", { href: address("objects", bucket, path) }, path.slice(inner.length)),
+      ],
       "",
       "",
     ]),
     ...files.map((file) => [
-      h("a.file", { href: address("object", bucket, file.key) }, file.key.slice(inner.length)),
+      [
+        box(`Select ${file.key}`, [file.key]),
+        h("a.file", { href: address("object", bucket, file.key) }, file.key.slice(inner.length)),
+      ],
       file.isDeleted ? badge("idle", "deleted") : size(file.size),
       date(file.at),
     ]),
@@ -231,9 +315,9 @@ async function folder(context, bucket, prefix) {
   );
   const empty = showsDeleted
     ? "Nothing is deleted on this page."
-    : prefix
+    : prefix !== inner
       ? "No name begins so."
-      : "The bucket is empty. Drop files here to upload them.";
+      : `The ${prefix ? "folder" : "bucket"} is empty. Drop files here to upload them.`;
   return dropZone(
     context,
     bucket,
@@ -244,44 +328,36 @@ async function folder(context, bucket, prefix) {
       {},
       h("h1", {}, inner ? inner.split("/").at(-2) : bucket),
       h("button.primary", { type: "button", onclick: () => chooseFiles(context, bucket, inner) }, "Upload"),
+      button("New folder", () => createFolder(context, bucket, inner)),
       h(
         "button",
         { type: "button", "aria-pressed": String(showsDeleted), onclick: turn(() => (showsDeleted = !showsDeleted)) },
         "Deleted objects",
       ),
       context.api.isAdmin && h("button", { type: "button", onclick: () => conflicts(context, bucket) }, "Conflicts"),
+      h("a.button", { href: address("bucket", bucket) }, "Settings"),
       search,
     ),
+    keys.length > 0 &&
+      h(
+        "div.row.selection",
+        {},
+        h(
+          "label.check",
+          {},
+          box("Select all", keys),
+          selected.size ? `${count(selected.size)} selected` : "Select all",
+        ),
+        selected.size > 0 && button("Delete selected", () => deleteSelected(context, bucket, folders), ".danger.small"),
+      ),
     table(["Name", "Size#", "Changed#"], rows, empty),
     h(
       "div.row",
       {},
       before.length > 0 && h("button", { type: "button", onclick: turn(() => before.pop()) }, "Previous page"),
       next && h("button", { type: "button", onclick: turn(() => before.push(next)) }, "Next page"),
-      !prefix &&
-        !rows.length &&
-        !before.length &&
-        !showsDeleted &&
-        h("button.danger", { type: "button", onclick: () => deleteBucket(context, bucket) }, "Delete the bucket"),
     ),
   );
-}
-
-/** @param {import("./app.js").Context} context @param {string} bucket */
-function deleteBucket(context, bucket) {
-  openDialog(`Delete ${bucket}?`, (close) => [
-    h("p", {}, "It must be empty, also of old versions, in every datacenter."),
-    form(
-      [],
-      "Delete the bucket",
-      async () => {
-        await context.api.s3("DELETE", bucket);
-        close();
-        context.go("objects");
-      },
-      "danger",
-    ),
-  ]);
 }
 
 /** @param {import("./app.js").Context} context @param {any} conflict */
@@ -317,7 +393,7 @@ async function conflicts(context, bucket) {
       {},
       "Two datacenters wrote the same object at the same time. All of them show the later write. " +
         "The other one can be restored for a week, unless the object is deleted. " +
-        "Buckets with versions keep both.",
+        "Buckets with versions keep both. A late write has taken effect, but its bucket had a new home by then.",
     ),
     page.not_asked?.length
       ? h("p", {}, badge("warn", `Those of ${page.not_asked.join(", ")} are missing: it can't be reached.`))

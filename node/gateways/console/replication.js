@@ -26,7 +26,8 @@ const STATES = {
   "full-sync": [8, "bad", "copies everything"],
 };
 /** Returns the rank, severity and label of a state. An unknown state is shown as a warning. */
-const stateOf = (/** @type {string} */ state) => STATES[state] ?? [3.5, "warn", String(state).replaceAll("-", " ")];
+export const stateOf = (/** @type {string} */ state) =>
+  STATES[state] ?? [3.5, "warn", String(state).replaceAll("-", " ")];
 
 const LINES_MAX = 6;
 const LINKS_SHOWN = 12;
@@ -40,7 +41,7 @@ let showsAllLinks = false;
 const name = (link) => `${link.from} → ${link.to}`;
 
 /** @param {Link} a @param {Link} b */
-const worstFirst = (a, b) => {
+export const worstFirst = (a, b) => {
   const order = stateOf(b.state)[0] - stateOf(a.state)[0];
   // Links that are up to date are not sorted by lag, so that their order is stable.
   return order || (a.state === "ok" ? 0 : (b.durable_ms ?? 1e15) - (a.durable_ms ?? 1e15));
@@ -133,7 +134,7 @@ function explain(link, reporter) {
  * The state of everything in one sentence.
  * @param {any} status
  */
-function headline(status) {
+export function headline(status) {
   const links = [...status.links].sort(worstFirst);
   const worst = links[0];
   const severity = /** @type {Record<string, Severity>} */ ({ ok: "ok", critical: "bad" })[status.verdict] ?? "warn";
@@ -231,7 +232,7 @@ function matrix(status) {
 }
 
 /** @param {Link} link @param {any} status */
-function showLink(link, status) {
+export function showLink(link, status) {
   const [, severity, text] = stateOf(link.state);
   const { why, help } = explain(link, status.asked);
   const facts = [
@@ -279,7 +280,7 @@ const left = (link) => {
 };
 
 /** @param {any} status */
-function losses(status) {
+export function losses(status) {
   return h(
     "div.tiles",
     {},

@@ -57,7 +57,7 @@ export function sha256InScript(message) {
 }
 
 /** @param {Uint8Array} message @returns {Promise<Uint8Array>} */
-async function sha256(message) {
+export async function sha256(message) {
   if (!globalThis.crypto?.subtle) return sha256InScript(message);
   return new Uint8Array(await crypto.subtle.digest("SHA-256", /** @type {BufferSource} */ (message)));
 }
@@ -121,8 +121,9 @@ export class Signer {
   /** The server's clock minus the browser's, in milliseconds. */
   clockOffset = 0;
 
-  /** @param {string} accessKey @param {string} secretKey @param {string} host */
-  constructor(accessKey, secretKey, host) {
+  /** @param {string} accessKey @param {string} secretKey @param {string} host @param {string} token Of a session. */
+  constructor(accessKey, secretKey, host, token) {
+    this.token = token;
     this.accessKey = accessKey;
     this.secretKey = secretKey;
     this.host = host;
@@ -176,7 +177,9 @@ export class Signer {
     const at = this.scope(service);
     const hash = body ? hex(await sha256(encoder.encode(body))) : EMPTY_HASH;
     const payload = body === undefined && service === "s3" ? UNSIGNED : hash;
+    /** @type {Record<string, string>} */
     const own = { "x-amz-date": at.time, "x-amz-content-sha256": payload };
+    if (this.token) own["x-amz-security-token"] = this.token;
     const headers = { ...request.headers, ...own, host: this.host };
     const { names, signature } = await this.#signature({ ...request, headers }, service, payload, at);
     const credential = `${this.accessKey}/${at.scope}`;
@@ -198,6 +201,7 @@ export class Signer {
       "X-Amz-Date": at.time,
       "X-Amz-Expires": String(seconds),
       "X-Amz-SignedHeaders": "host",
+      ...(this.token && { "X-Amz-Security-Token": this.token }),
     };
     const request = { method: "GET", path, query: signed, headers: { host } };
     const { signature } = await this.#signature(request, "s3", UNSIGNED, at);

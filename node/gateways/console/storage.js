@@ -1,4 +1,4 @@
-// The data disks of this datacenter and the storage classes, with the forms that change them.
+// The data disks and the storage classes, with the forms that change them.
 
 import { badge, command, field, form, h, openDialog, table } from "./dom.js";
 import { count, counted, size } from "./format.js";
@@ -30,22 +30,22 @@ const ACTIONS = {
   ],
 };
 
-/** @param {Context} context @param {string} node @param {any} disk */
-function changeDisk(context, node, { path, state }) {
+/** @param {Context} context @param {string} route @param {any} disk */
+function changeDisk(context, route, { node, path, state }) {
   openDialog(`Change ${path} on ${node}`, (close) =>
     ACTIONS[state].map(([button, action, verb, effect]) =>
       form(
         [h("p.note", {}, effect), command(`meridian disk ${verb} ${node} ${path}`)],
         button,
-        () => send(context, close, "POST", "disks", { node, path, action }),
+        () => send(context, close, "POST", route, { node, path, action }),
         action === "remove-lost" ? "danger" : "primary",
       ),
     ),
   );
 }
 
-/** @param {Context} context @param {string} node */
-function addDisk(context, node) {
+/** @param {Context} context @param {string} route @param {string} node */
+function addDisk(context, route, node) {
   openDialog("Add a disk", (close) =>
     form(
       [
@@ -55,7 +55,7 @@ function addDisk(context, node) {
         command("meridian disk add NODE PATH --type hdd"),
       ],
       "Add",
-      (fields) => send(context, close, "POST", "disks", { ...filled(fields), action: "add" }),
+      (fields) => send(context, close, "POST", route, { ...filled(fields), action: "add" }),
     ),
   );
 }
@@ -75,8 +75,10 @@ export const allDisks = (listing) =>
     disks.map((/** @type {any} */ disk) => ({ ...node, ...disk })),
   );
 
-/** @param {Context} context @param {any[]} disks */
-export function diskTable(context, disks) {
+/** @param {Context} context @param {any[]} disks @param {string} [datacenter] Absent for this one. */
+export function diskTable(context, disks, datacenter) {
+  const route = datacenter ? `disks/${encodeURIComponent(datacenter)}` : "disks";
+  const add = datacenter ? `Add a disk in ${datacenter}` : "Add a disk";
   const rows = disks.map((disk) => [
     [h("strong", {}, disk.node), h("small", {}, disk.path)],
     disk.type,
@@ -90,11 +92,11 @@ export function diskTable(context, disks) {
     count(disk.volumes),
     size(disk.occupied_bytes),
     disk.free_bytes === null ? "–" : size(disk.free_bytes),
-    h("button.small", { type: "button", onclick: () => changeDisk(context, disk.node, disk) }, "Change"),
+    h("button.small", { type: "button", onclick: () => changeDisk(context, route, disk) }, "Change"),
   ]);
   return [
     table(["Disk", "Type", "State", "SMART", "Volumes#", "Stored#", "Free#", ""], rows, "There are none."),
-    h("button", { type: "button", onclick: () => addDisk(context, disks[0]?.node ?? "") }, "Add a disk"),
+    h("button", { type: "button", onclick: () => addDisk(context, route, disks[0]?.node ?? "") }, add),
   ];
 }
 
@@ -148,8 +150,11 @@ export function classTable(context, classes) {
     h("button.small", { type: "button", onclick: () => editClass(context, row) }, "Change"),
   ]);
   return [
-    table(["Class", "Code", "Datacenters", "Disks", "Compression", "Layouts", "Data#", "Stored#", ""], rows,
-      "There are none."),
+    table(
+      ["Class", "Code", "Datacenters", "Disks", "Compression", "Layouts", "Data#", "Stored#", ""],
+      rows,
+      "There are none.",
+    ),
     h("button", { type: "button", onclick: () => editClass(context) }, "New class"),
   ];
 }
@@ -171,8 +176,9 @@ export function conversionTable(context, { summary, nodes }) {
   const rows = busy.map((/** @type {any} */ node) => [
     h("strong", {}, node.node),
     [
-      node.running.map((/** @type {any} */ it) =>
-        `${it.task} ${it.volume}: ${size(it.bytes)} of ${size(it.bytes_total)} `),
+      node.running.map(
+        (/** @type {any} */ it) => `${it.task} ${it.volume}: ${size(it.bytes)} of ${size(it.bytes_total)} `,
+      ),
       node.failures.map((/** @type {string} */ text) => h("small", {}, text)),
       Object.entries(node.held).map(([reason, held]) => h("small", {}, `${counted(held, "volume")} held: ${reason}`)),
     ],
@@ -180,8 +186,11 @@ export function conversionTable(context, { summary, nodes }) {
     size(node.waiting_bytes),
   ]);
   return [
-    h("p.note", {},
-      `${counted(summary.coded_volumes, "volume")} with ${size(summary.segment_bytes)} of segments here.`),
+    h(
+      "p.note",
+      {},
+      `${counted(summary.coded_volumes, "volume")} with ${size(summary.segment_bytes)} of segments here.`,
+    ),
     table(["Node", "Doing", "Volumes left#", "Left#"], rows, "No conversion is waiting."),
     h("button", { type: "button", onclick: () => compact(context) }, "Compact"),
   ];

@@ -19,6 +19,7 @@ use meridian_wire::call;
 use meridian_wire::replication::DisksRequest;
 use meridian_workers::Workers;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::Code;
 use utoipa::ToSchema;
@@ -227,9 +228,59 @@ impl Disks {
         }
     }
 
-    /// Serves `forward` of another node.
-    pub(crate) async fn respond(self: Arc<Self>, change: String) -> String {
+    /// Like `list`, for the datacenter with this name.
+    ///
+    /// # Errors
+    /// It is unknown or does not respond.
+    pub async fn list_in(&self, datacenter: &str) -> Result<DiskListing, DiskRefusal> {
+        if datacenter == self.peers.name_of(self.local.own()) {
+            return Ok(self.list().await);
+        }
+        self.in_other_datacenter(datacenter, None).await
+    }
+
+    /// Like `change`, for a node of the datacenter with this name.
+    ///
+    /// # Errors
+    /// Those of `change` and `list_in`.
+    pub async fn change_in(&self, datacenter: &str, request: DiskRequest) -> Result<NodeDisks, DiskRefusal> {
+        if datacenter == self.peers.name_of(self.local.own()) {
+            return self.change(request).await;
+        }
+        self.in_other_datacenter(datacenter, Some(request)).await
+    }
+
+    async fn in_other_datacenter<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        change: Option<DiskRequest>,
+    ) -> Result<T, DiskRefusal> {
+        let source = self.peers.sources().all().into_iter().find(|it| self.peers.name_of(it.id()) == name);
+        let source =
+            source.ok_or_else(|| DiskRefusal::NotFound(format!("no datacenter {name}; see `meridian dc list`")))?;
+        let unavailable = |reason: &str| DiskRefusal::Unavailable(format!("{name} {reason}"));
+        if source.is_silent() {
+            return Err(unavailable("can't be reached"));
+        }
+        // The called node waits for its siblings first.
+        let deadline =
+            if change.is_some() { DISK_COMMAND_DEADLINE } else { 2 * self.local.config.limits.call_deadline };
+        let change = serde_json::to_string(&change).expect("a request is JSON");
+        let (request, mut client) = (DisksRequest { caller: self.local.caller(), change }, source.client());
+        match call(deadline, request, |request| async move { client.datacenter_disks(request).await }).await {
+            Ok(reply) => serde_json::from_str(&reply.outcome).map_err(|error| unavailable(&format!("sent {error}")))?,
+            Err(status) if status.code() == Code::Unimplemented => Err(unavailable("runs an older release")),
+            Err(status) => Err(unavailable(&format!("does not respond: {}", reason_of(&status)))),
+        }
+    }
+
+    /// Serves `forward` of another node, or `in_other_datacenter`.
+    pub(crate) async fn respond(self: Arc<Self>, change: String, is_for_datacenter: bool) -> String {
         let outcome = match serde_json::from_str(&change) {
+            Ok(None) if is_for_datacenter => {
+                return serde_json::to_string(&Ok::<_, DiskRefusal>(self.list().await)).expect("a listing is JSON");
+            }
+            Ok(Some(request)) if is_for_datacenter => self.change(request).await,
             Ok(None) => Ok(self.own()),
             Ok(Some(request)) => self.change_own(request).await,
             Err(error) => Err(DiskRefusal::Invalid(error.to_string())),

@@ -72,7 +72,8 @@ impl Maintenance {
         workers.spawn(ComparisonWorker::new(&comparisons, config.comparison));
         let disks = Disks::start((local, peers), volumes, config.smart_reports, workers);
         let responder = Arc::clone(&disks);
-        replication_service.serve_disks(move |change| Box::pin(Arc::clone(&responder).respond(change)));
+        replication_service
+            .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));
         let conversions =
             Conversions::start(replication, (replicas.layouts(), volumes), config.coded_bytes_min, workers);
         Self { reclaim, scrub, comparisons, repair, disks, conversions }

@@ -71,8 +71,8 @@ struct Served {
 /// Returns this node's report on the verification of its volumes.
 type VerificationHandler = dyn Fn(VerificationRequest) -> Result<VerificationReply, Status> + Send + Sync;
 
-/// Takes `DisksRequest::change`, and returns `DisksReply::outcome`.
-type DisksHandler = dyn Fn(String) -> BoxFuture<'static, String> + Send + Sync;
+/// Takes `DisksRequest::change` and whether it is about the whole datacenter, and returns `DisksReply::outcome`.
+type DisksHandler = dyn Fn(String, bool) -> BoxFuture<'static, String> + Send + Sync;
 
 /// What this node's disk records about a booting node.
 #[derive(Debug, Clone)]
@@ -131,7 +131,7 @@ impl ReplicationService {
     }
 
     /// Like `serve_verification`, for the call `disks`.
-    pub fn serve_disks(&self, handler: impl Fn(String) -> BoxFuture<'static, String> + Send + Sync + 'static) {
+    pub fn serve_disks(&self, handler: impl Fn(String, bool) -> BoxFuture<'static, String> + Send + Sync + 'static) {
         let _ = self.disks.set(Box::new(handler));
     }
 
@@ -385,7 +385,13 @@ impl ReplicationRpc for ReplicationService {
     async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.sibling(&shown, request.caller.as_ref())?;
-        Ok(Response::new(DisksReply { outcome: self.disks.get().ok_or_else(starting)?(request.change).await }))
+        Ok(Response::new(DisksReply { outcome: self.disks.get().ok_or_else(starting)?(request.change, false).await }))
+    }
+
+    async fn datacenter_disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.peer(&shown, request.caller.as_ref())?;
+        Ok(Response::new(DisksReply { outcome: self.disks.get().ok_or_else(starting)?(request.change, true).await }))
     }
 
     async fn close_links(&self, request: Request<CloseLinksRequest>) -> Result<Response<CloseLinksReply>, Status> {

@@ -17,10 +17,13 @@ pub struct ClientPorts {
     pub tls: Option<Arc<ClientTls>>,
     pub s3: Arc<ListenerCounts>,
     pub rest: Arc<ListenerCounts>,
+    pub website: Arc<ListenerCounts>,
     pub access: Option<Arc<AccessLog>>,
     pub key_limits: Arc<KeyLimits>,
     /// Slots for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
+    /// It is opened later, with the data directory.
+    pub audit: Option<Arc<meridian_events::Audit>>,
 }
 
 impl ClientPorts {
@@ -58,7 +61,9 @@ impl ClientPorts {
             tls: tls.map(Arc::new),
             s3: Arc::default(),
             rest: Arc::default(),
+            website: Arc::default(),
             access: None,
+            audit: None,
             key_limits: Arc::default(),
             unauthenticated: Places::of_requests(),
         })
@@ -84,7 +89,7 @@ impl ClientPorts {
     /// Copies the counters of both ports to the metrics that `/metrics` serves.
     pub fn show(&self, metrics: &NodeMetrics) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        for (port, counts) in [("s3", &self.s3), ("rest", &self.rest)] {
+        for (port, counts) in [("s3", &self.s3), ("rest", &self.rest), ("website", &self.website)] {
             let port = Label::new("port", port);
             metrics.gauge("meridian_connections", vec![port.clone()]).set(count(&counts.connections) as f64);
             let refused = metrics.counter("meridian_connections_refused_total", vec![port.clone()]);
@@ -105,6 +110,9 @@ impl ClientPorts {
         slowed.absolute(count(&self.key_limits.refused));
         let evicted = metrics.counter("meridian_unauthenticated_requests_evicted_total", Vec::new());
         evicted.absolute(self.unauthenticated.evicted());
+        if let Some(audit) = &self.audit {
+            metrics.gauge("meridian_audit_waiting_records", Vec::new()).set(audit.waiting() as f64);
+        }
         if let Some(log) = &self.access {
             for (outcome, counter) in [("written", &log.counts.written), ("dropped", &log.counts.dropped)] {
                 let labels = vec![Label::new("outcome", outcome)];

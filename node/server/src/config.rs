@@ -5,6 +5,9 @@
 //! the field and what to change, and the process exits with status 2.
 
 pub mod address;
+mod exposure;
+mod secrets;
+mod services;
 mod traces;
 mod webhooks;
 
@@ -13,12 +16,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use meridian_events::WebhookConfig;
-use meridian_sigv4::ClusterKey;
 use meridian_types::{ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, ReplicaCode, limits};
 use serde::{Deserialize, Serialize};
 
 use crate::config::address::Address;
 
+pub use exposure::{AuditSection, Exposure, MonitoringSection, ProxiesSection, WebsiteSection};
+pub use secrets::Secrets;
+pub use services::{KmsSection, LdapSection, OidcSection, Services};
 pub use traces::TracesSection;
 pub use webhooks::WebhookSection;
 
@@ -87,6 +92,20 @@ pub struct NodeFile {
     /// Where request traces are sent. Tracing is disabled if this section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traces: Option<TracesSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxies: Option<ProxiesSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub website: Option<WebsiteSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitoring: Option<MonitoringSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit: Option<AuditSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kms: Option<KmsSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<OidcSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ldap: Option<LdapSection>,
     /// Addresses that receive events of buckets.
     #[serde(rename = "webhook", default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookSection>,
@@ -105,6 +124,9 @@ pub struct ClusterSection {
     pub partitions: u16,
     /// The default replica code of volumes. It applies to buckets that have no replica code of their own.
     pub replication: String,
+    /// The id of the administrator's account. A cluster from before this setting has `admin`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -310,6 +332,9 @@ pub struct S3Section {
     /// How long a copy request or a CompleteMultipartUpload may run before the node starts the response. After that,
     /// the node sends a space at this interval to keep the connection open.
     pub keep_alive_ms: u64,
+    /// The address at which clients reach the S3 port, for the links that the console shares.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_url: Option<String>,
 }
 
 impl Default for S3Section {
@@ -319,6 +344,7 @@ impl Default for S3Section {
             bucket_logs_seconds: BUCKET_LOGS_SECONDS,
             signature_v2: true,
             keep_alive_ms: KEEP_ALIVE_MS,
+            public_url: None,
         }
     }
 }
@@ -469,6 +495,7 @@ impl Datacenter {
 pub struct NodeConfig {
     pub cluster: ClusterId,
     pub cluster_name: String,
+    pub account: String,
     pub partitions: u16,
     pub code: ReplicaCode,
     pub datacenter: Datacenter,
@@ -494,44 +521,9 @@ pub struct NodeConfig {
     pub access_log: Option<AccessLogSection>,
     pub traces: Option<TracesSection>,
     pub webhooks: Vec<WebhookConfig>,
+    pub exposure: Exposure,
+    pub services: Services,
     pub secrets: Secrets,
-}
-
-/// `secrets.toml`.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Secrets {
-    pub access_key: String,
-    pub secret_key: String,
-    /// The key that encrypts gossip datagrams, as 64 hex digits.
-    pub gossip_key: String,
-    /// The key that encrypts the users' secret keys and session tokens, as 64 hex digits. It is the same in every
-    /// datacenter.
-    pub cluster_key: String,
-}
-
-impl std::fmt::Debug for Secrets {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secrets(..)")
-    }
-}
-
-impl Secrets {
-    pub fn gossip_key_bytes(&self) -> Result<[u8; 32], ConfigError> {
-        let mut key = [0; 32];
-        hex::decode_to_slice(self.gossip_key.as_bytes(), &mut key)
-            .map_err(|_| field("gossip_key", "is not 64 hex digits", "take it from another node of the cluster"))?;
-        Ok(key)
-    }
-
-    /// The key that encrypts secret keys and session tokens.
-    ///
-    /// # Errors
-    /// If `cluster_key` is not a valid key.
-    pub fn cluster_key_sealer(&self) -> Result<ClusterKey, ConfigError> {
-        ClusterKey::from_hex(&self.cluster_key)
-            .map_err(|_| field("cluster_key", "is not 64 hex digits", "take it from another node of the cluster"))
-    }
 }
 
 impl NodeConfig {
@@ -656,7 +648,14 @@ impl NodeConfig {
         let others = datacenters.into_iter().filter(|dc| dc.id != datacenter.id).collect();
         secrets.gossip_key_bytes()?;
         secrets.cluster_key_sealer()?;
+        if file.cluster.account.as_ref().is_some_and(|id| id.len() != 12 || !id.bytes().all(|it| it.is_ascii_digit())) {
+            return Err(field("cluster.account", "is not 12 digits", "copy it from another node"));
+        }
+        let webhooks = webhooks::check(&file.webhooks, base)?;
         Ok(Self {
+            exposure: exposure::check(&file, &webhooks, base)?,
+            services: services::check(&file, base)?,
+            account: file.cluster.account.unwrap_or_else(|| meridian_object::ADMINISTRATOR.to_owned()),
             cluster,
             cluster_name: file.cluster.name,
             partitions: file.cluster.partitions,
@@ -681,7 +680,7 @@ impl NodeConfig {
             client_tls: file.client_tls.map(|tls| tls.below(base)),
             access_log: file.access_log.map(|log| AccessLogSection { file: base.join(log.file) }),
             traces: file.traces.map(|section| traces::check(section, base)).transpose()?,
-            webhooks: webhooks::check(&file.webhooks, base)?,
+            webhooks,
             timing: file.timing,
             secrets,
         })

@@ -240,6 +240,7 @@ impl ClusterPlan {
             id: hex::encode(entropy::secret::<16>()),
             partitions: self.partitions,
             replication: code.to_string(),
+            account: Some(meridian_object::new_account_id()),
         };
         let secrets = Secrets {
             access_key: format!("MRDN{}", hex::encode_upper(entropy::secret::<8>())),
@@ -307,6 +308,13 @@ impl ClusterPlan {
             access_log: None,
             traces: None,
             webhooks: Vec::new(),
+            proxies: None,
+            website: None,
+            monitoring: None,
+            audit: None,
+            kms: None,
+            oidc: None,
+            ldap: None,
             datacenters: datacenters.to_vec(),
         };
         write_atomically(&home.join("node.toml"), toml::to_string(&file)?.as_bytes())

@@ -15,7 +15,7 @@ pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
     /// The level of this release.
-    pub const NEWEST: Self = Self(6);
+    pub const NEWEST: Self = Self(7);
 
     /// Returns the newest level that all members understand. A member whose level is unknown counts as level 0, that of
     /// the first release.

@@ -202,6 +202,12 @@ pub enum Planted {
     MovedSegmentNotProbed,
     /// A node deletes or hides its file of a segment that was rebuilt elsewhere (old-segments-stay-usable).
     OldSegmentsUnused,
+    /// The record of an administrative request is written only after its change (audit-before-change).
+    AuditedAfterChange,
+    /// A new home does not record the late writes of the old one (late-writes-are-listed).
+    LateWriteNotListed,
+    /// The partitions of a home that was taken over go on accepting writes (old-home-steps-down).
+    OldHomeStays,
 }
 
 impl Planted {
@@ -286,6 +292,9 @@ impl Planted {
         Planted::NoRoomForCompaction,
         Planted::MovedSegmentNotProbed,
         Planted::OldSegmentsUnused,
+        Planted::AuditedAfterChange,
+        Planted::LateWriteNotListed,
+        Planted::OldHomeStays,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.

@@ -62,6 +62,7 @@ pub enum RecordKind {
     DiskList = 150,
     DiskIdentity = 151,
     ClassRow = 152,
+    AuditRecord = 160,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

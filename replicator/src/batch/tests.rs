@@ -20,6 +20,7 @@ fn entry(incarnation: u32, sequence: u64, stamp: u64) -> LogEntry {
         cursors: CursorVector::new(),
         mutation: Bytes::from(format!("mutation {sequence}")),
         trace: None,
+        requester: None,
     }
 }
 

@@ -20,6 +20,7 @@ fn entry(sequence: u64) -> Bytes {
         cursors: CursorVector::new(),
         mutation: Bytes::from_static(b"m"),
         trace: None,
+        requester: None,
     };
     Bytes::from(entry.encode())
 }
@@ -118,6 +119,7 @@ fn pending_batches_are_bounded_in_bytes() {
             cursors: CursorVector::new(),
             mutation: Bytes::from(vec![0; LOG_BATCH_SIZE_MAX]),
             trace: None,
+            requester: None,
         };
         Bytes::from(entry.encode())
     };

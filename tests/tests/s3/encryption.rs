@@ -63,8 +63,15 @@ async fn get(s3: &S3, path: &str, headers: &[(&str, &str)]) -> Result<HttpRespon
 }
 
 fn encryption_headers(response: &HttpResponse) -> [Option<&str>; 4] {
-    [SSE, KEY_ID, "x-amz-server-side-encryption-customer-algorithm", "x-amz-server-side-encryption-customer-key-md5"]
-        .map(|name| response.header(name))
+    let [sse, key, algorithm, md5] = [
+        SSE,
+        KEY_ID,
+        "x-amz-server-side-encryption-customer-algorithm",
+        "x-amz-server-side-encryption-customer-key-md5",
+    ]
+    .map(|name| response.header(name));
+    assert!(key.is_none_or(|arn| arn.starts_with("arn:aws:kms:dc-")), "{key:?} is no ARN");
+    [sse, key.and_then(|arn| Some(arn.split_once(":key/")?.1)), algorithm, md5]
 }
 
 fn files_with(directory: &Path, wanted: &[u8]) -> Result<Vec<String>> {

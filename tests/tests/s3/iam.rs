@@ -192,7 +192,7 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     assert_eq!(refused(&unknown, "ListUsers", &[]).await?, said(403, "InvalidClientTokenId"));
     assert_eq!(refused(&ann, "ListUsers", &[]).await?, said(403, "SignatureDoesNotMatch"), "wrong signing service");
     assert_eq!(refused(&iam, "Fly", &[]).await?, said(400, "InvalidAction"));
-    assert_eq!(refused(&iam, "AssumeRoleWithWebIdentity", &[]).await?, said(501, "NotImplemented"));
+    assert_eq!(refused(&iam, "AssumeRoleWithSAML", &[]).await?, said(501, "NotImplemented"));
     let caller = bob.for_service("sts").action("GetCallerIdentity", &[]).await?.ok()?;
     assert_eq!(caller.elements("Arn"), ["arn:aws:iam::ann-id:user/bob"]);
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use meridian_simulator::Link;
 use tokio::time::sleep;
 
-use super::scene::{Scene, pass, put, request};
+use super::scene::{Scene, pass, put, request, rows};
 use super::{Scenario, scenario, shape};
 use crate::history::Value;
 use crate::plan::Settings;
@@ -30,6 +30,9 @@ pub fn all() -> Vec<Scenario> {
         scenario!(listing_in_pages, shape(1, 1).partitions(2), ListLosesRange),
         scenario!(write_during_the_deletion_of_its_bucket, far(2), WriteFreezeIgnored),
         scenario!(slow_write_during_the_move_of_a_home, shape(2, 1), HomeIgnored),
+        scenario!(takeover_lists_late_writes, shape(3, 1).partitions(2), LateWriteNotListed),
+        scenario!(old_home_steps_down, shape(2, 3), OldHomeStays),
+        scenario!(takeover_needs_the_other_datacenters, shape(3, 1)),
         scenario!(comparison_during_writes, far(2), FlightIsDifference),
     ]
 }
@@ -209,6 +212,71 @@ async fn slow_write_during_the_move_of_a_home(scene: Scene<'_>) -> Result<()> {
     scene.call("dc-b", create(1), 200).await?;
     ensure!(!slow.finish().await?, "two homes have created the key");
     scene.heal_links(cut)
+}
+
+/// Both homes accept writes during the cut. No write is lost without a trace.
+async fn takeover_lists_late_writes(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+    scene.put("dc-a", "early", 1).await?;
+    scene.settle().await?;
+    pass(10).await;
+    let cut = scene.cut_off(&scene.at("dc-a"))?;
+    scene.put("dc-a", "before", 2).await?;
+    scene.put("dc-a", "both", 3).await?;
+    scene.restart("dc-b").await?;
+    let taken = scene.shown("dc-b", "bucket set bucket --home dc-b --force", |it| it["home"] == "dc-b").await?;
+    ensure!(taken["at_risk"]["old_home"] == "dc-a", "{taken}");
+    scene.insist("dc-c", put("both", 4).header("if-none-match", "*")).await?;
+    scene.call("dc-b", put("both", 5).header("if-none-match", "*"), 412).await?;
+    scene.put("dc-a", "after", 6).await?;
+    scene.delete("dc-a", "early").await?;
+    scene.heal_links(cut)?;
+    scene.settle().await?;
+    let listed = scene.json("dc-c", "replication conflicts --bucket bucket").await;
+    let mut found: Vec<String> = rows(&listed).map(|it| format!("{} {}", it["key"], it["lost"])).collect();
+    found.sort();
+    let wanted = r#""after" "late write", "before" "late write", "both" "write", "early" "late delete""#;
+    ensure!(found.join(", ") == wanted, "{found:?}");
+    scene.expect("dc-a,dc-b,dc-c", "both", Some(4)).await?;
+    scene.expect("dc-a,dc-b,dc-c", "after", Some(6)).await?;
+    // After an ordinary move back, the writes of dc-a are not late.
+    scene.run("dc-a", "bucket set bucket --home dc-a --force").await?;
+    scene.put("dc-a", "again", 7).await?;
+    scene.settle().await?;
+    let again = scene.json("dc-c", "replication conflicts --bucket bucket").await;
+    ensure!(rows(&again).count() == found.len(), "{again}");
+    Ok(())
+}
+
+/// A request that has passed the gateway of the old home must not commit after that datacenter has returned.
+async fn old_home_steps_down(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+    scene.settle().await?;
+    let create = |size| put("key", size).header("if-none-match", "*");
+    let slow = create(50_000).send_half(scene.0, &scene.node("dc-a-2")).await?;
+    pass(1).await;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    scene.run("dc-b", "bucket set bucket --home dc-b --force").await?;
+    scene.heal_links(cut)?;
+    scene.shown("dc-a", "bucket show bucket", |it| it["home"] == "dc-b").await?;
+    pass(3).await;
+    ensure!(!slow.finish().await?, "the old home has accepted a write");
+    scene.call("dc-a", create(1), 200).await.map(drop)
+}
+
+/// Otherwise dc-b and dc-c could both take over.
+async fn takeover_needs_the_other_datacenters(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+    scene.settle().await?;
+    let cut = scene.cut_off(&scene.at("dc-b"))?;
+    let outcome = scene.command(Some(&scene.node("dc-b")), "bucket set bucket --home dc-b --force").await;
+    ensure!(outcome.as_ref().is_err_and(|error| error.contains("dc-c")), "{outcome:?}");
+    scene.heal_links(cut)?;
+    scene.put("dc-b", "key", 1).await?;
+    scene.shown("dc-b", "bucket show bucket", |it| it["home"] == "dc-a").await.map(drop)
 }
 
 /// Writes in transit are no differences. dc-b responds to the comparison, but can't pull the log.

@@ -271,6 +271,9 @@ impl Model for Registers {
                 contents.insert(path, format!("{value:?} {}", response.header("etag")));
             }
             for (value, swaps) in self.swaps.borrow().iter() {
+                if self.kind == Workload::HomeRegisters && cluster.has_had_two_homes.get() {
+                    break;
+                }
                 let kept = swaps.iter().filter(|swap| !self.is_excused(cluster, swap));
                 let mut places: Vec<_> = kept
                     .filter_map(|swap| if self.kind == Workload::HomeRegisters { Some(0) } else { swap.site })

@@ -1,6 +1,8 @@
 //! The CA certificates with which Meridian verifies a server outside its cluster: a webhook, the receiver of traces,
 //! the source of an import, or the endpoint of a command. Between nodes, only the cluster's own CA counts.
 
+mod thumbprints;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,6 +10,8 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
+
+pub use thumbprints::with_thumbprints;
 
 /// Where the trusted certificates come from.
 #[derive(Debug, Clone, Copy)]

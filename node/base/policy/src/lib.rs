@@ -20,7 +20,9 @@ mod public;
 pub use access_block::{Ownership, PublicAccessBlock};
 pub use acl::{Acl, AclError, CannedAcl, Grant, Grantee, Permission};
 pub use applying::AppliedStatement;
-pub use decide::{LIST_USABLE_BUCKETS, Need, Question, Target, decide, decide_assume, decide_key, decide_own};
+pub use decide::{
+    LIST_USABLE_BUCKETS, Need, Question, Target, decide, decide_assume, decide_key, decide_own, decide_web_identity,
+};
 pub use language::caller::{Caller, Context, UserCaller};
 pub use language::document::{DocumentKind, Effect, Policy, PolicyError};
 pub use language::pattern::is_match;

@@ -141,6 +141,18 @@ fn normalise(path: &str) -> String {
 
 /// The canonical query. It omits the signature parameter of a presigned URL, because a signature can't cover itself.
 fn canonical_query(query: &str) -> Option<String> {
+    joined_query(query, Ord::cmp)
+}
+
+/// Returns `canonical` with the values of a repeated parameter in the order in which they were sent. MinIO's libraries
+/// sign them so. Returns `None` if that changes nothing.
+pub(crate) fn with_values_as_sent(canonical: &str, uri: &Uri) -> Option<String> {
+    let as_sent = joined_query(uri.query()?, |one, other| one.0.cmp(&other.0))?;
+    let [method, path, query, rest] = canonical.splitn(4, '\n').collect::<Vec<_>>().try_into().ok()?;
+    (query != as_sent).then(|| [method, path, &as_sent, rest].join("\n"))
+}
+
+fn joined_query(query: &str, order: fn(&(String, String), &(String, String)) -> std::cmp::Ordering) -> Option<String> {
     let mut pairs = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -152,7 +164,7 @@ fn canonical_query(query: &str) -> Option<String> {
             percent_encoded(&form_decoded_bytes(value)?, false),
         ));
     }
-    pairs.sort();
+    pairs.sort_by(order);
     let joined: Vec<String> = pairs.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     Some(joined.join("&"))
 }

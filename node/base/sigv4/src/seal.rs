@@ -228,6 +228,12 @@ pub fn key_version(sealed: &[u8]) -> Result<u32, SealError> {
     Ok(header(sealed)?.0)
 }
 
+/// Splits bytes into a sealed text whose plaintext has `plain_length` bytes, and whatever follows that text.
+pub fn split_sealed(bytes: &[u8], plain_length: usize) -> (&[u8], &[u8]) {
+    let length = header(bytes).map_or(0, |(_, header)| header) + NONCE_LENGTH + plain_length + TAG_LENGTH;
+    bytes.split_at(length.min(bytes.len()))
+}
+
 /// The bytes with which a text can begin that is sealed under this version of the cluster key.
 pub fn sealed_prefixes(key_version: u32) -> Vec<Vec<u8>> {
     let with_key = [&[VERSION_WITH_KEY][..], &key_version.to_le_bytes()].concat();

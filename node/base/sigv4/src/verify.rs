@@ -14,7 +14,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use subtle::ConstantTimeEq;
 
-use crate::canonical::{S3, canonical_request, signature, with_path_as_sent};
+use crate::canonical::{S3, canonical_request, signature, with_path_as_sent, with_values_as_sent};
 use crate::chunks::ChunkVerifier;
 use crate::date::AmzDate;
 use crate::key::{KeyCache, Scope, SecretKey, SigningKey};
@@ -297,7 +297,8 @@ impl Verifier {
             signature(&key, canonical, signer.date, signer.scope).as_ref().ct_eq(given).into()
         };
         let as_sent = || with_path_as_sent(canonical, &parts.uri).filter(|_| signer.scope.service == S3);
-        if !holds(canonical) && !as_sent().is_some_and(|canonical| holds(&canonical)) {
+        let unsorted = || with_values_as_sent(canonical, &parts.uri).is_some_and(|canonical| holds(&canonical));
+        if !holds(canonical) && !as_sent().is_some_and(|canonical| holds(&canonical)) && !unsorted() {
             return Err(VerifyError::Mismatch);
         }
         if !is_cached {

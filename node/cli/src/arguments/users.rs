@@ -27,6 +27,9 @@ pub enum UserCommand {
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
     },
+    /// Disable all access keys of a user, which also ends its sessions. `user key enable` restores a key. The users
+    /// and roles that an account has created are not disabled with it.
+    Disable { name: String },
     /// Delete a user. Its keys stop working in all datacenters. Its buckets stay.
     Delete { name: String },
     /// Show whether a user may perform an action, and which policy statements apply. The exit code is 1 if the action
@@ -185,6 +188,8 @@ pub enum BucketCommand {
     List,
     /// Show a bucket.
     Show { name: String },
+    /// Delete an empty bucket. All datacenters must be reachable.
+    Delete { name: String },
     /// Send changes of objects to webhooks.
     Events {
         #[command(subcommand)]
@@ -194,6 +199,10 @@ pub enum BucketCommand {
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Set {
         name: String,
+        /// Give the bucket to the account of this user, with the objects of the old owner. In ACLs, the full control
+        /// of the old owner passes to the new one. The policy stays as it is.
+        #[arg(long, value_name = "USER", group = "change")]
+        owner: Option<String>,
         /// The replica code for new objects, such as 110.
         #[arg(long, value_name = "XYZ", group = "change")]
         replication: Option<ReplicaCode>,
@@ -207,6 +216,12 @@ pub enum BucketCommand {
         /// the home, all datacenters must be reachable.
         #[arg(long, value_name = "DATACENTER|none", group = "change")]
         home: Option<String>,
+        /// Take over from a home that can't be reached. Until it returns, the writes that only it has are missing, and
+        /// it may accept more. Stop its clients first.
+        #[arg(long, requires = "home", conflicts_with_all = [
+            "owner", "replication", "default_replication", "class", "quota", "quota_objects", "max_loss",
+        ])]
+        force: bool,
         /// Maximum bytes that the bucket may store, such as 100GiB, or `none`. Old versions and unfinished uploads
         /// count too.
         #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]

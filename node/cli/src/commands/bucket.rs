@@ -2,15 +2,14 @@
 
 mod events;
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use http::Method;
-use meridian_object::ADMINISTRATOR;
 use meridian_replication::short_duration;
 use meridian_rest::{
-    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo, UserInfo,
+    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
+    LossBudgetInfo, TakenOver, WritesAtRisk,
 };
 
 use self::events::events;
@@ -27,8 +26,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         BucketCommand::Events { command } => return events(connection, command).await,
         BucketCommand::List => {
             let buckets: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
-            let owners = owners(connection, &client, &buckets).await;
-            return show(connection, &buckets, || rows_of(&buckets, &owners));
+            return show(connection, &buckets, || rows_of(&buckets));
         }
         BucketCommand::Create { name, owner, replication, class, home } => {
             let replication = replication.map(|code| code.to_string());
@@ -36,8 +34,18 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             client.send(Method::POST, "/admin/v1/buckets", Some(&request)).await?
         }
         BucketCommand::Show { name } => client.get(&format!("/admin/v1/buckets/{}", encode(&name))).await?,
+        BucketCommand::Delete { name } => {
+            let path = format!("/admin/v1/buckets/{}", encode(&name));
+            let done: Done = client.send(Method::DELETE, &path, None::<&()>).await?;
+            return show(connection, &done, || format!("Deleted bucket {name}."));
+        }
+        BucketCommand::Set { name, home: Some(home), force: true, .. } => {
+            return take_over(connection, &name, home).await;
+        }
         BucketCommand::Set {
+            force: _,
             name,
+            owner,
             replication,
             default_replication,
             class,
@@ -49,6 +57,10 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         } => {
             let path = format!("/admin/v1/buckets/{}", encode(&name));
             let mut changed: Option<BucketInfo> = None;
+            if let Some(owner) = owner {
+                let request = BucketOwnerRequest { owner };
+                changed = Some(client.send(Method::PUT, &format!("{path}/owner"), Some(&request)).await?);
+            }
             if replication.is_some() || default_replication {
                 let request = BucketChangeRequest { replication: replication.map(|code| code.to_string()) };
                 changed = Some(client.send(Method::PUT, &path, Some(&request)).await?);
@@ -75,17 +87,30 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             changed.expect("the command line requires at least one change")
         }
     };
-    let owners = owners(connection, &client, std::slice::from_ref(&one)).await;
-    show(connection, &one, || rows_of(std::slice::from_ref(&one), &owners))
+    show(connection, &one, || rows_of(std::slice::from_ref(&one)))
 }
 
-/// Maps canonical ids to account names, so that the table can show the owner of each bucket by name.
-async fn owners(connection: &ConnectionArgs, client: &AdminClient, buckets: &[BucketInfo]) -> BTreeMap<String, String> {
-    if connection.json || buckets.iter().all(|bucket| bucket.owner == ADMINISTRATOR) {
-        return BTreeMap::new();
-    }
-    let users: Vec<UserInfo> = client.get("/admin/v1/users").await.unwrap_or_default();
-    users.into_iter().map(|user| (user.id, user.name)).collect()
+/// A takeover waits for the old home, and then twice for each other datacenter.
+const TAKEOVER_DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
+
+async fn take_over(connection: &ConnectionArgs, name: &str, home: String) -> Result<ExitCode> {
+    let client = AdminClient::connect_to(connection, &home).with_context(|| format!("find datacenter {home}"))?;
+    let (path, request) = (format!("/admin/v1/buckets/{}/takeover", encode(name)), BucketHomeRequest { home });
+    let done: TakenOver = client.post(&path, &request, TAKEOVER_DEADLINE).await?;
+    let after = |ms| if ms == 0 { "an unknown time".to_owned() } else { time_of(ms) };
+    show(connection, &done, || match &done.at_risk {
+        None => format!("{} is the home of {name}. This command has left no datacenter out.", request.home),
+        Some(WritesAtRisk { old_home, missing_after_ms, unreadable_after_ms }) => format!(
+            "{} is the home of {name}, without the consent of {old_home}.\n\n\
+             Writes that {old_home} accepted after {} may be missing, and the bytes of those after {} may be \
+             unreadable.\nThey are lost if {old_home} never returns. If it still runs, it accepts writes until it \
+             is connected again: stop its clients.\nWhen it returns, review its late writes:\n\n    \
+             meridian replication conflicts --bucket {name}",
+            request.home,
+            after(*missing_after_ms),
+            after(*unreadable_after_ms)
+        ),
+    })
 }
 
 /// Formats the loss budget as `30s, else refuse`. The last word says what happens to writes while no other datacenter
@@ -97,7 +122,7 @@ fn max_loss(bucket: &BucketInfo) -> String {
     format!("{}, else {}", short_duration(*max_loss_ms), when_unreachable.as_deref().unwrap_or("refuse"))
 }
 
-fn rows_of(buckets: &[BucketInfo], owners: &BTreeMap<String, String>) -> Table {
+fn rows_of(buckets: &[BucketInfo]) -> Table {
     let [objects, size, quota] = usage::HEADER;
     let mut rows = table(&[
         "NAME",
@@ -117,7 +142,7 @@ fn rows_of(buckets: &[BucketInfo], owners: &BTreeMap<String, String>) -> Table {
         let [objects, size, quota] = usage::cells(bucket.usage.as_ref(), &bucket.quota);
         rows.add_row(vec![
             bucket.name.clone(),
-            owners.get(&bucket.owner).unwrap_or(&bucket.owner).clone(),
+            bucket.owner_name.as_ref().unwrap_or(&bucket.owner).clone(),
             objects,
             size,
             quota,

@@ -43,6 +43,7 @@ pub use mount::mount;
 pub use repair::repair;
 pub use replication::{replication_status, replication_wait};
 pub use secrets::secrets;
+pub use user::sso::sso;
 pub use user::{group, user};
 pub use verify::verify;
 pub use workers::workers;

@@ -1,5 +1,7 @@
 //! `meridian user` and `meridian group`.
 
+pub(super) mod sso;
+
 use std::fmt::Display;
 use std::process::ExitCode;
 
@@ -55,6 +57,19 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
             let known = client.get::<UserInfo>(&path).await?.quota;
             let user: UserInfo = usage::set_quota(&client, &path, known, (quota, quota_objects)).await?;
             show(connection, &user, || one_user(&user))
+        }
+        UserCommand::Disable { name } => {
+            let path = format!("{}/keys", user_path(&name));
+            let (mut done, mut keys) = (RightsChanged { not_confirmed_by: Vec::new() }, Vec::new());
+            for KeyInfo { access_key, .. } in client.get::<Vec<KeyInfo>>(&path).await? {
+                let path = format!("{path}/{}", encode(&access_key));
+                done = client.send(Method::PUT, &path, Some(&ActiveRequest { active: false })).await?;
+                keys.push(access_key);
+            }
+            show_change(connection, &done, "the user's keys still work", || match keys.is_empty() {
+                true => format!("User {name} has no access key."),
+                false => format!("Disabled the access keys of user {name}: {}.", keys.join(", ")),
+            })
         }
         UserCommand::Delete { name } => {
             let done: RightsChanged = client.send(Method::DELETE, &user_path(&name), NO_BODY).await?;

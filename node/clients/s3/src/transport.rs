@@ -31,7 +31,7 @@ pub enum SendError {
 }
 
 /// Cheap to clone.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct HttpClient(Client<HttpsConnector<Connector>, RequestBody>);
 
 impl HttpClient {

@@ -1,8 +1,10 @@
 //! The admin interface, below `/admin/v1/`. This module authenticates its requests. Responses are JSON.
 //!
 //! Invariants: every admin request is signed with SigV4 (service `meridian`), using an access key that has the admin
-//! policy; an error response does not reveal which access keys exist, nor which check failed.
+//! policy, or the session of an administrator from single sign-on; an error response does not reveal which access keys
+//! exist, nor which check failed.
 
+mod audit;
 pub(crate) mod buckets;
 pub(crate) mod classes;
 mod datacenters;
@@ -17,6 +19,7 @@ mod layout_rules;
 pub(crate) mod nodes;
 pub(crate) mod replication;
 pub(crate) mod secrets;
+pub(crate) mod sso;
 pub(crate) mod status;
 pub(crate) mod usage;
 pub(crate) mod users;
@@ -27,8 +30,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -37,10 +40,11 @@ use meridian_http_api::{AccessExplanation, AccessQuestion, Caller, TooMany, refu
 use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
-use meridian_object::{ObjectError, Objects};
+use meridian_object::{Identity, ObjectError, Objects, SessionError};
 use meridian_replication::Replication;
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
 use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
 use utoipa::ToSchema;
 
 use crate::openapi::Routes;
@@ -118,6 +122,7 @@ pub(crate) struct AdminState {
     /// The recent history of replication.
     pub history: Arc<History>,
     pub imports: Arc<Imports>,
+    pub audit: Option<Arc<meridian_events::Audit>>,
 }
 
 /// The routes of all modules. They need the layer `authenticate`.
@@ -133,6 +138,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
         drill::routes,
         secrets::routes,
         users::routes,
+        sso::routes,
         kms::routes,
         buckets::routes,
         classes::routes,
@@ -154,21 +160,53 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
     };
     match verified(&state, &parts, &body).await {
         Err(Unverified::UsersUnavailable(reason)) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
-        Ok((access_key, secret)) => match Caller::take_place(&parts, &access_key) {
+        Ok(Signed { access_key, secret, session }) => match Caller::take_place(&parts, &access_key) {
             Ok(()) => {
                 parts.extensions.insert(SignedWith(secret));
-                next.run(Request::from_parts(parts, body.into())).await
+                let audited = match audit::begin(&state, (&parts, &body), &access_key, (session, true)).await {
+                    Ok(audited) => audited,
+                    Err(failure) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
+                };
+                let response = next.run(Request::from_parts(parts, body.into())).await;
+                if let Some(entry) = audited {
+                    entry.finish(response.status().as_u16()).await;
+                }
+                response
             }
             Err(too_many) => too_many.response(),
         },
         Err(error) => {
             tracing::info!(%error, path = parts.uri.path(), "an admin call is refused");
+            audit::refused(&state, &parts, &body).await;
             refuse(
                 StatusCode::FORBIDDEN,
                 "sign the request with SigV4 (service `meridian`) by a key with the admin policy, within 15 minutes",
             )
         }
     }
+}
+
+/// The reports that name nodes and volumes, and need no signature unless there is a token.
+const MONITORING: [&str; 4] = ["/metrics", "/dir/status", "/vol/status", "/cluster/status"];
+
+/// Refuses a request for `MONITORING` that has neither the token nor the signature of an administrator.
+pub(crate) async fn require_token(
+    State((state, token)): State<(AdminState, HeaderValue)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !MONITORING.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    let (parts, body) = request.into_parts();
+    let given = parts.headers.get(header::AUTHORIZATION).and_then(|it| it.as_bytes().strip_prefix(b"Bearer "));
+    let has_token = given.is_some_and(|given| given.ct_eq(token.as_bytes()).into());
+    if has_token || verified(&state, &parts, &Bytes::new()).await.is_ok() {
+        return next.run(Request::from_parts(parts, body)).await;
+    }
+    let mut refusal = refuse(StatusCode::UNAUTHORIZED, "send `Authorization: Bearer` with the token of [monitoring]");
+    refusal.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    refusal
 }
 
 /// Reads the body of a request that is not authenticated yet. Its signature can be verified only when the body is
@@ -209,21 +247,40 @@ pub(crate) enum Unverified {
 
 /// The reports that explain an outage. If the users can't be read within `DIAGNOSIS_WAIT`, the administrators that this
 /// node knows may still read them.
-const DIAGNOSES: [&str; 4] =
-    ["/admin/v1/status", "/admin/v1/workers", "/admin/v1/nodes", "/admin/v1/replication/status"];
+const DIAGNOSES: [&str; 5] =
+    ["/metrics", "/admin/v1/status", "/admin/v1/workers", "/admin/v1/nodes", "/admin/v1/replication/status"];
 const DIAGNOSIS_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Verifies the signature. Returns the access key that signed the request, and the matching secret key.
-async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<(String, SecretKey), Unverified> {
+/// The sender of a request whose signature is verified.
+struct Signed {
+    access_key: String,
+    secret: SecretKey,
+    /// `None` for a long-lived key.
+    session: Option<Arc<Identity>>,
+}
+
+async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<Signed, Unverified> {
     let claim = Claim::parse(parts)?;
+    let (access_key, accounts) = (claim.access_key().to_owned(), state.objects.accounts());
+    let token = parts.headers.get("x-amz-security-token").and_then(|token| token.to_str().ok());
     let current = state.keys.secret_of(claim.access_key());
-    let secret = if parts.method == "GET" && DIAGNOSES.contains(&parts.uri.path()) {
+    let secret = if token.is_some() {
+        accounts.session_secret(&access_key)
+    } else if parts.method == "GET" && DIAGNOSES.contains(&parts.uri.path()) {
         let current = tokio::time::timeout(DIAGNOSIS_WAIT, current).await.ok().and_then(Result::ok);
-        current.unwrap_or_else(|| state.keys.last_known_secret_of(claim.access_key()))
+        current.unwrap_or_else(|| state.keys.last_known_secret_of(&access_key))
     } else {
         current.await.map_err(Unverified::UsersUnavailable)?
     };
     let secret = secret.ok_or(VerifyError::Mismatch)?;
     state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms())?;
-    Ok((claim.access_key().to_owned(), secret))
+    let Some(token) = token else { return Ok(Signed { access_key, secret, session: None }) };
+    match accounts.session_holder(&access_key, token).await {
+        // A session policy can't express the actions of this interface, so it excludes all of them.
+        Ok(holder) if holder.is_from_outside && holder.identity.admin && holder.policy.is_none() => {
+            Ok(Signed { access_key, secret, session: Some(holder.identity) })
+        }
+        Err(SessionError::Unknown(failure)) => Err(Unverified::UsersUnavailable(failure.to_string())),
+        _ => Err(VerifyError::Mismatch.into()),
+    }
 }

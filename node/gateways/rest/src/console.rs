@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! GET  /ui, /ui/FILE       the pages                                                    unsigned: they hold no data
+//! GET  /ui/sign-in…        the ways to sign in, and the addresses of the other ports    unsigned
 //! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
 //! ```
 //!
@@ -12,14 +13,20 @@
 //! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
 //! console's origin (`isolate`).
 
+use std::time::Duration;
+
+use axum::Json;
 use axum::body::Body;
-use axum::extract::Path;
+use axum::extract::{Path, State};
 use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use meridian_http_api::{S3Handler, refuse};
 use meridian_http_listener::{Peer, RequestBody};
+use meridian_object::{Accounts, ClaimMapping, Provider};
+use serde::Serialize;
+use utoipa::ToSchema;
 
-use crate::openapi::{ANY, Description, NOT_FOUND, Routes};
+use crate::openapi::{ANY, Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 
 /// The S3 gateway is served below this path.
 const S3_PREFIX: &str = "/ui/s3";
@@ -27,7 +34,7 @@ const S3_PREFIX: &str = "/ui/s3";
 /// The Content Security Policy of the console's pages. They may not load anything from other origins, run inline
 /// scripts, build markup from strings, or be shown in a frame.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; \
-    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    media-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The Content Security Policy of objects that clients have stored. These objects may run scripts, but only in a
@@ -53,26 +60,100 @@ macro_rules! assets {
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The first asset is the page itself.
-static ASSETS: [Asset; 16] = assets! {
+static ASSETS: [Asset; 22] = assets! {
     "index.html": "text/html; charset=utf-8",
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
     "access.js": SCRIPT,
     "api.js": SCRIPT,
     "app.js": SCRIPT,
+    "bucket.js": SCRIPT,
+    "bucket-rules.js": SCRIPT,
     "chart.js": SCRIPT,
     "cluster.js": SCRIPT,
     "dom.js": SCRIPT,
     "format.js": SCRIPT,
     "object.js": SCRIPT,
     "objects.js": SCRIPT,
+    "overview.js": SCRIPT,
+    "providers.js": SCRIPT,
     "replication.js": SCRIPT,
     "sign.js": SCRIPT,
+    "sign-in.js": SCRIPT,
+    "sites.js": SCRIPT,
     "storage.js": SCRIPT,
     "upload.js": SCRIPT,
 };
 
-pub(crate) fn routes() -> Routes<()> {
+/// Where clients reach the other ports of the node.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PublicAddresses {
+    /// `s3.public_url`. Without it, the S3 port is on the host of the console.
+    pub s3_url: Option<String>,
+    pub s3_port: u16,
+    pub website_port: Option<u16>,
+    pub website_domain: Option<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct ConsoleState {
+    pub accounts: Accounts,
+    pub addresses: PublicAddresses,
+}
+
+/// What the console needs before a user has signed in.
+#[derive(Serialize, ToSchema)]
+struct SignInOptions {
+    providers: Vec<SignInProvider>,
+    ldap: bool,
+    addresses: PublicAddresses,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SignInProvider {
+    id: String,
+    issuer: String,
+    client_id: String,
+    scopes: Vec<String>,
+}
+
+/// A node without a quorum must still show the form for access keys.
+const PROVIDERS_WAIT: Duration = Duration::from_secs(2);
+
+impl ConsoleState {
+    async fn providers(&self) -> Vec<(Provider, SignInProvider)> {
+        let providers = tokio::time::timeout(PROVIDERS_WAIT, self.accounts.providers()).await;
+        let offered = |provider: Provider| {
+            let ClaimMapping { console_client, scopes, .. } = provider.settings.mapping.clone()?;
+            let (id, issuer) = (provider.row.name.clone(), provider.settings.url.clone());
+            Some((provider, SignInProvider { id, issuer, client_id: console_client?, scopes }))
+        };
+        providers.into_iter().flatten().flatten().filter_map(offered).collect()
+    }
+}
+
+async fn sign_in_options(State(state): State<ConsoleState>) -> Json<SignInOptions> {
+    let providers = state.providers().await.into_iter().map(|(_, offered)| offered).collect();
+    Json(SignInOptions { providers, ldap: state.accounts.has_directory(), addresses: state.addresses })
+}
+
+async fn sign_in_page(State(state): State<ConsoleState>, Path(id): Path<String>) -> Response {
+    let Some((provider, _)) = state.providers().await.into_iter().find(|(_, offered)| offered.id == id) else {
+        return refuse(StatusCode::NOT_FOUND, "there is no such provider; reload the page");
+    };
+    match state.accounts.authorization_endpoint(&provider).await {
+        Ok(url) => Json(url).into_response(),
+        Err(failure) => refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
+    }
+}
+
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    let options = Description::new("signInOptions", "The ways to sign in to the console");
+    let options = options.response::<SignInOptions>(200, JSON, "The ways");
+    let provider = Description::new("signInPage", "Where a provider signs users in")
+        .paths("{provider}", &[("provider", "The id of a provider")])
+        .response::<String>(200, JSON, "The authorization endpoint")
+        .errors(&[NOT_FOUND, UNAVAILABLE]);
     let page = Description::new("console", "The web console").response::<String>(200, "text/html", "The page");
     let asset = Description::new("consoleFile", "A file of the web console. Below /ui/s3/, the S3 gateway responds")
         .paths("{file}", &[("file", "The name of the file")])
@@ -81,6 +162,8 @@ pub(crate) fn routes() -> Routes<()> {
     Routes::new("node")
         .add(Method::GET, "/ui", || async { ASSETS[0].response() }, page.clone())
         .add(Method::GET, "/ui/", || async { ASSETS[0].response() }, page.variant("Directory"))
+        .add(Method::GET, "/ui/sign-in", sign_in_options, options)
+        .add(Method::GET, "/ui/sign-in/{provider}", sign_in_page, provider)
         .add(Method::GET, "/ui/{file}", file, asset)
 }
 

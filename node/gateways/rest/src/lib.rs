@@ -26,7 +26,8 @@ mod operations;
 mod server;
 
 pub use admin::buckets::{
-    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo,
+    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest,
+    LossBudgetInfo, TakenOver, WritesAtRisk,
 };
 pub use admin::classes::{ClassInfo, ClassRequest};
 pub use admin::handlers::Done;
@@ -37,6 +38,7 @@ pub use admin::secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
     StepReport, VersionListing,
 };
+pub use admin::sso::{ProviderInfo, ProviderRequest};
 pub use admin::status::{
     FailingWorker, LocalVolume, NodeSummary, PartitionSummary, ShortVolume, Status, WorkerListing,
 };
@@ -48,6 +50,7 @@ pub use admin::users::{
 pub use admin::volumes::RepairRequest;
 pub use admin::{AdminKeys, NodeView, Readiness};
 pub use blob::{Assigned, BlobAuth};
+pub use console::PublicAddresses;
 pub use meridian_http_api::{AccessExplanation, AccessQuestion, AccessStatement, ErrorBody, S3Body, S3Handler};
 pub use meridian_webdav::DavMethod;
 pub use metrics::{NodeMetrics, RequestKind};

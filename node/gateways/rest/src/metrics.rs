@@ -94,6 +94,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_lifecycle_rounds_total", "Completed runs of the lifecycle worker."),
     ("meridian_lifecycle_scanned_total", "Versions and uploads checked by the lifecycle worker."),
     ("meridian_lifecycle_actions_total", "Actions of the lifecycle worker, by action."),
+    ("meridian_audit_waiting_records", "Records of the audit trail that its target has not accepted yet."),
     ("meridian_events_accepted_total", "Events that webhooks have accepted, by webhook."),
     ("meridian_events_refused_total", "Events left out because their receiver refused them, by webhook."),
     ("meridian_events_missed_total", "Log entries that were removed before a lagging webhook could receive them."),

@@ -16,6 +16,7 @@ use meridian_env::net::TcpListener;
 use meridian_http_api::{Caller, S3Handler, refuse};
 use meridian_http_listener::{
     AccessLog, ClientTls, KeyLimits, Listener, ListenerCounts, ListenerLimits, Peer, Places, RequestBody, RequestIds,
+    TrustedProxies,
 };
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
@@ -29,7 +30,7 @@ use tower::ServiceExt;
 use crate::admin::history::History;
 use crate::admin::{self, AdminKeys, AdminState, NodeView, Readiness};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
-use crate::console::{self, isolate, respond_to_s3, uri_for_s3};
+use crate::console::{self, ConsoleState, PublicAddresses, isolate, respond_to_s3, uri_for_s3};
 use crate::files;
 use crate::metrics::{NodeMetrics, RequestKind};
 use crate::openapi::{Description, Document, JSON, Routes};
@@ -77,6 +78,11 @@ pub struct RestConfig {
     pub imports: Arc<Imports>,
     /// Runs the background work of the gateway, until this group stops.
     pub workers: Workers,
+    pub proxies: Option<Arc<TrustedProxies>>,
+    pub audit: Option<Arc<meridian_events::Audit>>,
+    /// With it, metrics and topology need this token, or the signature of an administrator.
+    pub monitoring_token: Option<axum::http::HeaderValue>,
+    pub addresses: PublicAddresses,
 }
 
 #[derive(Clone)]
@@ -104,6 +110,7 @@ pub async fn serve(config: RestConfig, listener: TcpListener, shutdown: impl Fut
         refusal: REFUSAL,
         counts,
         access: config.access.clone(),
+        proxies: config.proxies.clone(),
     };
     let history = History::start(&config.replication, &config.workers);
     let (gateway, keys) = (Arc::new(Gateway::new(&config, &history)), Arc::clone(&config.key_limits));
@@ -112,7 +119,7 @@ pub async fn serve(config: RestConfig, listener: TcpListener, shutdown: impl Fut
     let ids = Arc::new(RequestIds::new());
     let handler = move |mut request: axum::http::Request<RequestBody>, peer: Peer| {
         let for_s3 = uri_for_s3(request.uri()).map(|uri| (Arc::clone(&s3), uri));
-        let (gateway, id, caller) = (Arc::clone(&gateway), ids.next(), Caller::new(&keys));
+        let (gateway, caller) = (Arc::clone(&gateway), Caller::new(&keys, ids.next()));
         async move {
             let mut response = match for_s3 {
                 Some((s3, uri)) => {
@@ -123,7 +130,7 @@ pub async fn serve(config: RestConfig, listener: TcpListener, shutdown: impl Fut
                     request.extensions_mut().insert(caller.clone());
                     request.extensions_mut().insert(peer);
                     let mut response = gateway.respond(request.map(Body::new)).await;
-                    caller.note(id, is_logged, &mut response);
+                    caller.note(is_logged, &mut response);
                     response
                 }
             };
@@ -169,7 +176,7 @@ impl Gateway {
 struct Apis {
     open: Router<OpenState>,
     admin: Router<AdminState>,
-    console: Router,
+    console: Router<ConsoleState>,
     blob: Router<BlobState>,
     files: Router<BlobState>,
     document: Document,
@@ -213,6 +220,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         unauthenticated: Arc::clone(&config.unauthenticated),
         history: Arc::clone(history),
         imports: Arc::clone(&config.imports),
+        audit: config.audit.clone(),
     };
     let Apis { open: open_routes, admin, console, blob, files, document } = Apis::new();
     let open = OpenState {
@@ -220,18 +228,24 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         metrics: Arc::clone(&config.metrics),
         document: document.text().into(),
     };
-    open_routes
+    let token = config.monitoring_token.clone().map(|token| (admin_state.clone(), token));
+    let accounts = config.objects.accounts().clone();
+    let router = open_routes
         .with_state(open)
         .merge(admin.layer(from_fn_with_state(admin_state.clone(), admin::authenticate)).with_state(admin_state))
-        .merge(console)
+        .merge(console.with_state(ConsoleState { accounts, addresses: config.addresses.clone() }))
         .merge(blob.with_state(blobs.clone()))
         .merge(files.with_state(blobs.clone()))
         .merge(meridian_webdav::routes(&config.s3, &config.objects, config.webdav))
         .fallback(|| async { refuse(StatusCode::NOT_FOUND, "there is no such path") })
         .method_not_allowed_fallback(|| async {
             refuse(StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")
-        })
-        .layer(from_fn_with_state(Arc::clone(&config.metrics), count))
+        });
+    let router = match token {
+        Some(token) => router.layer(from_fn_with_state(token, admin::require_token)),
+        None => router,
+    };
+    router.layer(from_fn_with_state(Arc::clone(&config.metrics), count))
 }
 
 async fn ready(State(state): State<OpenState>) -> Response {
@@ -265,7 +279,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/admin/v1/nodes/remove") => "node-remove",
         Some("/admin/v1/nodes/add") => "node-add",
         Some(path) if path.starts_with("/admin/v1/datacenters") => "datacenters",
-        Some("/admin/v1/disks") => "disks",
+        Some(path) if path.starts_with("/admin/v1/disks") => "disks",
         Some("/admin/v1/classes") => "classes",
         Some("/admin/v1/repair") => "repair",
         Some("/admin/v1/secrets") => "secrets",
@@ -280,6 +294,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/admin/v1/replication/explain") => "replication-explain",
         Some("/admin/v1/replication/history") => "replication-history",
         Some(path) if path.starts_with("/admin/v1/users") => "users",
+        Some(path) if path.starts_with("/admin/v1/providers") => "providers",
         Some(path) if path.starts_with("/admin/v1/groups") => "groups",
         Some(path) if path.starts_with("/admin/v1/buckets") => "buckets",
         Some(path) if path.starts_with("/admin/v1/drill") => "drill",

@@ -14,6 +14,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod notification;
 pub(crate) mod policy;
 pub(crate) mod versioning;
+pub(crate) mod website;
 
 use meridian_object::Objects;
 

@@ -3,8 +3,8 @@
 //! groups, roles and policies; administrators can manage these entities in all accounts.
 //!
 //! Permissions come from the same policies as for S3, with actions named `iam:…` and `sts:…`. Invariants: no action
-//! runs before its signature is verified; a secret key is returned only once, by the request that creates it; a caller
-//! without permission gets `AccessDenied` whether the entity exists or not.
+//! runs before its signature is verified, except those of `sign_on`; a secret key is returned only once, by the request
+//! that creates it; a caller without permission gets `AccessDenied` whether the entity exists or not.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/APIReference/Welcome.html>,
 //! <https://docs.aws.amazon.com/STS/latest/APIReference/welcome.html>
@@ -16,8 +16,10 @@ mod inline;
 mod keys;
 mod managed;
 mod page;
+mod providers;
 mod response;
 mod roles;
+mod sign_on;
 mod sts;
 mod users;
 mod versions;
@@ -48,6 +50,24 @@ use crate::protocol::signature_fields::session_token;
 /// Size limit of a form. It leaves room for two URL-encoded policy documents.
 const FORM_SIZE_MAX: u64 = 256 << 10;
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
+/// The fields that the audit trail shows. The first one that a request has names its resource.
+const AUDITED_FIELDS: [&str; 15] = [
+    "OpenIDConnectProviderArn",
+    "Url",
+    "ClientID",
+    "UserName",
+    "RoleName",
+    "RoleArn",
+    "GroupName",
+    "PolicyName",
+    "PolicyArn",
+    "AccessKeyId",
+    "NewUserName",
+    "NewGroupName",
+    "RoleSessionName",
+    "Status",
+    "VersionId",
+];
 
 /// Handles the IAM and STS requests of one gateway.
 pub(crate) struct Iam {
@@ -77,6 +97,14 @@ impl Iam {
         }
         let content_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         content_type.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(FORM_TYPE)
+    }
+
+    /// The form of a sign-in that has its parameters in the query, as MinIO's SDKs send them. The access log hides the
+    /// secrets among them.
+    pub fn form_in_query(parts: &Parts) -> Option<Bytes> {
+        let query = parts.uri.query().filter(|_| parts.method == Method::POST && parts.uri.path() == "/")?;
+        let mut actions = query.split('&').filter_map(|pair| pair.strip_prefix("Action="));
+        actions.any(|action| sign_on::ACTIONS.contains(&action)).then(|| Bytes::copy_from_slice(query.as_bytes()))
     }
 
     /// Whether a form is too long, or has no `Content-Length`.
@@ -111,7 +139,10 @@ impl Iam {
         context: &RequestContext,
     ) -> Result<(&'static str, String), IamError> {
         let name = form.required("Action")?.to_owned();
-        if UNSIGNED.contains(&name.as_str()) {
+        if let Some(action) = sign_on::ACTIONS.into_iter().find(|action| *action == name) {
+            return Ok((action, Box::pin(self.sign_on(action, parts, &form, context)).await?));
+        }
+        if name == "AssumeRoleWithSAML" {
             return Err(IamError::new("NotImplemented", 501, format!("{name} is not implemented here.")));
         }
         let claim = Claim::parse(parts).map_err(signature_error)?;
@@ -127,8 +158,13 @@ impl Iam {
             };
         };
         context.set_operation(action);
-        sts::check_session(&principal, action)?;
         let operation = Operation::Iam(action);
+        let named = AUDITED_FIELDS.iter().filter_map(|field| Some((*field, form.text(field)?)));
+        let resource = named.clone().next().map_or("", |(_, value)| value);
+        let details = named.map(|(field, value)| (field.to_owned(), value.to_owned())).collect();
+        let audited = self.guard.audit(operation, (resource, details), context).await;
+        audited.map_err(|failure| IamError::new("ServiceUnavailable", 503, failure.to_string()))?;
+        sts::check_session(&principal, action)?;
         let request = PolicyRequest::new(operation, &parts.uri, &parts.headers, context, self.guard.now_unix_ms());
         let denied = |_| IamError::new("AccessDenied", 403, "A policy of the caller can't be read.");
         let caller = self.guard.caller(Some(&principal)).map_err(denied)?.ok_or_else(IamError::missing_token)?;
@@ -139,6 +175,31 @@ impl Iam {
         let objects = &self.objects.traced(&context.trace());
         let call = Call { objects, form, principal: &principal, source, caller, context: request.context() };
         Ok((action, dispatch(&call, action).await?))
+    }
+
+    /// Only a success gets into the audit trail, because anonymous clients could otherwise fill it. The credentials are
+    /// not returned before the record is durable.
+    async fn sign_on(
+        &self,
+        action: &'static str,
+        parts: &Parts,
+        form: &Form,
+        context: &RequestContext,
+    ) -> Result<String, IamError> {
+        context.set_operation(action);
+        let operation = Operation::Iam(action);
+        let keys =
+            PolicyRequest::new(operation, &parts.uri, &parts.headers, context, self.guard.now_unix_ms()).context();
+        let issued = sign_on::run(&self.objects, action, form, keys).await;
+        let sign_on::Issued { session, result, details } = issued.inspect_err(|failure| {
+            tracing::info!(action, client = ?context.peer, reason = ?failure.message, "a sign-in is refused");
+        })?;
+        let principal = self.claimed(&session.access_key, Some(session.token)).await?;
+        let resource = principal.identity.id.clone();
+        context.set_principal(Arc::new(principal));
+        let audited = self.guard.audit(operation, (&resource, details), context).await;
+        audited.map_err(|failure| IamError::new("ServiceUnavailable", 503, failure.to_string()))?;
+        Ok(result)
     }
 
     async fn authenticate(&self, parts: &Parts, body: &Bytes, claim: &Claim<'_>) -> Result<Principal, IamError> {
@@ -199,7 +260,16 @@ fn signature_error(failure: VerifyError) -> IamError {
 }
 
 /// The supported actions.
-const ACTIONS: [&str; 78] = [
+const ACTIONS: [&str; 87] = [
+    "AddClientIDToOpenIDConnectProvider",
+    "CreateOpenIDConnectProvider",
+    "DeleteOpenIDConnectProvider",
+    "GetOpenIDConnectProvider",
+    "ListOpenIDConnectProviderTags",
+    "RemoveClientIDFromOpenIDConnectProvider",
+    "TagOpenIDConnectProvider",
+    "UntagOpenIDConnectProvider",
+    "UpdateOpenIDConnectProviderThumbprint",
     "AddUserToGroup",
     "AssumeRole",
     "AttachGroupPolicy",
@@ -280,15 +350,10 @@ const ACTIONS: [&str; 78] = [
     "UpdateUser",
 ];
 
-/// Actions that are authenticated by a token from an identity provider instead of a signature. They are not supported
-/// yet.
-const UNSIGNED: [&str; 2] = ["AssumeRoleWithSAML", "AssumeRoleWithWebIdentity"];
-
 /// Actions that AWS has and this store does not support. They get 501 instead of `InvalidAction`.
-const KNOWN_ELSEWHERE: [&str; 16] = [
+const KNOWN_ELSEWHERE: [&str; 15] = [
     "CreateInstanceProfile",
     "CreateLoginProfile",
-    "CreateOpenIDConnectProvider",
     "CreateSAMLProvider",
     "CreateServiceLinkedRole",
     "DecodeAuthorizationMessage",
@@ -306,7 +371,7 @@ const KNOWN_ELSEWHERE: [&str; 16] = [
 
 /// Runs one of `ACTIONS`; returns the content of its result element.
 async fn dispatch(call: &Call<'_>, action: &str) -> Result<String, IamError> {
-    use MemberKind::{Group, Policy, Role, User};
+    use MemberKind::{Group, Policy, Provider, Role, User};
     match action {
         "CreateUser" => call.create_user().await,
         "GetUser" => call.get_user().await,
@@ -320,7 +385,16 @@ async fn dispatch(call: &Call<'_>, action: &str) -> Result<String, IamError> {
         "ListSigningCertificates" => call.none_of_user(action, "Certificates").await,
         "ListVirtualMFADevices" => call.none_of_account(action, "VirtualMFADevices"),
         "ListAccountAliases" => call.none_of_account(action, "AccountAliases"),
-        "ListOpenIDConnectProviders" => call.none_of_account(action, "OpenIDConnectProviderList"),
+        "ListOpenIDConnectProviders" => call.list_providers().await,
+        "CreateOpenIDConnectProvider" => call.create_provider().await,
+        "GetOpenIDConnectProvider" => call.get_provider().await,
+        "DeleteOpenIDConnectProvider"
+        | "AddClientIDToOpenIDConnectProvider"
+        | "RemoveClientIDFromOpenIDConnectProvider"
+        | "UpdateOpenIDConnectProviderThumbprint" => call.change_provider(action).await,
+        "TagOpenIDConnectProvider" => call.tag(Provider).await,
+        "UntagOpenIDConnectProvider" => call.untag(Provider).await,
+        "ListOpenIDConnectProviderTags" => call.list_tags(Provider).await,
         "ListSAMLProviders" => call.none_of_account(action, "SAMLProviderList"),
         "CreateAccessKey" => call.create_access_key().await,
         "ListAccessKeys" => call.list_access_keys().await,

@@ -30,7 +30,7 @@ pub use object::DurableEverywhere;
 pub use object::lifecycle_rules::lifecycle_rules;
 pub use protocol::operation::Operation as S3Operation;
 pub use protocol::principal::{Principal, SessionLimits};
-pub use server::config::{GatewayLimits, S3Config};
+pub use server::config::{GatewayLimits, S3Config, WebsitePort};
 pub use server::forward::{Forward, ForwardBody, ForwardedRequests};
 pub use server::observe::{RequestObserver, RequestReport};
 pub use server::serve;

@@ -9,11 +9,13 @@ pub(crate) mod config;
 pub(crate) mod forward;
 mod home;
 mod keep_alive;
+mod minio;
 pub(crate) mod observe;
 mod operations;
 mod remote_ack;
 mod respond;
 mod unauthenticated;
+mod website;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -41,7 +43,8 @@ use crate::protocol::sse::Sse;
 use crate::protocol::target::Domains;
 use crate::server::admission::Admission;
 use crate::server::codec::Codec;
-use crate::server::config::S3Config;
+use crate::server::config::{S3Config, WebsitePort};
+use crate::server::minio::MinioApi;
 use crate::server::operations::Operations;
 use crate::server::respond::{Responder, Store};
 
@@ -50,20 +53,21 @@ const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: appli
     Connection: close\r\nContent-Length: 101\r\n\r\n\
     <?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>SlowDown</Code><Message>Too busy</Message></Error>";
 
-/// Serves S3 on `listener` until `shutdown` resolves, then gives running requests up to `shutdown_timeout` to finish.
+/// Serves S3 and websites until `shutdown` resolves, then gives running requests up to `shutdown_timeout` to finish.
 /// The writer of the access logs of buckets runs in `workers`, and ends after the last request.
 pub async fn serve(
     config: S3Config,
     objects: Objects,
     workers: &Workers,
-    listener: TcpListener,
+    listeners: (TcpListener, Option<WebsitePort>),
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let guard = Guard::new(objects.clone());
-    let store = store(&config, objects.clone(), guard.clone());
+    let mut guard = Guard::new(objects.clone());
+    guard.audit.clone_from(&config.audit);
+    let store = store(&config, objects.clone(), guard.clone(), workers);
     let operations = Operations { object: store.gateway.clone(), bucket: BucketGateway::new(objects.clone()) };
     let (logs, interval) = (Arc::clone(&store.logs), config.bucket_logs_interval);
-    let serving = serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown);
+    let serving = serve_with(config, operations, Access::Guarded(guard), Some(store), listeners, shutdown);
     logs.follow(serving, &objects, (interval, workers)).await;
 }
 
@@ -73,7 +77,7 @@ pub(crate) async fn serve_with(
     operations: impl S3,
     access: Access,
     store: Option<Store>,
-    listener: TcpListener,
+    (listener, website): (TcpListener, Option<WebsitePort>),
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let port = Listener {
@@ -83,6 +87,7 @@ pub(crate) async fn serve_with(
         refusal: REFUSAL,
         counts: Arc::clone(&config.counts),
         access: config.access.clone(),
+        proxies: config.proxies.clone(),
     };
     let responder = Arc::new(responder(&config, operations, access, store));
     let forwarded = Arc::clone(&responder);
@@ -99,7 +104,16 @@ pub(crate) async fn serve_with(
         // moved.
         async move { responder.respond(request, Some(peer), connection).await }.boxed()
     };
-    port.serve(listener, respond, shutdown).await;
+    let shutdown = shutdown.shared();
+    let websites = website.map(|WebsitePort { listener, domains, counts }| {
+        let (domains, port) = (Arc::new(Domains::new(&domains)), Listener { name: "website", counts, ..port.clone() });
+        let respond = move |request, peer| {
+            let (responder, domains) = (Arc::clone(&responder), Arc::clone(&domains));
+            async move { responder.respond_to_visitor(&domains, request, peer).await }.boxed()
+        };
+        port.serve(listener, respond, shutdown.clone())
+    });
+    tokio::join!(port.serve(listener, respond, shutdown), futures::future::OptionFuture::from(websites));
 }
 
 fn listener_limits(config: &S3Config) -> ListenerLimits {
@@ -138,11 +152,19 @@ fn responder(config: &S3Config, operations: impl S3, access: Access, store: Opti
     }
 }
 
-fn store(config: &S3Config, objects: Objects, guard: Guard) -> Store {
+fn store(config: &S3Config, objects: Objects, guard: Guard, workers: &Workers) -> Store {
     let (credentials, keys) = (&config.credentials, &config.key_limits);
     let sse = Sse { takes_customer_keys: config.customer_keys_over_http };
     let gateway = ObjectGateway::new(objects.clone(), config.durable_everywhere.clone(), sse);
     Store {
+        minio: Arc::new(MinioApi {
+            objects: objects.clone(),
+            guard: guard.clone(),
+            credentials: Arc::clone(credentials),
+            is_ready: config.is_ready.clone(),
+            workers: workers.clone(),
+            streams: Default::default(),
+        }),
         iam: Iam::new(objects.clone(), Arc::clone(credentials), guard.clone(), Arc::clone(keys)),
         control: ControlTags {
             gateway: BucketGateway::new(objects.clone()),

@@ -56,7 +56,7 @@ pub(crate) fn apply(
     let before = queries::state(view)?;
     let horizon = if let Command::Local(_) = &command { queries::horizon(view)? } else { Timestamp::ZERO };
     let usage = UsageChanges::default();
-    let mut apply = Apply { machine, view, state: before.clone(), usage, horizon, trace: None };
+    let mut apply = Apply { machine, view, state: before.clone(), usage, horizon, trace: None, requester: None };
     let response = match command {
         Command::Local(proposals) => Response::Local(apply.local(proposals)?),
         Command::Remote(batch) => Response::Remote(apply.remote(&batch)?),
@@ -134,6 +134,7 @@ struct Apply<'v, 'b> {
     horizon: Timestamp,
     /// The trace context of the proposal that is being applied.
     trace: Option<TraceContext>,
+    requester: Option<Box<meridian_replicator::Requester>>,
 }
 
 impl Apply<'_, '_> {
@@ -171,6 +172,7 @@ impl Apply<'_, '_> {
             cursors: self.state.cursors.clone(),
             mutation,
             trace: self.trace,
+            requester: self.requester.clone(),
         };
         let encoded = entry.encode();
         let hash = self.state.head.chain(&encoded);

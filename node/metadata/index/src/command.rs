@@ -436,13 +436,27 @@ pub enum Operation {
         settings: ClassSettings,
         seen: Option<Stamp>,
     },
+    /// An operation whose log entry names its request, for events. It may be inside `Traced`. From feature level 7 on.
+    Requested {
+        requester: Box<meridian_replicator::Requester>,
+        operation: Box<Operation>,
+    },
+    /// Precedes the takeover of a bucket from its unreachable home `from`. The writes of `from` that arrive while this
+    /// datacenter is the home are then recorded as conflicts (late-writes-are-listed). From feature level 7 on. The
+    /// outcome is `BucketUpdated`.
+    ExpectLateWrites {
+        bucket: BucketId,
+        from: DatacenterId,
+    },
 }
 
 impl Operation {
-    /// The operation without its trace context, and without the note that it is a retry.
+    /// The operation without its trace context, its requester, and the note that it is a retry.
     pub fn untraced(&self) -> &Operation {
         match self {
-            Self::Traced { operation, .. } | Self::Repeated { operation, .. } => operation.untraced(),
+            Self::Traced { operation, .. } | Self::Requested { operation, .. } | Self::Repeated { operation, .. } => {
+                operation.untraced()
+            }
             other => other,
         }
     }

@@ -23,6 +23,7 @@
 //! k loser(9) bucket(16) key 00                      conflict; the key is empty if a bucket row lost
 //! f bucket(16)                                      write freeze
 //! e bucket(16)                                      marker: the write freeze is open, and may still be lifted
+//! O bucket(16) datacenter(1)                        marker: the bucket's home was taken over from that datacenter
 //! h                                                 number of open write freezes
 //! t                                                 stable times, and how far they have released rows
 //! H                                                 horizon of the search for unused needles
@@ -423,6 +424,10 @@ pub(crate) fn write_freeze(bucket: BucketId) -> Vec<u8> {
 
 pub(crate) fn open_write_freeze(bucket: BucketId) -> Vec<u8> {
     join(b'e', &[&bucket.0])
+}
+
+pub(crate) fn takeover(bucket: BucketId, from: DatacenterId) -> Vec<u8> {
+    join(b'O', &[&bucket.0, &[from.get()]])
 }
 
 /// The bucket of a row of `write_freeze` or `open_write_freeze`.

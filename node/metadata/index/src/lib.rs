@@ -43,7 +43,9 @@ pub use comparison::{
 };
 pub use error::IndexError;
 pub use log::backlog::{Unarrived, unarrived};
-pub use log::events::{EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since};
+pub use log::events::{
+    ChangePage, EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since,
+};
 pub use queries::class_rows::{ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name};
 pub use queries::compared_rows::ComparedRow;
 pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};

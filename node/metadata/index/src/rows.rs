@@ -439,6 +439,15 @@ pub enum ConflictRow {
         winner: Stamp,
         loser: Stamp,
     },
+    /// A write of a former home that had not arrived when this datacenter took over (late-writes-are-listed). It is
+    /// merged like any other write. If it loses, an `Object` row replaces this one.
+    Late {
+        bucket: BucketId,
+        key: ObjectKey,
+        takeover: Stamp,
+        write: Stamp,
+        kind: LostWrite,
+    },
 }
 
 impl ConflictRow {
@@ -447,7 +456,8 @@ impl ConflictRow {
         match self {
             ConflictRow::Object { loser, .. }
             | ConflictRow::Bucket { loser, .. }
-            | ConflictRow::Setting { loser, .. } => *loser,
+            | ConflictRow::Setting { loser, .. }
+            | ConflictRow::Late { write: loser, .. } => *loser,
         }
     }
 }
@@ -461,6 +471,15 @@ pub enum LostWrite {
         etag: String,
     },
     Delete,
+}
+
+impl From<&VersionKind> for LostWrite {
+    fn from(kind: &VersionKind) -> Self {
+        match kind {
+            VersionKind::Object(body) => Self::Object { size: body.size, etag: body.etag.clone() },
+            VersionKind::DeleteMarker | VersionKind::Tombstone => Self::Delete,
+        }
+    }
 }
 
 /// Identifies one attempt to delete a bucket or to move its home. `datacenter` coordinates the attempt.

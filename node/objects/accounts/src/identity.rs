@@ -4,12 +4,41 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use meridian_index::query::{Group, Rights};
-use meridian_index::{UserRow, present};
+use meridian_index::{GroupRow, MemberKind, UserRow, present};
+use meridian_rows::ObjectError;
 use meridian_sigv4::SecretKey;
 use parking_lot::Mutex;
 
 use crate::managed_policies::managed_policy;
 use crate::quota::Quota;
+
+/// A tag with this prefix is a condition key, named by the rest. Clients can't set tags that begin with `aws:`.
+pub const CONDITION_TAG: &str = "aws:Key/";
+
+/// Why an identity from outside is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum SignOnError {
+    /// The token or the password is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the token has expired")]
+    Expired,
+    /// The user is known, but has no rights here.
+    #[error("{0}")]
+    Denied(String),
+    /// The provider or the directory can't be used now.
+    #[error("{0}")]
+    Unreachable(String),
+    #[error(transparent)]
+    Catalog(#[from] ObjectError),
+}
+
+/// The rows in which the names of groups and policies from outside are looked up.
+#[derive(Debug)]
+pub(crate) struct Members {
+    pub rows: Vec<UserRow>,
+    pub groups: Vec<GroupRow>,
+}
 
 /// The data of a user that is needed to process and authorize a request.
 #[derive(Debug, Clone)]
@@ -37,12 +66,12 @@ pub struct Identity {
 
 impl Identity {
     /// The administrator, a user that is created together with the cluster.
-    pub fn administrator() -> Self {
+    pub(crate) fn administrator(account: String) -> Self {
         let name = ADMINISTRATOR.to_owned();
         Self {
-            id: name.clone(),
+            id: account.clone(),
             display_name: name.clone(),
-            account: name.clone(),
+            account,
             name,
             email: None,
             tenant: None,
@@ -63,6 +92,11 @@ impl Identity {
     /// Whether this user was created by an account through the IAM API.
     pub fn is_member(&self) -> bool {
         !self.path.is_empty()
+    }
+
+    /// The name of the user or the role. For a user from single sign-on, it is the user's name there.
+    pub fn audited_name(&self) -> &str {
+        if self.role_session.is_some() && self.name.contains(':') { &self.display_name } else { &self.name }
     }
 
     /// The user's ARN in policies and IAM responses.
@@ -113,6 +147,7 @@ pub(crate) struct Remembered {
     changes: u64,
     pub(crate) keys: HashMap<String, KeyHolder>,
     pub(crate) people: Option<Arc<UserDirectory>>,
+    pub(crate) members: Option<Arc<Members>>,
 }
 
 /// The look-ups cached since users last changed.
@@ -159,12 +194,24 @@ pub(crate) fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity 
 /// Returns the name and the document of each policy of a user or role. This includes attached policies and the policies
 /// of the user's groups. An attached policy that does not exist has no effect.
 pub(crate) fn documents(rights: &Rights) -> Vec<(String, Arc<str>)> {
-    let row = &rights.user;
+    documents_of(Some(&rights.user), &rights.groups, Vec::new(), &rights.policies)
+}
+
+/// Like `documents`. `attached` has the ARNs of further policies, and `custom` the rows of those that are not built in.
+pub(crate) fn documents_of(
+    row: Option<&UserRow>,
+    groups: &[Group],
+    mut attached: Vec<String>,
+    custom: &[UserRow],
+) -> Vec<(String, Arc<str>)> {
     let policy = |name: &str, text: &str| (format!("policy {name}"), Arc::from(text));
     let of_group = |group: &str, name: &str, text: &str| (format!("policy {name} of group {group}"), Arc::from(text));
-    let mut policies: Vec<(String, Arc<str>)> = present(&row.policies).map(|(name, text)| policy(name, text)).collect();
-    let mut attached: Vec<String> = present(&row.attached).map(|(arn, ())| arn.to_owned()).collect();
-    for group in &rights.groups {
+    let mut policies: Vec<(String, Arc<str>)> = Vec::new();
+    if let Some(row) = row {
+        policies.extend(present(&row.policies).map(|(name, text)| policy(name, text)));
+        attached.extend(present(&row.attached).map(|(arn, ())| arn.to_owned()));
+    }
+    for group in groups {
         match group {
             Group::Member(group) => {
                 let shown = &group.profile.display_name;
@@ -178,7 +225,8 @@ pub(crate) fn documents(rights: &Rights) -> Vec<(String, Arc<str>)> {
     }
     let managed = attached.iter().filter_map(|arn| managed_policy(arn));
     policies.extend(managed.map(|managed| policy(managed.name, managed.document)));
-    let wanted = rights.policies.iter().filter(|row| attached.contains(&policy_arn(row)));
+    let custom = custom.iter().filter(|row| row.profile.kind == MemberKind::Policy);
+    let wanted = custom.filter(|row| attached.contains(&policy_arn(row)));
     policies.extend(wanted.filter_map(|row| Some(policy(&row.profile.display_name, row.profile.document.as_deref()?))));
     policies
 }

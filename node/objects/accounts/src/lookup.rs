@@ -18,7 +18,7 @@ use meridian_types::PartitionId;
 
 use crate::accounts::Accounts;
 use crate::identity::{
-    ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, UserDirectory, documents, identity, with_policies,
+    ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, Members, UserDirectory, documents, identity, with_policies,
 };
 use crate::key_format::check_key_version;
 use crate::quota::Quota;
@@ -28,11 +28,11 @@ use crate::user::unsealed_text;
 /// first.
 const IDENTITIES_MAX: usize = 4096;
 
-fn holder_of(access_key: &str) -> query::KeyHolder {
-    query::KeyHolder { access_key: access_key.to_owned(), administrator: ADMINISTRATOR.to_owned() }
-}
-
 impl Accounts {
+    fn holder_of(&self, access_key: &str) -> query::KeyHolder {
+        query::KeyHolder { access_key: access_key.to_owned(), administrator: self.administrator().id.clone() }
+    }
+
     /// The user of an access key; `None` when there is no such key, or when the key or its user is disabled.
     ///
     /// # Errors
@@ -46,7 +46,7 @@ impl Accounts {
                 return Ok(Some(found));
             }
         }
-        let query = (holder_of(access_key), query::UserChanges {});
+        let query = (self.holder_of(access_key), query::UserChanges {});
         let (rights, changes) = self.rows.look_up(query, |(rights, _)| rights.is_some()).await?;
         let found = self.opened(rights, access_key)?;
         if let Some(found) = &found {
@@ -60,13 +60,27 @@ impl Accounts {
         Ok(found)
     }
 
+    /// All members and groups, as current as the result of `key_holder`.
+    #[boxed]
+    pub(crate) async fn current_members(&self) -> Result<Arc<Members>, ObjectError> {
+        let changes = self.rows.look_up(query::UserChanges {}, |_| false).await?;
+        if let Some(members) = self.identities.at(changes, |remembered| remembered.members.clone()) {
+            return Ok(members);
+        }
+        let query = ((query::AllMembers {}, query::Groups {}), query::UserChanges {});
+        let ((rows, groups), changes) = self.rows.look_up(query, |_| false).await?;
+        let members = Arc::new(Members { rows, groups });
+        self.identities.at(changes, |remembered| remembered.members = Some(Arc::clone(&members)));
+        Ok(members)
+    }
+
     /// Like `key_holder`, but needs no quorum. The key may have been revoked since this node lost contact.
     ///
     /// # Errors
     /// As `key_holder`.
     pub fn last_known_key_holder(&self, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
         let view = self.rows.local_view(PartitionId::CATALOG)?;
-        self.opened(holder_of(access_key).run(&view).map_err(index_error)?, access_key)
+        self.opened(self.holder_of(access_key).run(&view).map_err(index_error)?, access_key)
     }
 
     /// A user with all policies that apply to it.
@@ -76,7 +90,7 @@ impl Accounts {
     #[boxed]
     pub async fn explained_user(&self, name: &str) -> Result<ExplainedUser, ObjectError> {
         if name == ADMINISTRATOR {
-            return Ok(ExplainedUser { identity: Arc::new(Identity::administrator()), policies: Vec::new() });
+            return Ok(ExplainedUser { identity: Arc::clone(self.administrator()), policies: Vec::new() });
         }
         let row = self.existing_user(name).await?;
         let rights = self.rows.query(PartitionId::CATALOG, query::RightsOf { name: row.name.clone() }).await?;
@@ -105,7 +119,7 @@ impl Accounts {
             let role_session = (row.profile.kind == MemberKind::Role).then(String::new);
             Identity { role_session, ..with_policies(row, Vec::new()) }
         };
-        Ok(std::iter::once(Identity::administrator()).chain(named.map(identity)).collect())
+        Ok(std::iter::once(Identity::clone(self.administrator())).chain(named.map(identity)).collect())
     }
 
     /// The active user with an e-mail address.
@@ -152,7 +166,7 @@ impl Accounts {
             return Ok(people);
         }
         let mut people = UserDirectory::default();
-        people.by_id.insert(ADMINISTRATOR.to_owned(), Arc::new(Identity::administrator()));
+        people.by_id.insert(self.administrator().id.clone(), Arc::clone(self.administrator()));
         for user in queries::users(&view).map_err(index_error)? {
             let quota = Quota::of_user(&user);
             if quota != Quota::default() {

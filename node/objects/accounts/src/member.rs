@@ -74,6 +74,7 @@ fn unique_id(kind: MemberKind) -> String {
         MemberKind::Group => "AGPA",
         MemberKind::Role => "AROA",
         MemberKind::Policy => "ANPA",
+        MemberKind::Provider => "AIDP",
     };
     format!("{letters}{}", unique_digits::<ID_RANDOM_LENGTH>())
 }

@@ -11,7 +11,8 @@
 //! Invariants: a token can be opened only with the access key that it was created for. Rights are looked up at each
 //! request, so deleting or changing a role or user also affects its sessions. A token names its source key: the
 //! long-lived access key that created the session. If one session creates another, the new session inherits the source
-//! key. Each use of a session checks that the source key is still active.
+//! key. Each use of a session checks that the source key is still active. A session from single sign-on has no source
+//! key, and can't create another session.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,6 +50,19 @@ pub enum SessionOf {
     Role { role: String, session: String },
     /// A user, by the name of its row.
     User { name: String },
+    /// A role that was assumed with a token for `audience` from the provider with this id.
+    WebRole { role: String, session: String, provider: String, audience: String },
+    /// A user of an OIDC provider, with the groups and policies that its token has named.
+    Claims {
+        provider: String,
+        audience: String,
+        subject: String,
+        name: String,
+        groups: Vec<String>,
+        policies: Vec<String>,
+    },
+    /// A user of the LDAP directory, by the name with which it has signed in, and its entry.
+    Directory { login: String, dn: String },
 }
 
 /// The content of a token.
@@ -99,6 +113,8 @@ pub struct SessionHolder {
     pub policy: Option<Arc<str>>,
     /// `None` in tokens from older releases, which did not store it. Such tokens expire within 36 hours.
     pub source: Option<SourceKey>,
+    /// Whether the session is from single sign-on. `source` is then `None`.
+    pub is_from_outside: bool,
 }
 
 /// Why a token is refused.
@@ -117,9 +133,10 @@ pub enum SessionError {
 }
 
 impl Accounts {
-    /// Creates temporary credentials that become invalid when the access key `source` does.
-    pub fn create_session(&self, mut claims: SessionClaims, source: &SourceKey) -> Session {
-        claims.tags.insert(SOURCE_TAG.to_owned(), source.to_text());
+    /// Creates temporary credentials that become invalid when the access key `source` does. Only a session from single
+    /// sign-on has no source.
+    pub fn create_session(&self, mut claims: SessionClaims, source: Option<&SourceKey>) -> Session {
+        claims.tags.extend(source.map(|source| (SOURCE_TAG.to_owned(), source.to_text())));
         let digits = unique_digits::<{ ACCESS_KEY_LENGTH - ACCESS_KEY_PREFIX.len() }>();
         let KeyVersion { version, key, .. } = self.cluster_keys.in_use();
         let access_key = match version {
@@ -151,7 +168,8 @@ impl Accounts {
         let identity = Arc::new(self.session_identity(&claims).await?.ok_or(SessionError::Gone)?);
         let policy = claims.policy.map(Arc::from);
         let secret_key = self.session_secret(access_key).ok_or(SessionError::Invalid)?;
-        Ok(SessionHolder { identity, secret_key, policy, source })
+        let is_from_outside = !matches!(claims.of, SessionOf::Role { .. } | SessionOf::User { .. });
+        Ok(SessionHolder { identity, secret_key, policy, source, is_from_outside })
     }
 
     fn claims(&self, access_key: &str, token: &str) -> Result<SessionClaims, SessionError> {
@@ -167,17 +185,33 @@ impl Accounts {
     }
 
     async fn session_identity(&self, claims: &SessionClaims) -> Result<Option<Identity>, ObjectError> {
+        let with_tags = |mut identity: Identity| {
+            identity.tags.extend(claims.tags.clone());
+            identity
+        };
         let (name, kind) = match &claims.of {
-            SessionOf::User { name } if name == ADMINISTRATOR => return Ok(Some(Identity::administrator())),
+            SessionOf::User { name } if name == ADMINISTRATOR => {
+                return Ok(Some(Identity::clone(self.administrator())));
+            }
             SessionOf::User { name } => (name, MemberKind::User),
             SessionOf::Role { role, .. } => (role, MemberKind::Role),
+            SessionOf::WebRole { role, provider, audience, .. } => {
+                if self.trusted_provider(&*self.current_members().await?, provider, audience).is_none() {
+                    return Ok(None);
+                }
+                (role, MemberKind::Role)
+            }
+            SessionOf::Claims { provider, audience, subject, name, groups, policies } => {
+                let found = self.claimed_identity((provider, audience), (subject, name), groups, policies).await?;
+                return Ok(found.map(with_tags));
+            }
+            SessionOf::Directory { login, dn } => return Ok(self.directory_identity(login, dn).await?.map(with_tags)),
         };
         let (is_wanted, rights) =
             (|rights: &Rights| rights.user.profile.kind == kind, query::RightsOf { name: name.clone() });
         let found = self.rows.look_up(rights, Option::is_some).await?.filter(is_wanted);
-        Ok(found.map(identity).map(|mut identity| {
-            identity.tags.extend(claims.tags.clone());
-            if let SessionOf::Role { session, .. } = &claims.of {
+        Ok(found.map(identity).map(with_tags).map(|mut identity| {
+            if let SessionOf::Role { session, .. } | SessionOf::WebRole { session, .. } = &claims.of {
                 identity.id = format!("{}:{session}", identity.id);
                 identity.role_session = Some(session.clone());
             }
@@ -218,6 +252,25 @@ mod tests {
     fn golden_bytes() {
         assert_eq!(hex::encode(encode(&claims())), "01000541524f41310173ac0201027b7d01016b0176");
         assert_eq!(decode(&encode(&claims())), Some(claims()));
+        let [a, b, c, d] = ["a", "b", "c", "d"].map(|text| move || text.to_owned());
+        let of_claims = SessionOf::Claims {
+            provider: a(),
+            audience: b(),
+            subject: c(),
+            name: d(),
+            groups: vec![a()],
+            policies: vec![],
+        };
+        for (of, bytes) in [
+            (SessionOf::WebRole { role: a(), session: b(), provider: c(), audience: d() }, "020161016201630164"),
+            (of_claims, "03016101620163016401016100"),
+            (SessionOf::Directory { login: a(), dn: b() }, "0401610162"),
+        ] {
+            assert_eq!(
+                hex::encode(encode(&SessionClaims { of, ..claims() })),
+                format!("01{bytes}ac0201027b7d01016b0176")
+            );
+        }
     }
 
     #[test]

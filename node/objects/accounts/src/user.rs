@@ -74,11 +74,14 @@ impl Accounts {
     #[boxed]
     pub async fn create_user(&self, new: NewUser) -> Result<(UserRow, Option<PlainKey>), ObjectError> {
         let key = new.key.chosen()?;
-        let id = new.id.unwrap_or_else(|| hex::encode(entropy::secret::<32>()));
+        let id = new.id.unwrap_or_else(|| match new.account {
+            Some(_) => hex::encode(entropy::secret::<32>()),
+            None => new_account_id(),
+        });
         for (argument, text) in [("name", &new.name), ("id", &id)] {
             check_text(argument, text)?;
         }
-        if new.name == ADMINISTRATOR || id == ADMINISTRATOR {
+        if new.name == ADMINISTRATOR || id == ADMINISTRATOR || id == self.administrator().id {
             return Err(ObjectError::UserRefused { name: new.name, refusal: UserRefusal::Exists });
         }
         let account = match new.account {
@@ -101,10 +104,16 @@ impl Accounts {
     }
 
     /// Resolves an account id or a user name to an account id.
-    async fn account_of(&self, text: String) -> Result<String, ObjectError> {
+    ///
+    /// # Errors
+    /// `InvalidArgument` if there is no such user; `Unavailable`.
+    pub async fn account_of(&self, text: String) -> Result<String, ObjectError> {
+        if text == ADMINISTRATOR || text == self.administrator().id {
+            return Ok(self.administrator().id.clone());
+        }
         let users = self.list_users().await?;
         let id_of = |user: &UserRow| user.profile.account.clone().unwrap_or_else(|| user.profile.id.clone());
-        if text == ADMINISTRATOR || users.iter().any(|user| id_of(user) == text) {
+        if users.iter().any(|user| id_of(user) == text) {
             return Ok(text);
         }
         let found = users.iter().find(|user| user.name == text).map(id_of);
@@ -230,6 +239,11 @@ impl NewKey {
         }
         Ok(Some(key))
     }
+}
+
+/// Twelve random digits, because tools such as Terraform accept no other account in an ARN. The first is not zero.
+pub fn new_account_id() -> String {
+    (100_000_000_000 + u64::from_le_bytes(entropy::secret()) % 900_000_000_000).to_string()
 }
 
 fn check_text(argument: &'static str, text: &str) -> Result<(), ObjectError> {

@@ -16,7 +16,7 @@ use meridian_types::{DatacenterId, PartitionId, Timestamp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::message::message;
+use crate::message::record;
 use crate::report::{Figures, Running};
 use crate::webhook::Webhook;
 
@@ -29,8 +29,8 @@ pub(crate) struct Delivery {
     pub partition: PartitionId,
     pub bucket: Arc<BucketRow>,
     pub rule: EventRule,
-    /// `None` if the webhook is not configured on this node. The events then wait until a node that has the webhook
-    /// leads the partition.
+    /// `None` if this node has no such webhook that the bucket's owner may use. The events then wait until a node that
+    /// has it leads the partition.
     pub webhook: Option<Arc<Webhook>>,
     pub figures: Arc<Figures>,
     /// Notified when the partition has applied new entries.
@@ -58,7 +58,7 @@ impl Delivery {
         let (began, mut reported) = (Instant::now(), self.committed().await?);
         let Some(webhook) = &self.webhook else {
             let name = &self.rule.webhook;
-            let problem = format!("this node has no webhook {name:?}: add it to node.toml and restart the node");
+            let problem = format!("this node has no webhook {name:?} for this owner: correct node.toml and restart it");
             self.show(None, Some(&problem));
             // Never finish. The replication log keeps all entries after the committed progress, so a later leader that
             // has the webhook can still send the events.
@@ -95,8 +95,8 @@ impl Delivery {
                         Some(place) => place,
                         None => webhook.place().await,
                     };
-                    let body = message(&self.bucket, &self.rule.id, &self.region, &events);
-                    let result = webhook.send(place, body).await;
+                    let records = events.iter().map(|event| record(&self.bucket, &self.rule.id, &self.region, event));
+                    let result = webhook.send(place, records.collect()).await;
                     self.note_failure(&result, delivery.problem().is_none());
                     if result == DeliveryEvent::Accepted {
                         oldest = None;

@@ -1,7 +1,6 @@
 //! Builds the body of a webhook request: event records in the format of AWS S3, version 2.1.
 //!
-//! The replication log does not record the user, the IP address or the request id of a write, so those fields have a
-//! fixed value.
+//! The fields about the request have a fixed value if the log entry does not name it.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/notification-content-structure.html>
 
@@ -12,14 +11,12 @@ use serde_json::{Value, json};
 /// Placeholder for unknown values.
 const UNKNOWN: &str = "unknown";
 
-/// Builds a request body with one record for each event. All events belong to `bucket`. `region` names the datacenter
-/// that accepted the writes.
-pub(crate) fn message(bucket: &BucketRow, rule: &str, region: &str, events: &[ObjectEvent]) -> Vec<u8> {
-    let records: Vec<Value> = events.iter().map(|event| record(bucket, rule, region, event)).collect();
-    json!({ "Records": records }).to_string().into_bytes()
-}
-
-fn record(bucket: &BucketRow, rule: &str, region: &str, event: &ObjectEvent) -> Value {
+/// The record of an event of `bucket`. `region` names the datacenter that accepted the write.
+pub(crate) fn record(bucket: &BucketRow, rule: &str, region: &str, event: &ObjectEvent) -> Value {
+    let requester = event.requester.as_deref();
+    let principal = requester.map_or(UNKNOWN, |it| it.principal.as_deref().unwrap_or("Anonymous"));
+    let address = requester.and_then(|it| it.address).map_or(UNKNOWN.to_owned(), |it| it.to_string());
+    let request_id = requester.map_or(UNKNOWN, |it| &it.request_id);
     let mut object = json!({
         "key": key_text(event.key.as_str()),
         "sequencer": sequencer(event),
@@ -37,9 +34,9 @@ fn record(bucket: &BucketRow, rule: &str, region: &str, event: &ObjectEvent) -> 
         "awsRegion": region,
         "eventTime": time_text(event.stamp.timestamp.unix_ms()),
         "eventName": event_name(event.kind),
-        "userIdentity": { "principalId": UNKNOWN },
-        "requestParameters": { "sourceIPAddress": UNKNOWN },
-        "responseElements": { "x-amz-request-id": UNKNOWN, "x-amz-id-2": UNKNOWN },
+        "userIdentity": { "principalId": principal },
+        "requestParameters": { "sourceIPAddress": address },
+        "responseElements": { "x-amz-request-id": request_id, "x-amz-id-2": request_id },
         "s3": {
             "s3SchemaVersion": "1.0",
             "configurationId": rule,
@@ -64,7 +61,7 @@ fn key_text(key: &str) -> String {
 }
 
 /// `2024-01-01T00:00:00.000Z`
-fn time_text(unix_ms: u64) -> String {
+pub(crate) fn time_text(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     time.unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string()
 }
@@ -99,12 +96,10 @@ mod tests {
             version,
             size: 7,
             etag: "0123".to_owned(),
+            requester: None,
         };
         let events = [event(EventKind::Written, VersionId::Null), event(EventKind::Removed, VersionId::Stamp(stamp))];
-        let body: Value = serde_json::from_slice(&message(&bucket, "rule", "dc-b", &events)).unwrap();
-        let records = body["Records"].as_array().unwrap();
-        assert_eq!(records.len(), 2);
-        let [written, removed] = [&records[0], &records[1]];
+        let [written, removed] = events.map(|event| record(&bucket, "rule", "dc-b", &event));
         assert_eq!(written["eventTime"], "2026-09-21T14:13:20.123Z");
         assert_eq!((&written["eventName"], &written["awsRegion"]), (&json!("ObjectCreated:Put"), &json!("dc-b")));
         let object = &written["s3"]["object"];

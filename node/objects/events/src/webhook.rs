@@ -1,10 +1,11 @@
-//! The HTTP client for a webhook. A webhook is an address that receives events.
+//! The client for a webhook. A webhook is an HTTP address or a subject of NATS that receives events.
 //!
 //! Invariants:
 //! - A request ends within `REQUEST_TIMEOUT` plus `REST_TIMEOUT`, and at most `REQUESTS_MAX` run at once.
 //! - A redirect is not followed, because that would send the webhook's secret (`SecretHeader`) to another address.
 //! - The secret is never logged.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +17,10 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use meridian_authorities::{Authorities, AuthoritiesError, client_config};
 use meridian_replicator::DeliveryEvent;
 use meridian_s3_client::{HttpClient, read_body, whole_body};
+use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::nats::Nats;
 
 /// Timeout from the start of a request until the response head arrives. The status in the head says whether the events
 /// are accepted.
@@ -46,11 +50,30 @@ impl fmt::Debug for SecretHeader {
 pub struct WebhookConfig {
     /// The name that event rules use.
     pub name: String,
-    /// `http` or `https`.
+    /// `http` or `https`; or `nats` or `tls`, with the subject as the path.
     pub url: Uri,
     pub header: Option<SecretHeader>,
     /// The CAs for the receiver's certificate, in PEM form; `None`: the system's CAs.
     pub ca: Option<PathBuf>,
+    /// For NATS: `USER:PASSWORD`, or a token. It is marked as sensitive.
+    pub credentials: Option<HeaderValue>,
+    /// The ids of the accounts whose buckets may use it. `None`: all.
+    pub accounts: Option<BTreeSet<String>>,
+}
+
+impl WebhookConfig {
+    pub fn is_nats(&self) -> bool {
+        matches!(self.url.scheme_str(), Some("nats" | "tls"))
+    }
+
+    pub(crate) fn allows(&self, account: &str) -> bool {
+        self.accounts.as_ref().is_none_or(|accounts| accounts.contains(account))
+    }
+}
+
+enum Client {
+    Http(Box<HttpClient>),
+    Nats(Box<Nats>),
 }
 
 /// Why a webhook can't be used.
@@ -63,7 +86,7 @@ pub enum WebhookError {
 /// An address that events are sent to.
 pub(crate) struct Webhook {
     pub config: WebhookConfig,
-    client: HttpClient,
+    client: Client,
     places: Arc<Semaphore>,
 }
 
@@ -73,9 +96,14 @@ pub(crate) type Place = OwnedSemaphorePermit;
 impl Webhook {
     pub fn new(config: WebhookConfig) -> Result<Self, WebhookError> {
         let authorities = config.ca.as_deref().map_or(Authorities::System, Authorities::File);
-        let roots = (config.url.scheme_str() == Some("https")).then(|| authorities.load()).transpose();
+        let roots = matches!(config.url.scheme_str(), Some("https" | "tls")).then(|| authorities.load()).transpose();
         let roots = roots.map_err(|source| WebhookError::Authorities { webhook: config.name.clone(), source })?;
-        let client = HttpClient::new(client_config(roots), None);
+        let client = match config.is_nats() {
+            true => {
+                Client::Nats(Box::new(Nats::new(config.url.clone(), config.credentials.clone(), client_config(roots))))
+            }
+            false => Client::Http(Box::new(HttpClient::new(client_config(roots), None))),
+        };
         Ok(Self { config, client, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
     }
 
@@ -89,9 +117,15 @@ impl Webhook {
         Arc::clone(&self.places).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Sends a message and returns the outcome.
-    pub async fn send(&self, _place: Place, body: Vec<u8>) -> DeliveryEvent {
-        let response = match self.client.send(self.request(body).map(whole_body), REQUEST_TIMEOUT).await {
+    /// Sends the records and returns the outcome.
+    pub async fn send(&self, _place: Place, records: Vec<Value>) -> DeliveryEvent {
+        let client = match &self.client {
+            Client::Http(client) => client,
+            Client::Nats(nats) => return nats.publish(&records, REQUEST_TIMEOUT).await,
+        };
+        let body = json!({ "Records": records }).to_string().into_bytes();
+        drop(records);
+        let response = match client.send(self.request(body).map(whole_body), REQUEST_TIMEOUT).await {
             Ok(response) => response,
             Err(error) => return DeliveryEvent::Failed { reason: error.to_string() },
         };

@@ -86,6 +86,7 @@ type Rules = BTreeMap<EventTarget, (Arc<BucketRow>, EventRule)>;
 /// A delivery that runs.
 struct Started {
     rule: EventRule,
+    owner: String,
     /// Notified when the partition has applied new entries.
     advanced: Arc<Notify>,
     task: JoinHandle<()>,
@@ -325,7 +326,8 @@ impl Deliveries {
     async fn adjust(&mut self, partition: PartitionId) {
         let led = self.led.entry(partition).or_default();
         let is_current = |(target, started): &(&EventTarget, &Started)| {
-            !started.task.is_finished() && self.rules.get(*target).is_some_and(|(_, rule)| *rule == started.rule)
+            let is_same = |(bucket, rule): &(Arc<BucketRow>, _)| *rule == started.rule && bucket.owner == started.owner;
+            !started.task.is_finished() && self.rules.get(*target).is_some_and(is_same)
         };
         let outdated = led.started.iter().filter(|started| !is_current(started)).map(|(target, _)| target.clone());
         let outdated: Vec<EventTarget> = outdated.collect();
@@ -342,7 +344,7 @@ impl Deliveries {
                 partition,
                 bucket: Arc::clone(bucket),
                 rule: rule.clone(),
-                webhook: self.inner.webhooks.get(&rule.webhook).cloned(),
+                webhook: self.inner.webhooks.get(&rule.webhook).filter(|it| it.config.allows(&bucket.owner)).cloned(),
                 figures: Arc::clone(&self.inner.figures),
                 advanced: Arc::clone(&advanced),
             };
@@ -355,7 +357,8 @@ impl Deliveries {
                     Err(error) => tracing::error!(%error, %partition, "events can't be read; will retry"),
                 }
             });
-            led.started.insert(target.clone(), Started { rule: rule.clone(), advanced, task });
+            led.started
+                .insert(target.clone(), Started { rule: rule.clone(), owner: bucket.owner.clone(), advanced, task });
         }
     }
 

@@ -12,9 +12,10 @@ mod home;
 pub(crate) mod import_document;
 pub(crate) mod left_write_freezes;
 pub(crate) mod limits;
+pub(crate) mod takeover;
 pub(crate) mod write_freezing;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -46,8 +47,7 @@ struct Node {
     /// The replica code of buckets that have none of their own.
     default_code: ReplicaCode,
     cluster_keys: ClusterKeys,
-    /// The names of the webhooks that event rules may use.
-    webhooks: BTreeSet<String>,
+    webhooks: event_rules::Webhooks,
     cache: BucketCache,
     has_classes_level: AtomicBool,
     /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
@@ -68,7 +68,7 @@ impl Buckets {
         control: Control,
         default_code: ReplicaCode,
         cluster_keys: ClusterKeys,
-        webhooks: BTreeSet<String>,
+        webhooks: event_rules::Webhooks,
     ) -> Self {
         let (cache, has_classes_level, write_freezing) = Default::default();
         Self {

@@ -8,7 +8,8 @@
 //!
 //! `meridian-cipher` encrypts bytes under a data key. The keys that seal data keys for SSE-S3 and SSE-KMS are not
 //! stored. Each of them is derived from the cluster key (a secret that all nodes share), a KMS key id and the version
-//! of that KMS key, so that every datacenter can read what another one wrote (docs/design/security.md).
+//! of that KMS key, so that every datacenter can read what another one wrote (docs/design/security.md). With an
+//! external KMS, they also depend on a key that only this service can decrypt (the module `transit`).
 //!
 //! Invariants: a sealed data key is bound to its bucket, object key and encryption method, and can't be unsealed if any
 //! of them differs. A customer's key is neither stored nor logged. A client with a wrong customer key learns only that
@@ -16,6 +17,7 @@
 
 pub(crate) mod bucket_default;
 pub(crate) mod kms;
+pub(crate) mod transit;
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,18 +25,21 @@ use std::sync::Arc;
 use meridian_cipher::{DATA_KEY_LENGTH, DataKey};
 use meridian_env::entropy;
 use meridian_index::{Attributes, BucketRow, Encryption, EncryptionMethod};
-use meridian_rows::ObjectError;
-use meridian_sigv4::{ClusterKey, ClusterKeys, NONCE_LENGTH, Purpose, SealError, key_version};
-use meridian_types::{BucketId, ObjectKey};
+use meridian_rows::{ObjectError, Rows};
+use meridian_sigv4::{ClusterKey, ClusterKeys, NONCE_LENGTH, Purpose, SealError, key_version, split_sealed};
+use meridian_types::{BucketId, FeatureLevel, ObjectKey};
 use zeroize::{Zeroize, Zeroizing};
 
 use self::bucket_default::{DefaultEncryption, DefaultMethod};
 use self::kms::Kms;
+use self::transit::{Transit, TransitConfig};
 
 /// The id of the built-in key. This key seals the data keys of SSE-S3. It is also used for SSE-KMS if no key id is
 /// given.
 pub const MANAGED_KEY_ID: &str = "aws/s3";
 const CUSTOMER_KEY_LENGTH: usize = 32;
+/// Older releases can't read objects whose keys depend on an external KMS.
+const TRANSIT_LEVEL: FeatureLevel = FeatureLevel(7);
 
 /// The encryption that a write requests.
 #[derive(Debug, Clone, Default)]
@@ -119,57 +124,75 @@ impl NewEncryption {
 
 /// Creates and unseals the data keys of objects.
 pub(crate) struct DataKeys {
+    rows: Rows,
     kms: Kms,
     cluster_keys: ClusterKeys,
+    transit: Option<Transit>,
+}
+
+/// The key that seals a data key, and what is stored to find it again.
+struct Sealer {
+    key: ClusterKey,
+    cluster_key_version: u32,
+    /// The ciphertext of the wrapping key. It is empty without an external KMS.
+    wrapped: String,
+}
+
+impl Sealer {
+    fn seal(&self, context: &str, data_key: &DataKey) -> Vec<u8> {
+        let nonce = entropy::secret::<NONCE_LENGTH>();
+        let mut sealed =
+            self.key.seal_as(self.cluster_key_version, Purpose::DataKey, context, data_key.expose(), nonce);
+        sealed.extend_from_slice(self.wrapped.as_bytes());
+        sealed
+    }
 }
 
 impl DataKeys {
-    pub(crate) fn new(kms: Kms, cluster_keys: ClusterKeys) -> Self {
-        Self { kms, cluster_keys }
+    pub(crate) fn new(rows: Rows, kms: Kms, cluster_keys: ClusterKeys, transit: Option<TransitConfig>) -> Self {
+        Self { rows, kms, cluster_keys, transit: transit.map(Transit::new) }
     }
 
     /// Creates the data key of a new object, or of an upload.
     ///
     /// # Errors
-    /// `Refused` for a missing or disabled key, `Storage` for a bucket whose default can't be read.
-    pub(crate) fn new_encryption(
+    /// `Refused` for a missing or disabled key, `Storage` for a bucket whose default can't be read, `Unavailable` if an
+    /// external KMS can't be used.
+    pub(crate) async fn new_encryption(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
         requested: &RequestedEncryption,
     ) -> Result<Option<NewEncryption>, ObjectError> {
-        let default = DefaultEncryption::of(bucket)?;
-        let Some((method, sealer, key_version)) = self.chosen_method(default, requested)? else { return Ok(None) };
+        let Some(method) = self.chosen_method(DefaultEncryption::of(bucket)?, requested)? else { return Ok(None) };
+        let sealer = match (named(&method), requested) {
+            (Some((name, version)), _) => self.sealer(name, version).await?,
+            (None, RequestedEncryption::Customer(key)) => {
+                Sealer { key: ClusterKey::new(*key.0), cluster_key_version: 0, wrapped: String::new() }
+            }
+            (None, _) => unreachable!("only a request with a customer's key gets this method"),
+        };
         let mut random = [0; DATA_KEY_LENGTH];
         entropy::fill(&mut random);
         let data_key = DataKey::new(random);
         random.zeroize();
-        let mut nonce = [0; NONCE_LENGTH];
-        entropy::fill(&mut nonce);
-        let context = sealing_context(bucket.id, key, &method);
-        let sealed_key = sealer.seal_as(key_version, Purpose::DataKey, &context, data_key.expose(), nonce);
+        let sealed_key = sealer.seal(&sealing_context(bucket.id, key, &method), &data_key);
         let encryption = Box::new(Encryption { method, sealed_key });
         Ok(Some(NewEncryption { encryption, key: Arc::new(data_key) }))
     }
 
-    /// Selects the encryption of a write. Returns the method, the key that seals the data key, and the version of the
-    /// cluster key from which the sealing key is derived. Returns `None` if the object is not encrypted.
+    /// Selects the encryption of a write. Returns `None` if the object is not encrypted.
     fn chosen_method(
         &self,
         default: Option<DefaultEncryption>,
         requested: &RequestedEncryption,
-    ) -> Result<Option<(EncryptionMethod, ClusterKey, u32)>, ObjectError> {
-        let cluster_key = self.cluster_keys.in_use();
+    ) -> Result<Option<EncryptionMethod>, ObjectError> {
         let default_bucket_key = default.as_ref().is_some_and(|default| default.bucket_key);
         let (key_id, context, bucket_key) = match (requested, default.map(|default| default.method)) {
-            (RequestedEncryption::Customer(key), _) => {
-                return Ok(Some((EncryptionMethod::Customer, ClusterKey::new(*key.0), 0)));
-            }
+            (RequestedEncryption::Customer(_), _) => return Ok(Some(EncryptionMethod::Customer)),
             (RequestedEncryption::BucketDefault, None) => return Ok(None),
             (RequestedEncryption::Managed, _) | (RequestedEncryption::BucketDefault, Some(DefaultMethod::Managed)) => {
-                let version = self.kms.version_to_seal(MANAGED_KEY_ID)?;
-                let sealer = named_key(&cluster_key.key, MANAGED_KEY_ID, version);
-                return Ok(Some((EncryptionMethod::Managed { version }, sealer, cluster_key.version)));
+                return Ok(Some(EncryptionMethod::Managed { version: self.kms.version_to_seal(MANAGED_KEY_ID)? }));
             }
             (RequestedEncryption::Kms { key_id, context, bucket_key }, _) => {
                 (key_id.clone(), context.clone(), bucket_key.unwrap_or(default_bucket_key))
@@ -180,15 +203,15 @@ impl DataKeys {
         };
         let key_id = key_id.unwrap_or_else(|| MANAGED_KEY_ID.to_owned());
         let version = self.kms.version_to_seal(key_name(&key_id))?;
-        let sealer = named_key(&cluster_key.key, key_name(&key_id), version);
-        Ok(Some((EncryptionMethod::Kms { key_id, version, context, bucket_key }, sealer, cluster_key.version)))
+        Ok(Some(EncryptionMethod::Kms { key_id, version, context, bucket_key }))
     }
 
     /// Unseals the data key of a stored object. Returns `None` if the object is not encrypted.
     ///
     /// # Errors
-    /// `Refused` if a customer's key is missing, wrong or unexpected, or if the KMS key is disabled.
-    pub(crate) fn data_key(
+    /// `Refused` if a customer's key is missing, wrong or unexpected, or if the KMS key is disabled. `Unavailable` if
+    /// an external KMS can't be used.
+    pub(crate) async fn data_key(
         &self,
         bucket: BucketId,
         key: &ObjectKey,
@@ -201,26 +224,22 @@ impl DataKeys {
                 Some(_) => Err(invalid_request("The encryption parameters are not applicable to this object.")),
             };
         };
-        let sealer = match (&encryption.method, customer) {
-            (EncryptionMethod::Customer, Some(customer)) => ClusterKey::new(*customer.0),
-            (EncryptionMethod::Customer, None) => {
+        let (sealed, wrapped) = split_sealed(&encryption.sealed_key, DATA_KEY_LENGTH);
+        let sealer = match (named(&encryption.method), customer) {
+            (None, Some(customer)) => ClusterKey::new(*customer.0),
+            (None, None) => {
                 return Err(invalid_request(
                     "The object was stored using a form of Server Side Encryption. The correct parameters must be \
                      provided to retrieve the object.",
                 ));
             }
-            (_, Some(_)) => {
+            (Some(_), Some(_)) => {
                 return Err(invalid_request("The encryption parameters are not applicable to this object."));
             }
-            (EncryptionMethod::Managed { version }, None) => {
-                self.opener(&encryption.sealed_key, MANAGED_KEY_ID, *version)?
-            }
-            (EncryptionMethod::Kms { key_id, version, .. }, None) => {
-                self.opener(&encryption.sealed_key, key_name(key_id), *version)?
-            }
+            (Some((name, version)), None) => self.opener((sealed, wrapped), name, version).await?,
         };
         let context = sealing_context(bucket, key, &encryption.method);
-        let opened = sealer.open(Purpose::DataKey, &context, &encryption.sealed_key);
+        let opened = sealer.open(Purpose::DataKey, &context, sealed);
         let opened = opened.ok().and_then(|key| <[u8; DATA_KEY_LENGTH]>::try_from(&key[..]).ok());
         match (opened, &encryption.method) {
             (Some(key), _) => Ok(Some(Arc::new(DataKey::new(key)))),
@@ -238,38 +257,74 @@ impl DataKeys {
     ///
     /// # Errors
     /// Those of `data_key`.
-    pub(crate) fn sealed_again(
+    pub(crate) async fn sealed_again(
         &self,
         bucket: BucketId,
         (from, to): (&ObjectKey, &ObjectKey),
         attributes: &Attributes,
         encryption: &Encryption,
     ) -> Result<Option<Encryption>, ObjectError> {
-        let cluster_key = self.cluster_keys.in_use();
         let method = encryption.method.clone();
-        let sealer = match &method {
-            EncryptionMethod::Customer => return Ok(None),
-            EncryptionMethod::Managed { version } => named_key(&cluster_key.key, MANAGED_KEY_ID, *version),
-            EncryptionMethod::Kms { key_id, version, .. } => named_key(&cluster_key.key, key_name(key_id), *version),
-        };
-        let Some(data_key) = self.data_key(bucket, from, attributes, None)? else { return Ok(None) };
-        let mut nonce = [0; NONCE_LENGTH];
-        entropy::fill(&mut nonce);
-        let context = sealing_context(bucket, to, &method);
-        let sealed_key = sealer.seal_as(cluster_key.version, Purpose::DataKey, &context, data_key.expose(), nonce);
+        let Some((name, version)) = named(&method) else { return Ok(None) };
+        let Some(data_key) = self.data_key(bucket, from, attributes, None).await? else { return Ok(None) };
+        let sealed_key = self.sealer(name, version).await?.seal(&sealing_context(bucket, to, &method), &data_key);
         Ok(Some(Encryption { method, sealed_key }))
     }
 
+    async fn sealer(&self, name: &str, version: u32) -> Result<Sealer, ObjectError> {
+        let wrapping = match &self.transit {
+            Some(_) if self.rows.others().is_known_below(TRANSIT_LEVEL) => {
+                return Err(ObjectError::unavailable("an external KMS needs feature level 7: finish the upgrade"));
+            }
+            Some(transit) => Some(Box::pin(transit.current(name)).await?),
+            None => None,
+        };
+        let cluster_key = self.cluster_keys.in_use();
+        let key = named_key(&cluster_key.key, name, version);
+        let (key, wrapped) = match wrapping {
+            Some((wrapping, wrapped)) => (combined(&key, &wrapping), wrapped),
+            None => (key, String::new()),
+        };
+        Ok(Sealer { key, cluster_key_version: cluster_key.version, wrapped })
+    }
+
     /// Returns the key that unseals a sealed data key.
-    fn opener(&self, sealed: &[u8], name: &str, version: u32) -> Result<ClusterKey, ObjectError> {
+    async fn opener(
+        &self,
+        (sealed, wrapped): (&[u8], &[u8]),
+        name: &str,
+        version: u32,
+    ) -> Result<ClusterKey, ObjectError> {
         self.kms.enabled_kms_key(name)?;
         let cluster_key = key_version(sealed).and_then(|version| self.cluster_keys.get(version));
         let cluster_key = cluster_key.map_err(|error| match error {
             SealError::UnknownKey(_) => ObjectError::unavailable(error.to_string()),
             _ => ObjectError::Storage(format!("an object's data key: {error}")),
         })?;
-        Ok(named_key(&cluster_key.key, name, version))
+        let key = named_key(&cluster_key.key, name, version);
+        if wrapped.is_empty() {
+            return Ok(key);
+        }
+        let transit = self.transit.as_ref().ok_or_else(|| {
+            ObjectError::unavailable("the object's key is in an external KMS, and this node has no [kms] section")
+        })?;
+        let wrapping = Box::pin(transit.open(name, &String::from_utf8_lossy(wrapped))).await?;
+        Ok(combined(&key, &wrapping))
     }
+}
+
+/// The name and the version of the key that a method uses. `None` for SSE-C.
+fn named(method: &EncryptionMethod) -> Option<(&str, u32)> {
+    match method {
+        EncryptionMethod::Managed { version } => Some((MANAGED_KEY_ID, *version)),
+        EncryptionMethod::Kms { key_id, version, .. } => Some((key_name(key_id), *version)),
+        EncryptionMethod::Customer => None,
+    }
+}
+
+/// A key that can be computed only from both, so that neither the cluster nor the KMS can read objects alone.
+fn combined(named: &ClusterKey, wrapping: &[u8; 32]) -> ClusterKey {
+    ClusterKey::new(named.derive(Purpose::ObjectKey, &Zeroizing::new(hex::encode(wrapping))))
 }
 
 /// Derives one version of a named key from the cluster key. The result is the same in every datacenter.
@@ -341,6 +396,16 @@ mod tests {
         for (place, context) in contexts.iter().enumerate() {
             assert!(!contexts[..place].contains(context), "{context:?}");
         }
+    }
+
+    /// Stored objects depend on this derivation.
+    #[test]
+    fn golden_key_with_an_external_kms() {
+        let key = combined(&ClusterKey::new([7; 32]), &[9; 32]);
+        assert_eq!(
+            hex::encode(key.derive(Purpose::DataKey, "")),
+            "759adccda9d2b8a93590fb7a28ceb9b132a38e025c019d773bb7ebb62e3df1cf"
+        );
     }
 
     #[test]

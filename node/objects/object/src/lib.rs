@@ -28,13 +28,14 @@ pub use blobs::places::{BlobNode, VolumeLocations};
 pub use blobs::put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
 pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
 pub use buckets::classes::CLASSES_MAX;
-pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, event_name, event_rules};
+pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
 pub use buckets::limits::UsageReport;
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use buckets::{Buckets, CreateBucketOutcome};
 pub use checksum::{BodyFinish, Hasher, computed_checksum};
 pub use encryption::bucket_default::{DefaultEncryption, DefaultMethod};
 pub use encryption::kms::{EveryKey, KMS_CATALOG_LEVEL, KMS_KEYS_MAX, Kms, KmsKey, KmsKeys};
+pub use encryption::transit::TransitConfig;
 pub use encryption::{CustomerKey, MANAGED_KEY_ID, RequestedEncryption, key_name};
 pub use objects::change::{ChangeOutcome, ChangeRequest};
 pub use objects::copy::{CopyDigest, CopyRequest, CopySource, Directive};
@@ -58,9 +59,10 @@ pub use quotas::Quotas;
 
 // Gateways need not depend on the lower crates for the types that requests and responses contain.
 pub use meridian_accounts::{
-    ADMINISTRATOR, Accounts, ExplainedUser, Identity, KeyHolder, MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, NewKey,
-    NewMember, NewUser, PlainKey, Quota, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder,
-    SessionOf, SourceKey, managed_policy, policy_arn,
+    ADMINISTRATOR, Accounts, AuthorizationCode, CONDITION_TAG, ClaimMapping, ExplainedUser, Identity, KeyHolder,
+    LdapConfig, MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, NewKey, NewMember, NewUser, PlainKey, Provider,
+    ProviderSettings, Quota, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf,
+    SignOnConfig, SignOnError, SignedOn, SourceKey, WebToken, managed_policy, new_account_id, policy_arn,
 };
 pub use meridian_chunks::{ByteStream, RemoteChunks, RemoteError, Spool, StreamError};
 pub use meridian_index::{
@@ -70,7 +72,7 @@ pub use meridian_index::{
     SettingChange, SettingName, Stored, UploadChecksum, Usage, UserChange, UserRefusal, UserRow, VersionId,
     VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
 };
-pub use meridian_replicator::{LossBudget, WhenUnreachable, WhenUnreachableError};
+pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
     ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, VersionName,
     WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, WrittenPlaces, WrittenPlacesError,

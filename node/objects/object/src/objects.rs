@@ -23,7 +23,6 @@ pub(crate) mod upload;
 pub(crate) mod upload_list;
 pub(crate) mod version;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -45,6 +44,7 @@ use crate::acks::Acks;
 use crate::blobs::Blobs;
 use crate::buckets::Buckets;
 use crate::buckets::left_write_freezes::LeftWriteFreezes;
+use crate::buckets::takeover::FormerHomes;
 use crate::encryption::DataKeys;
 use crate::encryption::kms::{Kms, KmsKeys, ListedKeys};
 use crate::quotas::Quotas;
@@ -68,8 +68,12 @@ pub struct ObjectsConfig {
     pub cluster_keys: ClusterKeys,
     /// This node's own list of KMS keys, which adds to the keys in the catalog.
     pub kms: Arc<dyn KmsKeys>,
-    /// The names of the webhooks that this node sends events to.
-    pub webhooks: BTreeSet<String>,
+    pub webhooks: crate::Webhooks,
+    /// The id of the administrator's account. It is the same on all nodes.
+    pub account: String,
+    /// The external KMS, if there is one.
+    pub transit: Option<crate::TransitConfig>,
+    pub sign_on: meridian_accounts::SignOnConfig,
 }
 
 /// Cheap to clone. Each handle belongs to one request (see `traced`), or to none.
@@ -113,12 +117,15 @@ impl Objects {
         let rows = Rows::new(datacenter, region, partitions, meta, clock, remote.clone(), others);
         let chunks =
             ChunkStore::new(config.chunk_budget_bytes, spool, replicas.clone(), control.clone(), remote.clone());
-        let (accounts, kms) = (Accounts::new(rows.clone(), keys.clone()), Kms::new(rows.clone(), config.kms));
+        let (accounts, kms) = (
+            Accounts::new(rows.clone(), keys.clone(), config.account, config.sign_on),
+            Kms::new(rows.clone(), config.kms),
+        );
         let buckets = Buckets::new(rows.clone(), control.clone(), code, keys.clone(), config.webhooks);
         let parts = Parts {
             acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
             blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone(), code),
-            data_keys: DataKeys::new(kms.clone(), keys),
+            data_keys: DataKeys::new(rows.clone(), kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone()),
             old_store: OnceLock::new(),
             read_grace: config.read_grace,
@@ -133,6 +140,7 @@ impl Objects {
     /// Starts the workers that finish what failed nodes have left behind, and the one that follows `kms.toml`.
     pub fn start_workers(&self, workers: &Workers) {
         workers.spawn(LeftWriteFreezes::new(self.buckets.clone()));
+        workers.spawn(FormerHomes::new(self.buckets.clone()));
         finish_left_renames(self.rows.clone(), workers);
         workers.spawn(ListedKeys::new(self.kms()));
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::try_join_all;
-use meridian_accounts::{ADMINISTRATOR, Accounts, Quota};
+use meridian_accounts::{Accounts, Quota};
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, Stored, VersionId, VersionMode, query};
 use meridian_rows::{ObjectError, Rows, meta_error};
@@ -212,7 +212,7 @@ impl Quotas {
         if quota != Quota::default() {
             limits.push(Limit { subject: Subject::Bucket(bucket.id), name: format!("bucket {}", bucket.name), quota });
         }
-        if bucket.owner != ADMINISTRATOR
+        if bucket.owner != self.accounts.administrator().id
             && let Some((user, quota)) = self.accounts.quota_of_account(&bucket.owner)?
         {
             let subject = Subject::Account(bucket.owner.clone());

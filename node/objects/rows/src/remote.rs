@@ -101,8 +101,8 @@ pub trait RemoteBytes: RemoteChunks {
 /// (freeze-bucket-everywhere).
 #[async_trait]
 pub trait RemoteBuckets: Send + Sync {
-    /// Makes every other member take one step of the write freeze. On success there is one report from each of these
-    /// members.
+    /// Makes every other member except `without` take one step of the write freeze. On success there is one report
+    /// from each of these members.
     ///
     /// # Errors
     /// `RemoteError::Unreachable` naming the first unreachable member. Other members may already be frozen.
@@ -111,6 +111,7 @@ pub trait RemoteBuckets: Send + Sync {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
+        without: Option<DatacenterId>,
     ) -> Result<Vec<WriteFreezeReport>, RemoteError>;
 
     /// Returns the outcome of an attempt that another datacenter coordinated. The outcome is read from that

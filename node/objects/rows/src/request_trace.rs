@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_index::{Attributes, BucketRow, ChunkRef, DocumentKind, ObjectVersion};
-use meridian_replicator::LossBudget;
+use meridian_replicator::{LossBudget, Requester};
 use meridian_traces::Parent;
 use meridian_types::{BucketId, BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Stamp, VolumeId};
 use parking_lot::Mutex;
@@ -48,6 +48,7 @@ struct Record {
     places: Option<WrittenPlaces>,
     /// The objects on which the authorisation of the request depends: its target and its source.
     authorized: Vec<AuthorizedRead>,
+    requester: Option<Box<Requester>>,
 }
 
 impl RequestTrace {
@@ -104,6 +105,15 @@ impl RequestTrace {
         if let Some(trace) = &self.0 {
             note(&mut trace.record.lock());
         }
+    }
+
+    /// Makes the log entries of the request name it, for their events.
+    pub fn note_requester(&self, requester: Requester) {
+        self.record(|record| record.requester = Some(Box::new(requester)));
+    }
+
+    pub(crate) fn requester(&self) -> Option<Box<Requester>> {
+        self.0.as_ref()?.record.lock().requester.clone()
     }
 
     pub fn note_authorized(&self, read: AuthorizedRead) {

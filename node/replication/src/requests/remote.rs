@@ -281,11 +281,13 @@ impl RemoteBuckets for Remote {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
+        without: Option<DatacenterId>,
     ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
         // Wait for all calls, even if one fails. When a write freeze is lifted, an unreachable member must not keep the
         // other members frozen.
         let sources = self.peers.sources().all();
-        let requests = sources.iter().map(|source| self.write_freeze_at(source, bucket, attempt, step));
+        let sources = sources.iter().filter(|source| Some(source.id()) != without);
+        let requests = sources.map(|source| self.write_freeze_at(source, bucket, attempt, step));
         futures::future::join_all(requests).await.into_iter().collect()
     }
 

@@ -22,7 +22,8 @@ pub struct Conflict {
     /// Empty for a conflict about a bucket itself.
     pub key: String,
     /// What was lost: `write`, `delete`, `bucket creation`, or the name of a bucket's setting, such as
-    /// `setting policy`.
+    /// `setting policy`. A `late write` or `late delete` has taken effect, but the bucket's new home had not seen it
+    /// when it took over. `winner` is then the takeover.
     pub lost: String,
     pub lost_size: Option<u64>,
     pub lost_etag: Option<String>,
@@ -134,7 +135,9 @@ impl Inspection {
         };
         let is_wanted = |row: &ConflictRow| match (row, &bucket) {
             (_, None) => true,
-            (ConflictRow::Object { bucket, .. }, Some(wanted)) => *bucket == wanted.id,
+            (ConflictRow::Object { bucket, .. } | ConflictRow::Late { bucket, .. }, Some(wanted)) => {
+                *bucket == wanted.id
+            }
             (ConflictRow::Bucket { name, .. } | ConflictRow::Setting { name, .. }, Some(wanted)) => {
                 *name == wanted.name
             }
@@ -146,7 +149,7 @@ impl Inspection {
                 ConflictRow::Object { bucket, key, loser, .. } => {
                     vec![query::KeptLoser { bucket: *bucket, key: key.clone(), loser: *loser, now }]
                 }
-                ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } => Vec::new(),
+                ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } | ConflictRow::Late { .. } => Vec::new(),
             };
             let losers: Vec<_> = wanted.iter().map(loser_of).collect();
             let kept = self.local.query(partition, "read conflicts", losers).await?;
@@ -158,7 +161,7 @@ impl Inspection {
         let buckets = rows
             .iter()
             .filter_map(|(row, _)| match row {
-                ConflictRow::Object { bucket, .. } => Some(*bucket),
+                ConflictRow::Object { bucket, .. } | ConflictRow::Late { bucket, .. } => Some(*bucket),
                 ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } => None,
             })
             .collect();
@@ -193,6 +196,22 @@ impl Inspection {
                         loser: written(loser),
                         winner: written(winner),
                         restore_id: is_kept.then(|| token_of(loser)),
+                    }
+                }
+                ConflictRow::Late { bucket, key, takeover, write, kind } => {
+                    let (lost, lost_size, lost_etag) = match kind {
+                        LostWrite::Object { size, etag } => ("late write", Some(size), Some(etag)),
+                        LostWrite::Delete => ("late delete", None, None),
+                    };
+                    Conflict {
+                        bucket: name_of(bucket),
+                        key: key.to_string(),
+                        lost: lost.to_owned(),
+                        lost_size,
+                        lost_etag,
+                        loser: written(write),
+                        winner: written(takeover),
+                        restore_id: None,
                     }
                 }
                 ConflictRow::Bucket { name, winner, loser, .. } => Conflict {

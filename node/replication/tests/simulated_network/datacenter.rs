@@ -120,6 +120,8 @@ impl Datacenter {
         control.attach_known_lengths(replication.committed_lengths());
         service.set(replication.clone());
         let objects = ObjectsConfig {
+            transit: None,
+            sign_on: Default::default(),
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),
             datacenter: local.datacenter,
             partitions: PARTITIONS,
@@ -130,6 +132,7 @@ impl Datacenter {
             read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),
             webhooks: Default::default(),
+            account: "admin".to_owned(),
         };
         let (bytes, buckets) = (replication.remote.clone(), replication.remote.clone());
         let objects = Objects::new(objects, meta.clone(), replicas, control.clone(), clock, bytes, buckets);

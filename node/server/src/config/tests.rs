@@ -19,7 +19,13 @@ fn member(id: u32, name: &str, port: u16) -> MemberSection {
 fn file() -> NodeFile {
     NodeFile {
         version: 1,
-        cluster: ClusterSection { name: "t".into(), id: "0".repeat(32), partitions: 4, replication: "100".into() },
+        cluster: ClusterSection {
+            name: "t".into(),
+            id: "0".repeat(32),
+            partitions: 4,
+            replication: "100".into(),
+            account: None,
+        },
         node: NodeSection {
             name: "dc-a-1".into(),
             data: "data".into(),
@@ -41,6 +47,13 @@ fn file() -> NodeFile {
         access_log: None,
         traces: None,
         webhooks: Vec::new(),
+        proxies: None,
+        website: None,
+        monitoring: None,
+        audit: None,
+        kms: None,
+        oidc: None,
+        ldap: None,
         timing: TimingSection::default(),
         datacenters: vec![
             DatacenterSection { id: 1, name: "dc-a".into(), nodes: vec![member(1, "dc-a-1", 9000)] },

@@ -7,6 +7,7 @@
 //! header = "orders.header"    # one line, such as `Authorization: Bearer …`
 //! ```
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use http::{HeaderName, HeaderValue, Uri};
@@ -24,7 +25,8 @@ const NAME_LENGTH_MAX: usize = 64;
 pub struct WebhookSection {
     /// The name by which the event rules of buckets refer to this webhook.
     pub name: String,
-    /// The URL of the receiver. It begins with `http://` or `https://`.
+    /// The URL of the receiver. It begins with `http://` or `https://`, or is `nats://HOST:PORT/SUBJECT`. NATS
+    /// with TLS has `tls://`.
     pub url: String,
     /// A file with one HTTP header, which is sent with each request. The file must be readable by its owner only. The
     /// path is relative to `node.toml`.
@@ -34,6 +36,12 @@ pub struct WebhookSection {
     /// system's CA certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
+    /// For NATS: a private file with `USER:PASSWORD` or a token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<PathBuf>,
+    /// The ids of the accounts whose buckets may use it. Default: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accounts: Option<BTreeSet<String>>,
 }
 
 /// Validates the webhook sections and reads their header files. File paths are relative to `base`.
@@ -50,7 +58,8 @@ pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<Webh
             return Err(field(at, "its name is used twice", "give each webhook its own name"));
         }
         let url = section.url.parse::<Uri>().ok();
-        let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some());
+        let url = url
+            .filter(|url| matches!(url.scheme_str(), Some("http" | "https" | "nats" | "tls")) && url.host().is_some());
         let url = url.ok_or_else(|| {
             field(
                 &at,
@@ -60,9 +69,32 @@ pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<Webh
         })?;
         let header = section.header.as_ref().map(|path| secret_header(&at, &base.join(path))).transpose()?;
         let ca = section.ca.as_ref().map(|path| base.join(path));
-        webhooks.push(WebhookConfig { name: section.name.clone(), url, header, ca });
+        let credentials = section.credentials.as_ref().map(|path| secret_line(&at, &base.join(path))).transpose()?;
+        let (name, accounts) = (section.name.clone(), section.accounts.clone());
+        let webhook = WebhookConfig { name, url, header, ca, credentials, accounts };
+        let subject = webhook.url.path().trim_start_matches('/');
+        let has_subject = subject.split('.').all(|part| !part.is_empty() && part.chars().all(is_name));
+        match webhook.is_nats() {
+            true if !has_subject || section.url.contains(['@', '?']) => {
+                return Err(field(at, "is not the address of a subject", "write nats://HOST:PORT/SUBJECT"));
+            }
+            true if webhook.header.is_some() => return Err(field(at, "NATS takes no header", "use `credentials`")),
+            false if webhook.credentials.is_some() => {
+                return Err(field(at, "only NATS takes credentials", "use `header`"));
+            }
+            _ => webhooks.push(webhook),
+        }
     }
     Ok(webhooks)
+}
+
+/// The one line of a private file.
+pub(super) fn secret_line(at: &str, path: &Path) -> Result<HeaderValue, ConfigError> {
+    check_private(at, path)?;
+    let value = HeaderValue::from_str(read(path)?.trim()).ok().filter(|it| it.to_str().is_ok_and(|it| !it.is_empty()));
+    let mut value = value.ok_or_else(|| field(at, format!("{} is not one line", path.display()), "use plain ASCII"))?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 fn secret_header(at: &str, path: &Path) -> Result<SecretHeader, ConfigError> {
@@ -87,7 +119,14 @@ mod tests {
     use super::*;
 
     fn section(name: &str, url: &str) -> WebhookSection {
-        WebhookSection { name: name.to_owned(), url: url.to_owned(), header: None, ca: None }
+        WebhookSection {
+            name: name.to_owned(),
+            url: url.to_owned(),
+            header: None,
+            ca: None,
+            credentials: None,
+            accounts: None,
+        }
     }
 
     #[test]
@@ -96,7 +135,9 @@ mod tests {
         let good = section("orders", "https://example.com/events");
         assert_eq!(check(std::slice::from_ref(&good), Path::new("/")).unwrap()[0].name, "orders");
         assert!(refusal(&[good.clone(), good]).contains("is used twice"));
-        for url in ["ftp://example.com", "example.com", "/events", "https://"] {
+        for url in
+            ["ftp://example.com", "example.com", "/events", "https://", "nats://a", "nats://a/b.*", "nats://u:p@a/b"]
+        {
             assert!(refusal(&[section("orders", url)]).contains("not the address"), "{url}");
         }
         assert!(refusal(&[section("a b", "http://a")]).contains("not a name"));

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_env::local_disk;
-use meridian_events::{Events, EventsConfig};
+use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
 use meridian_import::Imports;
 use meridian_lifecycle::{Lifecycle, LifecycleCounts};
 use meridian_maintenance::Maintenance;
 use meridian_object::{Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
-use meridian_rest::{BlobAuth, NodeMetrics, NodeView, RequestKind, RestConfig};
-use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config};
+use meridian_rest::{BlobAuth, NodeMetrics, NodeView, PublicAddresses, RequestKind, RestConfig};
+use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config, WebsitePort};
 
 use crate::client_ports::ClientPorts;
 use crate::config::{BlobAuthSetting, NodeConfig};
@@ -32,7 +32,7 @@ use crate::secrets::users::Users;
 /// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.
 pub(super) fn serve(
     config: NodeConfig,
-    ports: ClientPorts,
+    mut ports: ClientPorts,
     (storage, consensus, replication, maintenance): (&Storage, &Consensus, &Replication, &Maintenance),
     listeners: ClientListeners,
     workers: &NodeWorkers,
@@ -49,6 +49,11 @@ pub(super) fn serve(
     serving.run("reload the files of client ports", |health| ports.clone().follow(health));
     let events = events(&config, consensus)?;
     events.start_worker(serving);
+    if let Some(target) = config.exposure.audit.clone() {
+        let (datacenter, node) = (config.datacenter.name.to_string(), config.member.name.to_string());
+        let audit = Audit::open(AuditConfig { directory: config.data.join("audit"), target, datacenter, node })?;
+        ports.audit.insert(audit).start_worker(serving);
+    }
 
     let metrics = Arc::new(NodeMetrics::new());
     let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));
@@ -63,10 +68,6 @@ pub(super) fn serve(
         ..s3_config(&config, Arc::clone(&users), &metrics, &ports)
     };
     tracing::info!(address = %config.member.s3.bind(), tls = s3.tls.is_some(), "S3 is served");
-    serving.run_to_end("S3 port", |_| {
-        let (objects, serving) = (objects.clone(), serving.clone());
-        async move { meridian_s3::serve(s3, objects, &serving, listeners.s3, serving.stopped()).await }
-    });
     let view = Arc::new(View {
         config,
         meta: consensus.meta.clone(),
@@ -83,7 +84,28 @@ pub(super) fn serve(
         access: AccessCheck::new(objects.clone()),
         stopping: AtomicBool::new(false),
     });
+    let (readiness, exposure) = (Arc::downgrade(&view), &view.config.exposure);
+    let is_ready = Arc::new(move || readiness.upgrade().is_some_and(|view| view.readiness().ready));
+    let s3 = S3Config { is_ready: Some(is_ready), ..s3 };
+    let website = listeners.website.zip(exposure.website.clone()).map(|(listener, section)| WebsitePort {
+        listener,
+        domains: section.domains,
+        counts: Arc::clone(&ports.website),
+    });
+    serving.run_to_end("S3 port", |_| {
+        let (objects, serving) = (objects.clone(), serving.clone());
+        async move { meridian_s3::serve(s3, objects, &serving, (listeners.s3, website), serving.stopped()).await }
+    });
     let rest = RestConfig {
+        addresses: PublicAddresses {
+            s3_url: view.config.s3.public_url.clone(),
+            s3_port: view.config.member.s3.port(),
+            website_port: exposure.website.as_ref().map(|website| website.listen.port()),
+            website_domain: exposure.website.as_ref().and_then(|website| website.domains.first().cloned()),
+        },
+        proxies: exposure.proxies.clone(),
+        audit: ports.audit.clone(),
+        monitoring_token: exposure.monitoring_token.clone(),
         view: Arc::clone(&view) as Arc<dyn NodeView>,
         replication: replication.clone(),
         maintenance: maintenance.clone(),
@@ -135,7 +157,10 @@ fn objects(
         spool: Spool::open(local_disk(), config.data.join("spool"))?,
         cluster_keys: consensus.secrets.keeper().cluster_keys(),
         kms: Arc::new(KeyFile::open(config.encryption.keys.clone(), config.encryption.make_keys)?),
-        webhooks: config.webhooks.iter().map(|webhook| webhook.name.clone()).collect(),
+        webhooks: config.webhooks.iter().map(|it| (it.name.clone(), it.accounts.clone())).collect(),
+        account: config.account.clone(),
+        transit: config.services.transit.clone(),
+        sign_on: config.services.sign_on.clone(),
     };
     Ok(Objects::new(
         objects,
@@ -169,6 +194,8 @@ fn s3_config(config: &NodeConfig, users: Arc<Users>, metrics: &Arc<NodeMetrics>,
         key_limits,
         unauthenticated,
         bucket_logs_interval,
+        proxies: config.exposure.proxies.clone(),
+        audit: ports.audit.clone(),
         ..S3Config::new(users)
     }
 }

@@ -20,6 +20,7 @@ pub(super) struct NodeListeners {
 pub(super) struct ClientListeners {
     pub s3: TcpListener,
     pub rest: TcpListener,
+    pub website: Option<TcpListener>,
 }
 
 pub(super) async fn bind(config: &NodeConfig) -> Result<(NodeListeners, ClientListeners)> {
@@ -27,8 +28,12 @@ pub(super) async fn bind(config: &NodeConfig) -> Result<(NodeListeners, ClientLi
         let address = address.bind();
         TcpListener::bind(address).await.map_err(|error| unbindable(key, address, &error))
     };
-    let clients =
-        ClientListeners { s3: bind("s3", &config.member.s3).await?, rest: bind("rest", &config.member.rest).await? };
+    let (s3, rest) = (bind("s3", &config.member.s3).await?, bind("rest", &config.member.rest).await?);
+    let mut clients = ClientListeners { s3, rest, website: None };
+    if let Some(address) = config.exposure.website.as_ref().map(|website| website.listen) {
+        let refused = |error| field("website.listen", format!("{address}: {error}"), "choose a free port");
+        clients.website = Some(TcpListener::bind(address).await.map_err(refused)?);
+    }
     let nodes = NodeListeners {
         grpc: bind("grpc", &config.member.grpc).await?,
         bulk: bind("bulk", &config.member.bulk).await?,

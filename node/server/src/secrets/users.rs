@@ -26,7 +26,7 @@ pub struct Users {
 impl Users {
     pub fn new(secrets: SecretKeeper, objects: Objects) -> Self {
         let catalog = CatalogUsers::new(objects.clone());
-        Self { secrets, administrator: Arc::new(Identity::administrator()), objects, catalog }
+        Self { secrets, administrator: Arc::clone(objects.accounts().administrator()), objects, catalog }
     }
 
     /// Returns the administrator if `access_key` is one of the administrator's keys and has not expired.

@@ -245,11 +245,15 @@ impl Statement {
             },
             (None, Some(_)) | (Some(_), None) => false,
         };
+        is_about && self.covers(action, resource, context, variables)
+    }
+
+    /// Like `applies`, for any principal.
+    pub fn covers(&self, action: &str, resource: &str, context: &Context, variables: bool) -> bool {
         let names = |actions: &Vec<String>| actions.iter().any(|one| matches(one, action, None));
         let variables = variables.then_some(context);
         let holds = |resources: &Vec<String>| resources.iter().any(|one| covers(one, resource, variables));
-        is_about
-            && self.actions.holds(names)
+        self.actions.holds(names)
             && self.resources.holds(holds)
             && self.conditions.iter().all(|condition| condition.holds(context, variables.is_some()))
     }

@@ -35,6 +35,8 @@ pub(crate) struct Principals {
     /// ARNs, account ids, canonical ids, unique ids.
     aws: Vec<String>,
     canonical: Vec<String>,
+    /// Identity providers.
+    pub federated: Vec<String>,
 }
 
 /// A caller that accesses a resource of an account.
@@ -76,8 +78,9 @@ impl Principals {
                             found.aws.extend(values.into_iter().filter(|value| value != "*"));
                         }
                         "CanonicalUser" => found.canonical.extend(values),
-                        // Accept these kinds, but match no caller, because this store has no such principals.
-                        "Service" | "Federated" => {}
+                        "Federated" => found.federated.extend(values),
+                        // Accept this kind, but match no caller, because this store has no such principals.
+                        "Service" => {}
                         _ => return Err(PolicyError::Principal),
                     }
                 }

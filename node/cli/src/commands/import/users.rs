@@ -269,12 +269,15 @@ fn placeholder_of(user: &MinioUser) -> String {
     format!("importing-{}", user.name)
 }
 
+/// An older node sends no name, and its administrator's id is that name.
+fn is_of_administrator(user: &UserInfo) -> bool {
+    user.account_name.as_ref().or(user.account.as_ref()).is_some_and(|name| name == ADMINISTRATOR)
+}
+
 /// Whether an earlier import has created `known` for `user`. Otherwise it is another user, even if it has that name.
 fn is_same_user(user: &MinioUser, known: &UserInfo) -> bool {
     let is_own = |key: &String| *key == placeholder_of(user) || user.keys.iter().any(|own| own.access_key == *key);
-    known.name == user.name
-        && known.account.as_deref() == Some(ADMINISTRATOR)
-        && known.access_keys.iter().any(|key| is_own(&key.access_key))
+    known.name == user.name && is_of_administrator(known) && known.access_keys.iter().any(|key| is_own(&key.access_key))
 }
 
 /// What imported users have here although the export does not give it to them. A repeated import takes nothing away,
@@ -285,7 +288,7 @@ fn remaining_rights(iam: &MinioIam, users: &[UserInfo], groups: &[GroupInfo]) ->
         return Vec::new(); // this is the first import
     }
     let mut found = Vec::new();
-    for here in users.iter().filter(|here| here.account.as_deref() == Some(ADMINISTRATOR)) {
+    for here in users.iter().filter(|here| is_of_administrator(here)) {
         let Some(user) = exported(here) else {
             found.push(format!("user {} is not in the export, and keeps its rights", here.name));
             continue;

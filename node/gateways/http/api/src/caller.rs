@@ -24,6 +24,7 @@ const SLOW_DOWN_S: u32 = 1;
 pub struct Caller(Arc<Known>);
 
 struct Known {
+    request_id: String,
     limits: Arc<KeyLimits>,
     place: OnceLock<Arc<KeyPermit>>,
 }
@@ -42,8 +43,12 @@ impl TooMany {
 }
 
 impl Caller {
-    pub fn new(limits: &Arc<KeyLimits>) -> Self {
-        Self(Arc::new(Known { limits: Arc::clone(limits), place: OnceLock::new() }))
+    pub fn new(limits: &Arc<KeyLimits>, request_id: String) -> Self {
+        Self(Arc::new(Known { request_id, limits: Arc::clone(limits), place: OnceLock::new() }))
+    }
+
+    pub fn request_id(&self) -> &str {
+        &self.0.request_id
     }
 
     /// Records the access key of a verified request, and acquires a slot for the request. Only administrators sign
@@ -71,15 +76,15 @@ impl Caller {
     }
 
     /// Sets the request id of the response, and attaches what the access log needs.
-    pub fn note(&self, id: String, is_logged: bool, response: &mut Response) {
-        let header = HeaderValue::from_str(&id).expect("an id is hex digits");
+    pub fn note(&self, is_logged: bool, response: &mut Response) {
+        let header = HeaderValue::from_str(self.request_id()).expect("an id is hex digits");
         response.headers_mut().insert(REQUEST_ID_HEADER, header);
         let place = self.0.place.get();
         if !is_logged && place.is_none() {
             return;
         }
         response.extensions_mut().insert(AccessNote {
-            request_id: id,
+            request_id: self.0.request_id.clone(),
             access_key: place.map(|place| place.access_key().to_owned()),
             held: place.map(|place| Arc::clone(place) as Arc<dyn Any + Send + Sync>),
             ..AccessNote::default()

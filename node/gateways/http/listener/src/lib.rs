@@ -17,6 +17,7 @@ mod linger;
 mod listener;
 mod peer;
 mod places;
+mod proxies;
 mod requests;
 mod tls;
 
@@ -28,5 +29,6 @@ pub use key_limits::{KeyLimits, KeyPermit, REQUESTS_MAX};
 pub use listener::{Listener, ListenerLimits};
 pub use peer::{Peer, TlsVersion};
 pub use places::{Eviction, Place, Places, UNAUTHENTICATED_BODY_TIMEOUT};
+pub use proxies::{AddressSource, TrustedProxies};
 pub use requests::{AccessNote, RequestBody, RequestIds};
 pub use tls::{ClientTls, IdentityFiles, TlsFileError};

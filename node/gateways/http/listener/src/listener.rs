@@ -37,6 +37,7 @@ use crate::counts::{ListenerCounts, Open, add_one};
 use crate::head_guard::HeadGuard;
 use crate::peer::{Peer, TlsVersion};
 use crate::places::{Place, PlaceLimits, Places};
+use crate::proxies::TrustedProxies;
 use crate::requests::{Entry, RequestBody};
 use crate::tls::ClientTls;
 
@@ -116,6 +117,7 @@ pub struct Listener {
     pub counts: Arc<ListenerCounts>,
     /// The access log, which gets one line per request.
     pub access: Option<Arc<AccessLog>>,
+    pub proxies: Option<Arc<TrustedProxies>>,
 }
 
 /// The state that all connections of a port share.
@@ -203,9 +205,28 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    async fn connection(self: Arc<Self>, stream: TcpStream, address: SocketAddr, place: Arc<Place>, watcher: Watcher) {
+    async fn connection(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        mut address: SocketAddr,
+        place: Arc<Place>,
+        watcher: Watcher,
+    ) {
         if let Err(failure) = stream.limit_unsent(UNSENT_BYTES) {
             tracing::debug!(%failure, "set TCP_NOTSENT_LOWAT");
+        }
+        if let Some(proxies) = &self.listener.proxies {
+            let (header, mut stopping) = (proxies.of_connection(&mut stream, address), self.stopping.clone());
+            let client = tokio::select! {
+                client = tokio::time::timeout(self.listener.limits.handshake_timeout, header) => client,
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+            };
+            match client.unwrap_or_else(|late| Err(late.into())) {
+                Ok(client) => address = client,
+                // A check of health often only connects.
+                Err(failure) if failure.kind() != std::io::ErrorKind::Other => return,
+                Err(failure) => return tracing::warn!(%address, %failure, "the connection of a proxy is closed"),
+            }
         }
         let Some(tls) = self.listener.tls.clone() else {
             return self.serve_http(stream, Peer { address, tls: None }, place, watcher).await;
@@ -278,7 +299,9 @@ where
             name_host(&mut request);
             request.extensions_mut().insert(connection.clone());
             let (parts, body) = request.into_parts();
-            let Listener { name, access, limits, .. } = &shared.listener;
+            let Listener { name, access, limits, proxies, .. } = &shared.listener;
+            let address = proxies.as_ref().map_or(peer.address, |it| it.of_request(&parts.headers, peer.address));
+            let peer = Peer { address, ..peer };
             let (entry, body) = Entry::begin((*name, access.as_ref()), (&parts, peer), body, limits.body_idle_timeout);
             let response = (shared.handler)(Request::from_parts(parts, body), peer);
             response.map(|response| Ok::<_, Infallible>(entry.follow(response)))

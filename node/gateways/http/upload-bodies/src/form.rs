@@ -36,6 +36,8 @@ pub struct Form {
     pub fields: Vec<(String, String)>,
     /// The file's name as the browser sent it, without directories.
     pub file_name: String,
+    /// False if the file is sent as a plain field.
+    pub has_file_name: bool,
     pub file: FileStream,
 }
 
@@ -74,7 +76,12 @@ impl Form {
             if name == "file" {
                 search.found.store(true, Ordering::Relaxed);
                 let file_name = base_name(field.file_name().unwrap_or_default()).to_owned();
-                return Ok(Self { fields, file_name, file: file_stream(form, field) });
+                return Ok(Self {
+                    fields,
+                    file_name,
+                    has_file_name: field.file_name().is_some(),
+                    file: file_stream(form, field),
+                });
             }
             let mut value = Vec::new();
             while let Some(piece) = field.chunk().await.map_err(failed)? {

@@ -57,7 +57,7 @@ impl PostPolicy {
     /// Parses the value of the form's field `policy`.
     ///
     /// # Errors
-    /// `Invalid`.
+    /// `Invalid`; `Denied` for a condition that no form can meet.
     pub fn parse(encoded: &str) -> Result<Self, PolicyError> {
         // Some clients break the value into lines.
         let joined: String = encoded.chars().filter(|letter| !letter.is_ascii_whitespace()).collect();
@@ -143,6 +143,9 @@ impl PostPolicy {
 fn condition_of(condition: &Value, read: &mut Vec<Condition>) -> Result<(), PolicyError> {
     let odd = || PolicyError::Invalid("Invalid Simple-Condition: value must be a string.");
     match condition {
+        Value::Object(members) if members.len() > 1 => Err(PolicyError::Invalid(
+            "Invalid Simple-Condition: Simple-Conditions must have exactly one property specified.",
+        )),
         Value::Object(members) if !members.is_empty() => {
             for (name, value) in members {
                 let value = value.as_str().ok_or_else(odd)?.to_owned();
@@ -162,13 +165,15 @@ fn listed(items: &[Value]) -> Result<Condition, PolicyError> {
     let odd = || PolicyError::Invalid("Invalid Condition: a list has an operator and two values.");
     let [operator, first, second] = items else { return Err(odd()) };
     let operator = operator.as_str().ok_or_else(odd)?.to_ascii_lowercase();
+    let failed = || denied(&format!("Policy Condition failed: {}", Value::from(items.to_vec())));
     if operator == "content-length-range" {
         let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
         let odd_range = || PolicyError::Invalid("Invalid content-length-range.");
-        let (min, max) = (number(first).ok_or_else(odd_range)?, number(second).ok_or_else(odd_range)?);
+        let limit = |value: &Value| number(value).ok_or_else(|| if value.is_string() { failed() } else { odd_range() });
+        let (min, max) = (limit(first)?, limit(second)?);
         return if min <= max { Ok(Condition::Length { min, max }) } else { Err(odd_range()) };
     }
-    let field = first.as_str().and_then(|name| name.strip_prefix('$')).ok_or_else(odd)?.to_ascii_lowercase();
+    let field = first.as_str().and_then(|name| name.strip_prefix('$')).ok_or_else(failed)?.to_ascii_lowercase();
     let value = second.as_str().ok_or_else(odd)?.to_owned();
     match operator.as_str() {
         "eq" => Ok(Condition::Equal { field, value }),
@@ -271,7 +276,7 @@ mod tests {
             conditions("[7]"),
             conditions("[{}]"),
             conditions("[{\"acl\":7}]"),
-            conditions("[[\"eq\",\"key\",\"a\"]]"),
+            conditions("[{\"acl\":\"a\",\"key\":\"b\"}]"),
             conditions("[[\"ends-with\",\"$key\",\"a\"]]"),
             conditions("[[\"eq\",\"$key\"]]"),
             conditions("[[\"content-length-range\",-1,5]]"),
@@ -283,6 +288,9 @@ mod tests {
             assert!(matches!(refused, PolicyError::Invalid(_)), "{document}");
         }
         assert!(PostPolicy::parse("!").is_err());
+        // S3 reports a field without `$` as a condition that does not hold.
+        let without_dollar = PostPolicy::parse(&encode(&conditions("[[\"eq\",\"key\",\"a\"]]")));
+        assert!(matches!(without_dollar, Err(PolicyError::Denied(_))));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
 /// A bucket; field names are part of the interface.
@@ -22,6 +22,9 @@ pub struct BucketInfo {
     /// The canonical id of the account that owns it.
     pub owner: String,
     pub created_unix_ms: u64,
+    /// The name of that account, unless it was deleted.
+    #[serde(default)]
+    pub owner_name: Option<String>,
     pub versioning: String,
     /// The bucket's replica code; `None`: the cluster's default.
     pub replication: Option<String>,
@@ -93,14 +96,44 @@ pub struct BucketHomeRequest {
     pub home: String,
 }
 
+/// The result of a takeover of a bucket's home.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct TakenOver {
+    #[serde(flatten)]
+    pub bucket: BucketInfo,
+    /// `None` if no datacenter had to be left out, so that nothing can be lost.
+    pub at_risk: Option<WritesAtRisk>,
+}
+
+/// The writes that only the old home may have. Times are in milliseconds since the Unix epoch; 0 means unknown.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct WritesAtRisk {
+    pub old_home: String,
+    /// The new home may not know the writes after this time.
+    pub missing_after_ms: u64,
+    /// The new home may not have the bytes of the writes after this time.
+    pub unreadable_after_ms: u64,
+}
+
+/// The new owner of a bucket.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketOwnerRequest {
+    /// The name of a user. Its account becomes the owner.
+    pub owner: String,
+}
+
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
         .get("buckets", list, "listBuckets", "List the buckets")
         .post("buckets", create, "createBucket", "Create a bucket")
         .get("buckets/{bucket}", show, "showBucket", "Show a bucket")
         .put("buckets/{bucket}", change_code, "changeBucket", "Change a bucket's replica code")
+        .delete("buckets/{bucket}", delete, "deleteBucket", "Delete an empty bucket")
+        .put("buckets/{bucket}/owner", change_owner, "setBucketOwner", "Give a bucket to another account")
         .put("buckets/{bucket}/class", change_class, "setBucketClass", "Set the default storage class of a bucket")
         .put("buckets/{bucket}/home", change_home, "moveBucketHome", "Set, move or remove the home of a bucket")
+        .post("buckets/{bucket}/takeover", take_over, "takeOverBucket", "Take over from an unreachable home")
         .put("buckets/{bucket}/quota", change_quota, "setBucketQuota", "Limit what a bucket stores")
         .put("buckets/{bucket}/max-loss", change_max_loss, "setBucketLossBudget", "Limit what a bucket may lose")
 }
@@ -122,10 +155,7 @@ async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -
         return Err(Refusal::bad_request(format!("{:?} is not a bucket name", request.name)));
     };
     let code = checked_code(objects, request.replication.as_deref())?;
-    let owner = match request.owner.as_deref() {
-        None | Some(ADMINISTRATOR) => ADMINISTRATOR.to_owned(),
-        Some(user) => objects.accounts().existing_user(user).await?.account().to_owned(),
-    };
+    let owner = account_named(objects, request.owner.as_deref().unwrap_or(ADMINISTRATOR)).await?;
     let home = request.home.as_deref().map(|name| objects.buckets().home_named(name)).transpose()?.flatten();
     let class = objects.buckets().class_document(request.class.as_deref().unwrap_or(STANDARD_CLASS)).await?;
     let documents = class.map(|name| (DocumentKind::StorageClass, name)).into_iter().collect();
@@ -164,6 +194,28 @@ async fn change_class(
     reply(&state.objects, &row).await
 }
 
+pub(super) async fn account_named(objects: &Objects, user: &str) -> Result<String, ObjectError> {
+    Ok(match user {
+        ADMINISTRATOR => objects.accounts().administrator().id.clone(),
+        user => objects.accounts().existing_user(user).await?.account().to_owned(),
+    })
+}
+
+async fn delete(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Done> {
+    state.objects.buckets().delete_bucket(&bucket_named(&bucket)?).await?;
+    Ok(Json(Done {}))
+}
+
+async fn change_owner(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BucketOwnerRequest>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let row = state.objects.buckets().set_owner(&name, account_named(&state.objects, &request.owner).await?).await?;
+    reply(&state.objects, &row).await
+}
+
 async fn change_home(
     State(state): State<AdminState>,
     Path(bucket): Path<String>,
@@ -171,8 +223,41 @@ async fn change_home(
 ) -> Reply<BucketInfo> {
     let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
     let home = state.objects.buckets().home_named(&request.home)?;
-    let row = state.objects.buckets().set_home(&name, home).await?;
+    let row = state.objects.buckets().set_home(&name, home).await.map_err(|error| match error {
+        ObjectError::Unavailable { .. } => {
+            Refusal::unavailable(format!("{error}; if the old home stays away, take over with --force"))
+        }
+        error => error.into(),
+    })?;
     reply(&state.objects, &row).await
+}
+
+async fn take_over(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BucketHomeRequest>,
+) -> Reply<TakenOver> {
+    let (request, name, buckets) = (request.read_as("request")?, bucket_named(&bucket)?, state.objects.buckets());
+    let rows = state.objects.rows();
+    match buckets.home_named(&request.home)? {
+        Some(home) if home == rows.datacenter() => {}
+        Some(_) => return Err(Refusal::bad_request(format!("send the takeover to a node of {}", request.home))),
+        None => return Err(Refusal::bad_request("a takeover needs a datacenter as the new home")),
+    }
+    // Read first: what arrives during the takeover only makes the report more cautious.
+    let status = state.replication.inspection.status().await;
+    let at_risk = buckets.take_over_home(&name).await?.map(|old| {
+        let old_home = rows.name_of(old);
+        let link = status.links.iter().find(|link| link.from == old_home && link.to == request.home);
+        let unreadable_after_ms = link.and_then(|link| Some(status.now_ms.saturating_sub(link.durable_ms?)));
+        WritesAtRisk {
+            missing_after_ms: link.map_or(0, |link| link.applied_through_ms),
+            unreadable_after_ms: unreadable_after_ms.unwrap_or(0),
+            old_home,
+        }
+    });
+    let Json(bucket) = reply(&state.objects, &*buckets.head_bucket(&name).await?).await?;
+    Ok(Json(TakenOver { bucket, at_risk }))
 }
 
 async fn change_quota(
@@ -219,6 +304,7 @@ impl BucketInfo {
     fn new(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) -> Self {
         let of_bucket = |report: &UsageReport| report.buckets.get(&row.id).copied().unwrap_or_default();
         BucketInfo {
+            owner_name: objects.accounts().identity_by_id(&row.owner).ok().flatten().map(|it| it.name.clone()),
             usage: usage.map(|report| UsageInfo::new(of_bucket(report), report.is_complete)),
             quota: Quota::of_bucket(row).into(),
             max_loss: meridian_object::Buckets::loss_budget(row).map(|budget| LossBudgetInfo {
@@ -238,8 +324,13 @@ impl BucketInfo {
                 .documents
                 .keys()
                 .filter(|kind| {
-                    use DocumentKind::{ExpiringObjects, Import, ImportProgress, LossBudget, Quota, StorageClass};
-                    !matches!(kind, Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass)
+                    use DocumentKind::{
+                        ExpiringObjects, Import, ImportProgress, LossBudget, Owner, Quota, StorageClass,
+                    };
+                    !matches!(
+                        kind,
+                        Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass | Owner
+                    )
                 })
                 .map(|kind| meridian_object::SettingName::Document(*kind).to_string())
                 .collect(),

@@ -17,7 +17,8 @@ use super::AdminState;
 use crate::openapi::{BAD_REQUEST, Described, Description, JSON, NOT_FOUND, Routes, Signature, UNAVAILABLE};
 
 /// The parameters that the path of a route may have.
-const PATH_PARAMETERS: [(&str, &str); 7] = [
+const PATH_PARAMETERS: [(&str, &str); 8] = [
+    ("datacenter", "The name of a datacenter"),
     ("user", "The name of a user"),
     ("group", "The name of a group"),
     ("key", "An access key"),
@@ -141,7 +142,9 @@ fn status_of(error: &ObjectError) -> StatusCode {
             UserRefusal::Malformed => StatusCode::BAD_REQUEST,
         },
         ObjectError::NoSuchBucket(_) => StatusCode::NOT_FOUND,
-        ObjectError::BucketAlreadyExists(_) | ObjectError::BucketAlreadyOwnedByYou(_) => StatusCode::CONFLICT,
+        ObjectError::BucketNotEmpty(_)
+        | ObjectError::BucketAlreadyExists(_)
+        | ObjectError::BucketAlreadyOwnedByYou(_) => StatusCode::CONFLICT,
         ObjectError::InvalidArgument { .. } | ObjectError::Refused { .. } => StatusCode::BAD_REQUEST,
         ObjectError::Storage(_) => StatusCode::INTERNAL_SERVER_ERROR,
         _ => StatusCode::SERVICE_UNAVAILABLE,

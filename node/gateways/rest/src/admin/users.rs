@@ -27,6 +27,9 @@ pub struct UserInfo {
     pub email: Option<String>,
     pub tenant: Option<String>,
     pub account: Option<String>,
+    /// The name of that account. It is `None` in the response that creates the user.
+    #[serde(default)]
+    pub account_name: Option<String>,
     pub admin: bool,
     pub created_unix_ms: u64,
     pub access_keys: Vec<KeyInfo>,
@@ -194,6 +197,8 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
     }
     let info = |row: UserRow| {
         let mut user = UserInfo::from(row);
+        let account = user.account.as_ref().and_then(|id| objects.accounts().identity_by_id(id).ok()?);
+        user.account_name = account.map(|account| account.name.clone());
         let usage = by_owner.get(user.id.as_str()).copied().unwrap_or_default();
         user.usage = report.as_ref().map(|report| UsageInfo::new(usage, report.is_complete));
         user
@@ -296,6 +301,7 @@ impl From<UserRow> for UserInfo {
             created_unix_ms: key.created_unix_ms,
         };
         UserInfo {
+            account_name: None,
             usage: None,
             quota: Quota::of_user(&user).into(),
             access_keys: present(&user.access_keys).map(key).collect(),

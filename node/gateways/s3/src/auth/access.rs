@@ -8,6 +8,7 @@ use futures::FutureExt;
 use http::request::Parts;
 use s3s::S3Result;
 
+use crate::auth::guard::trails::is_administrative;
 use crate::auth::guard::{Authorized, Guard};
 use crate::auth::policy_request::PolicyRequest;
 use crate::protocol::context::RequestContext;
@@ -45,19 +46,41 @@ impl Access {
                 return Ok((Authorized::without_guard(operation), read(document, context).await?));
             }
         };
-        guard.await_session(&parts.headers, context).await?;
-        let request = PolicyRequest::new(operation, &parts.uri, &parts.headers, context, guard.now_unix_ms());
-        let path = context.target.path();
-        let Some(document) = document else {
-            return Ok((guard.check(request, path, context).await?, None));
-        };
-        if request.principal.is_none() {
-            guard.check_unread(request, path, context).boxed().await?;
+        if guard.audit.is_none() || !is_administrative(operation) {
+            return check(&guard, operation, parts, document, context).await;
         }
-        let permit = read(Some(document), context).boxed().await?;
-        let body = context.body.xml().map(|body| &body[..]);
-        Ok((guard.check(PolicyRequest { body, ..request }, path, context).boxed().await?, permit))
+        // The refused attempts of known senders are recorded too.
+        let (bucket, is_signed) = (context.target.bucket().unwrap_or_default(), context.principal().is_some());
+        if is_signed {
+            guard.audit_bucket(operation, bucket, context).boxed().await?;
+        }
+        let authorized = check(&guard, operation, parts, document, context).boxed().await?;
+        if !is_signed {
+            guard.audit_bucket(operation, bucket, context).boxed().await?;
+        }
+        Ok(authorized)
     }
+}
+
+async fn check(
+    guard: &Guard,
+    operation: Operation,
+    parts: &Parts,
+    document: Option<UnreadDocument>,
+    context: &RequestContext,
+) -> S3Result<(Authorized, Option<XmlPermit>)> {
+    guard.await_session(&parts.headers, context).await?;
+    let request = PolicyRequest::new(operation, &parts.uri, &parts.headers, context, guard.now_unix_ms());
+    let path = context.target.path();
+    let Some(document) = document else {
+        return Ok((guard.check(request, path, context).await?, None));
+    };
+    if request.principal.is_none() {
+        guard.check_unread(request, path, context).boxed().await?;
+    }
+    let permit = read(Some(document), context).boxed().await?;
+    let body = context.body.xml().map(|body| &body[..]);
+    Ok((guard.check(PolicyRequest { body, ..request }, path, context).boxed().await?, permit))
 }
 
 impl Access {

@@ -79,8 +79,10 @@ impl<'a> AclRequest<'a> {
         }
         let Some(document) = self.document else { return Ok(None) };
         let named_owner = document.owner.as_ref().and_then(|owner| owner.id.as_deref());
-        if named_owner.ok_or_else(|| malformed("the ACL has no owner"))? != owner {
-            return Err(access_denied());
+        let named_owner = named_owner.ok_or_else(|| malformed("the ACL has no owner"))?;
+        if named_owner != owner {
+            let is_unknown = matches!(objects.accounts().identity_by_id(named_owner), Ok(None));
+            return Err(if is_unknown { invalid_argument("CanonicalUser/ID", "Invalid id") } else { access_denied() });
         }
         let grants = document.grants.iter().flatten().map(|grant| {
             let permission = grant.permission.as_ref().and_then(|permission| permission.as_str().parse().ok());

@@ -11,7 +11,7 @@ use s3s::dto;
 use s3s::{S3Error, S3Result};
 
 use crate::protocol::context::{RequestContext, context_of};
-use crate::protocol::errors::access_denied;
+use crate::protocol::errors::{access_denied, error_with_status};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
 use crate::protocol::wire_values::bucket_name;
@@ -44,6 +44,17 @@ pub(crate) async fn checked_bucket(
 pub(crate) fn failed(extensions: &Extensions) -> impl Fn(ObjectError) -> S3Error + use<> {
     let context: Option<Arc<RequestContext>> = context_of(extensions).cloned();
     move |failure| object_error(failure, context.as_deref())
+}
+
+/// Like `failed`, for the tags and the ACL of an object. A delete marker has neither, even as the current version.
+pub(crate) fn failed_for_settings(extensions: &Extensions) -> impl Fn(ObjectError) -> S3Error + use<> {
+    let failed = failed(extensions);
+    move |mut failure| {
+        if let ObjectError::DeleteMarker { named, .. } = &mut failure {
+            *named = true;
+        }
+        failed(failure)
+    }
 }
 
 /// The sender of the request.
@@ -85,10 +96,16 @@ pub(crate) async fn authorized_bucket(
         Some(row) => Arc::clone(row),
         None => objects.buckets().head_bucket(bucket).await.map_err(|failure| object_error(failure, context))?,
     };
-    if expected_owner.is_some_and(|expected| expected != row.owner) {
-        return Err(access_denied());
+    // An operator may have given an account an id of another form.
+    let is_number = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_digit());
+    match expected_owner.filter(|expected| *expected != row.owner) {
+        Some(expected) if is_number(&row.owner) && !is_number(expected) => {
+            let text = "The value of the expected bucket owner parameter must be an account ID of 12 digits.";
+            Err(error_with_status("InvalidBucketOwnerAWSAccountID", http::StatusCode::BAD_REQUEST, text))
+        }
+        Some(_) => Err(access_denied()),
+        None => Ok(row),
     }
-    Ok(row)
 }
 
 #[cfg(test)]

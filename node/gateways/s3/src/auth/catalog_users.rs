@@ -30,7 +30,7 @@ impl CredentialsProvider for CatalogUsers {
     }
 
     async fn session(&self, access_key: &str, token: &str) -> Result<Principal, SessionError> {
-        let SessionHolder { identity, secret_key, policy, source } =
+        let SessionHolder { identity, secret_key, policy, source, .. } =
             self.0.accounts().session_holder(access_key, token).await?;
         Ok(Principal { secret_key, identity, session: Some(SessionLimits { policy, source }) })
     }

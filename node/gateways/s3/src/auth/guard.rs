@@ -4,6 +4,7 @@
 //! caller gets `AccessDenied` instead of `NoSuchKey`. A policy that can't be read allows nothing.
 
 pub(crate) mod obstacles;
+pub(crate) mod trails;
 pub(crate) mod usable_buckets;
 
 use std::collections::{HashMap, HashSet};
@@ -82,6 +83,7 @@ impl Authorized {
 pub(crate) struct Guard {
     objects: Objects,
     policies: Arc<Mutex<Policies>>,
+    pub audit: Option<Arc<meridian_events::Audit>>,
 }
 
 /// Parsed policies.
@@ -110,12 +112,16 @@ pub(crate) struct ObjectAccess {
 
 impl Guard {
     pub fn new(objects: Objects) -> Self {
-        Self { objects, policies: Arc::default() }
+        Self { objects, policies: Arc::default(), audit: None }
     }
 
     /// A copy of the guard that records its reads in the trace of one request.
     pub fn for_request(&self, context: &RequestContext) -> Self {
-        Self { objects: self.objects.traced(&context.trace()), policies: Arc::clone(&self.policies) }
+        Self {
+            objects: self.objects.traced(&context.trace()),
+            policies: Arc::clone(&self.policies),
+            audit: self.audit.clone(),
+        }
     }
 
     pub fn now_unix_ms(&self) -> u64 {
@@ -187,6 +193,7 @@ impl Guard {
             let is_signed = request.principal.is_some() && request.operation != Operation::PostObject;
             context.log.set_head(LoggedHead::of(request.uri, request.headers, is_signed));
         }
+        trails::note_requester(request.operation, &row, context);
         context.granted.set_bucket(Arc::clone(&row));
         if keeps(request) {
             read_kept(&self.objects, request.headers, (&row, context.target.key()), context).boxed().await?;

@@ -60,13 +60,17 @@ pub(crate) fn key_question(
     region: &DatacenterName,
     keys: &Context,
 ) -> (String, Context) {
-    let name = key_name(key_id);
-    let resource = if name.starts_with("alias/") { name.to_owned() } else { format!("key/{name}") };
     let mut keys = keys.clone();
     keys.add("kms:ViaService", format!("s3.{region}.amazonaws.com"));
     keys.add("kms:CallerAccount", user.account.clone());
     keys.add("kms:EncryptionContext:aws:s3:arn", format!("arn:aws:s3:::{}/{object}", row.name));
-    (format!("arn:aws:kms:{region}:{}:{resource}", row.owner), keys)
+    (key_arn(key_id, region, row), keys)
+}
+
+pub(crate) fn key_arn(key_id: &str, region: &DatacenterName, row: &BucketRow) -> String {
+    let name = key_name(key_id);
+    let kind = if name.starts_with("alias/") { "" } else { "key/" };
+    format!("arn:aws:kms:{region}:{}:{kind}{name}", row.owner)
 }
 
 /// The KMS key that stored bytes are encrypted under.

@@ -127,7 +127,11 @@ impl<'a> PolicyRequest<'a> {
             // A session stores its issue time in the tag `aws:TokenIssueTime`. The condition key of this tag is its
             // plain name; all other tags get the prefix `aws:PrincipalTag/`. Clients can't forge this tag, because they
             // can't set tags that begin with `aws:`.
-            let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
+            let name = match key.strip_prefix(meridian_object::CONDITION_TAG) {
+                Some(name) => name.to_owned(),
+                None if key == TOKEN_ISSUE_TIME => key.clone(),
+                None => format!("aws:PrincipalTag/{key}"),
+            };
             context.add(&name, value.clone());
         }
         // AWS services never call Meridian, either directly or on behalf of a user.

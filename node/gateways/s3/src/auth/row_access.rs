@@ -2,8 +2,8 @@
 //!
 //! Invariants: a configuration that can't be read is an error and allows nothing.
 
-use meridian_object::{Attributes, BucketRow, DocumentKind as Setting};
-use meridian_policy::{Acl, Ownership, PublicAccessBlock};
+use meridian_object::{Attributes, BucketRow, DocumentKind as Setting, SettingName};
+use meridian_policy::{Acl, Grantee, Ownership, Permission, PublicAccessBlock};
 use s3s::{S3ErrorCode, S3Result, dto};
 
 use crate::protocol::document_xml::from_text;
@@ -14,8 +14,22 @@ use crate::protocol::errors::error;
 pub(crate) fn bucket_acl(row: &BucketRow) -> S3Result<Acl> {
     match row.settings.document(Setting::Acl) {
         None => Ok(Acl::private(&row.owner)),
-        Some(text) => Acl::from_text(text).map_err(|failure| unreadable(&failure.to_string())),
+        Some(text) => {
+            let acl = Acl::from_text(text).map_err(|failure| unreadable(&failure.to_string()))?;
+            let changed = |kind| row.changes.get(&SettingName::Document(kind)).map(|change| change.stamp);
+            Ok(if changed(Setting::Acl) < changed(Setting::Owner) { handed_over(acl, row) } else { acl })
+        }
     }
+}
+
+/// An ACL names its owner, even if it is `private`. The new owner of a bucket takes the place of the earlier ones.
+fn handed_over(mut acl: Acl, row: &BucketRow) -> Acl {
+    for grant in acl.grants.iter_mut().filter(|grant| grant.permission == Permission::FullControl) {
+        if matches!(&grant.grantee, Grantee::User(id) if row.former_owners().any(|former| former == id)) {
+            grant.grantee = Grantee::User(row.owner.clone());
+        }
+    }
+    acl
 }
 
 pub(crate) fn access_block(row: &BucketRow) -> S3Result<PublicAccessBlock> {
@@ -51,7 +65,7 @@ pub(crate) fn object_acl(row: &BucketRow, attributes: &Attributes) -> S3Result<(
             error(S3ErrorCode::InternalError, "We encountered an internal error. Please try again.")
         })?,
     };
-    Ok((owner, acl))
+    Ok((owner.clone(), if owner == row.owner { handed_over(acl, row) } else { acl }))
 }
 
 fn unreadable(failure: &str) -> s3s::S3Error {

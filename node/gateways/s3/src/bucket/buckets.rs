@@ -1,5 +1,7 @@
 //! Buckets: list, create, head, delete, location.
 
+use crate::protocol::target::host_of;
+use crate::protocol::xml::Document;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap};
 use meridian_object::{BucketRow, BucketSettings, DocumentKind, ObjectError, ObjectLock, Objects, Quota, Versioning};
@@ -20,7 +22,7 @@ use crate::protocol::errors::{already_owned, error, invalid_argument, invalid_va
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
 use crate::protocol::subresources::refuse_subresources;
-use crate::protocol::wire_values::{bucket_name, event_time, open_token, token};
+use crate::protocol::wire_values::{bucket_name, open_token, token};
 
 /// Prefixes and suffixes of names that S3 reserves.
 ///
@@ -73,18 +75,22 @@ impl BucketGateway {
             rows.retain(|row| usable.contains(row.name.as_str()));
         }
         let page = bucket_page(rows, &principal, input.prefix.as_deref(), after.as_deref(), limit);
-        let region = |row: &BucketRow| self.region_of(row);
-        let bucket = |row: &BucketRow| dto::Bucket {
-            name: Some(row.name.to_string()),
-            creation_date: Some(event_time(row.created.timestamp.unix_ms())),
-            bucket_region: Some(region(row)),
-        };
-        Ok(S3Response::new(dto::ListBucketsOutput {
-            buckets: Some(page.rows.iter().map(bucket).collect()),
-            continuation_token: page.next.as_deref().map(token),
-            owner: Some(owner(&principal)),
-            prefix: input.prefix,
-        }))
+        let document = Document::new("ListAllMyBucketsResult", |xml| {
+            xml.part("Owner", &owner(&principal)); // first, because Java's SDK gives it to the buckets that follow
+            xml.element("Buckets", |xml| {
+                for row in &page.rows {
+                    xml.element("Bucket", |xml| {
+                        xml.text("Name", row.name.as_str());
+                        xml.time("CreationDate", row.created.timestamp.unix_ms());
+                        xml.text("BucketRegion", &self.region_of(row));
+                        xml.text("BucketArn", &arn(&row.name));
+                    });
+                }
+            });
+            xml.optional("ContinuationToken", page.next.as_deref().map(token).as_deref());
+            xml.optional("Prefix", input.prefix.as_deref());
+        });
+        Ok(document.with(Default::default()))
     }
 
     pub(crate) async fn on_create_bucket(
@@ -120,6 +126,7 @@ impl BucketGateway {
             let tagging = checked_tagging(dto::Tagging { tag_set })?;
             settings.documents.insert(DocumentKind::Tagging, to_text(&tagging)?);
         }
+        let has_tags = settings.documents.contains_key(&DocumentKind::Tagging);
         let outcome = self.objects.buckets().create_bucket(&name, settings, principal.owner()).await;
         let outcome = outcome.map_err(failed(&request.extensions))?;
         if outcome.existed {
@@ -128,11 +135,16 @@ impl BucketGateway {
             if !same {
                 return Err(object_error(ObjectError::BucketAlreadyExists(name), None));
             }
-            if constraint.is_some() || !is_signed_for_oldest_region(&request.headers) {
+            if constraint.is_some() || has_tags || !is_signed_for_oldest_region(&request.headers) {
                 return Err(already_owned());
             }
         }
-        Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
+        let context = context_of(&request.extensions).filter(|it| it.target.is_virtual_host && constraint.is_some());
+        let location = match context.map(|context| if context.secure { "https" } else { "http" }) {
+            Some(scheme) => format!("{scheme}://{}/", host_of(&request.headers, &request.uri)),
+            None => format!("/{name}"),
+        };
+        Ok(with_arn(dto::CreateBucketOutput { location: Some(location) }, &name))
     }
 
     pub(crate) async fn on_head_bucket(
@@ -144,7 +156,8 @@ impl BucketGateway {
         let bucket_region = Some(self.region_of(&row));
         let access_point_alias = Some(false);
         let output = dto::HeadBucketOutput { bucket_region, access_point_alias, ..Default::default() };
-        let mut response = S3Response::new(output);
+        let mut response = with_arn(output, &row.name);
+        response.headers.insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/xml"));
         // Computing the usage reads all partitions, so anonymous clients may not request it.
         if request.headers.contains_key(USAGE_HEADER) && principal_of(&request.extensions).is_ok() {
             self.add_usage(&row, &request.extensions, &mut response.headers).await?;
@@ -180,13 +193,24 @@ impl BucketGateway {
     ) -> S3Result<S3Response<dto::GetBucketLocationOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
         let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
-        let location_constraint = Some(self.region_of(&row).into());
-        Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint }))
+        // S3 has no name for its oldest region.
+        let region = Some(self.region_of(&row)).filter(|region| region != "us-east-1");
+        Ok(Document::of_text("LocationConstraint", region.as_deref()).with(Default::default()))
     }
 
     fn region_of(&self, row: &BucketRow) -> String {
         region_of(&self.objects, row)
     }
+}
+
+fn arn(name: &meridian_types::BucketName) -> String {
+    format!("arn:aws:s3:::{name}")
+}
+
+fn with_arn<T>(output: T, name: &meridian_types::BucketName) -> S3Response<T> {
+    let mut response = S3Response::new(output);
+    response.headers.insert("x-amz-bucket-arn", arn(name).try_into().expect("the name of a bucket is plain"));
+    response
 }
 
 /// Parses the replica code of a new bucket from a header such as `x-meridian-replication: 110`.
@@ -229,9 +253,13 @@ fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3R
         || is_region_of_aws(constraint)
         || authorization.contains(&format!("/{constraint}/s3/"));
     let region = constraint.parse().ok().filter(|_| is_known);
-    region
-        .map(Some)
-        .ok_or_else(|| error(S3ErrorCode::InvalidLocationConstraint, "The specified location-constraint is not valid"))
+    let is_regional = !is_signed_for_oldest_region(headers) && authorization.split('/').any(is_region_of_aws);
+    let code = if is_regional {
+        S3ErrorCode::IllegalLocationConstraintException
+    } else {
+        S3ErrorCode::InvalidLocationConstraint
+    };
+    region.map(Some).ok_or_else(|| error(code, "The specified location-constraint is not valid"))
 }
 
 /// Whether the request is signed for us-east-1. In that region, AWS lets CreateBucket succeed even if the caller

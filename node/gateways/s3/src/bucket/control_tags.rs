@@ -124,6 +124,7 @@ impl ControlTags {
         }
         context.set_operation(operation.name());
         context.set_principal(Arc::new(principal));
+        self.guard.audit_bucket(operation, bucket, context).await?;
         let request = PolicyRequest::new(operation, &parts.uri, &parts.headers, context, now_unix_ms);
         self.guard
             .for_request(context)

@@ -99,8 +99,7 @@ pub(crate) fn rules_of(objects: &Objects, bucket: &str) -> Option<dto::CORSConfi
 /// The response to a preflight.
 ///
 /// # Errors
-/// `BadRequest` without an origin or a method, `NoSuchBucket`, `AccessForbidden` when no rule allows the
-/// request.
+/// `BadRequest` without an origin; `AccessForbidden` when there is no bucket, or no rule allows the request.
 pub(crate) async fn preflight(
     objects: &Objects,
     bucket: Option<&str>,
@@ -114,14 +113,13 @@ pub(crate) async fn preflight(
         return Err(missing("Origin"));
     }
     let requested = CrossOrigin::of(&Method::OPTIONS, headers).ok_or_else(|| missing("Origin"))?;
-    if !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
-        return Err(missing("Access-Control-Request-Method"));
-    }
     let Some(bucket) = bucket else {
         return Err(method_not_allowed());
     };
-    let row =
-        objects.buckets().head_bucket(&bucket_name(bucket)?).await.map_err(|failure| object_error(failure, None))?;
+    let row = objects.buckets().head_bucket(&bucket_name(bucket)?).await.map_err(|failure| match failure {
+        meridian_object::ObjectError::NoSuchBucket(_) => forbidden("CORSResponse: Bucket not found"),
+        failure => object_error(failure, None),
+    })?;
     let Some(text) = row.settings.document(DocumentKind::Cors) else {
         return Err(forbidden("CORSResponse: CORS is not enabled for this bucket."));
     };

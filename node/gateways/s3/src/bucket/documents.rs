@@ -1,5 +1,5 @@
 //! The documents of a bucket's configuration: CORS, tagging, lifecycle, encryption, replication, request payment (see
-//! `auth::requester_pays`), website and accelerate. The website and accelerate documents are stored but have no effect.
+//! `auth::requester_pays`), website and accelerate. The accelerate document is stored but has no effect.
 //! Every document except the encryption configuration is stored in S3's XML format.
 //!
 //! Invariants: a document is stored only if S3 would accept it; a read of an absent document returns the same default
@@ -16,6 +16,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::authorized::bucket_row;
 use crate::bucket::BucketGateway;
+use crate::bucket::website::checked_website;
 use crate::object::attributes::is_tag_char;
 use crate::object::replication_status::names_own_bucket;
 use crate::protocol::document_xml::{from_text, to_text};
@@ -59,7 +60,8 @@ documents! {
         |input, row| Some(to_text(&checked_cors(input.cors_configuration)?)?);
     on_delete_bucket_cors, DeleteBucketCorsInput, DeleteBucketCorsOutput, Cors, |input, row| None;
     on_put_bucket_tagging, PutBucketTaggingInput, PutBucketTaggingOutput, Tagging,
-        |input, row| Some(to_text(&checked_tagging(input.tagging)?)?);
+        |input, row| Some(checked_tagging(input.tagging)?).filter(|it| !it.tag_set.is_empty()).as_ref().map(to_text)
+            .transpose()?;
     on_delete_bucket_tagging, DeleteBucketTaggingInput, DeleteBucketTaggingOutput, Tagging, |input, row| None;
     on_put_bucket_encryption, PutBucketEncryptionInput, PutBucketEncryptionOutput, Encryption,
         |input, row| Some(default_of(&input.server_side_encryption_configuration, malformed_xml)?.to_text());
@@ -346,24 +348,6 @@ fn check_effect(row: &BucketRow, rule: &dto::ReplicationRule) -> S3Result<()> {
     match missing.iter().find(|(_, is_asked)| *is_asked) {
         Some((name, _)) => Err(not_implemented(&format!("{name} in the destination of a replication rule"))),
         None => Ok(()),
-    }
-}
-
-fn checked_website(website: dto::WebsiteConfiguration) -> S3Result<dto::WebsiteConfiguration> {
-    let redirect = website.redirect_all_requests_to.as_ref();
-    if redirect.and_then(|to| to.protocol.as_ref()).is_some_and(|it| !matches!(it.as_str(), "http" | "https")) {
-        let text = "Invalid protocol, protocol can be http or https. If not defined the protocol will be selected \
-                    automatically.";
-        return Err(invalid_request(text));
-    }
-    match (&website.index_document, &website.redirect_all_requests_to) {
-        (Some(index), None) if !index.suffix.is_empty() && !index.suffix.contains('/') => Ok(website),
-        (None, Some(_)) if website.error_document.is_none() && website.routing_rules.is_none() => Ok(website),
-        (Some(_), None) => Err(error(S3ErrorCode::InvalidArgument, "The IndexDocument Suffix is not well formed")),
-        _ => Err(error(
-            S3ErrorCode::InvalidArgument,
-            "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty",
-        )),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Response headers that depend on the bucket. `x-amz-bucket-region` names the bucket's region. Clients also read this
 //! header in error responses. `x-amz-request-charged` is set if the requester pays.
 
+use crate::auth::kms_rights::key_arn;
+use crate::protocol::sse::KMS_KEY_ID;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{BucketRow, Objects};
 
@@ -19,6 +21,14 @@ pub(crate) fn region_of(objects: &Objects, row: &BucketRow) -> String {
 pub(crate) fn add_bucket_headers(headers: &mut HeaderMap, context: &RequestContext, objects: &Objects) {
     if context.granted.is_charged() {
         headers.insert(CHARGED_HEADER, HeaderValue::from_static(REQUESTER));
+    }
+    // Clients may name a key without its ARN.
+    if let Some((id, row)) = headers.get_mut(KMS_KEY_ID).zip(context.granted.bucket())
+        && let Ok(name) = id.to_str()
+        && !name.starts_with("arn:")
+        && let Ok(arn) = key_arn(name, objects.rows().region(), row).try_into()
+    {
+        *id = arn;
     }
     let is_of_bucket = context.target.key().is_empty();
     if let Some(row) = context.granted.bucket().filter(|_| is_of_bucket)

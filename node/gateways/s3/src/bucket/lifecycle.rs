@@ -46,7 +46,7 @@ impl BucketGateway {
         let comment = match size_min.as_ref().map_or(SIZE_MIN_DEFAULT, |size_min| size_min.as_str()) {
             SIZE_MIN_DEFAULT => "",
             SIZE_MIN_OTHER => SIZE_MIN_OTHER_COMMENT,
-            other => return Err(invalid(&format!("Invalid TransitionDefaultMinimumObjectSize found: {other}"))),
+            other => return Err(invalid_request(format!("Invalid TransitionDefaultMinimumObjectSize found: {other}"))),
         };
         let lifecycle = checked_lifecycle(input.lifecycle_configuration.ok_or_else(malformed_xml)?)?;
         let text = format!("{comment}{}", to_text(&lifecycle)?);
@@ -168,7 +168,11 @@ fn check_filter(rule: &dto::LifecycleRule) -> S3Result<(bool, bool)> {
     }
     let pair = |tag: &&dto::Tag| Some((tag.key.clone()?, tag.value.clone()?));
     let pairs: Option<Vec<(String, String)>> = tags.iter().map(pair).collect();
-    check_tag_texts(&pairs.ok_or_else(malformed_xml)?, FILTER_TAGS_MAX)?;
+    let pairs = pairs.ok_or_else(malformed_xml)?;
+    if pairs.iter().map(|(name, _)| name).collect::<std::collections::BTreeSet<_>>().len() < pairs.len() {
+        return Err(invalid_request("Duplicate Tag Keys are not allowed."));
+    }
+    check_tag_texts(&pairs, FILTER_TAGS_MAX)?;
     if above.is_some_and(|size| size < 0) || below.is_some_and(|size| size < 1) {
         return Err(invalid("ObjectSize must be positive"));
     }

@@ -19,7 +19,7 @@ pub(super) struct Call<'a> {
     pub form: Form,
     pub principal: &'a Principal,
     /// The caller's long-lived access key. Sessions created by this call are valid only while that key is active.
-    /// `None` if the caller's session token is from an older release.
+    /// `None` if the caller's session is from single sign-on, or from an older release.
     pub source: Option<SourceKey>,
     pub caller: UserCaller,
     pub context: Context,
@@ -41,6 +41,7 @@ pub(super) fn words(kind: MemberKind) -> Words {
         MemberKind::Group => ("Group", "group", NAME_LENGTH_MAX),
         MemberKind::Role => ("Role", "role", USER_NAME_LENGTH_MAX),
         MemberKind::Policy => ("Policy", "policy", NAME_LENGTH_MAX),
+        MemberKind::Provider => ("OpenIDConnectProvider", "oidc-provider", NAME_LENGTH_MAX),
     };
     Words { element, word, name_length_max }
 }
@@ -204,6 +205,7 @@ impl Call<'_> {
     async fn tagged(&self, kind: MemberKind, action: &str) -> Result<UserRow, IamError> {
         match kind {
             MemberKind::Policy => self.own_policy(action).await,
+            MemberKind::Provider => self.named_provider(action).await.map(|provider| provider.row),
             kind => self.named(kind, action).await,
         }
     }

@@ -78,7 +78,8 @@ impl Call<'_> {
                 return Err(IamError::limit(text));
             }
             (true, false)
-                if managed_policy(&arn).is_none() && self.find_policy(row.account(), &arn).await?.is_none() =>
+                if managed_policy(&arn).is_none()
+                    && super::managed::find_policy(self.objects, row.account(), &arn).await?.is_none() =>
             {
                 return Err(absent());
             }
@@ -142,7 +143,7 @@ fn inline_size_max(kind: MemberKind) -> usize {
     match kind {
         MemberKind::User => 2048,
         MemberKind::Group => 5120,
-        MemberKind::Role | MemberKind::Policy => 10240,
+        MemberKind::Role | MemberKind::Policy | MemberKind::Provider => 10240,
     }
 }
 

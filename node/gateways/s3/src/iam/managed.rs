@@ -1,8 +1,8 @@
 //! Managed policies. An account can create its own policies, and every account can use the built-in policies.
 
 use meridian_object::{
-    MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, MemberKind, Profile, UserChange, UserRow, managed_policy, policy_arn,
-    present,
+    MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, MemberKind, Objects, Profile, UserChange, UserRow, managed_policy,
+    policy_arn, present,
 };
 use meridian_policy::DocumentKind;
 
@@ -79,6 +79,12 @@ impl PolicyDescription {
     }
 }
 
+/// Finds the policy with this ARN among the policies of `account`.
+pub(super) async fn find_policy(objects: &Objects, account: &str, arn: &str) -> Result<Option<UserRow>, IamError> {
+    let rows = objects.accounts().members(account, MemberKind::Policy).await?;
+    Ok(rows.into_iter().find(|row| policy_arn(row) == arn))
+}
+
 impl Call<'_> {
     /// # Errors
     /// `InvalidInput` for a text that is not the ARN of a policy.
@@ -90,12 +96,6 @@ impl Call<'_> {
         Err(IamError::new("InvalidInput", 400, format!("ARN {arn} is not valid.")))
     }
 
-    /// Finds the policy with this ARN among the policies of `account`.
-    pub async fn find_policy(&self, account: &str, arn: &str) -> Result<Option<UserRow>, IamError> {
-        let rows = self.objects.accounts().members(account, MemberKind::Policy).await?;
-        Ok(rows.into_iter().find(|row| policy_arn(row) == arn))
-    }
-
     /// Searches the caller's account for the policy given by the parameter `PolicyArn`. Checks that the caller may
     /// perform `action` on that policy.
     ///
@@ -103,7 +103,7 @@ impl Call<'_> {
     /// `AccessDenied`, `NoSuchEntity`; `AccessDenied` also for built-in policies, which can't be changed.
     pub async fn own_policy(&self, action: &str) -> Result<UserRow, IamError> {
         let arn = self.policy_arn_given()?;
-        let found = self.find_policy(self.account(), arn).await?;
+        let found = find_policy(self.objects, self.account(), arn).await?;
         self.may_with(action, arn, found.as_ref())?;
         if managed_policy(arn).is_some() {
             return Err(IamError::new("AccessDenied", 403, format!("{action} can't be done with {arn}.")));
@@ -113,7 +113,7 @@ impl Call<'_> {
 
     pub async fn shown_policy(&self, action: &str) -> Result<PolicyDescription, IamError> {
         let arn = self.policy_arn_given()?;
-        let found = self.find_policy(self.account(), arn).await?;
+        let found = find_policy(self.objects, self.account(), arn).await?;
         self.may_with(action, arn, found.as_ref())?;
         if let Some(policy) = managed_policy(arn) {
             return Ok(PolicyDescription::of_managed(policy));

@@ -111,7 +111,8 @@ impl From<ObjectError> for IamError {
 pub(super) fn success_response(service: Service, action: &str, result: &str, id: &str) -> Response<Body> {
     let namespace = service.namespace();
     let result = match result {
-        "" => String::new(),
+        // The SDKs expect the element exactly for the actions whose model has a result.
+        "" if action != "UpdateRole" => String::new(),
         result => format!("<{action}Result>{result}</{action}Result>"),
     };
     let text = format!(

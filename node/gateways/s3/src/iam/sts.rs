@@ -2,22 +2,27 @@
 //! credentials is called a session.
 //!
 //! Invariants: no session can renew itself. GetSessionToken must be signed with a long-lived access key. Every session
-//! derives from a long-lived access key, and is valid only while that key is active.
+//! of this module derives from a long-lived access key, and is valid only while that key is active.
 
-use meridian_object::{ADMINISTRATOR, MemberKind, Session, SessionClaims, SessionOf, UserRow, managed_policy};
+use std::collections::BTreeMap;
+
+use meridian_object::{
+    ADMINISTRATOR, MemberKind, Objects, Session, SessionClaims, SessionOf, SourceKey, UserRow, managed_policy,
+};
 use meridian_policy::{DocumentKind, Policy, decide_assume};
 use serde_json::{Value, json};
 
 use super::call::{Call, arn_of};
 use super::form::Form;
 use super::inline::{checked_document, no_such_policy};
+use super::managed::find_policy;
 use super::response::{IamError, element, time};
 use crate::auth::policy_request::TOKEN_ISSUE_TIME;
 use crate::protocol::principal::Principal;
 
 /// Session durations in seconds, as in AWS STS.
 const SESSION_S_MIN: u32 = 900;
-const ASSUMED_S_DEFAULT: u32 = 3600;
+pub(super) const ASSUMED_S_DEFAULT: u32 = 3600;
 /// The maximum duration of a role session that is requested by another role session (role chaining).
 const CHAINED_S_MAX: u32 = 3600;
 const OWN_S_DEFAULT: u32 = 12 * 3600;
@@ -42,19 +47,16 @@ impl Call<'_> {
 
     pub async fn assume_role(&self) -> Result<String, IamError> {
         let arn = self.form.required("RoleArn")?;
-        let session = self.form.name("RoleSessionName", SESSION_NAME_LENGTH_MAX)?;
-        if session.len() < 2 {
-            return Err(IamError::invalid("roleSessionName", "must have a length of 2 to 64"));
-        }
+        let session = session_name(&self.form)?;
         self.refuse_token_code()?;
-        let policy = self.session_policy()?;
+        let policy = session_policy(&self.form)?;
         let tags = self.form.tags()?;
         let denied = || {
             let who = self.principal.identity.arn();
             let text = format!("User: {who} is not authorized to perform: sts:AssumeRole on resource: {arn}");
             IamError::new("AccessDenied", 403, text)
         };
-        let role = self.role_by_arn(arn).await?.ok_or_else(denied)?;
+        let role = role_by_arn(self.objects, arn, self.account()).await?.ok_or_else(denied)?;
         let trust = role.profile.document.as_deref().and_then(|text| Policy::parse(text, DocumentKind::Trust).ok());
         let mut context = self.context.clone();
         context.add("sts:RoleSessionName", session);
@@ -69,7 +71,7 @@ impl Call<'_> {
         if !trust.is_some_and(|trust| may(&trust)) {
             return Err(denied());
         }
-        let policy = self.with_policies(role.account(), policy).await?;
+        let policy = with_policies(self.objects, &self.form, role.account(), policy).await?;
         let life_s_max = match self.principal.identity.role_session {
             Some(_) => role.profile.session_s_max.min(CHAINED_S_MAX),
             None => role.profile.session_s_max,
@@ -88,7 +90,7 @@ impl Call<'_> {
     pub async fn session_token(&self) -> Result<String, IamError> {
         self.refuse_token_code()?;
         let identity = &self.principal.identity;
-        let name = match identity.id == ADMINISTRATOR {
+        let name = match identity.id == self.objects.accounts().administrator().id {
             // The built-in administrator has no row in which to look up its name.
             true => ADMINISTRATOR.to_owned(),
             false => {
@@ -117,77 +119,103 @@ impl Call<'_> {
         of: SessionOf,
         life_s: u32,
         policy: Option<String>,
-        mut tags: std::collections::BTreeMap<String, String>,
+        tags: BTreeMap<String, String>,
     ) -> Result<String, IamError> {
         let source = self.source.as_ref().ok_or_else(|| {
-            IamError::new("ExpiredToken", 403, "The security token has an outdated format. Request a new one.")
+            IamError::new("AccessDenied", 403, "A session from single sign-on can't create another session.")
         })?;
-        let now_unix_ms = self.objects.now_unix_ms();
-        let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;
-        // This can't overwrite a tag of the caller, because callers may not use this tag name.
-        tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms));
-        let made = self.objects.accounts().create_session(SessionClaims { of, expires_unix_ms, policy, tags }, source);
-        let Session { access_key, secret_key, token } = made;
-        let parts = [
-            element("AccessKeyId", &access_key),
-            element("SecretAccessKey", &secret_key),
-            element("SessionToken", &token),
-            element("Expiration", &time(expires_unix_ms)),
-        ];
-        Ok(format!("<Credentials>{}</Credentials>", parts.concat()))
-    }
-
-    /// Finds a role by its ARN. The role may belong to any account, because the role's trust policy decides who may
-    /// assume the role.
-    async fn role_by_arn(&self, arn: &str) -> Result<Option<UserRow>, IamError> {
-        let invalid = || IamError::invalid("roleArn", "must be the ARN of a role");
-        let rest = arn.strip_prefix("arn:aws:iam::").ok_or_else(invalid)?;
-        let (account, name) = rest.split_once(":role/").ok_or_else(invalid)?;
-        let account = if account.is_empty() { self.account() } else { account };
-        let wanted = format!("arn:aws:iam::{account}:role/{name}");
-        let roles = self.objects.accounts().members(account, MemberKind::Role).await?;
-        let named = |row: &UserRow| arn_of(row).eq_ignore_ascii_case(&wanted);
-        Ok(roles.into_iter().find(named))
-    }
-
-    fn session_policy(&self) -> Result<Option<String>, IamError> {
-        let Some(text) = self.form.text("Policy") else { return Ok(None) };
-        if text.chars().count() > POLICY_SIZE_MAX {
-            return Err(IamError::invalid("policy", "must have at most 2048 characters"));
-        }
-        checked_document(text, DocumentKind::Identity).map(Some)
-    }
-
-    /// Merges the session policy with the managed policies that the request names. The result allows everything that at
-    /// least one of these policies allows.
-    async fn with_policies(&self, account: &str, policy: Option<String>) -> Result<Option<String>, IamError> {
-        let arns = (1..).map_while(|number| self.form.text(&format!("PolicyArns.member.{number}.arn")));
-        let arns: Vec<&str> = arns.collect();
-        if arns.is_empty() {
-            return Ok(policy);
-        }
-        if arns.len() > POLICY_ARNS_MAX {
-            return Err(IamError::invalid("policyArns", "must have at most 10 members"));
-        }
-        let mut documents: Vec<String> = policy.into_iter().collect();
-        for arn in arns {
-            let document = match managed_policy(arn) {
-                Some(policy) => Some(policy.document.to_owned()),
-                None => self.find_policy(account, arn).await?.and_then(|row| row.profile.document),
-            };
-            documents.push(document.ok_or_else(|| no_such_policy(arn))?);
-        }
-        let merged = merged(&documents);
-        if merged.len() > PACKED_SIZE_MAX {
-            let text = "The policies of the session are too large together.";
-            return Err(IamError::new("PackedPolicyTooLarge", 400, text));
-        }
-        Ok(Some(merged))
+        Ok(credentials_element(&issue(self.objects, (of, tags), life_s, policy, Some(source))))
     }
 
     fn life_s(&self, default: u32, max: u32) -> Result<u32, IamError> {
         life_s(&self.form, default, max)
     }
+}
+
+/// Creates a session. Returns it with its end, in milliseconds since the Unix epoch.
+pub(super) fn issue(
+    objects: &Objects,
+    (of, mut tags): (SessionOf, BTreeMap<String, String>),
+    life_s: u32,
+    policy: Option<String>,
+    source: Option<&SourceKey>,
+) -> (Session, u64) {
+    let now_unix_ms = objects.now_unix_ms();
+    let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;
+    // This can't overwrite a tag of the caller, because callers may not use this tag name.
+    tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms));
+    (objects.accounts().create_session(SessionClaims { of, expires_unix_ms, policy, tags }, source), expires_unix_ms)
+}
+
+pub(super) fn credentials_element((session, expires_unix_ms): &(Session, u64)) -> String {
+    let parts = [
+        element("AccessKeyId", &session.access_key),
+        element("SecretAccessKey", &session.secret_key),
+        element("SessionToken", &session.token),
+        element("Expiration", &time(*expires_unix_ms)),
+    ];
+    format!("<Credentials>{}</Credentials>", parts.concat())
+}
+
+pub(super) fn session_name(form: &Form) -> Result<&str, IamError> {
+    match form.name("RoleSessionName", SESSION_NAME_LENGTH_MAX)? {
+        name if name.len() < 2 => Err(IamError::invalid("roleSessionName", "must have a length of 2 to 64")),
+        name => Ok(name),
+    }
+}
+
+/// The account and the name in the ARN of a role. An ARN without an account is of `own`.
+pub(super) fn split_role_arn<'a>(arn: &'a str, own: &'a str) -> Result<(&'a str, &'a str), IamError> {
+    let parts = arn.strip_prefix("arn:aws:iam::").and_then(|rest| rest.split_once(":role/"));
+    let (account, name) = parts.ok_or_else(|| IamError::invalid("roleArn", "must be the ARN of a role"))?;
+    Ok((if account.is_empty() { own } else { account }, name))
+}
+
+/// Finds a role by its ARN. The role may belong to any account, because the role's trust policy decides who may assume
+/// the role.
+pub(super) async fn role_by_arn(objects: &Objects, arn: &str, own: &str) -> Result<Option<UserRow>, IamError> {
+    let (account, name) = split_role_arn(arn, own)?;
+    let wanted = format!("arn:aws:iam::{account}:role/{name}");
+    let roles = objects.accounts().members(account, MemberKind::Role).await?;
+    Ok(roles.into_iter().find(|row| arn_of(row).eq_ignore_ascii_case(&wanted)))
+}
+
+pub(super) fn session_policy(form: &Form) -> Result<Option<String>, IamError> {
+    let Some(text) = form.text("Policy") else { return Ok(None) };
+    if text.chars().count() > POLICY_SIZE_MAX {
+        return Err(IamError::invalid("policy", "must have at most 2048 characters"));
+    }
+    checked_document(text, DocumentKind::Identity).map(Some)
+}
+
+/// Merges the session policy with the managed policies that the request names. The result allows everything that at
+/// least one of these policies allows.
+pub(super) async fn with_policies(
+    objects: &Objects,
+    form: &Form,
+    account: &str,
+    policy: Option<String>,
+) -> Result<Option<String>, IamError> {
+    let arns: Vec<&str> = (1..).map_while(|number| form.text(&format!("PolicyArns.member.{number}.arn"))).collect();
+    if arns.is_empty() {
+        return Ok(policy);
+    }
+    if arns.len() > POLICY_ARNS_MAX {
+        return Err(IamError::invalid("policyArns", "must have at most 10 members"));
+    }
+    let mut documents: Vec<String> = policy.into_iter().collect();
+    for arn in arns {
+        let document = match managed_policy(arn) {
+            Some(policy) => Some(policy.document.to_owned()),
+            None => find_policy(objects, account, arn).await?.and_then(|row| row.profile.document),
+        };
+        documents.push(document.ok_or_else(|| no_such_policy(arn))?);
+    }
+    let merged = merged(&documents);
+    if merged.len() > PACKED_SIZE_MAX {
+        return Err(IamError::new("PackedPolicyTooLarge", 400, "The policies of the session are too large together."));
+    }
+    Ok(Some(merged))
 }
 
 /// Whether a session may call an action at all, independent of policies: no session can call GetSessionToken, and a
@@ -227,7 +255,7 @@ fn merged(documents: &[String]) -> String {
     json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
 }
 
-fn life_s(form: &Form, default: u32, max: u32) -> Result<u32, IamError> {
+pub(super) fn life_s(form: &Form, default: u32, max: u32) -> Result<u32, IamError> {
     let Some(text) = form.text("DurationSeconds") else { return Ok(default) };
     let life_s = text.parse().ok().filter(|life_s| (SESSION_S_MIN..=max).contains(life_s));
     life_s.ok_or_else(|| {

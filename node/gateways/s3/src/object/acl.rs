@@ -1,5 +1,6 @@
 //! Access control lists of objects: GetObjectAcl, PutObjectAcl, and the ACL of a new object.
 
+use crate::auth::authorized::failed_for_settings;
 use meridian_object::{Attributes, Change, ChangeRequest};
 use s3s::{S3Request, S3Response, S3Result, dto};
 
@@ -67,7 +68,7 @@ impl ObjectGateway {
         }
         let version = version_id(input.version_id.as_deref())?;
         let read = plain_read(row.name.clone(), &input.key, input.version_id.as_deref())?;
-        let found = self.objects.head(read).await.map_err(failed(&extensions))?;
+        let found = self.objects.head(read).await.map_err(failed_for_settings(&extensions))?;
         let (owner, _) = object_acl(&row, &found.info.attributes)?;
         let requested = AclRequest {
             canned: input.acl.as_ref().map(|acl| acl.as_str()),
@@ -88,7 +89,7 @@ impl ObjectGateway {
         let change = Change::Acl(Some(acl.to_text()));
         let (bucket, key) = (row.name.clone(), object_key(&input.key)?);
         let change = ChangeRequest { bucket, key, version, change, bypass_governance: false };
-        self.objects.change(change).await.map_err(failed(&extensions))?;
+        self.objects.change(change).await.map_err(failed_for_settings(&extensions))?;
         Ok(S3Response::new(dto::PutObjectAclOutput::default()))
     }
 }

@@ -122,6 +122,9 @@ fn parse_tagging(header: &str) -> S3Result<Vec<(String, String)>> {
     let mut tags: Vec<(String, String)> = Vec::new();
     for pair in header.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if value.contains(',') && value.contains('=') {
+            return Err(malformed()); // pairs that are joined by commas
+        }
         let (name, value) = form_decoded(name).zip(form_decoded(value)).ok_or_else(malformed)?;
         if name.is_empty() || tags.iter().any(|(other, _)| *other == name) {
             return Err(malformed());

@@ -94,7 +94,7 @@ impl ObjectGateway {
         let response = result.with(dto::CopyObjectOutput {
             expiration: self.expiration_of_new(&extensions, &input.key).await,
             version_id: version_text(outcome.version),
-            copy_source_version_id: version_text(source.shown_version.as_ref()),
+            copy_source_version_id: version_ids::source_version(source.shown_version.as_ref()),
             ..Default::default()
         });
         Ok(with_encryption(response, outcome.encryption.as_deref(), &headers))

@@ -1,12 +1,13 @@
 //! DeleteObject and DeleteObjects.
 
+use crate::protocol::version_ids::is_foreign;
 use http::{HeaderMap, StatusCode};
+use meridian_object::BucketSettings;
 use meridian_object::{Condition, DELETES_IN_REQUEST_MAX, DeleteItem, DeleteOutcome, Wanted};
 use s3s::dto;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::authorized::bucket_row;
-use crate::auth::authorized::checked_bucket;
 use crate::auth::authorized::failed;
 use crate::object::ObjectGateway;
 use crate::protocol::checksums::{ALGORITHMS, header};
@@ -64,20 +65,19 @@ impl ObjectGateway {
             let text = "A delete must name between 1 and 1000 keys.";
             return Err(error(S3ErrorCode::MalformedXML, text));
         }
-        let bucket =
-            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let quiet = input.delete.quiet == Some(true);
         let bypass_governance = input.bypass_governance_retention == Some(true);
         let context = context_of(&extensions).map(AsRef::as_ref);
         let allowed = |(place, object)| {
-            let (named, item) = parse(object, bypass_governance);
+            let (named, item) = parse(object, bypass_governance, &row.settings);
             let denied = context.is_some_and(|context| context.granted.is_denied(place));
             (named, if denied { Err(access_denied()) } else { item })
         };
         let parsed: Vec<(Named, S3Result<DeleteItem>)> =
             input.delete.objects.into_iter().enumerate().map(allowed).collect();
         let items = parsed.iter().filter_map(|(_, item)| item.as_ref().ok().cloned()).collect();
-        let outcomes = self.objects.delete_many(&bucket, items).await.map_err(failed(&extensions))?;
+        let outcomes = self.objects.delete_many(&row.name, items).await.map_err(failed(&extensions))?;
         let mut outcomes = outcomes.into_iter();
         let (mut deleted, mut errors, mut logged) = (Vec::new(), Vec::new(), Vec::new());
         let is_logged = context.is_some_and(|context| context.log.head().is_some());
@@ -143,13 +143,18 @@ impl Named {
     }
 }
 
-fn parse(object: dto::ObjectIdentifier, bypass_governance: bool) -> (Named, S3Result<DeleteItem>) {
+fn parse(
+    object: dto::ObjectIdentifier,
+    bypass_governance: bool,
+    settings: &BucketSettings,
+) -> (Named, S3Result<DeleteItem>) {
     let etag = object.e_tag.map(dto::ETag::into_value);
     let condition = delete_condition(etag, object.size, object.last_modified_time.as_ref());
     let item = object_key(&object.key).and_then(|key| {
         let version = version_id(object.version_id.as_deref().filter(|version| !version.is_empty()));
+        let version = version.ok().filter(|version| !version.as_ref().is_some_and(|it| is_foreign(it, settings)));
         let version =
-            version.map_err(|_| error(S3ErrorCode::NoSuchVersion, "The specified version does not exist."))?;
+            version.ok_or_else(|| error(S3ErrorCode::NoSuchVersion, "The specified version does not exist."))?;
         Ok(DeleteItem { key, version, condition, bypass_governance })
     });
     (Named { key: object.key, version: object.version_id }, item)
@@ -213,7 +218,7 @@ mod tests {
 
     #[test]
     fn an_invalid_key_is_reported_as_an_error_for_that_key() {
-        let parse = |object| parse(object, false);
+        let parse = |object| parse(object, false, &BucketSettings::default());
         assert_eq!(parse(identifier("../a//b")).1.unwrap().key.as_str(), "../a//b");
         let (named, refused) = parse(identifier(&"k".repeat(1025)));
         let failure = named.failed(&refused.unwrap_err());
@@ -223,7 +228,7 @@ mod tests {
 
     #[test]
     fn versions_and_conditions_are_read() {
-        let parse = |object| parse(object, true);
+        let parse = |object| parse(object, true, &BucketSettings::default());
         let version =
             |version: &str| parse(dto::ObjectIdentifier { version_id: Some(version.to_owned()), ..identifier("k") }).1;
         assert_eq!(version("null").unwrap().version, Some(VersionId::Null.into()));

@@ -182,7 +182,9 @@ fn key_of(form: &mut Form) -> S3Result<String> {
             "Bucket POST must contain a field named 'key'.  If it is specified, please check the order of the fields.";
         return Err(error(S3ErrorCode::InvalidArgument, text));
     };
-    *key = key.replace(FILE_NAME_VARIABLE, &form.file_name);
+    if form.has_file_name {
+        *key = key.replace(FILE_NAME_VARIABLE, &form.file_name);
+    }
     if key.is_empty() {
         return Err(invalid_argument("key", "User key must have a length greater than 0."));
     }
@@ -243,7 +245,7 @@ mod tests {
 
     fn form(fields: &[(&str, &str)], file_name: &str) -> Form {
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Form { fields, file_name: file_name.to_owned(), file: stream::empty().boxed() }
+        Form { fields, file_name: file_name.to_owned(), has_file_name: true, file: stream::empty().boxed() }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html>
 
+use crate::auth::authorized::principal_of;
 use http::{Extensions, Uri};
 use meridian_object::{BucketRow, ChecksumAlgorithm, ListPage, ListRequest, ListedObject, ObjectInfo};
 use meridian_sigv4::form_decoded;
@@ -77,7 +78,7 @@ impl ObjectGateway {
             marker: Some(encoding.text(&marker)),
             max_keys: Some(limit as i32),
             is_truncated: Some(page.truncated),
-            contents: Some(self.contents(encoding, &page, &row, true)),
+            contents: Some(self.contents(encoding, &page, &row, principal_of(&extensions).is_ok())),
             common_prefixes: Some(encoding.prefixes(&page.common_prefixes)),
             delimiter: delimiter.map(|delimiter| encoding.text(&delimiter)),
             next_marker,
@@ -109,6 +110,7 @@ impl ObjectGateway {
         if headers.contains_key(METADATA_HEADER) {
             return Ok(with_metadata(encoding, &page).with(Default::default()));
         }
+        let start_after = input.start_after.filter(|_| input.continuation_token.as_ref().is_none_or(String::is_empty));
         let output = dto::ListObjectsV2Output {
             name: Some(input.bucket),
             prefix: Some(encoding.text(&prefix)),
@@ -121,7 +123,7 @@ impl ObjectGateway {
             common_prefixes: Some(encoding.prefixes(&page.common_prefixes)),
             delimiter: delimiter.map(|delimiter| encoding.text(&delimiter)),
             encoding_type: input.encoding_type,
-            start_after: input.start_after.map(|start| encoding.text(&start)),
+            start_after: start_after.map(|start| encoding.text(&start)),
             ..Default::default()
         };
         Ok(Document::of("ListBucketResult", &output).with(Default::default()))

@@ -34,7 +34,7 @@ use crate::protocol::errors::{
     error, invalid_argument, invalid_request, invalid_value, malformed_xml, not_implemented,
 };
 use crate::protocol::sse::with_encryption;
-use crate::protocol::version_ids::{version_text, written_version};
+use crate::protocol::version_ids::{source_version, written_version};
 use crate::protocol::wire_values::{etag, object_key, part_number, timestamp, upload_id, url_encode};
 use crate::protocol::xml::Document;
 use crate::protocol::xml_body::content_md5;
@@ -129,9 +129,13 @@ impl ObjectGateway {
             number: part_number(input.part_number)?,
             upload: upload_id(&input.upload_id)?,
         };
+        let first = if let Some(meridian_object::RangeSpec::FromTo(first, _)) = copy.range { first } else { 0 };
         set_working(&extensions);
         let copied = self.objects.copy_part_with_keys(copy, source_key.as_ref(), customer.as_ref()).await;
         let (outcome, source) = copied.map_err(|failure| match failure {
+            ObjectError::InvalidRange { size } if first > size => {
+                invalid_request("The specified copy range is invalid for the source object size")
+            }
             ObjectError::InvalidRange { size } => {
                 let text = format!("Range specified is not valid for source object of size: {size}");
                 invalid_argument("x-amz-copy-source-range", &text)
@@ -143,7 +147,7 @@ impl ObjectGateway {
             xml.time("LastModified", outcome.stored.unix_ms());
             write_elements(xml, &outcome.checksums, 0);
         });
-        let copy_source_version_id = version_text(source.shown_version.as_ref());
+        let copy_source_version_id = source_version(source.shown_version.as_ref());
         let response = result.with(dto::UploadPartCopyOutput { copy_source_version_id, ..Default::default() });
         Ok(with_encryption(response, outcome.encryption.as_deref(), &headers))
     }
@@ -154,14 +158,14 @@ impl ObjectGateway {
     ) -> S3Result<S3Response<dto::CompleteMultipartUploadOutput>> {
         let S3Request { input, headers, extensions, uri, .. } = request;
         let document = context_of(&extensions).and_then(|context| context.body.xml());
-        let parts = document.map_or(Ok(Vec::new()), |document| listed_parts(document)).map_err(|_| malformed_xml())?;
+        let parts = document.map(|document| listed_parts(document)).transpose().map_err(|_| malformed_xml())?;
         let bucket =
             checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let complete = CompleteRequest {
             bucket,
             key: object_key(&input.key)?,
             upload: upload_id(&input.upload_id)?,
-            parts: choices(parts)?,
+            parts: choices(parts.ok_or_else(|| invalid_request("You must specify at least one part"))?)?,
             condition: write_condition(input.if_match, input.if_none_match)?,
             checksums: of_whole_object(&headers)?,
             composite: input.checksum_type.as_ref().map(|kind| is_composite(kind.as_str())).transpose()?,

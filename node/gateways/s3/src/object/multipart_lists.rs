@@ -56,7 +56,9 @@ impl ObjectGateway {
                 xml.text("ChecksumAlgorithm", name(checksum.algorithm));
                 xml.text("ChecksumType", kind_name(checksum.composite));
             }
-            page.parts.iter().for_each(|part| xml.element("Part", |xml| write_part(xml, part)));
+            page.parts
+                .iter()
+                .for_each(|part| xml.element("Part", |xml| write_part(xml, part, page.checksum.is_some())));
         });
         Ok(document.with(dto::ListPartsOutput {
             abort_date: abort.as_ref().map(|(at, _)| timestamp(*at)),
@@ -91,8 +93,11 @@ impl ObjectGateway {
             limit,
         };
         let page = self.objects.list_uploads(list).await.map_err(failed(&extensions))?;
-        let next_key = page.next_key.as_deref().filter(|_| page.truncated);
-        let next_upload = page.next_upload.filter(|_| page.truncated);
+        // Like S3, send the markers with the last page too.
+        let (next_key, next_upload) = match page.uploads.last().filter(|_| !page.truncated) {
+            Some(last) => (Some(last.key.as_str()), Some(last.upload)),
+            None => (page.next_key.as_deref(), page.next_upload),
+        };
         let upload = |info: &UploadInfo| {
             let owner = self.owner_of_upload(&extensions, &info.attributes);
             dto::MultipartUpload {
@@ -108,12 +113,12 @@ impl ObjectGateway {
         };
         let output = dto::ListMultipartUploadsOutput {
             bucket: Some(input.bucket),
-            prefix: Some(encoding.text(&prefix)),
+            prefix: (!prefix.is_empty()).then(|| encoding.text(&prefix)),
             delimiter: delimiter.map(|delimiter| encoding.text(&delimiter)),
             key_marker: Some(key_marker.map(|marker| encoding.text(&marker)).unwrap_or_default()),
             upload_id_marker: Some(upload_marker.unwrap_or_default()),
-            next_key_marker: next_key.map(|next| encoding.text(next)),
-            next_upload_id_marker: next_upload.map(|next| next.to_string()),
+            next_key_marker: Some(encoding.text(next_key.unwrap_or_default())),
+            next_upload_id_marker: Some(next_upload.map(|next| next.to_string()).unwrap_or_default()),
             max_uploads: Some(limit as i32),
             is_truncated: Some(page.truncated),
             uploads: Some(page.uploads.iter().map(upload).collect()),
@@ -141,13 +146,13 @@ pub(crate) fn part_marker(marker: i32) -> S3Result<u16> {
     Ok(u16::try_from(marker).unwrap_or(u16::MAX))
 }
 
-fn write_part(xml: &mut Xml, part: &PartInfo) {
+fn write_part(xml: &mut Xml, part: &PartInfo, has_checksum: bool) {
     xml.value("PartNumber", part.number);
     xml.time("LastModified", part.stored.unix_ms());
     xml.text("ETag", &format!("\"{}\"", part.etag));
     xml.value("Size", part.size);
-    // Only the part's first checksum is listed.
-    write_elements(xml, part.checksums.get(..1).unwrap_or_default(), 0);
+    // Only the part's first checksum is listed, and only if the upload has asked for one.
+    write_elements(xml, part.checksums.get(..usize::from(has_checksum)).unwrap_or_default(), 0);
 }
 
 fn algorithm_of(checksum: UploadChecksum) -> dto::ChecksumAlgorithm {

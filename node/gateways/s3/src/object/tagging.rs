@@ -7,7 +7,7 @@ use s3s::dto;
 use s3s::{S3Request, S3Response, S3Result};
 
 use crate::auth::authorized::checked_bucket;
-use crate::auth::authorized::failed;
+use crate::auth::authorized::failed_for_settings;
 use crate::object::ObjectGateway;
 use crate::object::attributes::{check_tags, tag_set};
 use crate::protocol::errors::malformed_xml;
@@ -24,7 +24,7 @@ impl ObjectGateway {
         let bucket =
             checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let read = plain_read(bucket, &input.key, input.version_id.as_deref())?;
-        let info = self.objects.head(read).await.map_err(failed(&extensions))?.info;
+        let info = self.objects.head(read).await.map_err(failed_for_settings(&extensions))?.info;
         let (tag_set, version_id) = (tag_set(&info.attributes), version_text(info.shown_version.as_ref()));
         let document = Document::of("Tagging", &dto::Tagging { tag_set });
         Ok(document.with(dto::GetObjectTaggingOutput { tag_set: Vec::new(), version_id }))
@@ -45,7 +45,7 @@ impl ObjectGateway {
             change: Change::Tags(tags),
             bypass_governance: false,
         };
-        let version = self.objects.change(change).await.map_err(failed(&extensions))?;
+        let version = self.objects.change(change).await.map_err(failed_for_settings(&extensions))?;
         Ok(S3Response::new(dto::PutObjectTaggingOutput { version_id: version_text(version) }))
     }
 
@@ -63,7 +63,7 @@ impl ObjectGateway {
             change: Change::Tags(Vec::new()),
             bypass_governance: false,
         };
-        let version = self.objects.change(change).await.map_err(failed(&extensions))?;
+        let version = self.objects.change(change).await.map_err(failed_for_settings(&extensions))?;
         Ok(S3Response::new(dto::DeleteObjectTaggingOutput { version_id: version_text(version) }))
     }
 }

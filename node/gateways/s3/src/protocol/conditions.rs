@@ -69,8 +69,16 @@ pub(crate) fn write_condition(
 /// # Errors
 /// `InvalidRequest` for a repeated header, `InvalidArgument` for a value that is neither an ETag nor `*`.
 pub(crate) fn etag_of(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option<ETagCondition>> {
-    let parsed = single(headers, name)?.map(|value| ETagCondition::parse_http_header(value.as_bytes()));
+    let parsed = single(headers, name)?.map(|value| ETagCondition::parse_http_header(lenient_etag(value).as_bytes()));
     parsed.transpose().map_err(|_| invalid_argument(name.as_str(), "must be an ETag or *"))
+}
+
+/// Puts quotes around a condition that s3s would refuse. S3 takes any text for an ETag.
+pub(crate) fn lenient_etag(value: &http::HeaderValue) -> http::HeaderValue {
+    if value.is_empty() || ETagCondition::parse_http_header(value.as_bytes()).is_ok() {
+        return value.clone();
+    }
+    http::HeaderValue::from_bytes(&[b"\"", value.as_bytes(), b"\""].concat()).expect("quotes are valid in a header")
 }
 
 /// The range of a read.

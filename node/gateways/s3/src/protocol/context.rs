@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http::Extensions;
+use meridian_events::AuditEntry;
 use meridian_http_listener::{Connection, KeyLimits, KeyPermit, Peer, Place};
 use meridian_object::{Attributes, BucketRow, RequestTrace};
 use meridian_types::{DatacenterId, TraceParent};
@@ -323,6 +324,7 @@ pub(crate) struct Outcome {
     behind: OnceLock<DatacenterId>,
     /// The error of the operation. It is stored here, because s3s would keep only its code and message.
     failure: Mutex<Option<S3Error>>,
+    audited: Mutex<Option<Box<AuditEntry>>>,
 }
 
 impl Outcome {
@@ -351,6 +353,14 @@ impl Outcome {
 
     pub fn set_behind(&self, datacenter: DatacenterId) {
         let _ = self.behind.set(datacenter);
+    }
+
+    pub fn set_audited(&self, entry: AuditEntry) {
+        *self.audited.lock() = Some(Box::new(entry));
+    }
+
+    pub fn take_audited(&self) -> Option<Box<AuditEntry>> {
+        self.audited.lock().take()
     }
 
     pub fn take_failure(&self) -> Option<S3Error> {

@@ -56,6 +56,12 @@ fn skip_levels(xml: &mut Deserializer<'_>, levels: usize) -> DeResult {
     xml.for_each_element(|xml, _| skip_levels(xml, levels.checked_sub(1).ok_or(DeError::UnexpectedStart)?))
 }
 
+/// Whether a document is a `Tagging` without any element.
+pub(crate) fn is_empty_tagging(document: &[u8]) -> bool {
+    let has_none = |xml: &mut Deserializer<'_>| xml.for_each_element(|_, _| Err(DeError::UnexpectedStart));
+    Deserializer::new(document).named_element("Tagging", has_none).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

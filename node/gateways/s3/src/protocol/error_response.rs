@@ -105,7 +105,7 @@ mod tests {
     fn an_error_names_code_message_resource_and_request() {
         let (response, document) = response_to(&Method::GET, "/photos/a&c", error(S3ErrorCode::InvalidRange, "none"));
         assert_eq!(response.status().as_u16(), 416);
-        let expected = "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>InvalidRange</Code>\
+        let expected = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>InvalidRange</Code>\
              <Message>none</Message>\
              <Resource>/photos/a&amp;c</Resource><RequestId>00000000000000AB</RequestId>\
              <HostId>00000000000000AB</HostId></Error>";

@@ -24,7 +24,7 @@ use crate::protocol::errors::{error, error_with_status, invalid_request, not_imp
 
 const PREFIX: &str = "x-amz-server-side-encryption";
 const SSE: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
-const KMS_KEY_ID: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-aws-kms-key-id");
+pub(crate) const KMS_KEY_ID: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-aws-kms-key-id");
 const KMS_CONTEXT: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-context");
 const BUCKET_KEY: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-bucket-key-enabled");
 const CUSTOMER_ALGORITHM: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-customer-algorithm");
@@ -73,16 +73,14 @@ impl Sse {
             // All encryption headers that are read below start with this prefix, so the request has none of them.
             return Ok(RequestedEncryption::BucketDefault);
         }
-        let customer = self.customer_key(headers)?;
+        let has_both = headers.contains_key(SSE) && headers.contains_key(CUSTOMER_ALGORITHM);
+        let customer = self.customer_key(headers).map_err(|refused| if has_both { incompatible() } else { refused })?;
         let method = text(headers, &SSE)?;
         let (key_id, context) = (text(headers, &KMS_KEY_ID)?, text(headers, &KMS_CONTEXT)?);
         if let Some(key) = customer {
             return match method.or(key_id).or(context) {
                 None => Ok(RequestedEncryption::Customer(key)),
-                Some(_) => Err(argument(
-                    "Server Side Encryption with Customer provided key is incompatible with the encryption method \
-                     specified",
-                )),
+                Some(_) => Err(incompatible()),
             };
         }
         match method {
@@ -297,6 +295,10 @@ pub(crate) fn configuration_of(default: DefaultEncryption) -> dto::ServerSideEnc
 
 fn argument(message: &str) -> S3Error {
     error(S3ErrorCode::InvalidArgument, message)
+}
+
+fn incompatible() -> S3Error {
+    argument("Server Side Encryption with Customer provided key is incompatible with the encryption method specified")
 }
 
 fn unknown_algorithm(message: &str) -> S3Error {

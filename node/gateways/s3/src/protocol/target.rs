@@ -73,6 +73,10 @@ impl Target {
         Self { bucket, key: key.to_owned(), is_virtual_host: false, is_unreadable }
     }
 
+    pub fn named(bucket: String, key: String) -> Self {
+        Self { bucket: Some(bucket), key, ..Self::default() }
+    }
+
     pub fn bucket(&self) -> Option<&str> {
         self.bucket.as_deref()
     }

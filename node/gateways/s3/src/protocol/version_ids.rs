@@ -1,5 +1,6 @@
 //! Parses and formats version ids, and builds the request for an unconditional read of one version.
 
+use meridian_object::{BucketSettings, DocumentKind, Versioning};
 use std::fmt::Display;
 
 use meridian_object::{GetRequest, VersionId, VersionName};
@@ -30,6 +31,18 @@ pub(crate) fn version_text(version: Option<impl Display>) -> Option<String> {
 /// version, which is written while versioning is suspended.
 pub(crate) fn written_version(version: Option<VersionId>) -> Option<String> {
     version_text(version.filter(|version| *version != VersionId::Null))
+}
+
+/// The version of a copy's source in the response. As in S3, the null version is omitted.
+pub(crate) fn source_version(version: Option<&VersionName>) -> Option<String> {
+    version_text(version.filter(|version| **version != VersionName::Own(VersionId::Null)))
+}
+
+/// Whether a bucket can't have a version of this name: only buckets with versions, or with an import, get the ids of
+/// other stores.
+pub(crate) fn is_foreign(version: &VersionName, settings: &BucketSettings) -> bool {
+    let has_versions = settings.versioning != Versioning::Off || settings.object_lock.is_some();
+    matches!(version, VersionName::Original(_)) && !has_versions && settings.document(DocumentKind::Import).is_none()
 }
 
 /// Builds the request for a read of a whole object or its metadata, without conditions.

@@ -16,7 +16,7 @@ use crate::protocol::wire_values::{event_time, format_timestamp};
 
 /// The XML namespace of S3's documents.
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
-const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>";
+const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// The body of a response.
 #[derive(Debug, Clone)]
@@ -36,6 +36,14 @@ impl Document {
         content(&mut xml);
         xml.close(root);
         Self(Bytes::from(xml.0))
+    }
+
+    /// A document that has only a text, or nothing.
+    pub fn of_text(root: &str, text: Option<&str>) -> Self {
+        match text {
+            Some(text) => Self::new(root, |xml| xml.push_text(text)),
+            None => Self(Bytes::from(format!("{DECLARATION}<{root} xmlns=\"{NAMESPACE}\"/>"))),
+        }
     }
 
     /// A document without a namespace. S3 writes errors in this form.

@@ -9,6 +9,8 @@
 //! Invariants: an operation can be called only with an `Authorized` value. If s3s routes the request to another
 //! operation than the authorised one, the request is refused.
 
+use crate::protocol::conditions::lenient_etag;
+use base64::Engine as _;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -104,6 +106,8 @@ impl Codec {
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
             *response.body_mut() = Body::from(document);
         }
+        let metadata = response.headers_mut().iter_mut().filter(|(name, _)| name.as_str().starts_with(METADATA));
+        metadata.for_each(|(_, value)| quoted_printable(value).into_iter().for_each(|quoted| *value = quoted));
         // s3s uses one fixed status per operation, but S3 responds with a different status in these two cases.
         if is_head && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -144,16 +148,19 @@ where
 }
 
 /// Returns the URI for s3s, with the bucket at the beginning of the path. The signature is removed from the query,
-/// because s3s would try to verify the signature.
+/// because s3s would try to verify the signature. So are empty numbers, which S3 ignores.
 fn uri_for_s3s(uri: &Uri, context: &RequestContext) -> S3Result<Uri> {
-    let is_signature = |name: &str| name == SIGNATURE_PARAMETER || name == SIGNATURE_PARAMETER_V2;
+    let is_hidden = |(name, value): (&str, &str)| {
+        let is_number = name.starts_with("max-") || name == "part-number-marker";
+        name == SIGNATURE_PARAMETER || name == SIGNATURE_PARAMETER_V2 || (is_number && value.is_empty())
+    };
     let query = uri.query().unwrap_or_default();
     let bucket = context.target.bucket().filter(|_| context.target.is_virtual_host);
-    if bucket.is_none() && !parameters(query).any(|(name, _)| is_signature(name)) {
+    if bucket.is_none() && !parameters(query).any(is_hidden) {
         return Ok(uri.clone());
     }
     let bucket = bucket.map(|bucket| format!("/{bucket}")).unwrap_or_default();
-    let pairs = query.split('&').filter(|pair| !is_signature(pair.split('=').next().unwrap_or_default()));
+    let pairs = query.split('&').filter(|pair| !parameters(pair).any(is_hidden));
     let query = pairs.collect::<Vec<_>>().join("&");
     let target = format!("{bucket}{}?{query}", uri.path());
     target.parse().map_err(|_| error(S3ErrorCode::InvalidURI, "Couldn't parse the specified URI."))
@@ -173,10 +180,26 @@ fn headers_for_s3s(headers: &HeaderMap) -> HeaderMap {
             }
         }
         for value in values {
-            read.append(name.clone(), value.clone());
+            let is_etag = name.as_str().ends_with("if-match") || name.as_str().ends_with("if-none-match");
+            read.append(name.clone(), if is_etag { lenient_etag(value) } else { value.clone() });
         }
     }
     read
+}
+
+/// s3s encodes metadata that is not ASCII in Base64. S3 does so only for binary values (RFC 2047).
+fn quoted_printable(value: &HeaderValue) -> Option<HeaderValue> {
+    let encoded = value.as_bytes().strip_prefix(b"=?UTF-8?B?")?.strip_suffix(b"?=")?;
+    let text = String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded).ok()?).ok()?;
+    if text.is_ascii() || text.contains(|letter: char| letter.is_control() || letter == char::REPLACEMENT_CHARACTER) {
+        return None;
+    }
+    let quoted = text.bytes().map(|byte| match byte {
+        b' ' => "_".to_owned(),
+        b'=' | b'?' | b'_' | 128.. => format!("={byte:02X}"),
+        _ => char::from(byte).to_string(),
+    });
+    format!("=?UTF-8?Q?{}?=", quoted.collect::<String>()).try_into().ok()
 }
 
 /// If s3s can't parse a request, it writes an error response. This function converts that response to an `S3Error`.

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_http_listener::{AccessLog, ClientTls, KeyLimits, ListenerCounts, Places};
+use meridian_events::Audit;
+use meridian_http_listener::{AccessLog, ClientTls, KeyLimits, ListenerCounts, Places, TrustedProxies};
 use meridian_traces::Tracer;
 
 use crate::auth::credentials::CredentialsProvider;
 use crate::object::DurableEverywhere;
 use crate::server::forward::{Forward, ForwardedRequests};
+use crate::server::minio::IsReady;
 use crate::server::observe::RequestObserver;
 
 const BUCKET_LOGS_INTERVAL: Duration = Duration::from_secs(300);
@@ -47,6 +49,17 @@ pub struct S3Config {
     pub bucket_logs_interval: Duration,
     /// Records the spans of sampled requests.
     pub tracer: Tracer,
+    pub proxies: Option<Arc<TrustedProxies>>,
+    pub audit: Option<Arc<Audit>>,
+    pub is_ready: Option<IsReady>,
+}
+
+/// The port for websites. It has the TLS and the limits of the S3 port.
+pub struct WebsitePort {
+    pub listener: meridian_env::net::TcpListener,
+    /// Domains whose subdomains are bucket names, without ports.
+    pub domains: Vec<String>,
+    pub counts: Arc<ListenerCounts>,
 }
 
 impl S3Config {
@@ -68,6 +81,9 @@ impl S3Config {
             unauthenticated: Places::of_requests(),
             bucket_logs_interval: BUCKET_LOGS_INTERVAL,
             tracer: Tracer::default(),
+            proxies: None,
+            audit: None,
+            is_ready: None,
         }
     }
 }

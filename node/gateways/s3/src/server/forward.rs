@@ -93,7 +93,7 @@ impl Why {
             Why::Home => format!(
                 "Only datacenter {datacenter}, the home of this bucket, accepts its writes, and it can't be \
                  reached ({reason}). This write may have succeeded there. Reads continue here. Retry when the \
-                 datacenter is back; the home can be moved only while it can be reached (meridian bucket set --home)."
+                 datacenter is back, or let another one take over (meridian bucket set --home DATACENTER --force)."
             ),
             Why::Session => format!("Datacenter {datacenter} can't be reached ({reason})."),
             Why::Incomplete => format!(

@@ -9,6 +9,7 @@
 //! has `Connection: close`. The access log has the operation, path and status, but not the query, which can contain a
 //! presigned signature.
 
+use crate::protocol::document_xml::is_empty_tagging;
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -40,13 +41,15 @@ use crate::object::form::{Forms, is_form};
 use crate::object::plain_put::is_plain_put;
 use crate::protocol::context::RequestContext;
 use crate::protocol::error_response::{ErrorCode, error_response};
-use crate::protocol::errors::{internal_error, slow_down};
-use crate::protocol::operation::Operation;
+use crate::protocol::errors::{internal_error, invalid_value, slow_down};
+use crate::protocol::operation::{Operation, query_value};
 use crate::protocol::target::{Domains, Target};
+use crate::protocol::version_ids::is_foreign;
 use crate::server::admission::Admission;
 use crate::server::codec::Codec;
 use crate::server::forward::{Forward, Forwarded, Why, bodiless, forwarded, names_upload, streaming, upload_elsewhere};
 use crate::server::home::home_elsewhere;
+use crate::server::minio::{MinioApi, names_events};
 use crate::server::observe::{RequestObserver, RequestReport};
 use crate::server::remote_ack::{acknowledged, requested_ack};
 use crate::server::unauthenticated::is_proven_by_head;
@@ -99,6 +102,7 @@ pub(crate) struct Store {
     pub forms: Forms,
     /// The access logs of buckets.
     pub logs: Arc<BucketLogs>,
+    pub minio: Arc<MinioApi>,
 }
 
 impl Responder {
@@ -147,6 +151,9 @@ impl Responder {
         };
         let is_forwarded = outcome.as_ref().is_ok_and(|it| it.extensions().get::<Forwarded>().is_some());
         let mut response = outcome.unwrap_or_else(|failure| error_response(&failure, &method, uri.path(), context));
+        if let Some(entry) = context.outcome.take_audited() {
+            entry.finish(response.status().as_u16()).boxed().await;
+        }
         // If this request was forwarded to another datacenter, the response from there already has the ids, the bucket
         // headers and the causal token. These headers are kept, because they contain the request id that the other
         // datacenter has logged.
@@ -272,6 +279,9 @@ impl Responder {
 
     /// Routes a request. The futures of rare requests are boxed; otherwise they would enlarge the future of every GET.
     async fn run(&self, request: Request<RequestBody>, context: &Arc<RequestContext>) -> S3Result<Response<Body>> {
+        if let Some(health) = self.store.as_ref().and_then(|store| store.minio.health(&request, context)) {
+            return health;
+        }
         if let (&Method::OPTIONS, Some(objects)) = (request.method(), self.objects()) {
             context.set_operation("OptionsObject");
             return preflight(&objects.traced(&context.trace()), context.target.bucket(), request.headers())
@@ -288,6 +298,9 @@ impl Responder {
         }
         let (parts, body) = request.into_parts();
         let is_form = || context.target.bucket().is_some() && is_form(&parts.method, &parts.uri, &parts.headers);
+        if let Some((store, form)) = self.store.as_ref().zip(Iam::form_in_query(&parts)) {
+            return Ok(store.iam.respond(&parts, &form, context).boxed().await);
+        }
         match &self.store {
             Some(store) if Iam::is_query(&parts) || is_form() || tagged_bucket(&parts).is_some() => {
                 self.run_other_protocol(store, parts, body, context).boxed().await
@@ -334,6 +347,7 @@ impl Responder {
         let (operation, claim) = self.admission.admit_head(&parts, context.target.resource())?;
         let session_read = self.session_read(&parts);
         let chunks = self.authentication.verify(&parts, claim, context).await?.finish(&mut parts)?;
+        decode_spaces(&mut parts.headers);
         let operation = operation.with_headers(&parts.headers);
         let (body, document) = self.admission.admit_body(&parts, operation, body, chunks, context)?;
         context.target.check()?;
@@ -348,13 +362,18 @@ impl Responder {
     }
 
     /// Runs an authorised operation.
-    async fn dispatch(
+    pub(super) async fn dispatch(
         &self,
         authorized: &Authorized,
         parts: Parts,
         body: Body,
         context: &Arc<RequestContext>,
     ) -> S3Result<Response<Body>> {
+        if let Some((text, row)) = query_value(&parts.uri, "versionId").zip(context.granted.bucket())
+            && text.parse().is_ok_and(|version| is_foreign(&version, &row.settings))
+        {
+            return Err(invalid_value("versionId", &text, "Invalid version id specified"));
+        }
         match (authorized.operation(), &self.store) {
             (Operation::GetObject, Some(store)) => {
                 if let Some(outcome) = store.gateway.for_request(context).get_plain(authorized, &parts, context).await {
@@ -364,6 +383,9 @@ impl Responder {
             (Operation::PutObject, Some(store)) if is_plain_put(&parts, context) => {
                 return store.gateway.for_request(context).put_plain(authorized, parts, body, context).boxed().await;
             }
+            (Operation::ListObjects | Operation::ListBuckets, Some(store)) if names_events(&parts) => {
+                return store.minio.listen(parts, context).boxed().await;
+            }
             (Operation::RenameObject, Some(store)) => {
                 return store.gateway.for_request(context).rename_object(authorized, &parts, context).boxed().await;
             }
@@ -372,8 +394,12 @@ impl Responder {
         let body = match context.body.xml() {
             // The operation parses the list of parts itself, because s3s does not support every checksum algorithm that
             // the list can contain. So s3s gets only an empty document.
-            Some(_) if authorized.operation() == Operation::CompleteMultipartUpload => {
+            _ if authorized.operation() == Operation::CompleteMultipartUpload => {
                 Body::from(Bytes::from_static(b"<CompleteMultipartUpload/>"))
+            }
+            // S3 takes a document without a `TagSet` for no tags.
+            Some(document) if is_empty_tagging(document) => {
+                Body::from(Bytes::from_static(b"<Tagging><TagSet/></Tagging>"))
             }
             Some(document) => Body::from(document.clone()),
             None => body,
@@ -456,7 +482,7 @@ impl Responder {
         }
     }
 
-    fn report(
+    pub(super) fn report(
         &self,
         context: &RequestContext,
         method: &Method,
@@ -493,6 +519,16 @@ fn end_span(span: &Span, context: &RequestContext, status: StatusCode) {
         span.set_number("http.response.status_code", status.as_u16().into());
         if status.is_server_error() {
             span.fail(status);
+        }
+    }
+}
+
+/// In the source of a copy, `+` is a space. Call this before anything reads the header, but after the signature.
+fn decode_spaces(headers: &mut HeaderMap) {
+    if let http::header::Entry::Occupied(mut sources) = headers.entry(COPY_SOURCE) {
+        for source in sources.iter_mut().filter(|source| source.as_bytes().contains(&b'+')) {
+            let pieces: Vec<&[u8]> = source.as_bytes().split(|byte| *byte == b'+').collect();
+            *source = HeaderValue::from_bytes(&pieces.join(&b"%20"[..])).expect("it has only gained plain letters");
         }
     }
 }

@@ -139,7 +139,14 @@ impl Server {
         Self {
             address,
             stop,
-            task: tokio::spawn(serve_with(config, Fake::default(), Access::Signed, None, listener.into(), shutdown)),
+            task: tokio::spawn(serve_with(
+                config,
+                Fake::default(),
+                Access::Signed,
+                None,
+                (listener.into(), None),
+                shutdown,
+            )),
         }
     }
 

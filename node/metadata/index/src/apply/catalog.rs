@@ -88,6 +88,7 @@ impl Apply<'_, '_> {
         }
         let name = change.name();
         row.settings.change(change);
+        row.take_owner_from_settings();
         row.changes.insert(name, self.setting_stamp(stamp));
         self.change_bucket(BucketRow { updated: stamp, ..row })?;
         Ok(Outcome::BucketUpdated)

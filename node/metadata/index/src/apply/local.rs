@@ -54,7 +54,11 @@ impl Apply<'_, '_> {
             Operation::Traced { trace, operation } => (*operation, Some(trace)),
             other => (other, None),
         };
-        self.trace = trace;
+        let (operation, requester) = match operation {
+            Operation::Requested { requester, operation } => (*operation, Some(requester)),
+            other => (other, None),
+        };
+        (self.trace, self.requester) = (trace, requester);
         // retry-under-request-id: a retry must not be applied again if its first attempt was applied.
         if let Some(outcome) = self.remembered(&keys::request(request))? {
             return Ok(outcome);
@@ -80,6 +84,10 @@ impl Apply<'_, '_> {
         let outcome = match operation {
             Operation::UnderWriteFreeze { bucket, attempt, operation } => {
                 self.under_write_freeze(stamp, bucket, attempt, *operation)?
+            }
+            Operation::ExpectLateWrites { bucket, from } => {
+                self.view.put(crate::keys::takeover(bucket, from), Vec::new());
+                Outcome::BucketUpdated
             }
             Operation::Put { bucket, key, mode, body, condition } => {
                 self.put(stamp, bucket, key, New::of(mode, VersionKind::Object(body)), &condition)?
@@ -126,7 +134,7 @@ impl Apply<'_, '_> {
                 self.fall_back(stamp, (bucket, key), (version, lost), to.map(|to| *to))?
             }
             // An operation is wrapped in each of these at most once.
-            Operation::Traced { .. } | Operation::Repeated { .. } => Outcome::Misdirected,
+            Operation::Traced { .. } | Operation::Requested { .. } | Operation::Repeated { .. } => Outcome::Misdirected,
             Operation::RevertLost { bucket, key, version, lost, to, lost_with } => {
                 self.revert_lost(stamp, (bucket, key), (version, lost), to.map(|to| *to), lost_with)?
             }
@@ -270,6 +278,7 @@ impl Operation {
             | Operation::RemoveCopiedName { .. }
             | Operation::RestoreCopiedName { .. }
             | Operation::GuardLocks
+            | Operation::ExpectLateWrites { .. }
             | Operation::DecideLoan { .. }
             | Operation::EndLoan { .. }
             | Operation::AnnotateRead { .. }
@@ -284,7 +293,9 @@ impl Operation {
             | Operation::PutClass { .. }
             | Operation::ChangeDatacenter { .. }
             | Operation::UnderWriteFreeze { .. } => true,
-            Operation::Traced { operation, .. } | Operation::Repeated { operation, .. } => operation.is_for_catalog(),
+            Operation::Traced { operation, .. }
+            | Operation::Requested { operation, .. }
+            | Operation::Repeated { operation, .. } => operation.is_for_catalog(),
         }
     }
 }

@@ -56,6 +56,7 @@ impl Operation {
             Self::LendChunks { bucket, key, .. } => Some((*bucket, key, None)),
             Self::UnderWriteFreeze { operation, .. }
             | Self::Traced { operation, .. }
+            | Self::Requested { operation, .. }
             | Self::Repeated { operation, .. } => operation.endangered_version(),
             _ => None,
         }
@@ -76,6 +77,7 @@ impl Operation {
             Self::Withdraw { .. } => locks.allow_removal(unix_ms, Bypass::GovernanceAndHold),
             Self::UnderWriteFreeze { operation, .. }
             | Self::Traced { operation, .. }
+            | Self::Requested { operation, .. }
             | Self::Repeated { operation, .. } => !operation.is_locked_at(row, unix_ms),
             _ => locks.allow_removal(unix_ms, Bypass::Nothing),
         }

@@ -217,7 +217,10 @@ impl Apply<'_, '_> {
             Mutation::KmsKey(row) => self.place_kms_key(row),
             Mutation::Datacenter(row) => self.place_datacenter(&row),
             mutation => match version_of(entry, mutation) {
-                Some((bucket, key, row)) => self.merge_version(bucket, &key, row),
+                Some((bucket, key, row)) => {
+                    self.record_if_late(stamp, (bucket, &key), &row.kind)?;
+                    self.merge_version(bucket, &key, row)
+                }
                 None => Ok(()),
             },
         }

@@ -102,10 +102,7 @@ impl Apply<'_, '_> {
         winner: Stamp,
         loser: &ObjectVersion,
     ) -> Result<(), MachineError> {
-        let lost = match &loser.kind {
-            VersionKind::Object(body) => LostWrite::Object { size: body.size, etag: body.etag.clone() },
-            VersionKind::DeleteMarker | VersionKind::Tombstone => LostWrite::Delete,
-        };
+        let lost = LostWrite::from(&loser.kind);
         let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser: loser.stamp, lost };
         self.record_conflict(bucket, key.as_str(), &row)
     }

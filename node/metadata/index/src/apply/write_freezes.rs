@@ -14,14 +14,14 @@
 //!   marker. The search for abandoned freezes (those that a coordinator failed to lift) uses the markers, and so skips
 //!   deleted buckets.
 
-use meridian_types::{BucketId, Planted};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::Outcome;
 use crate::kv::KvRead;
 use crate::queries::write_freeze_outcome::held_write_freezes;
-use crate::rows::{BucketHome, Row, WriteFreezeAttempt, WriteFreezeRow};
+use crate::rows::{BucketHome, ConflictRow, Row, VersionKind, WriteFreezeAttempt, WriteFreezeRow};
 use crate::{keys, queries};
 
 /// The maximum number of attempts that may hold the write freeze of one bucket at once. Finished attempts lift their
@@ -155,6 +155,28 @@ impl Apply<'_, '_> {
         }
         let home = row.home.and_then(|home| home.datacenter).filter(|home| *home != self.datacenter());
         Ok(home.filter(|_| !Planted::HomeIgnored.is_enabled()).map(|home| Outcome::HomeElsewhere { home }))
+    }
+
+    /// Records a write of another datacenter as a conflict, if this one has taken the bucket over from it and is still
+    /// the home. An ordinary move applies all earlier writes first, so only a takeover leaves such writes.
+    pub(super) fn record_if_late(
+        &mut self,
+        write: Stamp,
+        (bucket, key): (BucketId, &ObjectKey),
+        kind: &VersionKind,
+    ) -> Result<(), MachineError> {
+        if self.state.write_freezes == 0 || self.view.get(&keys::takeover(bucket, write.datacenter))?.is_none() {
+            return Ok(());
+        }
+        let row: WriteFreezeRow = queries::read(self.view, &keys::write_freeze(bucket))?.unwrap_or_default();
+        let home = row.home.filter(|home| home.datacenter == Some(self.datacenter()));
+        // During a move, the next home may already accept writes, and their stamps are later than the takeover.
+        let Some(home) = home.filter(|home| row.attempts.is_empty() || write < home.changed) else { return Ok(()) };
+        if Planted::LateWriteNotListed.is_enabled() {
+            return Ok(());
+        }
+        let late = ConflictRow::Late { bucket, key: key.clone(), takeover: home.changed, write, kind: kind.into() };
+        self.record_conflict(bucket, key.as_str(), &late)
     }
 
     /// Whether an attempt still holds its write freeze here.

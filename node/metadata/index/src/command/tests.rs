@@ -321,6 +321,25 @@ fn traced_operations_have_fixed_bytes() {
 }
 
 #[test]
+fn requested_operations_have_fixed_bytes() {
+    let (kind, request_id) = (meridian_replicator::RequestKind::Form, "R".to_owned());
+    let requester = Box::new(meridian_replicator::Requester { kind, principal: None, address: None, request_id });
+    let encoded = postcard::to_stdvec(&Operation::Requested { requester, operation: Box::new(delete("a")) }).unwrap();
+    assert_eq!(encoded, [&[40, 1, 0, 0, 1, b'R'][..], &postcard::to_stdvec(&delete("a")).unwrap()].concat());
+}
+
+#[test]
+fn the_operation_and_the_conflict_of_a_takeover_have_fixed_bytes() {
+    let encoded = postcard::to_stdvec(&Operation::ExpectLateWrites { bucket: BUCKET, from: dc(2) }).unwrap();
+    assert_eq!(encoded, [&[41][..], &BUCKET.0, &[2]].concat());
+    let (takeover, write) = (stamp(300, 1), stamp(200, 2));
+    let late =
+        crate::ConflictRow::Late { bucket: BUCKET, key: key("a"), takeover, write, kind: crate::LostWrite::Delete };
+    let stamps = postcard::to_stdvec(&(takeover, write)).unwrap();
+    assert_eq!(postcard::to_stdvec(&late).unwrap(), [&[3][..], &BUCKET.0, b"\x01a", &stamps, &[1]].concat());
+}
+
+#[test]
 fn corrections_have_fixed_bytes() {
     let tombstone = Box::new(version(stamp(300, 1), 1, &[], VersionKind::Tombstone));
     let row = ComparedRow::Version { bucket: BUCKET, key: key("a"), version: tombstone };

@@ -8,7 +8,7 @@
 //! counted as missed. An entry is kept while a webhook needs it, but only if it is among the last
 //! `EVENT_LOG_ENTRIES_MAX` entries.
 
-use meridian_replicator::{LogEntry, OriginCursor};
+use meridian_replicator::{CursorVector, LogEntry, OriginCursor, RequestKind, Requester};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -17,16 +17,18 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::log::logged::{entry, log_above};
-use crate::queries::{scan, state, trimmed};
+use crate::queries::{object_row, scan, state, trimmed};
 use crate::rows::{ObjectVersion, VersionId, VersionKind};
 
 /// Most log entries that are read at once.
 const ENTRIES_READ_MAX: usize = 4096;
+/// Most events of one log in a `ChangePage`.
+const CHANGES_MAX: usize = 256;
 
 /// What happened to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EventKind {
-    /// Written by one request, or copied.
+    /// Written by a PUT, or by a request that the log does not name.
     Written,
     /// Completed from parts.
     Completed,
@@ -37,15 +39,27 @@ pub enum EventKind {
     TagsSet,
     TagsRemoved,
     AclSet,
+    /// Written by a browser form.
+    Posted,
+    Copied,
 }
 
 impl EventKind {
-    pub const ALL: [Self; 7] =
-        [Self::Written, Self::Completed, Self::Removed, Self::Marked, Self::TagsSet, Self::TagsRemoved, Self::AclSet];
+    pub const ALL: [Self; 9] = [
+        Self::Written,
+        Self::Completed,
+        Self::Removed,
+        Self::Marked,
+        Self::TagsSet,
+        Self::TagsRemoved,
+        Self::AclSet,
+        Self::Posted,
+        Self::Copied,
+    ];
 }
 
 /// A change of an object, as its log entry describes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectEvent {
     pub kind: EventKind,
     pub bucket: BucketId,
@@ -58,6 +72,20 @@ pub struct ObjectEvent {
     pub size: u64,
     /// Without quotes; empty for a removal.
     pub etag: String,
+    pub requester: Option<Box<Requester>>,
+}
+
+/// The next events of all logs of a partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangePage {
+    /// By their stamps.
+    pub events: Vec<ObjectEvent>,
+    /// The last entries that were read.
+    pub through: CursorVector,
+    /// Whether further entries exist already.
+    pub is_longer: bool,
+    /// The number of entries that were trimmed before they could be read.
+    pub missed: u64,
 }
 
 /// The next events of a log.
@@ -114,6 +142,42 @@ pub fn events_behind(
     Ok(page)
 }
 
+/// The events of all datacenters after the positions `after`. Without these, only the present positions are returned.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub(crate) fn changes_behind(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    after: Option<&CursorVector>,
+    wanted: &dyn Fn(&ObjectEvent) -> bool,
+) -> Result<ChangePage, IndexError> {
+    let (state, mut page) = (state(kv)?, ChangePage::default());
+    let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
+    for (origin, end) in state.cursors.iter().chain([(own, head)]) {
+        let Some(after) = after.map(|after| after.get(origin)).filter(|after| *after < end) else {
+            page.through.advance(origin, end);
+            continue;
+        };
+        let read = events_behind(kv, origin, after, CHANGES_MAX, wanted)?;
+        page.through.advance(origin, read.through);
+        page.is_longer |= after < read.through && read.through < end;
+        page.missed += read.missed;
+        for event in read.events {
+            // A removal that has lost against the write of another datacenter has no effect.
+            let is_removal = matches!(event.kind, EventKind::Removed | EventKind::Marked);
+            let current = if is_removal { object_row(kv, event.bucket, &event.key)? } else { None };
+            let has_lost =
+                |row: ObjectVersion| row.body().is_some() && row.stamp > event.stamp && row.stamp.datacenter != origin;
+            if !current.is_some_and(has_lost) {
+                page.events.push(event);
+            }
+        }
+    }
+    page.events.sort_by_key(|event| event.stamp);
+    Ok(page)
+}
+
 /// Counts the events after a position, in at most `ENTRIES_READ_MAX` log entries.
 ///
 /// # Errors
@@ -148,10 +212,14 @@ pub fn events_since(kv: &dyn KvRead, own: DatacenterId, time: Timestamp) -> Resu
 
 /// The event of an entry; `None` for changes without an event, such as a change of an object's retention or legal hold.
 fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
-    let stamp = entry.stamp;
+    let (stamp, requester) = (entry.stamp, entry.requester);
     let event = |kind, bucket, key, version| {
-        let (size, etag) = (0, String::new());
-        Some(ObjectEvent { kind, bucket, key, stamp, version, size, etag })
+        let kind = match (kind, requester.as_ref().map(|it| it.kind)) {
+            (EventKind::Written | EventKind::Completed, Some(RequestKind::Copy)) => EventKind::Copied,
+            (EventKind::Written, Some(RequestKind::Form)) => EventKind::Posted,
+            _ => kind,
+        };
+        Some(ObjectEvent { kind, bucket, key, stamp, version, size: 0, etag: String::new(), requester })
     };
     match Mutation::decode(&entry.mutation).ok()? {
         // Importing an object from its old store causes no event. But if a client removes the object during the import,

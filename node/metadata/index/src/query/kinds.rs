@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use meridian_replicator::{Cursor, DeliveryProgress, OriginCursor};
+use meridian_replicator::{Cursor, CursorVector, DeliveryProgress, OriginCursor};
 use meridian_types::{
     BucketId, BucketName, DatacenterId, Incarnation, LogPosition, NeedleKey, ObjectKey, Remnant, Sequence, Stamp,
     Timestamp, UploadId, VolumeId,
@@ -198,12 +198,22 @@ queries! { kv;
         };
         Ok((progress, crate::event_backlog(kv, *own, progress.through, &wanted)?))
     };
+    75 Range Changes {
+        own: DatacenterId, after: Option<CursorVector>, bucket: BucketId, prefix: String, suffix: String
+    } -> crate::ChangePage = {
+        let has_key = |key: &str| key.starts_with(prefix) && key.ends_with(suffix);
+        let wanted = |it: &ObjectEvent| it.bucket == *bucket && has_key(it.key.as_str());
+        crate::log::events::changes_behind(kv, *own, after.as_ref(), &wanted)
+    };
 
     60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = queries::bucket(kv, name);
     61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = queries::bucket_by_id(kv, *id);
     62 Range Buckets {} -> Vec<BucketRow> = queries::buckets(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
         queries::write_freeze_outcome(kv, *bucket, *attempt);
+    /// From feature level 7 on.
+    76 Lookup WriteFreeze { bucket: BucketId } -> crate::WriteFreezeRow =
+        queries::read(kv, &keys::write_freeze(*bucket)).map(Option::unwrap_or_default);
     64 Lookup Datacenters {} -> Vec<DatacenterRow> = queries::datacenters(kv);
     65 Lookup KmsKey { id: String } -> Option<KmsKeyRow> = crate::kms_key_row(kv, id);
     66 Range KmsKeys {} -> Vec<KmsKeyRow> = crate::kms_key_rows(kv, usize::MAX);

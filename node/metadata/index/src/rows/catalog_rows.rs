@@ -56,6 +56,9 @@ pub enum DocumentKind {
     ImportProgress,
     /// The name of the storage class of objects that name none. From feature level 5 on.
     StorageClass,
+    /// The account that owns the bucket instead of its creator, and the earlier owners, one on each line. It is never
+    /// removed. From feature level 7 on.
+    Owner,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -98,6 +101,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::Import => "import",
                 DocumentKind::ImportProgress => "import-progress",
                 DocumentKind::StorageClass => "storage-class",
+                DocumentKind::Owner => "owner",
             },
         })
     }
@@ -312,6 +316,18 @@ impl BucketRow {
             BucketState::Deleted => self.deletions.checked_sub(1)?,
         };
         Some(BucketId::derive(&self.name, incarnation))
+    }
+
+    /// Call this after a change of the settings.
+    pub(crate) fn take_owner_from_settings(&mut self) {
+        if let Some(owner) = self.settings.document(DocumentKind::Owner).and_then(|text| text.lines().next()) {
+            owner.clone_into(&mut self.owner);
+        }
+    }
+
+    /// The accounts that have owned the bucket before, the latest first.
+    pub fn former_owners(&self) -> impl Iterator<Item = &str> {
+        self.settings.document(DocumentKind::Owner).unwrap_or_default().lines().skip(1)
     }
 
     pub fn is_active(&self) -> bool {

@@ -151,10 +151,12 @@ pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) ->
     merged.row.created = first.row.created;
     merged.row.owner.clone_from(&first.row.owner);
     let lost_settings = merge_settings(&mut merged.row, &before.row);
+    merged.row.take_owner_from_settings();
 
     let concurrent = were_concurrent((last.row.updated, &last.cursors), (before.row.updated, before.origin));
-    let lost = (last.row.is_active() && concurrent && first.row.owner != second.row.owner)
-        .then(|| (first.row.created, second.row.clone()));
+    let has_two_creators = first.row.created != second.row.created && first.row.owner != second.row.owner;
+    let lost =
+        (last.row.is_active() && concurrent && has_two_creators).then(|| (first.row.created, second.row.clone()));
     BucketMerge { merged, lost, lost_settings }
 }
 

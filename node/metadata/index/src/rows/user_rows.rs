@@ -85,6 +85,8 @@ pub enum MemberKind {
     Role,
     /// A policy that an account manages.
     Policy,
+    /// An OpenID Connect provider that an account trusts. From feature level 7 on.
+    Provider,
 }
 
 /// The identity of a user.
@@ -107,7 +109,8 @@ pub struct Profile {
     pub tags: BTreeMap<String, String>,
     /// The description of a role or a managed policy.
     pub description: Option<String>,
-    /// The trust policy of a role, the document of a managed policy, or the quota of an account.
+    /// The trust policy of a role, the document of a managed policy, the settings of a provider, or the quota of an
+    /// account.
     pub document: Option<String>,
     /// The maximum duration of a role's sessions, in seconds. It is 0 if the row is not a role.
     pub session_s_max: u32,

@@ -13,7 +13,7 @@
 //! events that Meridian sends. Each rule stores the time at which it was added, and editing the rule does not change
 //! this time. Delivery starts from that time, so no event is missed if a datacenter receives the rule late.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
@@ -38,11 +38,14 @@ const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
 
-/// `WRITTEN` and `EVENTS` list the events that rules can name, without `s3:`. The replication log does not distinguish
-/// the three events in `WRITTEN`. A rule that names one of them therefore matches all three, and each is sent as
-/// `ObjectCreated:Put`.
-static WRITTEN: [&str; 3] = ["ObjectCreated:Put", "ObjectCreated:Post", "ObjectCreated:Copy"];
-static EVENTS: [(EventKind, &str); 6] = [
+/// The names of the webhooks of a node, each with the ids of the accounts that may use it. `None`: all may.
+pub type Webhooks = BTreeMap<String, Option<BTreeSet<String>>>;
+
+/// The events that rules can name, without `s3:`.
+static EVENTS: [(EventKind, &str); 9] = [
+    (EventKind::Written, "ObjectCreated:Put"),
+    (EventKind::Posted, "ObjectCreated:Post"),
+    (EventKind::Copied, "ObjectCreated:Copy"),
     (EventKind::Completed, "ObjectCreated:CompleteMultipartUpload"),
     (EventKind::Removed, "ObjectRemoved:Delete"),
     (EventKind::Marked, "ObjectRemoved:DeleteMarkerCreated"),
@@ -84,7 +87,7 @@ struct Document {
 
 /// The name of an event in messages, such as `ObjectCreated:Put`.
 pub fn event_name(kind: EventKind) -> &'static str {
-    EVENTS.iter().find(|(known, _)| *known == kind).map_or(WRITTEN[0], |(_, name)| *name)
+    EVENTS.iter().find(|(known, _)| *known == kind).map_or(EVENTS[0].1, |(_, name)| *name)
 }
 
 impl EventRule {
@@ -101,11 +104,7 @@ impl EventRule {
     }
 
     fn names(&self, kind: EventKind) -> bool {
-        let has = |name: &str| self.events.iter().any(|pattern| matches(pattern, name));
-        match kind {
-            EventKind::Written => WRITTEN.iter().any(|name| has(name)),
-            other => has(event_name(other)),
-        }
+        self.events.iter().any(|pattern| matches(pattern, event_name(kind)))
     }
 
     /// The rule gets the events of changes whose timestamp is later than this time.
@@ -115,15 +114,16 @@ impl EventRule {
 
     /// # Errors
     /// A message that states what is wrong with the rule and how to correct it.
-    fn check(&self, webhooks: &BTreeSet<String>) -> Result<(), String> {
+    fn check(&self, webhooks: &BTreeSet<&str>) -> Result<(), String> {
         if self.id.is_empty() || self.id.len() > ID_LENGTH_MAX || self.id.contains(char::is_control) {
             return Err(format!("its id must have 1 to {ID_LENGTH_MAX} bytes, without control characters"));
         }
-        if !webhooks.contains(&self.webhook) {
-            let known: Vec<&str> = webhooks.iter().map(String::as_str).collect();
+        if !webhooks.contains(self.webhook.as_str()) {
+            let known: Vec<&str> = webhooks.iter().copied().collect();
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
             return Err(format!(
-                "there is no webhook {:?} on this node (known: {known}); add it to node.toml as a [[webhook]]",
+                "there is no webhook {:?} for the bucket's owner on this node (known: {known}); add it to node.toml as \
+                 a [[webhook]], or add the owner to its `accounts`",
                 self.webhook
             ));
         }
@@ -133,7 +133,7 @@ impl EventRule {
         if self.events.is_empty() {
             return Err("it names no event, such as s3:ObjectCreated:*".to_owned());
         }
-        let all = || WRITTEN.iter().chain(EVENTS.iter().map(|(_, name)| name));
+        let all = || EVENTS.iter().map(|(_, name)| name);
         match self.events.iter().find(|pattern| !all().any(|name| matches(pattern, name))) {
             Some(unknown) => Err(format!("the event {unknown} is never sent; see docs/reference/events.md")),
             None => Ok(()),
@@ -239,28 +239,31 @@ impl Buckets {
         name: &BucketName,
         revise: impl Fn(&mut Vec<EventRule>) -> Result<(), ObjectError>,
     ) -> Result<Arc<BucketRow>, ObjectError> {
+        let bucket = self.bucket_row_linearizable(name).await?;
         let revised = self.revise_document(name, DocumentKind::Notification, |text| {
             let known = text.map(parse).transpose().map_err(invalid)?.unwrap_or_default();
             let mut rules = known.clone();
             revise(&mut rules)?;
             keep_times(&mut rules, &known, self.rows.now_unix_ms());
-            self.check_rules(&rules)?;
+            self.check_rules(&rules, &known, &bucket.owner)?;
             text_of(rules)
         });
         revised.await??;
         self.bucket_row_linearizable(name).await
     }
 
-    fn check_rules(&self, rules: &[EventRule]) -> Result<(), ObjectError> {
+    /// Rules that are `known` pass, so that one of them does not prevent the removal of another.
+    fn check_rules(&self, rules: &[EventRule], known: &[EventRule], owner: &str) -> Result<(), ObjectError> {
         if rules.is_empty() {
             return Ok(());
         }
         if rules.len() > EVENT_RULES_MAX {
             return Err(invalid(format!("a bucket has at most {EVENT_RULES_MAX} event rules")));
         }
-        let mut ids = BTreeSet::new();
+        let usable = self.node.webhooks.iter().filter(|(_, accounts)| accounts.iter().all(|it| it.contains(owner)));
+        let (mut ids, usable) = (BTreeSet::new(), usable.map(|(name, _)| name.as_str()).collect());
         for rule in rules {
-            let checked = rule.check(&self.node.webhooks);
+            let checked = if known.contains(rule) { Ok(()) } else { rule.check(&usable) };
             let checked = checked.and_then(|()| match ids.insert(rule.id.as_str()) {
                 true => Ok(()),
                 false => Err("another rule has the same id".to_owned()),
@@ -286,6 +289,7 @@ mod tests {
 
     fn event(kind: EventKind, key: &str) -> ObjectEvent {
         ObjectEvent {
+            requester: None,
             kind,
             bucket: BucketId([1; 16]),
             key: key.parse().unwrap(),
@@ -301,7 +305,8 @@ mod tests {
         let created = rule(&["s3:ObjectCreated:*"]);
         assert!(created.wants(&event(EventKind::Written, "a")) && created.wants(&event(EventKind::Completed, "a")));
         assert!(!created.wants(&event(EventKind::Removed, "a")));
-        assert!(rule(&["s3:ObjectCreated:Copy"]).wants(&event(EventKind::Written, "a")));
+        assert!(rule(&["s3:ObjectCreated:Copy"]).wants(&event(EventKind::Copied, "a")));
+        assert!(!rule(&["s3:ObjectCreated:Put"]).wants(&event(EventKind::Copied, "a")));
         assert!(!rule(&["s3:ObjectCreated:Copy"]).wants(&event(EventKind::Completed, "a")));
         let narrow = EventRule { prefix: "in/".to_owned(), suffix: ".jpg".to_owned(), ..created };
         assert!(narrow.wants(&event(EventKind::Written, "in/a.jpg")));
@@ -311,7 +316,7 @@ mod tests {
 
     #[test]
     fn rules_that_would_send_nothing_are_refused() {
-        let webhooks: BTreeSet<String> = ["orders".to_owned()].into();
+        let webhooks: BTreeSet<&str> = ["orders"].into();
         assert_eq!(rule(&["s3:ObjectCreated:*", "s3:ObjectAcl:Put"]).check(&webhooks), Ok(()));
         for wrong in ["s3:ObjectRestore:Post", "ObjectCreated:*", "s3:Object*", "s3:*", ""] {
             assert!(rule(&[wrong]).check(&webhooks).is_err(), "{wrong}");

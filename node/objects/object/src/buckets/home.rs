@@ -9,7 +9,8 @@
 //! use the catalog's setting to forward writes.
 //!
 //! Invariants: if a bucket has a home, at most one datacenter accepts writes to the bucket. The home can't change while
-//! a datacenter is unreachable. Creating a bucket and setting its initial home are one atomic step.
+//! a datacenter is unreachable. The module `takeover` makes the only exception to both. Creating a bucket and setting
+//! its initial home are one atomic step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use meridian_boxed::boxed;
 use meridian_index::{BucketRow, BucketSettings, Operation, Outcome, SettingChange, queries, query};
 use meridian_replicator::OriginCursor;
 use meridian_rows::{ObjectError, WriteFreezeReport, refusal, unexpected};
-use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId};
+use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator};
@@ -135,13 +136,31 @@ impl Buckets {
         let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };
-        let name = name.clone();
+        self.run_move(write_freezing, (name, bucket), home, change).await
+    }
+
+    pub(super) async fn run_move(
+        &self,
+        write_freezing: WriteFreezeCoordinator,
+        (name, bucket): (&BucketName, BucketId),
+        home: Option<DatacenterId>,
+        change: Operation,
+    ) -> Result<Outcome, ObjectError> {
+        let (name, buckets) = (name.clone(), self.clone());
         let work = async move {
-            if let Err(error) = agree(&write_freezing, home).await {
-                write_freezing.give_up().await;
-                return Err(error);
-            }
-            let outcome = match write_freezing.commit(change).await.outcome {
+            let agreed = async {
+                agree(&write_freezing, home).await?;
+                let Some(from) = write_freezing.left_out() else { return Ok(Timestamp::ZERO) };
+                buckets.prepare_takeover(bucket, from).await
+            };
+            let seen = match agreed.await {
+                Ok(seen) => seen,
+                Err(error) => {
+                    write_freezing.give_up().await;
+                    return Err(error);
+                }
+            };
+            let outcome = match write_freezing.commit_after(change, seen).await.outcome {
                 Ok(outcome @ (Outcome::BucketUpdated | Outcome::BucketCreated { .. })) => outcome,
                 Ok(outcome) => {
                     write_freezing.give_up().await;

@@ -16,6 +16,8 @@ use super::Buckets;
 /// only about once a second.
 const MAX_LOSS_MS_MIN: u64 = 1_000;
 const ARGUMENT: &str = "max-loss";
+/// The most accounts that may own one bucket, one after another.
+const OWNERS_MAX: usize = 256;
 
 /// The usage of the buckets in this datacenter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -51,6 +53,24 @@ impl Buckets {
     #[boxed]
     pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
         self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
+        self.bucket_row_linearizable(name).await
+    }
+
+    /// Gives a bucket to another account, with the objects that its owner has written.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, `Busy`; `Unavailable`, also below feature level 7.
+    #[boxed]
+    pub async fn set_owner(&self, name: &BucketName, account: String) -> Result<Arc<BucketRow>, ObjectError> {
+        self.rows.require_level(meridian_types::FeatureLevel(7), "change the owner of a bucket").await?;
+        let row = self.bucket_row_linearizable(name).await?;
+        let former = [&*row.owner].into_iter().chain(row.former_owners()).filter(|id| *id != account);
+        let owners: Vec<&str> = [&*account].into_iter().chain(former).collect();
+        if owners.len() > OWNERS_MAX {
+            let reason = format!("the bucket has had {OWNERS_MAX} owners; copy its objects to a new one");
+            return Err(ObjectError::InvalidArgument { argument: "owner", reason });
+        }
+        self.change_bucket(name, SettingChange::Document(DocumentKind::Owner, Some(owners.join("\n")))).await?;
         self.bucket_row_linearizable(name).await
     }
 

@@ -119,6 +119,8 @@ pub(super) struct WriteFreezeCoordinator {
     buckets: Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
+    /// The unreachable home that a takeover leaves out.
+    without: Option<DatacenterId>,
 }
 
 impl Drop for WriteFreezeCoordinator {
@@ -137,7 +139,25 @@ impl WriteFreezeCoordinator {
             return None;
         }
         under_way.insert(bucket, attempt);
-        Some(Self { buckets: buckets.clone(), bucket, attempt })
+        Some(Self { buckets: buckets.clone(), bucket, attempt, without: None })
+    }
+
+    /// Leaves `old_home` out of this attempt, unless all members complete a step without effect within `wait`.
+    /// Returns whether it is left out. Call it before `hold`.
+    pub(super) async fn leave_out_if_silent(&mut self, old_home: DatacenterId, wait: Duration) -> bool {
+        let probe = tokio::time::timeout(wait, self.step_elsewhere(WriteFreezeStep::Lift)).await;
+        self.without = (!matches!(probe, Ok(Ok(_)))).then_some(old_home);
+        self.without.is_some()
+    }
+
+    pub(super) fn left_out(&self) -> Option<DatacenterId> {
+        self.without
+    }
+
+    async fn step_elsewhere(&self, step: WriteFreezeStep) -> Result<Vec<WriteFreezeReport>, ObjectError> {
+        let others = self.buckets.rows.others().write_freeze(self.bucket, self.attempt, step, self.without);
+        let slow = "the other datacenters took too long to freeze the bucket";
+        within(WRITE_FREEZE_WAIT, slow, others).await?.map_err(|error| ObjectError::unavailable(error.to_string()))
     }
 
     /// Freezes the bucket in the local catalog. Call it only once, and before any other member is contacted.
@@ -153,7 +173,7 @@ impl WriteFreezeCoordinator {
     }
 
     pub(super) async fn raise_elsewhere(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
-        step_elsewhere(&self.buckets, self.bucket, self.attempt, WriteFreezeStep::Raise).await
+        self.step_elsewhere(WriteFreezeStep::Raise).await
     }
 
     /// Freezes the bucket in all members, and returns their reports, including the report of this datacenter.
@@ -166,11 +186,16 @@ impl WriteFreezeCoordinator {
 
     /// Commits the agreed change in the catalog, if this attempt still holds its write freeze.
     pub(super) async fn commit(&self, operation: Operation) -> Proposed {
+        self.commit_after(operation, Timestamp::ZERO).await
+    }
+
+    /// Like `commit`, with a stamp above `seen`.
+    pub(super) async fn commit_after(&self, operation: Operation, seen: Timestamp) -> Proposed {
         let (bucket, attempt, operation) = (self.bucket, self.attempt, Box::new(operation));
         let operation = Operation::UnderWriteFreeze { bucket, attempt, operation };
         // Tests can stop the node here: all members are frozen, and nothing is decided yet.
         stop_point("bucket-agreed").await;
-        let proposed = self.buckets.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
+        let proposed = self.buckets.rows.propose(PartitionId::CATALOG, operation, seen).await;
         // Tests can stop the node here: the outcome is decided, but not reported yet.
         stop_point("bucket-decided").await;
         proposed
@@ -213,7 +238,7 @@ impl WriteFreezeCoordinator {
     /// # Errors
     /// `Unavailable`: an unreachable member stays frozen until it has queried the outcome itself.
     pub(super) async fn end(&self) -> Result<WriteFreezeOutcome, ObjectError> {
-        let Self { buckets, bucket, attempt } = self;
+        let Self { buckets, bucket, attempt, .. } = self;
         buckets.rows.meta().write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
         let outcome = query::FreezeOutcome { bucket: *bucket, attempt: *attempt };
         // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token,
@@ -222,7 +247,7 @@ impl WriteFreezeCoordinator {
         if let WriteFreezeOutcome::Over { home } = outcome {
             let step = lifting(home);
             let here = step_here(buckets, *bucket, *attempt, step).await;
-            step_elsewhere(buckets, *bucket, *attempt, step).await?;
+            self.step_elsewhere(step).await?;
             here?;
         }
         Ok(outcome)
@@ -266,15 +291,4 @@ async fn step_here(
     step: WriteFreezeStep,
 ) -> Result<WriteFreezeReport, ObjectError> {
     freeze_bucket(buckets.rows.meta(), buckets.rows.datacenter(), bucket, attempt, step).await
-}
-
-async fn step_elsewhere(
-    buckets: &Buckets,
-    bucket: BucketId,
-    attempt: WriteFreezeAttempt,
-    step: WriteFreezeStep,
-) -> Result<Vec<WriteFreezeReport>, ObjectError> {
-    let others = buckets.rows.others().write_freeze(bucket, attempt, step);
-    let others = within(WRITE_FREEZE_WAIT, "the other datacenters took too long to freeze the bucket", others).await?;
-    others.map_err(|error| ObjectError::unavailable(error.to_string()))
 }

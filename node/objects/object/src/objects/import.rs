@@ -297,12 +297,12 @@ impl Objects {
             Some(DefaultMethod::Managed) => RequestedEncryption::Managed,
             Some(DefaultMethod::Kms { key_id }) => RequestedEncryption::Kms { key_id, context: None, bucket_key: None },
         };
-        match self.parts.data_keys.new_encryption(bucket, key, &requested) {
+        match self.parts.data_keys.new_encryption(bucket, key, &requested).await {
             Err(ObjectError::Refused { code: "KMS.NotFoundException", .. }) => {}
             done => return done,
         }
         self.create_source_key(bucket, method).await?;
-        self.parts.data_keys.new_encryption(bucket, key, &requested)
+        self.parts.data_keys.new_encryption(bucket, key, &requested).await
     }
 
     async fn store_imported(

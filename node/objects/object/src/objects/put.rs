@@ -116,7 +116,7 @@ impl Objects {
             self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         }
         let mut attributes = with_default_lock(bucket, request.attributes, self.rows.wall().unix_ms())?;
-        let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested)?;
+        let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested).await?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });

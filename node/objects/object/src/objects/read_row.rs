@@ -52,7 +52,7 @@ impl Objects {
         customer: Option<&CustomerKey>,
     ) -> Result<(ReadRow, Option<Arc<DataKey>>), ObjectError> {
         let row = self.row_in(bucket, key, version).await?;
-        let data_key = self.parts.data_keys.data_key(bucket.id, key, &row.info.attributes, customer)?;
+        let data_key = self.parts.data_keys.data_key(bucket.id, key, &row.info.attributes, customer).await?;
         Ok((row, data_key))
     }
 

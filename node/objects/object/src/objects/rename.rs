@@ -223,7 +223,8 @@ impl Objects {
         let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.now_unix_ms());
         // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
         // without the customer's key.
-        let is_lendable = !is_expired && self.sealed_for(bucket, (&request.from, &request.to), &attributes)?.is_some();
+        let is_lendable =
+            !is_expired && self.sealed_for(bucket, (&request.from, &request.to), &attributes).await?.is_some();
         Ok(is_lendable.then_some(version.stamp))
     }
 
@@ -306,7 +307,7 @@ impl Objects {
                     ..rename.copied_attributes(source.attributes_now())
                 })
             }
-            None => self.sealed_for(from_bucket, (&loan.key, &request.to), &source.attributes_now())?,
+            None => self.sealed_for(from_bucket, (&loan.key, &request.to), &source.attributes_now()).await?,
         };
         let Some(attributes) = attributes else { return Ok(None) };
         let body = Box::new(ObjectBody { attributes, annotations: None, ..copied.unwrap_or(source).clone() });
@@ -332,14 +333,15 @@ impl Objects {
 
     /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed
     /// (encrypted) again. Returns `None` for SSE-C, where only the customer has the key that seals the data key.
-    fn sealed_for(
+    async fn sealed_for(
         &self,
         bucket: &BucketRow,
         (from, to): (&ObjectKey, &ObjectKey),
         attributes: &Attributes,
     ) -> Result<Option<Attributes>, ObjectError> {
         let Some(encryption) = &attributes.encryption else { return Ok(Some(attributes.clone())) };
-        let Some(encryption) = self.parts.data_keys.sealed_again(bucket.id, (from, to), attributes, encryption)? else {
+        let Some(encryption) = self.parts.data_keys.sealed_again(bucket.id, (from, to), attributes, encryption).await?
+        else {
             return Ok(None);
         };
         Ok(Some(Attributes { encryption: Some(Box::new(encryption)), ..attributes.clone() }))

@@ -77,7 +77,7 @@ impl Objects {
         condition: Condition,
     ) -> Result<Staged, ObjectError> {
         let info = &row.info;
-        let data_key = self.parts.data_keys.data_key(from, &info.key, &info.attributes, None)?;
+        let data_key = self.parts.data_keys.data_key(from, &info.key, &info.attributes, None).await?;
         let encryption = match info.attributes.encryption.as_deref().map(|encryption| encryption.method.clone()) {
             // SSE-C does not get here: `data_key` has failed without the customer's key.
             None | Some(EncryptionMethod::Customer) => RequestedEncryption::BucketDefault,

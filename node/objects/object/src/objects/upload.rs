@@ -153,7 +153,8 @@ impl Objects {
         let initiated = self.rows.wall().max(self.last_change(bucket.id, &key).await?);
         let upload = new_upload_id(self.rows.datacenter(), initiated);
         let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;
-        let encryption = self.parts.data_keys.new_encryption(&bucket, &key, &requested)?.map(|new| new.encryption);
+        let encryption =
+            self.parts.data_keys.new_encryption(&bucket, &key, &requested).await?.map(|new| new.encryption);
         attributes.encryption.clone_from(&encryption);
         self.buckets.check_class(&attributes).await?;
         self.buckets.storage(&bucket, &mut attributes).await?;
@@ -198,7 +199,7 @@ impl Objects {
         check_part_number(number)?;
         let bucket = self.bucket_for_write(&bucket).await?;
         let row = self.upload_row(bucket.id, &key, upload).await?;
-        let new = self.encryption_of_upload(bucket.id, &row, customer)?;
+        let new = self.encryption_of_upload(bucket.id, &row, customer).await?;
         if is_sent && finish.is_none() {
             check_claimed(row.checksum)?;
         }
@@ -398,7 +399,7 @@ impl Objects {
     }
 
     /// The encryption of an upload's parts. With SSE-C, the client must send the same key with every part.
-    fn encryption_of_upload(
+    async fn encryption_of_upload(
         &self,
         bucket: BucketId,
         row: &UploadRow,
@@ -421,14 +422,14 @@ impl Objects {
             }
             _ => {}
         }
-        let key = self.parts.data_keys.data_key(bucket, &row.key, &row.attributes, customer).map_err(|error| {
-            match error {
+        let key = self.parts.data_keys.data_key(bucket, &row.key, &row.attributes, customer).await.map_err(
+            |error| match error {
                 ObjectError::Refused { code: "AccessDenied", .. } => invalid_request(
                     "The provided encryption parameters did not match the ones used originally to encrypt the object.",
                 ),
                 error => error,
-            }
-        })?;
+            },
+        )?;
         Ok(encryption.zip(key).map(|(encryption, key)| NewEncryption { encryption, key }))
     }
 

@@ -25,6 +25,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// At this level or higher, every datacenter understands derived changes (`derived-follows-read`) and guarded retries.
 pub const DERIVED_LEVEL: FeatureLevel = FeatureLevel(3);
+/// From this level on, log entries may name their requests.
+const REQUESTERS_LEVEL: FeatureLevel = FeatureLevel(7);
 
 /// The result of a proposal.
 pub struct Proposed {
@@ -61,6 +63,10 @@ impl Rows {
                 refused => return Proposed { outcome: refused.map(|_| Outcome::Locked), certain: true },
             }
         }
+        let operation = match self.trace.requester().filter(|_| self.node.others.feature_level() >= REQUESTERS_LEVEL) {
+            Some(requester) => Operation::Requested { requester, operation: Box::new(operation) },
+            None => operation,
+        };
         let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
         let operation = match span.trace_context() {

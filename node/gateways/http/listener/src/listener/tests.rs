@@ -42,7 +42,8 @@ impl Server {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, counts) = (socket.local_addr().unwrap(), Arc::new(ListenerCounts::default()));
         let refusal = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
-        let listener = Listener { name: "test", limits, tls, refusal, counts: Arc::clone(&counts), access: None };
+        let listener =
+            Listener { name: "test", limits, tls, refusal, counts: Arc::clone(&counts), access: None, proxies: None };
         let (stop, stopped) = oneshot::channel();
         let handler = |request: Request<RequestBody>, peer: Peer| async move {
             let tls = peer.tls.map_or("none", TlsVersion::name);

@@ -146,7 +146,7 @@ mod tests {
 
     fn form(fields: &[(&str, &str)]) -> Form {
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Form { fields, file_name: String::new(), file: stream::empty().boxed() }
+        Form { fields, file_name: String::new(), has_file_name: false, file: stream::empty().boxed() }
     }
 
     const TAGS: &str = "<Tagging><TagSet><Tag><Key>a b</Key><Value>1+2</Value></Tag></TagSet></Tagging>";

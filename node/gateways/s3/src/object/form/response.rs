@@ -58,6 +58,9 @@ pub(super) fn form_response(
         headers.insert("x-amz-version-id", HeaderValue::try_from(version).map_err(odd)?);
     }
     add_headers(headers, texts(&stored.outcome.checksums, 0));
+    if let Some(kind) = crate::protocol::checksums::type_name(&stored.outcome.checksums) {
+        headers.insert("x-amz-checksum-type", HeaderValue::from_static(kind));
+    }
     if body.is_some() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     }

@@ -6,6 +6,7 @@
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-authentication-HTTPPOST.html>; for Version 2
 //! <https://docs.aws.amazon.com/AmazonS3/latest/userguide/HTTPPOSTExamples.html>
 
+use crate::protocol::error_details::with_details;
 use meridian_sigv4::{ALGORITHM, Scope, verify_policy, verify_policy_v2};
 use meridian_upload_bodies::field_of;
 use s3s::{S3Error, S3ErrorCode, S3Result};
@@ -51,6 +52,9 @@ pub(super) async fn signer<'f>(
     if FIELDS.iter().all(|name| field(name).is_none()) {
         return Ok(None);
     }
+    if FIELDS[1..].iter().all(|name| field(name).is_none()) {
+        return Err(crate::protocol::errors::access_denied()); // a policy that nothing signs
+    }
     let [policy, signature, credential, algorithm, date] = FIELDS.map(|name| field(name).ok_or_else(|| missing(name)));
     let (policy, signature, credential) = (policy?, signature?, parse(credential?)?);
     if algorithm? != ALGORITHM {
@@ -74,7 +78,10 @@ async fn known<'f>(
     credentials: &dyn CredentialsProvider,
 ) -> S3Result<Option<(&'f str, Principal)>> {
     if !holds {
-        return Err(S3Error::new(S3ErrorCode::SignatureDoesNotMatch));
+        let signature = field_of(fields, "x-amz-signature").or(field_of(fields, "signature")).unwrap_or_default();
+        let policy = field_of(fields, "policy").unwrap_or_default();
+        let details = [("AWSAccessKeyId", access_key), ("StringToSign", policy), ("SignatureProvided", signature)];
+        return Err(with_details(S3Error::new(S3ErrorCode::SignatureDoesNotMatch), details));
     }
     let token = field_of(fields, TOKEN_HEADER).filter(|token| !token.is_empty());
     let principal = holder.principal(credentials, access_key, token).await?;

@@ -80,7 +80,7 @@ fn concurrent_creates_merge_into_one_bucket_and_record_lost_settings() {
             .map(|conflict| match conflict {
                 ConflictRow::Bucket { winner, lost, .. } => (conflict.loser(), *winner, lost.owner.clone()),
                 ConflictRow::Setting { winner, setting, .. } => (conflict.loser(), *winner, setting.to_string()),
-                ConflictRow::Object { .. } => panic!("{conflict:?}"),
+                ConflictRow::Object { .. } | ConflictRow::Late { .. } => panic!("{conflict:?}"),
             })
             .collect();
         let expected = [(stamp(1, 1), stamp(1, 2), "versioning"), (stamp(1, 2), stamp(1, 1), "bob")];

@@ -152,7 +152,7 @@ fn logs_can_be_pulled_through_a_relay() {
 
 fn entry(stamp: Stamp, mutation: Bytes) -> Bytes {
     let (incarnation, sequence, cursors) = (Incarnation(0), Sequence(1), CursorVector::new());
-    LogEntry { stamp, incarnation, sequence, cursors, mutation, trace: None }.encode().into()
+    LogEntry { stamp, incarnation, sequence, cursors, mutation, trace: None, requester: None }.encode().into()
 }
 
 #[test]

@@ -124,6 +124,8 @@ impl Stack {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let config = ObjectsConfig {
+            transit: None,
+            sign_on: Default::default(),
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),
             datacenter: here(),
             partitions: PARTITIONS,
@@ -134,6 +136,7 @@ impl Stack {
             read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),
             webhooks: Default::default(),
+            account: "admin".to_owned(),
         };
         let elsewhere = Arc::new(Elsewhere::default());
 
@@ -271,6 +274,7 @@ impl RemoteBuckets for Elsewhere {
         bucket: BucketId,
         _: WriteFreezeAttempt,
         step: WriteFreezeStep,
+        _: Option<meridian_types::DatacenterId>,
     ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
         self.write_freezes.lock().push((bucket, step == WriteFreezeStep::Raise));
         self.reachable()?;

@@ -1,0 +1,129 @@
+//! Records the requests of the admin interface in the audit trail.
+//!
+//! Invariant: only the listed fields of a body are recorded, so that a new field with a secret is not.
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use axum::http::request::Parts;
+use meridian_events::{AuditEntry, AuditError, AuditRecord};
+use meridian_http_api::Caller;
+use meridian_http_listener::Peer;
+use meridian_object::Identity;
+use meridian_sigv4::{Claim, PayloadHash};
+use serde_json::Value;
+
+use super::AdminState;
+
+const FIELDS: [&str; 45] = [
+    "access_key",
+    "account",
+    "action",
+    "active",
+    "admin",
+    "admin_group",
+    "also_lost",
+    "bucket",
+    "buckets",
+    "bytes",
+    "cancel",
+    "change",
+    "class",
+    "client_ids",
+    "compression",
+    "datacenter",
+    "datacenters",
+    "disk_type",
+    "draining",
+    "dry_run",
+    "force",
+    "groups_claim",
+    "home",
+    "id",
+    "is_closed",
+    "key",
+    "kind",
+    "layouts",
+    "lost",
+    "max_loss_ms",
+    "name",
+    "node",
+    "objects",
+    "owner",
+    "path",
+    "paused",
+    "policy_claim",
+    "removal",
+    "replication",
+    "step",
+    "url",
+    "version",
+    "volume",
+    "webhook",
+    "when_unreachable",
+];
+/// These are posted, but change nothing.
+const QUESTIONS: [&str; 4] = ["access", "replication/wait", "datacenters/lost-writes", "drill/writes"];
+
+/// The settings of a provider are nested.
+fn field<'b>(body: &'b Value, name: &str) -> &'b Value {
+    let places = [body, &body["settings"], &body["settings"]["mapping"]];
+    places.into_iter().find_map(|place| place.get(name)).unwrap_or(&Value::Null)
+}
+
+/// `None` if there is no audit trail, or if the request only reads.
+///
+/// # Errors
+/// The request must then be refused.
+pub(super) async fn begin(
+    state: &AdminState,
+    (parts, body): (&Parts, &[u8]),
+    access_key: &str,
+    (session, is_admin): (Option<Arc<Identity>>, bool),
+) -> Result<Option<AuditEntry>, AuditError> {
+    let path = parts.uri.path().trim_start_matches("/admin/v1/");
+    let reads = matches!(parts.method, Method::GET | Method::HEAD) || QUESTIONS.contains(&path);
+    let Some(audit) = state.audit.as_ref().filter(|_| !reads) else { return Ok(None) };
+    let (body, accounts) = (serde_json::from_slice::<Value>(body).unwrap_or_default(), state.objects.accounts());
+    let text = |value: &Value| match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Array(list) if !list.iter().any(Value::is_object) => Some(value.to_string()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        _ => None,
+    };
+    // The keys of the built-in administrator have no row.
+    let identity = match accounts.last_known_key_holder(access_key) {
+        _ if session.is_some() => session,
+        Ok(holder) => Some(holder.map_or_else(|| accounts.administrator().clone(), |holder| holder.identity)),
+        Err(_) => None,
+    };
+    let record = AuditRecord {
+        unix_ms: state.view.now_unix_ms(),
+        request_id: parts.extensions.get::<Caller>().map(|caller| caller.request_id().to_owned()).unwrap_or_default(),
+        principal: identity.as_ref().map(|identity| identity.arn()),
+        user: identity.map(|identity| identity.audited_name().to_owned()),
+        access_key: Some(access_key.to_owned()),
+        address: parts.extensions.get::<Peer>().map(|peer| peer.address.ip().to_canonical()),
+        service: "admin",
+        action: parts.method.to_string(),
+        resource: path.to_owned(),
+        details: FIELDS.iter().filter_map(|name| Some(((*name).to_owned(), text(field(&body, name))?))).collect(),
+    };
+    audit.begin(record, is_admin).await.map(Some)
+}
+
+/// Records a refused request, if a user has signed it who is no administrator.
+pub(super) async fn refused(state: &AdminState, parts: &Parts, body: &[u8]) -> Option<()> {
+    state.audit.as_ref()?;
+    let (claim, accounts) = (Claim::parse(parts).ok()?, state.objects.accounts());
+    let (identity, secret) = match parts.headers.get("x-amz-security-token") {
+        None => accounts.last_known_key_holder(claim.access_key()).ok()?.map(|it| (it.identity, it.secret_key))?,
+        Some(token) => {
+            let holder = accounts.session_holder(claim.access_key(), token.to_str().ok()?).await.ok()?;
+            (holder.identity, holder.secret_key)
+        }
+    };
+    state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms()).ok()?;
+    begin(state, (parts, body), claim.access_key(), (Some(identity), false)).await.ok()??.finish(403).await;
+    Some(())
+}

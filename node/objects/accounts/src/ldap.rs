@@ -1,0 +1,169 @@
+//! The client of an LDAP directory: checks passwords, and looks up the groups of users.
+//!
+//! Invariants: an empty password is never sent, because a server would accept it as an anonymous bind (RFC 4513,
+//! 5.1.2). What the directory has said about a user counts for at most `LdapConfig::refresh`. A wrong name and a wrong
+//! password get the same error.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderValue;
+use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+use crate::identity::SignOnError;
+
+/// For all steps of a look-up at one server.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// Concurrent checks of passwords. Anonymous clients can cause them, so look-ups for sessions do not count.
+const LOGINS_MAX: usize = 32;
+/// When the cache has this many users, it is emptied.
+const USERS_MAX: usize = 4096;
+const LOGIN_LENGTH_MAX: usize = 256;
+/// After a failed look-up, the requests of that user fail at once for this long.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// The result codes of a bind that concern the server: busy, unavailable.
+const SERVER_FAULTS: [u32; 2] = [51, 52];
+
+/// The checked `[ldap]` section of `node.toml`; see docs/reference/configuration.md.
+#[derive(Debug, Clone)]
+pub struct LdapConfig {
+    pub urls: Vec<String>,
+    pub start_tls: bool,
+    pub tls: Arc<ClientConfig>,
+    pub bind_dn: String,
+    /// It is marked as sensitive.
+    pub bind_password: HeaderValue,
+    pub user_base: String,
+    /// Contains `{username}`.
+    pub user_filter: String,
+    pub name_attribute: String,
+    pub group_base: String,
+    /// Contains `{dn}` or `{username}`.
+    pub group_filter: String,
+    pub admin_group: Option<String>,
+    /// The id of the account that the users belong to. `None`: that of the administrator.
+    pub account: Option<String>,
+    pub refresh: Duration,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Person {
+    pub dn: String,
+    /// As the directory spells it. Directories ignore case and some spaces in what the user types.
+    pub name: String,
+    pub groups: Vec<String>,
+}
+
+/// The last look-up of a user, with the time until which it counts.
+type Known = tokio::sync::Mutex<Option<(Instant, Result<Option<Person>, String>)>>;
+
+pub(crate) struct Directory {
+    pub config: LdapConfig,
+    logins: Semaphore,
+    known: Mutex<BTreeMap<String, Arc<Known>>>,
+}
+
+impl Directory {
+    pub fn new(config: LdapConfig) -> Self {
+        Self { config, logins: Semaphore::new(LOGINS_MAX), known: Mutex::default() }
+    }
+
+    pub async fn sign_in(&self, login: &str, password: &str) -> Result<Person, SignOnError> {
+        let wrong = || SignOnError::Invalid("the user name or the password is wrong".to_owned());
+        if password.is_empty() || password.contains('\0') || login.is_empty() || login.len() > LOGIN_LENGTH_MAX {
+            return Err(wrong());
+        }
+        let busy = |_| SignOnError::Unreachable("too many users are signing in; try again".to_owned());
+        let (_slot, asked) = (self.logins.try_acquire().map_err(busy)?, Instant::now());
+        let person = self.look_up(login, Some(password)).await.map_err(SignOnError::Unreachable)?.ok_or_else(wrong)?;
+        *self.entry(login).lock().await = Some((asked + self.config.refresh, Ok(Some(person.clone()))));
+        Ok(person)
+    }
+
+    /// `None` if the directory no longer has the user. Concurrent calls for one user share a look-up.
+    pub async fn person(&self, login: &str) -> Result<Option<Person>, String> {
+        let (entry, began) = (self.entry(login), Instant::now());
+        let mut known = entry.lock().await;
+        if let Some((_, found)) = known.as_ref().filter(|(until, _)| began < *until) {
+            return found.clone();
+        }
+        let asked = Instant::now();
+        let found = self.look_up(login, None).await;
+        let until = if found.is_ok() { asked + self.config.refresh } else { Instant::now() + FAILURE_PAUSE };
+        *known = Some((until, found.clone()));
+        found
+    }
+
+    fn entry(&self, login: &str) -> Arc<Known> {
+        let mut known = self.known.lock();
+        if known.len() >= USERS_MAX {
+            known.clear();
+        }
+        Arc::clone(known.entry(login.to_owned()).or_default())
+    }
+
+    /// Tries the servers in order, until one responds.
+    async fn look_up(&self, login: &str, password: Option<&str>) -> Result<Option<Person>, String> {
+        for url in &self.config.urls {
+            let work = async {
+                let settings = LdapConnSettings::new().set_config(Arc::clone(&self.config.tls));
+                let settings = settings.set_starttls(self.config.start_tls && url.starts_with("ldap://"));
+                let (connection, ldap) = LdapConnAsync::with_settings(settings, url).await?;
+                // The connection ends when `search` drops its handle.
+                tokio::join!(self.search(ldap, login, password), connection.drive()).0
+            };
+            let reason = match timeout(DEADLINE, Box::pin(work)).await {
+                Ok(Ok(found)) => return Ok(found),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!("no response within {} s", DEADLINE.as_secs()),
+            };
+            tracing::warn!(url, reason, "the LDAP directory can't be used");
+        }
+        Err("the LDAP directory can't be used; the log of the node has the reason".to_owned())
+    }
+
+    async fn search(&self, mut ldap: Ldap, login: &str, password: Option<&str>) -> Result<Option<Person>, LdapError> {
+        let LdapConfig { user_base, user_filter, name_attribute, group_base, group_filter, .. } = &self.config;
+        let own_password = String::from_utf8_lossy(self.config.bind_password.as_bytes());
+        ldap.simple_bind(&self.config.bind_dn, &own_password).await?.success()?;
+        let users = ldap.search(user_base, Scope::Subtree, &filled(user_filter, login, ""), [name_attribute]).await?;
+        let Ok([user]) = <[_; 1]>::try_from(users.success()?.0) else { return Ok(None) };
+        let user = SearchEntry::construct(user);
+        let Some(name) = values(&user, name_attribute).min().cloned() else { return Ok(None) };
+        let groups = ldap.search(group_base, Scope::Subtree, &filled(group_filter, &name, &user.dn), ["cn"]).await?;
+        let groups: Vec<SearchEntry> = groups.success()?.0.into_iter().map(SearchEntry::construct).collect();
+        let groups = groups.iter().flat_map(|group| values(group, "cn")).cloned().collect();
+        if let Some(password) = password {
+            let bound = ldap.simple_bind(&user.dn, password).await?;
+            if bound.rc != 0 && !SERVER_FAULTS.contains(&bound.rc) {
+                return Ok(None);
+            }
+            bound.success()?;
+        }
+        Ok(Some(Person { dn: user.dn, name, groups }))
+    }
+}
+
+fn values<'e>(entry: &'e SearchEntry, attribute: &'e str) -> impl Iterator<Item = &'e String> {
+    entry.attrs.iter().filter(move |(name, _)| name.eq_ignore_ascii_case(attribute)).flat_map(|(_, values)| values)
+}
+
+/// Replaces the placeholders of a filter, but none that the inserted values contain.
+fn filled(filter: &str, username: &str, dn: &str) -> String {
+    let parts: Vec<String> = filter.split("{username}").map(|part| part.replace("{dn}", &ldap_escape(dn))).collect();
+    parts.join(&ldap_escape(username))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn values_can_not_change_a_filter() {
+        let filter = super::filled("(|(uid={username})(member={dn}))", "*)({dn}", "cn={username}\\,");
+        assert_eq!(filter, "(|(uid=\\2a\\29\\28{dn})(member=cn={username}\\5c,))");
+    }
+}

@@ -1,0 +1,287 @@
+//! The client of OpenID Connect providers: discovery, signing keys, the verification of tokens, and the exchange of an
+//! authorization code.
+//!
+//! Invariants: a token is verified only with a public key that its registered issuer has published. Nothing in a token
+//! makes the node contact another address. Bad tokens cause at most one fetch of the keys in `REFETCH_PAUSE`.
+//!
+//! Source: <https://openid.net/specs/openid-connect-core-1_0.html>, section 3.1.3.7; RFC 7636
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use http::header::CONTENT_TYPE;
+use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
+use jsonwebtoken::{DecodingKey, Validation};
+use meridian_authorities::{Authorities, with_thumbprints};
+use meridian_s3_client::HttpClient;
+use parking_lot::Mutex;
+use rustls::RootCertStore;
+use serde_json::Value;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
+
+use crate::identity::SignOnError;
+use crate::providers::{ProviderSettings, is_protected};
+
+const DEADLINE: Duration = Duration::from_secs(5);
+/// The keys are fetched again after this time, so that a withdrawn key stops working.
+const KEYS_FRESH: Duration = Duration::from_secs(300);
+/// While the provider is unreachable, its keys are used up to this age.
+const KEYS_AGE_MAX: Duration = Duration::from_secs(3600);
+const REFETCH_PAUSE: Duration = Duration::from_secs(5);
+const KEYS_MAX: usize = 100;
+/// When this many providers are cached, the cache is emptied.
+const ISSUERS_MAX: usize = 256;
+/// Concurrent exchanges of codes. Anonymous clients can cause them.
+const EXCHANGES_MAX: usize = 32;
+/// The allowed difference between the clocks of the provider and the node, for the start of a token's validity.
+const LEEWAY_S: u64 = 60;
+/// In bytes, as in AWS STS.
+const TOKEN_LENGTH_MAX: usize = 20_000;
+
+/// A token whose signature, issuer, audience and times are verified.
+#[derive(Debug, Clone)]
+pub struct WebToken {
+    pub subject: String,
+    /// The client id that the token is for.
+    pub audience: String,
+    pub claims: Value,
+}
+
+impl WebToken {
+    /// The strings of a claim. A name with dots may also lead into nested objects.
+    pub fn texts(&self, claim: &str) -> Vec<&str> {
+        let nested = || claim.split('.').try_fold(&self.claims, |value, name| value.get(name));
+        self.claims.get(claim).or_else(nested).map(texts).unwrap_or_default()
+    }
+}
+
+fn texts(value: &Value) -> Vec<&str> {
+    match value {
+        Value::Array(values) => values.iter().filter_map(Value::as_str).collect(),
+        value => value.as_str().into_iter().collect(),
+    }
+}
+
+/// What a browser has received from a provider, and what it had sent there.
+pub struct AuthorizationCode<'a> {
+    pub code: &'a str,
+    pub verifier: &'a str,
+    pub redirect_uri: &'a str,
+    pub nonce: &'a str,
+}
+
+/// The unverified claims of a token, to find its provider.
+pub(crate) fn peek(token: &str) -> Result<Value, SignOnError> {
+    let claims = (token.len() <= TOKEN_LENGTH_MAX).then(|| jsonwebtoken::dangerous::insecure_decode_claims(token).ok());
+    claims.flatten().ok_or_else(|| invalid("it is no JSON Web Token"))
+}
+
+/// The first client of the provider that the claims name as their audience.
+pub(crate) fn audience<'s>(settings: &'s ProviderSettings, claims: &Value) -> Option<&'s String> {
+    let is_issuer = claims["iss"].as_str().is_some_and(|issuer| settings.is_issuer(issuer));
+    settings.client_ids.iter().find(|id| is_issuer && texts(&claims["aud"]).contains(&id.as_str()))
+}
+
+pub(crate) fn invalid(reason: &str) -> SignOnError {
+    SignOnError::Invalid(format!("the token is not accepted: {reason}"))
+}
+
+/// What a provider has published.
+struct Published {
+    discovery: Value,
+    keys: Vec<Jwk>,
+    fetched: Instant,
+}
+
+struct Issuer {
+    client: HttpClient,
+    published: Mutex<Option<Arc<Published>>>,
+    /// Locked during a fetch. Has the end and the error of the last one.
+    last_fetch: tokio::sync::Mutex<Option<(Instant, String)>>,
+}
+
+pub(crate) struct Issuers {
+    roots: OnceCell<RootCertStore>,
+    /// By the URL, followed by the thumbprints.
+    known: Mutex<BTreeMap<Vec<String>, Arc<Issuer>>>,
+    exchanges: Semaphore,
+}
+
+impl Issuers {
+    pub fn new(roots: Option<RootCertStore>) -> Self {
+        Self { roots: OnceCell::new_with(roots), known: Mutex::default(), exchanges: Semaphore::new(EXCHANGES_MAX) }
+    }
+
+    pub async fn verify(
+        &self,
+        settings: &ProviderSettings,
+        token: &str,
+        now_unix_ms: u64,
+    ) -> Result<WebToken, SignOnError> {
+        let header = jsonwebtoken::decode_header(token).map_err(|_| invalid("its header is not understood"))?;
+        if header.crit.is_some() {
+            return Err(invalid("it has critical extensions"));
+        }
+        let mut validation = Validation::new(header.alg);
+        // The library would use the system's clock. `checked` covers these claims.
+        (validation.validate_exp, validation.validate_aud) = (false, false);
+        let verified = |published: &Published| {
+            let keys = published.keys.iter().filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
+            let mut keys = keys.filter_map(|key| DecodingKey::from_jwk(key).ok());
+            keys.find_map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation).ok())
+        };
+        let issuer = self.issuer(settings).await;
+        let found = match verified(&*issuer.published(settings, KEYS_FRESH).await?) {
+            None => verified(&*issuer.published(settings, REFETCH_PAUSE).await?), // the keys may be new
+            found => found,
+        };
+        checked(
+            settings,
+            found.ok_or_else(|| invalid("no key of the provider has signed it"))?.claims,
+            now_unix_ms / 1000,
+        )
+    }
+
+    /// An address from the provider's discovery document.
+    pub async fn endpoint(&self, settings: &ProviderSettings, name: &str) -> Result<String, SignOnError> {
+        let published = self.issuer(settings).await.published(settings, KEYS_FRESH).await?;
+        endpoint(&published.discovery, name).map_err(|reason| unreachable(settings, &reason))
+    }
+
+    /// Returns the ID token, which is not verified yet.
+    pub async fn exchange(
+        &self,
+        settings: &ProviderSettings,
+        client_id: &str,
+        code: &AuthorizationCode<'_>,
+    ) -> Result<String, SignOnError> {
+        let _slot = self.exchanges.try_acquire().map_err(|_| unreachable(settings, "too many users are signing in"))?;
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([("grant_type", "authorization_code"), ("client_id", client_id), ("code", code.code)])
+            .extend_pairs([("code_verifier", code.verifier), ("redirect_uri", code.redirect_uri)])
+            .finish();
+        let request = Request::post(self.endpoint(settings, "token_endpoint").await?);
+        let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(Bytes::from(form));
+        let reply = self.issuer(settings).await.json(request).await.map_err(|reason| unreachable(settings, &reason))?;
+        let refusal = || format!("the provider has refused the code: {}", reply["error"]);
+        reply["id_token"].as_str().map(str::to_owned).ok_or_else(|| SignOnError::Invalid(refusal()))
+    }
+
+    async fn issuer(&self, settings: &ProviderSettings) -> Arc<Issuer> {
+        let system = async || meridian_env::spawn_blocking(|| Authorities::System.load().ok()).await.ok().flatten();
+        let roots = self.roots.get_or_init(async || system().await.unwrap_or_else(RootCertStore::empty)).await;
+        let mut known = self.known.lock();
+        if known.len() >= ISSUERS_MAX {
+            known.clear();
+        }
+        let place = std::iter::once(&settings.url).chain(&settings.thumbprints).cloned().collect();
+        Arc::clone(known.entry(place).or_insert_with(|| {
+            let client = HttpClient::new(with_thumbprints(roots.clone(), &settings.thumbprints), None);
+            Arc::new(Issuer { client, published: Mutex::default(), last_fetch: Default::default() })
+        }))
+    }
+}
+
+impl Issuer {
+    /// Fetches the documents if they are older than `age_max`.
+    async fn published(&self, settings: &ProviderSettings, age_max: Duration) -> Result<Arc<Published>, SignOnError> {
+        let within = |age| self.published.lock().clone().filter(|it| it.fetched.elapsed() < age);
+        if let Some(published) = within(age_max) {
+            return Ok(published);
+        }
+        let mut last = self.last_fetch.lock().await;
+        if last.as_ref().is_none_or(|(ended, _)| ended.elapsed() >= REFETCH_PAUSE) {
+            let fetched =
+                self.fetch(settings).await.map(|published| *self.published.lock() = Some(Arc::new(published)));
+            *last = Some((Instant::now(), fetched.err().unwrap_or_default()));
+        }
+        within(KEYS_AGE_MAX).ok_or_else(|| unreachable(settings, last.as_ref().map_or("", |(_, reason)| reason)))
+    }
+
+    async fn fetch(&self, settings: &ProviderSettings) -> Result<Published, String> {
+        let url = format!("{}/.well-known/openid-configuration", settings.url.trim_end_matches('/'));
+        let discovery = self.json(Request::get(url).body(Bytes::new())).await?;
+        if !discovery["issuer"].as_str().is_some_and(|issuer| settings.is_issuer(issuer)) {
+            return Err("its discovery document is missing, or names another issuer".to_owned());
+        }
+        let set = self.json(Request::get(endpoint(&discovery, "jwks_uri")?).body(Bytes::new())).await?;
+        let keys = set["keys"].as_array().ok_or("it has published no keys")?.iter().take(KEYS_MAX);
+        let keys = keys.filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
+        // With a published symmetric key, everyone could sign.
+        let keys = keys.filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
+        let keys = keys.filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption)).collect();
+        Ok(Published { discovery, keys, fetched: Instant::now() })
+    }
+
+    async fn json(&self, request: http::Result<Request<Bytes>>) -> Result<Value, String> {
+        let response = self.client.call(request.map_err(|error| error.to_string())?, DEADLINE).await;
+        let response = response.map_err(|error| error.to_string())?;
+        serde_json::from_slice(response.body())
+            .map_err(|_| format!("it has responded {} without JSON", response.status()))
+    }
+}
+
+fn endpoint(discovery: &Value, name: &str) -> Result<String, String> {
+    let url = discovery[name].as_str().filter(|url| is_protected(url));
+    url.map(str::to_owned).ok_or_else(|| format!("it names no {name} with https"))
+}
+
+fn unreachable(settings: &ProviderSettings, reason: &str) -> SignOnError {
+    SignOnError::Unreachable(format!("the identity provider {} can't be used: {reason}", settings.url))
+}
+
+/// Checks the claims of a token whose signature is verified.
+fn checked(settings: &ProviderSettings, claims: Value, now_s: u64) -> Result<WebToken, SignOnError> {
+    let audience = audience(settings, &claims).ok_or_else(|| invalid("it is for another client"))?.clone();
+    let subject = claims["sub"].as_str().filter(|it| (1..=255).contains(&it.len()));
+    let subject = subject.ok_or_else(|| invalid("it has no subject of at most 255 bytes"))?.to_owned();
+    if claims["exp"].as_f64().ok_or_else(|| invalid("it never expires"))? <= now_s as f64 {
+        return Err(SignOnError::Expired);
+    }
+    if claims.get("nbf").is_some_and(|start| start.as_f64().is_none_or(|start| start > (now_s + LEEWAY_S) as f64)) {
+        return Err(invalid("it is not valid yet"));
+    }
+    if claims.get("events").is_some() {
+        return Err(invalid("it reports an event, such as a logout"));
+    }
+    Ok(WebToken { subject, audience, claims })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_claim_that_limits_a_token_is_checked() {
+        let settings =
+            ProviderSettings { url: "https://a/".into(), client_ids: vec!["c".into()], ..Default::default() };
+        let good =
+            json!({ "iss": "https://a", "aud": ["x", "c"], "sub": "s", "exp": 1001, "r": { "roles": ["g", 1] } });
+        let token = checked(&settings, good.clone(), 1000).unwrap();
+        assert_eq!((token.audience.as_str(), token.texts("r.roles")), ("c", vec!["g"]));
+        let wrong = json!([
+            ["iss", "https://a/b"],
+            ["iss", null],
+            ["aud", "x"],
+            ["aud", null],
+            ["sub", ""],
+            ["exp", 1000],
+            ["exp", "2000"],
+            ["exp", null],
+            ["nbf", 1061],
+            ["nbf", "0"],
+            ["events", {}],
+        ]);
+        for change in wrong.as_array().unwrap() {
+            let mut claims = good.clone();
+            claims[change[0].as_str().unwrap()] = change[1].clone();
+            assert!(checked(&settings, claims, 1000).is_err(), "{change}");
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! Single sign-on: registers OIDC providers, and turns tokens and passwords into the identities of sessions
+//! (docs/design/security.md).
+//!
+//! A user from outside has no row. It belongs to an account, and has the policies of the groups that it is in.
+//!
+//! Invariants: a name from outside matches only groups and managed policies, with the same case, and never a user. A
+//! session ends with its provider, its client id and its account.
+
+use std::collections::BTreeMap;
+
+use meridian_boxed::boxed;
+use meridian_index::query::Group;
+use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
+use meridian_rows::ObjectError;
+use meridian_types::FeatureLevel;
+
+use crate::accounts::Accounts;
+use crate::identity::{CONDITION_TAG, Identity, Members, SignOnError, documents_of, policy_arn};
+use crate::managed_policies::{MANAGED_ARN, managed_policy};
+use crate::member::NewMember;
+use crate::oidc::{self, AuthorizationCode, WebToken};
+use crate::providers::{ClaimMapping, Provider, ProviderSettings};
+use crate::session::SessionOf;
+
+const PROVIDERS_LEVEL: FeatureLevel = FeatureLevel(7);
+/// For each account, as in IAM.
+const PROVIDERS_MAX: usize = 100;
+/// The names of groups and policies are stored in the token of a session. This is their total length, in bytes.
+const NAMES_LENGTH_MAX: usize = 1024;
+const NAME_LENGTH_MAX: usize = 255;
+/// Takes the place of a provider's id for the users of the directory.
+const DIRECTORY_ID: &str = "AIDPLDAP";
+
+/// A user from outside who may get a session.
+#[derive(Debug, Clone)]
+pub struct SignedOn {
+    pub of: SessionOf,
+    pub tags: BTreeMap<String, String>,
+}
+
+impl Accounts {
+    /// The providers of all accounts.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn providers(&self) -> Result<Vec<Provider>, ObjectError> {
+        Ok(self.current_members().await?.rows.iter().filter_map(Provider::of).collect())
+    }
+
+    /// Registers a provider for an account. With `replaces`, an existing one with this URL gets the new settings.
+    ///
+    /// # Errors
+    /// `InvalidArgument`; `UserRefused` if it exists or there are too many; `Unavailable`, also below feature level 7.
+    #[boxed]
+    pub async fn put_provider(
+        &self,
+        account: &str,
+        settings: ProviderSettings,
+        tags: Option<BTreeMap<String, String>>,
+        replaces: bool,
+    ) -> Result<(), ObjectError> {
+        let wrong =
+            |(argument, reason): (_, &str)| ObjectError::InvalidArgument { argument, reason: reason.to_owned() };
+        settings.check(account == self.administrator().id).map_err(wrong)?;
+        let (mut own, name) = (self.providers().await?, settings.name().to_owned());
+        own.retain(|it| it.row.account() == account);
+        let refused = |refusal| Err(ObjectError::UserRefused { name: name.clone(), refusal });
+        let document = Some(serde_json::to_string(&settings).expect("settings are JSON"));
+        // Two datacenters may each have made a row for this URL.
+        let same: Vec<&Provider> = own.iter().filter(|it| it.settings.is_issuer(&settings.url)).collect();
+        if same.is_empty() {
+            if own.len() >= PROVIDERS_MAX {
+                return refused(UserRefusal::TooMany);
+            }
+            self.rows.require_level(PROVIDERS_LEVEL, "know identity providers").await?;
+            let (path, tags) = ("/".to_owned(), tags.unwrap_or_default());
+            let profile = Profile { display_name: name, path, document, tags, ..Profile::default() };
+            let new = NewMember { account: account.to_owned(), kind: MemberKind::Provider, profile };
+            return self.create_member(new).await.map(drop);
+        }
+        if !replaces {
+            return refused(UserRefusal::Exists);
+        }
+        for Provider { row, .. } in same {
+            let tags = tags.clone().unwrap_or_else(|| row.profile.tags.clone());
+            let profile = Profile { document: document.clone(), tags, ..row.profile.clone() };
+            self.change_user(&row.name, UserChange::Profile(profile)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes a provider, which ends its sessions.
+    ///
+    /// # Errors
+    /// `UserRefused` if the account has no provider with this URL; `Unavailable`.
+    #[boxed]
+    pub async fn delete_provider(&self, account: &str, url: &str) -> Result<(), ObjectError> {
+        let mut same = self.providers().await?;
+        same.retain(|it| it.row.account() == account && it.settings.is_issuer(url));
+        if same.is_empty() {
+            return Err(ObjectError::UserRefused { name: url.to_owned(), refusal: UserRefusal::NotFound });
+        }
+        for provider in same {
+            self.change_user(&provider.row.name, UserChange::Delete).await?;
+        }
+        Ok(())
+    }
+
+    /// Verifies a token with a provider of `account`. Without an account, the provider must map claims.
+    ///
+    /// # Errors
+    /// `SignOnError`.
+    #[boxed]
+    pub async fn verify_token(&self, token: &str, account: Option<&str>) -> Result<(Provider, WebToken), SignOnError> {
+        let claims = oidc::peek(token)?;
+        let provider = self.providers().await?.into_iter().find(|it| {
+            let is_eligible = account.map_or(it.settings.mapping.is_some(), |account| it.row.account() == account);
+            is_eligible && oidc::audience(&it.settings, &claims).is_some()
+        });
+        let provider =
+            provider.ok_or_else(|| oidc::invalid("no provider is registered for its issuer and audience"))?;
+        let token = self.outside.oidc.verify(&provider.settings, token, self.rows.now_unix_ms()).await?;
+        Ok((provider, token))
+    }
+
+    /// The address of the provider's page for signing in. This also shows that the provider can be used.
+    ///
+    /// # Errors
+    /// `Unreachable`.
+    #[boxed]
+    pub async fn authorization_endpoint(&self, provider: &Provider) -> Result<String, SignOnError> {
+        self.outside.oidc.endpoint(&provider.settings, "authorization_endpoint").await
+    }
+
+    /// Completes the sign-in of the console at the provider with this id.
+    ///
+    /// # Errors
+    /// `SignOnError`.
+    #[boxed]
+    pub async fn redeem(&self, id: &str, code: &AuthorizationCode<'_>) -> Result<(Provider, WebToken), SignOnError> {
+        let found = self.providers().await?.into_iter().find(|it| it.row.name == id);
+        let found = found.and_then(|it| Some((it.settings.mapping.as_ref()?.console_client.clone()?, it)));
+        let (client, provider) = found.ok_or_else(|| SignOnError::Invalid("there is no such provider".to_owned()))?;
+        let token = self.outside.oidc.exchange(&provider.settings, &client, code).await?;
+        let settings = ProviderSettings { client_ids: vec![client], ..provider.settings.clone() };
+        let token = self.outside.oidc.verify(&settings, &token, self.rows.now_unix_ms()).await?;
+        if token.claims["nonce"] != code.nonce {
+            return Err(oidc::invalid("it belongs to another sign-in"));
+        }
+        Ok((provider, token))
+    }
+
+    /// Maps the claims of a verified token to groups and policies.
+    ///
+    /// # Errors
+    /// `Denied` if none of them exists, or if there are too many.
+    #[boxed]
+    pub async fn sign_on_with_claims(&self, provider: &Provider, token: &WebToken) -> Result<SignedOn, SignOnError> {
+        let (members, account) = (self.current_members().await?, provider.row.account());
+        let ClaimMapping { groups_claim, policy_claim, name_claim, admin_group, .. } =
+            provider.settings.mapping.clone().unwrap_or_default();
+        let named = |claim: &Option<String>| claim.as_deref().map(|claim| token.texts(claim)).unwrap_or_default();
+        let is_group =
+            |name: &&str| admin_group.as_deref() == Some(name) || !groups_named(&members, account, name).is_empty();
+        let groups: Vec<String> = named(&groups_claim).into_iter().filter(is_group).map(str::to_owned).collect();
+        // As in MinIO, one string may have several policies.
+        let policies = named(&policy_claim).into_iter().flat_map(|text| text.split(',')).map(str::trim);
+        let policies = policies.filter(|name| policy_named(&members, account, name).is_some());
+        let policies: Vec<String> = policies.map(str::to_owned).collect();
+        let denied = |reason: &str| Err(SignOnError::Denied(format!("the token of {} {reason}", token.subject)));
+        if groups.is_empty() && policies.is_empty() {
+            return denied("names no group and no policy that exists here");
+        }
+        if groups.iter().chain(&policies).map(|name| name.len() + 1).sum::<usize>() > NAMES_LENGTH_MAX {
+            return denied("names too many groups and policies");
+        }
+        let name = named(&name_claim).first().copied().filter(|name| (1..=NAME_LENGTH_MAX).contains(&name.len()));
+        let keys = [("sub", &*token.subject)].into_iter().chain(name_claim.as_deref().zip(name));
+        let tags = keys.map(|(claim, value)| (format!("{CONDITION_TAG}jwt:{claim}"), value.to_owned())).collect();
+        let (subject, audience) = (token.subject.clone(), token.audience.clone());
+        let (provider, name) = (provider.row.name.clone(), name.unwrap_or(&subject).to_owned());
+        Ok(SignedOn { of: SessionOf::Claims { provider, audience, subject, name, groups, policies }, tags })
+    }
+
+    pub fn has_directory(&self) -> bool {
+        self.outside.ldap.is_some()
+    }
+
+    /// Checks a password with the LDAP directory.
+    ///
+    /// # Errors
+    /// `SignOnError`. It is `Denied` for a user in no group that exists here.
+    #[boxed]
+    pub async fn sign_on_with_password(&self, login: &str, password: &str) -> Result<SignedOn, SignOnError> {
+        let missing = || SignOnError::Invalid("this node has no [ldap] section".to_owned());
+        let dn = self.outside.ldap.as_ref().ok_or_else(missing)?.sign_in(login, password).await?.dn;
+        if !self.directory_identity(login, &dn).await?.is_some_and(|it| it.admin || !it.policies.is_empty()) {
+            return Err(SignOnError::Denied(format!("{login} is in no group that has a policy here")));
+        }
+        Ok(SignedOn { of: SessionOf::Directory { login: login.to_owned(), dn }, tags: BTreeMap::new() })
+    }
+
+    pub(crate) fn trusted_provider(&self, members: &Members, id: &str, audience: &String) -> Option<Provider> {
+        let provider = Provider::of(members.rows.iter().find(|row| row.name == id)?)?;
+        (provider.settings.client_ids.contains(audience) && self.has_account(members, provider.row.account()))
+            .then_some(provider)
+    }
+
+    fn has_account(&self, members: &Members, id: &str) -> bool {
+        id == self.administrator().id || members.rows.iter().any(|row| row.profile.id == id && row.account() == id)
+    }
+
+    pub(crate) async fn claimed_identity(
+        &self,
+        (provider, audience): (&str, &String),
+        (subject, name): (&str, &str),
+        groups: &[String],
+        policies: &[String],
+    ) -> Result<Option<Identity>, ObjectError> {
+        let members = self.current_members().await?;
+        let Some(Provider { row, settings }) = self.trusted_provider(&members, provider, audience) else {
+            return Ok(None);
+        };
+        let Some(mapping) = settings.mapping else { return Ok(None) };
+        // A claim that is no longer mapped gives no rights.
+        let groups = if mapping.groups_claim.is_some() { groups } else { &[] };
+        let policies = if mapping.policy_claim.is_some() { policies } else { &[] };
+        let admin = mapping.admin_group.is_some_and(|group| groups.contains(&group));
+        let outsider =
+            Outsider { id: format!("{provider}:{subject}"), kind: "oidc", name, account: row.account(), admin };
+        Ok(Some(outsider.identity(&members, groups, policies)))
+    }
+
+    pub(crate) async fn directory_identity(&self, login: &str, dn: &str) -> Result<Option<Identity>, ObjectError> {
+        let Some(directory) = &self.outside.ldap else {
+            return Err(ObjectError::unavailable(
+                "the session is of an LDAP user, and this node has no [ldap] section",
+            ));
+        };
+        let person = Box::pin(directory.person(login)).await.map_err(ObjectError::unavailable)?;
+        let members = self.current_members().await?;
+        let account = directory.config.account.as_ref().unwrap_or(&self.administrator().id);
+        let Some(person) = person.filter(|it| it.dn == dn && self.has_account(&members, account)) else {
+            return Ok(None);
+        };
+        let admin = directory.config.admin_group.as_ref().is_some_and(|group| person.groups.contains(group));
+        let outsider =
+            Outsider { id: format!("{DIRECTORY_ID}:{dn}"), kind: "ldap", name: &person.name, account, admin };
+        let mut identity = outsider.identity(&members, &person.groups, &[]);
+        for (key, value) in [("username", person.name), ("user", person.dn)] {
+            identity.tags.insert(format!("{CONDITION_TAG}ldap:{key}"), value);
+        }
+        Ok(Some(identity))
+    }
+}
+
+struct Outsider<'a> {
+    id: String,
+    kind: &'static str,
+    name: &'a str,
+    account: &'a str,
+    admin: bool,
+}
+
+impl Outsider<'_> {
+    /// It is the session of a role whose name no real role can have, so no policy for a user or a role matches it.
+    fn identity(self, members: &Members, groups: &[String], policies: &[String]) -> Identity {
+        let groups: Vec<Group> = groups.iter().flat_map(|name| groups_named(members, self.account, name)).collect();
+        let attached = policies.iter().filter_map(|name| policy_named(members, self.account, name)).collect();
+        Identity {
+            name: format!("sso:{}", self.kind),
+            id: self.id,
+            display_name: self.name.to_owned(),
+            email: None,
+            tenant: None,
+            account: self.account.to_owned(),
+            admin: self.admin,
+            path: "/".to_owned(),
+            policies: documents_of(None, &groups, attached, &members.rows).into_iter().map(|(_, text)| text).collect(),
+            created_unix_ms: 0,
+            tags: BTreeMap::new(),
+            role_session: Some(self.name.to_owned()),
+        }
+    }
+}
+
+/// The group of `meridian group` with this name, and the IAM group of the account.
+fn groups_named(members: &Members, account: &str, name: &str) -> Vec<Group> {
+    let plain = members.groups.iter().filter(|group| group.name == name);
+    let plain = plain.map(|group| Group::Plain(name.to_owned(), Box::new(group.clone())));
+    let own = member_named(members, account, MemberKind::Group, name);
+    plain.chain(own.map(|row| Group::Member(Box::new(row.clone())))).collect()
+}
+
+/// The ARN of the account's managed policy with this name, or else of the built-in one.
+fn policy_named(members: &Members, account: &str, name: &str) -> Option<String> {
+    let built_in = || Some(format!("{MANAGED_ARN}{name}")).filter(|arn| managed_policy(arn).is_some());
+    member_named(members, account, MemberKind::Policy, name).map(policy_arn).or_else(built_in)
+}
+
+fn member_named<'m>(
+    members: &'m Members,
+    account: &str,
+    kind: MemberKind,
+    name: &str,
+) -> Option<&'m meridian_index::UserRow> {
+    let mut rows = members.rows.iter();
+    rows.find(|row| row.profile.kind == kind && row.account() == account && row.profile.display_name == name)
+}

@@ -1,0 +1,196 @@
+//! An external KMS: the transit engine of OpenBao or Vault (docs/design/security.md).
+//!
+//! For each named key, a node makes a random *wrapping key*, and has the KMS encrypt it. The ciphertext is stored with
+//! every object whose data key depends on it. To use the wrapping key, any node has the KMS decrypt the ciphertext.
+//!
+//! Invariants: a wrapping key is used for at most `TransitConfig::cache` after the KMS was last asked for it. It seals
+//! nothing before the KMS has decrypted it once, so a token that may only encrypt can't write unreadable objects.
+//!
+//! Source: <https://openbao.org/api-docs/secret/transit/>
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use http::{HeaderValue, Request, StatusCode};
+use meridian_env::entropy;
+use meridian_rows::ObjectError;
+use meridian_s3_client::HttpClient;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+/// How long a request may wait for the KMS, including the wait for a slot.
+const DEADLINE: Duration = Duration::from_secs(5);
+const REQUESTS_MAX: usize = 32;
+/// After this time a node makes a new wrapping key.
+const WRAPPING_KEY_AGE_MAX: Duration = Duration::from_secs(3600);
+/// When the cache has this many keys, it is emptied.
+const CACHED_KEYS_MAX: usize = 16_384;
+/// The longest ciphertext that is stored, in bytes.
+const CIPHERTEXT_LENGTH_MAX: usize = 1024;
+
+pub(super) type WrappingKey = Arc<Zeroizing<[u8; 32]>>;
+
+/// Where the KMS is.
+#[derive(Debug, Clone)]
+pub struct TransitConfig {
+    /// The address of the engine, such as `https://bao.example:8200/v1/transit`.
+    pub url: String,
+    /// The file with the token. It is read for each request, so that an agent can replace the token.
+    pub token: PathBuf,
+    /// Reads that file, and may block.
+    pub read_file: fn(PathBuf) -> std::io::Result<String>,
+    pub namespace: Option<HeaderValue>,
+    /// Precedes the names of keys in the KMS.
+    pub key_prefix: String,
+    pub cache: Duration,
+    pub client: HttpClient,
+}
+
+/// The wrapping key for new objects.
+#[derive(Clone)]
+struct Current {
+    key: WrappingKey,
+    ciphertext: String,
+    made: Instant,
+    /// When the KMS was last asked whether this key is of its newest version.
+    confirmed: Instant,
+}
+
+pub(super) struct Transit {
+    config: TransitConfig,
+    requests: Semaphore,
+    /// By the name of the key.
+    current: Mutex<BTreeMap<String, Current>>,
+    /// By name and ciphertext: the wrapping key, and when the KMS was asked.
+    opened: Mutex<BTreeMap<(String, String), (WrappingKey, Instant)>>,
+}
+
+impl Transit {
+    pub fn new(config: TransitConfig) -> Self {
+        Self { config, requests: Semaphore::new(REQUESTS_MAX), current: Mutex::default(), opened: Mutex::default() }
+    }
+
+    /// The wrapping key for a new object, and its ciphertext.
+    ///
+    /// # Errors
+    /// As `open`.
+    pub async fn current(&self, name: &str) -> Result<(WrappingKey, String), ObjectError> {
+        let (known, asked) = (self.current.lock().get(name).cloned(), Instant::now());
+        if let Some(known) = known.as_ref().filter(|known| known.confirmed.elapsed() < self.config.cache) {
+            return Ok((Arc::clone(&known.key), known.ciphertext.clone()));
+        }
+        let plaintext = BASE64.encode(entropy::secret::<32>());
+        let new = self.call("encrypt", name, json!({ "plaintext": plaintext }), "ciphertext").await?.to_string();
+        if new.is_empty() || new.len() > CIPHERTEXT_LENGTH_MAX {
+            return Err(self.unavailable("its ciphertext has an unexpected length"));
+        }
+        // Readers need one request for each wrapping key, so the old one stays unless the KMS has rotated its key.
+        let old = known
+            .filter(|it| it.made.elapsed() < WRAPPING_KEY_AGE_MAX && version_of(&it.ciphertext) == version_of(&new));
+        let (key, ciphertext, made) = match old {
+            Some(old) if self.decrypt(name, &old.ciphertext).await.is_ok() => (old.key, old.ciphertext, old.made),
+            _ => (self.decrypt(name, &new).await?, new, asked),
+        };
+        let current = Current { key: Arc::clone(&key), ciphertext: ciphertext.clone(), made, confirmed: asked };
+        self.current.lock().insert(name.to_owned(), current);
+        Ok((key, ciphertext))
+    }
+
+    /// # Errors
+    /// `Unavailable` if the KMS is down, sealed or refuses the token. `Refused` with the code
+    /// `KMS.KMSInvalidStateException` if the key or its version does not exist there.
+    pub async fn open(&self, name: &str, ciphertext: &str) -> Result<WrappingKey, ObjectError> {
+        let place = (name.to_owned(), ciphertext.to_owned());
+        if let Some((key, _)) = self.opened.lock().get(&place).filter(|(_, at)| at.elapsed() < self.config.cache) {
+            return Ok(Arc::clone(key));
+        }
+        self.decrypt(name, ciphertext).await
+    }
+
+    async fn decrypt(&self, name: &str, ciphertext: &str) -> Result<WrappingKey, ObjectError> {
+        let (place, asked) = ((name.to_owned(), ciphertext.to_owned()), Instant::now());
+        let plaintext = self.call("decrypt", name, json!({ "ciphertext": ciphertext }), "plaintext").await?;
+        let key = BASE64.decode(&*plaintext).ok().map(Zeroizing::new).and_then(|key| key[..].try_into().ok());
+        let key = Arc::new(Zeroizing::new(key.ok_or_else(|| self.unavailable("it has returned no key of 256 bits"))?));
+        let mut opened = self.opened.lock();
+        if opened.len() >= CACHED_KEYS_MAX {
+            opened.clear();
+        }
+        opened.insert(place, (Arc::clone(&key), asked));
+        Ok(key)
+    }
+
+    /// Returns the text of `field` in the response.
+    async fn call(&self, verb: &str, name: &str, body: Value, field: &str) -> Result<Zeroizing<String>, ObjectError> {
+        let name = name_in_kms(&self.config.key_prefix, name);
+        let exchange = async {
+            let _slot = self.requests.acquire().await;
+            let mut request = Request::post(format!("{}/{verb}/{name}", self.config.url));
+            if let Some(namespace) = &self.config.namespace {
+                request = request.header("x-vault-namespace", namespace);
+            }
+            let request = request.header("x-vault-token", self.token().await?).body(Bytes::from(body.to_string()));
+            let request = request.map_err(|error| error.to_string())?;
+            self.config.client.call(request, DEADLINE).await.map_err(|error| error.to_string())
+        };
+        let late = || Err(format!("no response within {} s", DEADLINE.as_secs()));
+        let response = tokio::time::timeout(DEADLINE, exchange).await.unwrap_or_else(|_| late());
+        let response = response.map_err(|reason| self.unavailable(&reason))?;
+        let reply: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let reason = reply["errors"][0].as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
+        match (response.status(), reply["data"][field].as_str()) {
+            (StatusCode::OK, Some(text)) => Ok(Zeroizing::new(text.to_owned())),
+            (StatusCode::BAD_REQUEST, _) => Err(ObjectError::Refused {
+                code: "KMS.KMSInvalidStateException",
+                message: format!("The KMS can't {verb} with its key {name}: {reason}"),
+            }),
+            (status, _) => Err(self.unavailable(&format!("{verb} with the key {name}: {status}: {reason}"))),
+        }
+    }
+
+    async fn token(&self) -> Result<HeaderValue, String> {
+        let (path, read) = (self.config.token.clone(), self.config.read_file);
+        let text = meridian_env::spawn_blocking(move || read(path)).await;
+        let text = text.map_err(|error| error.to_string())?.map_err(|error| format!("read its token: {error}"))?;
+        let mut token = HeaderValue::from_str(text.trim()).map_err(|_| "its token is not one line")?;
+        token.set_sensitive(true);
+        Ok(token)
+    }
+
+    fn unavailable(&self, reason: &str) -> ObjectError {
+        tracing::warn!(kms = self.config.url, reason, "the KMS can't be used");
+        ObjectError::unavailable(format!("the KMS can't be used, so encrypted objects have to wait: {reason}"))
+    }
+}
+
+/// The version of the KMS's key, such as `vault:v2`.
+fn version_of(ciphertext: &str) -> Option<&str> {
+    Some(ciphertext.rsplit_once(':')?.0)
+}
+
+/// Different names stay different. Bytes that the KMS does not accept in a name become a dot and two hex digits.
+fn name_in_kms(prefix: &str, name: &str) -> String {
+    let whole = format!("{prefix}{name}");
+    let encoded = whole.bytes().enumerate().map(|(place, byte)| {
+        let is_plain = byte.is_ascii_alphanumeric() || byte == b'_' || (byte == b'-' && place + 1 < whole.len());
+        if is_plain { char::from(byte).to_string() } else { format!(".{byte:02x}") }
+    });
+    encoded.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn names_stay_different_and_can_not_leave_their_path() {
+        let names = ["aws/s3", "aws-s3", "aws.2fs3", "a_b-", "../x?"].map(|name| super::name_in_kms("m-", name));
+        assert_eq!(names, ["m-aws.2fs3", "m-aws-s3", "m-aws.2e2fs3", "m-a_b.2d", "m-.2e.2e.2fx.3f"]);
+    }
+}
