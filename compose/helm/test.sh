@@ -105,6 +105,10 @@ for values in meridian/values.yaml test-values.yaml; do
 done
 sed 's/ (server dry run)//; s/^/   /' "$work/accepted"
 helm install test meridian --namespace meridian -f test-values.yaml >"$work/notes" || fail "helm install"
+[ "$(kubectl get service dc-a-clients -o 'jsonpath={.spec.ports[*].name}')" = s3 ] ||
+    fail "the Service for clients should have only the S3 port"
+[[ "$(kubectl get networkpolicy dc-a -o 'jsonpath={.spec.ingress[*].ports[*].port}')" =~ ^9000( 9002 9003)?$ ]] ||
+    fail "the network policy should not open the REST port"
 template() { kubectl get statefulset dc-a -o 'jsonpath={.spec.template}'; }
 before=$(template)
 helm upgrade test meridian --namespace meridian -f test-values.yaml --set 'datacenters[0].nodes=4' >/dev/null ||

@@ -35,6 +35,20 @@ service:
   type: ClusterIP
   annotations: {}
   s3Port: 9000
+  # Whether it also has the REST port, with blobs and WebDAV, but also the console, administration and metrics.
+  rest: false
+
+# Which pods may connect to the nodes. Each list has peers of a NetworkPolicy, such as `namespaceSelector`.
+networkPolicy:
+  enabled: true
+  # For S3. An empty list allows all.
+  s3From: []
+  # For the REST port, for example Prometheus. An empty list allows all if `service.rest` is set, and otherwise only
+  # the nodes and `kubectl port-forward`.
+  restFrom: []
+  # For the ports between datacenters, if `external` is enabled. An empty list allows all; these ports need a
+  # certificate of the cluster.
+  datacentersFrom: []
 
 resources:
   requests:

@@ -32,7 +32,9 @@ spec:
   selector: {{- include "meridian.selector" $context | nindent 4 }}
   ports:
     - {name: s3, port: {{ $.Values.service.s3Port }}, targetPort: s3}
+    {{- if $.Values.service.rest }}
     - {name: rest, port: 9001, targetPort: rest}
+    {{- end }}
 {{- if and $datacenter.external $datacenter.external.enabled }}
 {{- range $number := untilStep 1 (int (add1 $datacenter.nodes)) 1 }}
 {{- $pod := printf "%s-%d" $datacenter.name $number }}
