@@ -10,7 +10,7 @@ SEEDS ?= 100
 MINUTES ?= 20
 SEED ?=
 PART ?= large latency chaos chaos-large chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind \
-    advisories full-size
+    advisories full-size spark
 ARGS ?=
 DIR ?=
 
@@ -61,6 +61,10 @@ full-size: release build ## run the tests that have a full size at that size; ne
 	export MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" MERIDIAN_TEST_FULL=1 MERIDIAN_SPACE_MIB=2048
 	NODES_MAX=1 bash .ci/nextest.sh --profile full-size $(ARGS)
 	FULL=1 JOBS=1 bash .ci/clients.sh "$$MERIDIAN_BIN" -k 'test_import or test_mount or test_tools'
+
+spark: build ## write and read tables with Spark and Hadoop's S3A; needs Java
+	. .ci/env.sh
+	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" -k test_spark
 
 advisories: install ## check the dependencies against the database of security advisories
 	. .ci/env.sh
@@ -174,4 +178,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers
+    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers spark
