@@ -299,6 +299,11 @@ async fn default_encryption_applies_and_policies_can_require_it() -> Result<()> 
     assert_eq!(put("/demanding/k", &[(SSE, "AES256")]).await?.0, 200);
     assert_eq!(put("/demanding/kms/k", &[(SSE, "aws:kms"), (KEY_ID, "other")]).await?, denied);
     assert_eq!(put("/demanding/kms/k", &[(SSE, "aws:kms"), (KEY_ID, "reports")]).await?.0, 200);
+    // A mount that rewrites a file sends the key as the response has named it.
+    let read = get(&ann, "/demanding/kms/k", &[]).await?.ok()?;
+    let arn = read.header(KEY_ID).context("a key")?;
+    assert_eq!(put("/demanding/kms/k", &[(SSE, "aws:kms"), (KEY_ID, arn)]).await?.0, 200);
+    assert_eq!(put("/demanding/kms/k", &[(SSE, "aws:kms"), (KEY_ID, &arn.replace("reports", "other"))]).await?, denied);
     Ok(())
 }
 

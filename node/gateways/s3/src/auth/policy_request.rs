@@ -23,7 +23,7 @@ use crate::protocol::document_xml::{from_text, tags_in};
 use crate::protocol::operation::{Operation, query_value};
 use crate::protocol::principal::Principal;
 use crate::protocol::signature_fields::{scheme_of, session_token};
-use crate::protocol::sse::{CUSTOMER_KEY, SOURCE_KEY};
+use crate::protocol::sse::{CUSTOMER_KEY, KMS_KEY_ID, SOURCE_KEY};
 
 /// When a session's token was issued; policies use it to reject older sessions.
 pub(crate) const TOKEN_ISSUE_TIME: &str = "aws:TokenIssueTime";
@@ -92,6 +92,10 @@ impl<'a> PolicyRequest<'a> {
             }
             if value.is_empty() {
                 continue; // s3s treats it as absent, so it has no effect
+            }
+            if name == KMS_KEY_ID {
+                add_kms_key(&mut context, value);
+                continue;
             }
             let value = match name {
                 "x-amz-copy-source" => copy_source(value),
@@ -213,6 +217,14 @@ impl<'a> PolicyRequest<'a> {
         let pairs = header.split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs.filter_map(|(name, value)| Some((form_decoded(name)?, form_decoded(value)?))).collect()
+    }
+}
+
+/// A policy that has the name of a key also matches its ARN, which clients copy from responses.
+pub(crate) fn add_kms_key(context: &mut Context, id: &str) {
+    let name = Some(meridian_object::key_name(id)).filter(|name| *name != id);
+    for form in [id].into_iter().chain(name) {
+        context.add("s3:x-amz-server-side-encryption-aws-kms-key-id", form);
     }
 }
 

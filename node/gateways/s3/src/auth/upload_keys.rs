@@ -32,7 +32,7 @@ pub(crate) fn add_keys_of_upload(attributes: &Attributes, bucket_owner: &str, ke
         Some(EncryptionMethod::Managed { .. }) => keys.add("s3:x-amz-server-side-encryption", "AES256"),
         Some(EncryptionMethod::Kms { key_id, .. }) => {
             keys.add("s3:x-amz-server-side-encryption", "aws:kms");
-            keys.add("s3:x-amz-server-side-encryption-aws-kms-key-id", key_id.clone());
+            crate::auth::policy_request::add_kms_key(keys, key_id);
         }
         Some(EncryptionMethod::Customer) | None => {} // the customer's key comes with every part
     }
