@@ -13,9 +13,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 
+/// From this feature level on, there are remotes, lifecycle transitions and deduplicated segments.
+pub const TIERS_LEVEL: FeatureLevel = FeatureLevel(8);
+
 impl FeatureLevel {
     /// The level of this release.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 
     /// Returns the newest level that all members understand. A member whose level is unknown counts as level 0, that of
     /// the first release.
