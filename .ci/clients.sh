@@ -63,6 +63,14 @@ if [ ! -d "$OIDC_MODULES/node_modules/oidc-provider" ] &&
     ! npm install --silent --ignore-scripts --prefix "$OIDC_MODULES" oidc-provider@8.8.1; then
     echo "warning: could not install oidc-provider with npm; the tests of OpenID Connect are skipped" >&2
 fi
+# Azurite needs a newer Node.js than Debian has.
+export AZURITE_HOME="$MERIDIAN_CACHE/stores/azurite-3.37.0"
+if [ ! -e "$AZURITE_HOME/node_modules/.bin/azurite-blob" ] &&
+    ! { micromamba create -y -q -p "$AZURITE_HOME" -c conda-forge nodejs=22 >/dev/null 2>&1 &&
+        PATH="$AZURITE_HOME/bin:$PATH" npm install --silent --ignore-scripts \
+            --prefix "$AZURITE_HOME" azurite@3.37.0; }; then
+    echo "warning: could not install Node.js 22 and azurite; the tests of Azure are skipped" >&2
+fi
 # The web console is tested in a real browser, and its code is type-checked with tsc.
 if ! command -v chromium >/dev/null || ! command -v tsc >/dev/null; then
     echo "Installing for the tests of the console: chromium, node-typescript"

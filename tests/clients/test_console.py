@@ -265,6 +265,26 @@ def test_commands_for_nodes_are_offered(console):
         one.page.keyboard.press("Escape")
 
 
+def test_remotes_are_changed_with_buttons(console, tmp_path):
+    with Minio(tmp_path) as store:
+        one = console()
+        one.open("Cluster")
+        one.press("New remote")
+        values = ["far-store", "s3://cloud", store.url, *store.keys]
+        for label, value in zip(["Name", "Location", "Address", "Access key", "Secret key"], values, strict=True):
+            one.dialog().get_by_label(label).fill(value)
+        one.press("Check and save", one.dialog())
+        one.press("Change", one.row("far-store"))
+        one.press("Check and save", one.dialog())
+        one.press("Check", one.row("far-store"))
+        one.press("Check", one.dialog())
+        expect(one.dialog()).to_contain_text("It works")
+        one.dialog().press("Escape")
+        one.press("Remove", one.row("far-store"))
+        one.press("Remove", one.dialog())
+        expect(one.row("far-store")).to_have_count(0)
+
+
 def test_disks_and_classes_are_changed_with_buttons(console, cluster):
     disk, far = cluster.directory / "second-disk", cluster.directory / "far-disk"
     disk.mkdir()

@@ -18,6 +18,7 @@ use meridian_simulator::Link;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cloud::{self, Cloud};
 use crate::history::{Call, Loss, Site, Value};
 use crate::journal::{Journal, Violation, check};
 use crate::plan::{NEWEST_RELEASE, Settings, pick};
@@ -67,6 +68,7 @@ pub struct Cluster {
     pub testbed: Box<dyn Testbed>,
     pub journal: Journal,
     pub connections: Connections,
+    pub cloud: Cloud,
     pub losses: RefCell<Vec<Loss>>,
     /// Locked while the clock of a node is far off.
     pub wrong_clock: Mutex<()>,
@@ -112,6 +114,7 @@ impl Cluster {
             testbed,
             journal,
             connections,
+            cloud: Cloud::default(),
             losses,
             wrong_clock,
             stamped_until: Cell::new(None),
@@ -169,6 +172,23 @@ impl Cluster {
         run(format!("user create owner {} --ready-file other/ready.json", key_options()?)).await?;
         let datacenter = Rc::new(Datacenter { name, ..Datacenter::default() });
         Ok(Node::new(machine, datacenter))
+    }
+
+    /// Starts the cloud store and registers it as the remote `cloud`, unless that was done before. Returns when the
+    /// remote can be used in every datacenter.
+    pub async fn add_remote(&self) -> Result<()> {
+        self.cloud.start().await?;
+        let line = format!("remote add cloud s3://cloud/meridian {} --json", cloud::OPTIONS);
+        let attempt = async || {
+            for node in self.entrances() {
+                let added = self.command(Some(&node), &line).await?;
+                if !added.contains("\"active\"") {
+                    return Err(added);
+                }
+            }
+            Ok(())
+        };
+        self.eventually("C17", "", attempt).await
     }
 
     /// Returns only after an error.

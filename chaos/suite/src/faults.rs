@@ -11,11 +11,16 @@ use meridian_env::{Random, disk};
 use meridian_simulator::{ClockFault, FREE_BYTES, Link};
 use tokio::time::{Instant, sleep};
 
+use crate::cloud::Mode;
 use crate::cluster::{Cluster, Node, Nodes, names};
 use crate::plan::{Fault, pick};
 use crate::testbed::{BULK_CUT, LOGS_CUT, Stop};
 
 pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &mut Random) -> Result<()> {
+    if fault == Fault::Cloud {
+        fail_cloud(cluster, lasts, random).await;
+        return Ok(());
+    }
     let node = Rc::clone(pick(random, &cluster.nodes()));
     let victims: Nodes = match (fault, random.below(10)) {
         (Fault::Kill | Fault::PowerCut, 0) => cluster.nodes(),
@@ -85,6 +90,19 @@ pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &m
         Fault::Throttle => impair(&victims, &others, Link { us_per_byte: 8, ..healthy }, lasts).await,
         _ => inject_simulated(cluster, fault, &victims, lasts, random).await,
     }
+}
+
+/// Of two overlapping faults, the first to end heals the store.
+async fn fail_cloud(cluster: &Cluster, lasts: Duration, random: &mut Random) {
+    if !cluster.cloud.is_started() {
+        return;
+    }
+    let mode = *pick(random, &[Mode::Down, Mode::Slow, Mode::WrongBytes]);
+    cluster.journal.count("fault Cloud");
+    cluster.note(format!("the cloud store is {mode:?} until {:.3}", (cluster.now() + lasts).as_secs_f64()));
+    cluster.cloud.set(mode);
+    sleep(lasts).await;
+    cluster.cloud.set(Mode::Up);
 }
 
 /// The faults of clocks, disks and connections.

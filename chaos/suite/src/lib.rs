@@ -5,6 +5,7 @@
 //! Invariant: the suite sees the cluster only as clients and operators do, through S3, REST and the commands.
 
 mod campaign;
+mod cloud;
 mod cluster;
 mod data_disks;
 mod faults;

@@ -11,6 +11,7 @@ use meridian_env::Random;
 use meridian_simulator::Link;
 use tokio::time::{sleep, timeout};
 
+use crate::cloud;
 use crate::cluster::{Cluster, Datacenter, Node, Nodes};
 use crate::data_disks::DataDisks;
 use crate::faults::stop_for;
@@ -117,6 +118,16 @@ impl<'o> Operator<'o> {
             Operation::Drill => {
                 self.run(None, &format!("drill --lose {} --for {}s --force", datacenter.name, pause.as_secs())).await
             }
+            Operation::ChangeRemote => {
+                cluster.cloud.start().await?;
+                let remote = format!("r{}", cluster.new_number());
+                self.run(Some(&node), &format!("remote add {remote} s3://{remote} {}", cloud::OPTIONS)).await?;
+                for command in ["set --access-key second", "check", "remove"] {
+                    let node = cluster.any_node(&mut self.random);
+                    self.run(Some(&node), &format!("remote {command} {remote}")).await?;
+                }
+                Ok(())
+            }
             Operation::RotateSecret => {
                 let secret = pick(&mut self.random, &["gossip", "cluster-key"]);
                 self.run(Some(&node), &format!("secrets rotate {secret}")).await
@@ -140,7 +151,7 @@ impl<'o> Operator<'o> {
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::TakeOverHome => is_newest && has_others && self.workloads.has(Workload::HomeRegisters),
-            Operation::ChangeOwner => is_newest,
+            Operation::ChangeOwner | Operation::ChangeRemote => is_newest,
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }

@@ -63,6 +63,7 @@ pub enum Fault {
     DiskStall,
     DiskError,
     DiskFull,
+    Cloud,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +84,7 @@ pub enum Operation {
     Upgrade,
     Drill,
     RotateSecret,
+    ChangeRemote,
     AddDisks,
     ReplaceDisks,
     UnplugDisk,
@@ -98,7 +100,14 @@ impl Operation {
     /// Operations that affect each other. A seed takes its operations from one group, or from all.
     const GROUPS: [&[Self]; 6] = [
         &[Self::AddNode, Self::RemoveNode, Self::DrainNode, Self::ReplaceLostNode, Self::RestoreOldDisk],
-        &[Self::AddDatacenter, Self::RebuildDatacenter, Self::MoveHome, Self::RotateSecret, Self::ChangeOwner],
+        &[
+            Self::AddDatacenter,
+            Self::RebuildDatacenter,
+            Self::MoveHome,
+            Self::RotateSecret,
+            Self::ChangeRemote,
+            Self::ChangeOwner,
+        ],
         &[
             Self::RemoveDatacenter,
             Self::ForgetDatacenter,
@@ -232,7 +241,7 @@ impl Settings {
             Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && self.local_copies() > 1,
             Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
-            Operation::Upgrade | Operation::RotateSecret => true,
+            Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
             Operation::ChangeLayout | Operation::ChangeOwner => true,
             Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,

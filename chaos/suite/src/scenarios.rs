@@ -14,6 +14,7 @@ mod links;
 mod nodes;
 mod objects;
 mod reclaim;
+mod remotes;
 mod renames;
 mod scene;
 mod webhooks;
@@ -50,8 +51,17 @@ use scenario;
 
 pub fn all() -> Vec<Scenario> {
     let of_clusters = [clocks::all, datacenters::all, disks::all, large::all, leases::all, links::all, nodes::all];
-    let of_data =
-        [audit::all, classes::all, imports::all, layouts::all, objects::all, reclaim::all, renames::all, webhooks::all];
+    let of_data = [
+        audit::all,
+        classes::all,
+        imports::all,
+        layouts::all,
+        objects::all,
+        reclaim::all,
+        remotes::all,
+        renames::all,
+        webhooks::all,
+    ];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }
 

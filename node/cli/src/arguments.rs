@@ -13,6 +13,7 @@ pub mod import;
 pub mod kms;
 pub mod mount;
 pub mod plan;
+pub mod remotes;
 pub mod secrets;
 pub mod sso;
 pub mod users;
@@ -122,6 +123,9 @@ pub enum Command {
     /// Manage storage classes: in which datacenters and on which disks objects are, and whether they are compressed.
     #[command(subcommand)]
     Class(classes::ClassCommand),
+    /// Register buckets in S3, Google Cloud Storage or Azure, for tiers, backups and cloud drives.
+    #[command(subcommand)]
+    Remote(remotes::RemoteCommand),
     /// Manage single sign-on with OpenID Connect providers.
     #[command(subcommand)]
     Sso(SsoCommand),

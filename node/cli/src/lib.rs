@@ -135,6 +135,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Group(command) => commands::group(&cli.connection, command).await,
         Command::Bucket(command) => commands::bucket(&cli.connection, command).await,
         Command::Class(command) => commands::class(&cli.connection, command).await,
+        Command::Remote(command) => commands::remote(&cli.connection, command).await,
         Command::Sso(command) => commands::sso(&cli.connection, command).await,
         Command::Kms(command) => commands::kms(&cli.connection, command).await,
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,

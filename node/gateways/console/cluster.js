@@ -3,6 +3,7 @@
 import { badge, command, confirmation, form, h, openDialog, section, table } from "./dom.js";
 import { count, counted, date, list, size, span } from "./format.js";
 import { disksOf, siteTables } from "./sites.js";
+import { remoteSection } from "./remotes.js";
 import { allDisks, classTable, conversionTable, diskTable } from "./storage.js";
 
 const DAY = 864e5;
@@ -352,7 +353,7 @@ export const cluster = {
   forAdmins: true,
   async show(context) {
     const { api } = context;
-    const [status, nodes, volumes, repair, workers, datacenters, classes] = await Promise.all([
+    const [status, nodes, volumes, repair, workers, datacenters, classes, remotes] = await Promise.all([
       api.get("status", { volumes: "false" }),
       api.get("nodes"),
       api.getIfThere("volumes/summary"),
@@ -360,6 +361,7 @@ export const cluster = {
       api.getIfThere("workers"),
       api.getIfThere("datacenters").catch(() => null), // The Replication page reports unreachable datacenters.
       api.getIfThere("classes").catch(() => null), // The catalog can't be read without a quorum.
+      api.getIfThere("remotes").catch(() => null),
     ]);
     const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => partition.writable === false);
     const unreachable = status.unreachable_datacenters ?? [];
@@ -395,6 +397,7 @@ export const cluster = {
       status.disks ? section("Disks", null, diskTable(context, disks)) : null,
       others.length ? section("Nodes and disks of other datacenters", null, siteTables(context, others)) : null,
       classes ? section("Storage classes", null, classTable(context, classes)) : null,
+      remotes ? remoteSection(context, remotes) : null,
       status.layouts ? section("Erasure codes", null, conversionTable(context, status.layouts)) : null,
       section(
         "Volumes",

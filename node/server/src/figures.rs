@@ -6,6 +6,7 @@ mod disks;
 pub mod events;
 mod layouts;
 pub mod lifecycle;
+mod remotes;
 mod usage;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use meridian_lifecycle::LifecycleCounts;
 use meridian_maintenance::Maintenance;
+use meridian_object::Objects;
 use meridian_partitions::Meta;
 use meridian_replication::Replication;
 use meridian_rest::NodeMetrics;
@@ -33,13 +35,19 @@ pub struct Figures {
     metrics: Arc<NodeMetrics>,
     lifecycle: Arc<LifecycleCounts>,
     ports: ClientPorts,
+    objects: Objects,
     /// When the usage of buckets may be read again.
     usage_due: Mutex<Option<Instant>>,
 }
 
 impl Figures {
-    pub fn new(metrics: Arc<NodeMetrics>, lifecycle: Arc<LifecycleCounts>, ports: ClientPorts) -> Self {
-        Self { metrics, lifecycle, ports, usage_due: Mutex::default() }
+    pub fn new(
+        metrics: Arc<NodeMetrics>,
+        lifecycle: Arc<LifecycleCounts>,
+        ports: ClientPorts,
+        objects: Objects,
+    ) -> Self {
+        Self { metrics, lifecycle, ports, objects, usage_due: Mutex::default() }
     }
 
     pub fn metrics(&self) -> &NodeMetrics {
@@ -49,6 +57,7 @@ impl Figures {
     pub fn show_counters(&self) {
         lifecycle::show(&self.lifecycle, &self.metrics);
         self.ports.show(&self.metrics);
+        remotes::show(&self.objects, &self.metrics);
     }
 
     /// Updates the usage of buckets in `/metrics`. With many buckets the update is slow, and any client may request

@@ -168,6 +168,8 @@ pub enum Planted {
     CompressionGuessedFromBytes,
     /// A write is accepted outside the datacenters of its class (class-names-datacenters).
     ClassDatacentersIgnored,
+    /// A new remote can be used before every datacenter has it (remote-keeps-its-location).
+    RemoteUsedUnconfirmed,
     /// Bytes are given up although a failed disk may return with their mirror (one-adopter).
     FailedDiskCountsAsEmpty,
     /// A volume switches to another disk without its latest writes (move-keeps-one-file).
@@ -275,6 +277,7 @@ impl Planted {
         Planted::EarlierLeasesIgnored,
         Planted::CompressionGuessedFromBytes,
         Planted::ClassDatacentersIgnored,
+        Planted::RemoteUsedUnconfirmed,
         Planted::FailedDiskCountsAsEmpty,
         Planted::MoveMissesWrites,
         Planted::DiskIdentityIgnored,

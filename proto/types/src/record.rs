@@ -62,6 +62,7 @@ pub enum RecordKind {
     DiskList = 150,
     DiskIdentity = 151,
     ClassRow = 152,
+    RemoteRow = 153,
     AuditRecord = 160,
 }
 

@@ -39,6 +39,7 @@ pub const FAULTS: &[Fault] = &[
     Fault::CutOnePort,
     Fault::Flap,
     Fault::Loss,
+    Fault::Cloud,
 ];
 /// The arguments of `unshare` for a run.
 pub const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "--mount-proc"];

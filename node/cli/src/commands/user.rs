@@ -211,7 +211,7 @@ pub(super) fn show<T: Display>(
 }
 
 /// Like `show`, for the response `done` to a change of rights.
-fn show_change<T: Display>(
+pub(super) fn show_change<T: Display>(
     connection: &ConnectionArgs,
     done: &RightsChanged,
     still: &str,

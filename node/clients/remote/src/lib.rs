@@ -1,17 +1,21 @@
 //! Remote stores, which tiers, backups and cloud drives use (docs/design/remotes.md).
 
+mod error;
+mod in_class;
+mod probe;
+mod settings;
+mod transport;
+
 use std::sync::Arc;
 
 pub use object_store;
 use object_store::ObjectStore;
+use object_store::list::PaginatedListStore;
 
-/// A failed use of a remote. The text contains no credentials, so clients may see it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the remote {remote} {cause}")]
-pub struct RemoteError {
-    pub remote: String,
-    pub cause: String,
-}
+pub use self::error::RemoteError;
+pub use self::probe::{PROBE_FOLDER, probe};
+pub use self::settings::{Client, RemoteSettings};
+pub use self::transport::Traffic;
 
 /// The remotes that an operator has registered.
 #[async_trait::async_trait]
@@ -22,4 +26,10 @@ pub trait Remotes: Send + Sync + 'static {
     /// # Errors
     /// There is no such remote here, or its credentials can't be unsealed.
     async fn open(&self, remote: &str, bucket: Option<&str>) -> Result<Arc<dyn ObjectStore>, RemoteError>;
+
+    /// Like `open`, for listings page by page.
+    async fn open_pages(&self, remote: &str, bucket: &str) -> Result<Arc<dyn PaginatedListStore>, RemoteError>;
 }
+
+#[cfg(test)]
+mod tests;

@@ -17,6 +17,7 @@ mod imports;
 pub(crate) mod kms;
 mod layout_rules;
 pub(crate) mod nodes;
+pub(crate) mod remotes;
 pub(crate) mod replication;
 pub(crate) mod secrets;
 pub(crate) mod sso;
@@ -142,6 +143,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
         kms::routes,
         buckets::routes,
         classes::routes,
+        remotes::routes,
         events::routes,
         imports::routes,
     ];

@@ -60,7 +60,7 @@ macro_rules! assets {
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The first asset is the page itself.
-static ASSETS: [Asset; 22] = assets! {
+static ASSETS: [Asset; 23] = assets! {
     "index.html": "text/html; charset=utf-8",
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
@@ -77,6 +77,7 @@ static ASSETS: [Asset; 22] = assets! {
     "objects.js": SCRIPT,
     "overview.js": SCRIPT,
     "providers.js": SCRIPT,
+    "remotes.js": SCRIPT,
     "replication.js": SCRIPT,
     "sign.js": SCRIPT,
     "sign-in.js": SCRIPT,

@@ -33,6 +33,7 @@ pub use admin::classes::{ClassInfo, ClassRequest};
 pub use admin::handlers::Done;
 pub use admin::kms::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 pub use admin::nodes::{DrainRequest, Removal, RemoveRequest};
+pub use admin::remotes::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
 pub use admin::replication::Restored;
 pub use admin::secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,

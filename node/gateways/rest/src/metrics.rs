@@ -46,6 +46,9 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_tombstones", "Tombstones kept until every datacenter has them."),
     ("meridian_conflicts", "Recorded writes that lost to a concurrent one, in partitions that this node leads."),
     ("meridian_proxied_reads_total", "Reads forwarded to other nodes or datacenters, by outcome."),
+    ("meridian_remote_requests_total", "Requests to remote stores, by remote and kind."),
+    ("meridian_remote_bytes_total", "Bytes exchanged with remote stores, by remote and direction."),
+    ("meridian_remote_failures_total", "Requests to remote stores that failed or were denied, by remote."),
     (
         "meridian_loss_budget_writes_total",
         "Writes affected by a loss budget, by event: waited, refused, or uncovered (acknowledged over the budget).",

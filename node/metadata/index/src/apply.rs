@@ -23,6 +23,7 @@ mod moves;
 mod objects;
 mod reclaim;
 mod remote;
+mod remote_stores;
 mod stable;
 mod supersede;
 mod uploads;

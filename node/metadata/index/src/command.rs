@@ -28,6 +28,7 @@ use crate::queries::kms_rows::{KmsKeyChange, KmsKeyRow};
 use crate::queries::moves::{LoanDecision, LoanName};
 use crate::queries::old_names::OldName;
 use crate::queries::reclaim::ReclaimName;
+use crate::queries::remote_rows::{RemoteChange, RemoteRow};
 use crate::rows::attributes::{Attributes, Change};
 use crate::rows::catalog_rows::{BucketRow, BucketSettings, SettingChange};
 use crate::rows::chunks::ChunkRef;
@@ -448,6 +449,12 @@ pub enum Operation {
         bucket: BucketId,
         from: DatacenterId,
     },
+    /// Changes a remote, unless its row has another stamp than `seen`. Catalog only. From feature level 8 on.
+    PutRemote {
+        name: String,
+        change: RemoteChange,
+        seen: Option<Stamp>,
+    },
 }
 
 impl Operation {
@@ -732,6 +739,8 @@ pub enum Mutation {
     },
     /// From feature level 5 on.
     Class(ClassRow),
+    /// From feature level 8 on.
+    Remote(RemoteRow),
 }
 
 row!(Command, Command, 1);

@@ -235,6 +235,9 @@ impl Difference {
     pub fn name(&self) -> (Option<BucketId>, String) {
         match keys::parse_object_name(&self.row) {
             Some((bucket, key)) if self.row.starts_with(keys::OBJECTS) => (Some(bucket), key.to_string()),
+            _ if self.row.starts_with(keys::REMOTES) => {
+                (None, format!("remote {}", String::from_utf8_lossy(&self.row[keys::REMOTES.len()..])))
+            }
             _ if self.row.starts_with(keys::CLASSES) => {
                 (None, format!("storage class {}", String::from_utf8_lossy(&self.row[keys::CLASSES.len()..])))
             }

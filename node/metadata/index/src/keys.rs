@@ -92,6 +92,8 @@ pub(crate) const GROUPS: &[u8] = b"g";
 pub(crate) const KMS_KEYS: &[u8] = b"g\0";
 /// Storage classes follow the KMS keys, for the same reason. The id of a key contains no `~`.
 pub(crate) const CLASSES: &[u8] = b"g\0~";
+/// Remote stores follow the classes.
+pub(crate) const REMOTES: &[u8] = b"g\0\x7f";
 pub(crate) const DATACENTERS: &[u8] = b"D";
 pub(crate) const EVENT_PROGRESS: &[u8] = b"E";
 pub(crate) const USER_CHANGES: &[u8] = b"x";
@@ -458,6 +460,10 @@ pub(crate) fn user(name: &str) -> Vec<u8> {
 
 pub(crate) fn group(name: &str) -> Vec<u8> {
     join(b'g', &[name.as_bytes()])
+}
+
+pub(crate) fn remote(name: &str) -> Vec<u8> {
+    [REMOTES, name.as_bytes()].concat()
 }
 
 pub(crate) fn class(name: &str) -> Vec<u8> {

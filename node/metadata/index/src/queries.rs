@@ -21,6 +21,7 @@ pub(crate) mod needle_owners;
 pub(crate) mod object_chunks;
 pub(crate) mod old_names;
 pub(crate) mod reclaim;
+pub(crate) mod remote_rows;
 pub(crate) mod sealed_keys;
 pub(crate) mod usage;
 pub(crate) mod version_list;
@@ -741,7 +742,7 @@ pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> 
     if !collect(kv, saved.0, &saved.1, 1, |_, _| Ok(Some(())))?.is_empty() {
         return Ok(true);
     }
-    if OldMoves::read(kv, times.settled)?.are_there(kv)? {
+    if OldMoves::read(kv, times.settled)?.are_there(kv)? || remote_rows::is_added_in(kv, row.times.meta, times.meta) {
         return Ok(true);
     }
     let (start, end) = (keys::reclaim_behind(row.times.data), keys::reclaim_behind(times.data));

@@ -12,6 +12,8 @@ mod home;
 pub(crate) mod import_document;
 pub(crate) mod left_write_freezes;
 pub(crate) mod limits;
+mod remote_clients;
+mod remotes;
 pub(crate) mod takeover;
 pub(crate) mod write_freezing;
 
@@ -30,6 +32,7 @@ use meridian_types::{BucketId, BucketName, PartitionId, ReplicaCode, Timestamp};
 use parking_lot::Mutex;
 
 use self::cache::BucketCache;
+use self::remote_clients::RemoteClients;
 
 /// The maximum number of attempts at a change that conflicts with concurrent changes.
 const REVISIONS_MAX: usize = 64;
@@ -49,6 +52,7 @@ struct Node {
     cluster_keys: ClusterKeys,
     webhooks: event_rules::Webhooks,
     cache: BucketCache,
+    remotes: Arc<RemoteClients>,
     has_classes_level: AtomicBool,
     /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
     /// (freeze-bucket-everywhere).
@@ -71,6 +75,7 @@ impl Buckets {
         webhooks: event_rules::Webhooks,
     ) -> Self {
         let (cache, has_classes_level, write_freezing) = Default::default();
+        let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone()));
         Self {
             rows,
             node: Arc::new(Node {
@@ -79,6 +84,7 @@ impl Buckets {
                 cluster_keys,
                 webhooks,
                 cache,
+                remotes,
                 has_classes_level,
                 write_freezing,
             }),

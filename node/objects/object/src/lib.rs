@@ -68,10 +68,11 @@ pub use meridian_chunks::{ByteStream, RemoteChunks, RemoteError, Spool, StreamEr
 pub use meridian_index::{
     AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, ClassSettings,
     Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,
-    ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, Retention, RetentionMode, STANDARD_CLASS,
-    SettingChange, SettingName, Stored, UploadChecksum, Usage, UserChange, UserRefusal, UserRow, VersionId,
-    VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
+    ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, RemoteRow, Retention, RetentionMode,
+    STANDARD_CLASS, SettingChange, SettingName, Stored, UploadChecksum, Usage, UserChange, UserRefusal, UserRow,
+    VersionId, VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
 };
+pub use meridian_remote::{RemoteSettings, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
     ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, VersionName,

@@ -108,6 +108,7 @@ fn name_of(mutation: &Mutation) -> Option<String> {
         Mutation::User(row) => Some(format!("user {}", row.name)),
         Mutation::Group(row) => Some(format!("group {}", row.name)),
         Mutation::Class(row) => Some(format!("storage class {}", row.name)),
+        Mutation::Remote(row) => Some(format!("remote {}", row.name)),
         Mutation::KmsKey(row) => Some(format!("KMS key {}", row.id)),
         Mutation::Datacenter(row) => Some(format!("datacenter {}", row.name)),
         Mutation::Object { .. }

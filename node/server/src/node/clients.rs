@@ -75,7 +75,7 @@ pub(super) fn serve(
         replication: replication.clone(),
         maintenance: maintenance.clone(),
         storage: storage.clone(),
-        figures: Figures::new(Arc::clone(&metrics), lifecycle, ports.clone()),
+        figures: Figures::new(Arc::clone(&metrics), lifecycle, ports.clone(), objects.clone()),
         gossip: Arc::clone(&consensus.gossip),
         secrets: consensus.secrets.clone(),
         events,

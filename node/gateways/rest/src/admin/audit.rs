@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::AdminState;
 
-const FIELDS: [&str; 45] = [
+const FIELDS: [&str; 46] = [
     "access_key",
     "account",
     "action",
@@ -44,6 +44,7 @@ const FIELDS: [&str; 45] = [
     "key",
     "kind",
     "layouts",
+    "location",
     "lost",
     "max_loss_ms",
     "name",

@@ -30,6 +30,7 @@ use crate::queries::copy_rows::{
 use crate::queries::kms_rows::KmsKeyRow;
 use crate::queries::moves::MovedRow;
 use crate::queries::old_names::{RenameRow, are_valid};
+use crate::queries::remote_rows::{RemoteRow, is_remote_name};
 use crate::rows::catalog_rows::StoredBucket;
 use crate::rows::datacenter_rows::DatacenterRow;
 use crate::rows::user_rows::{GroupRow, UserRow};
@@ -74,6 +75,7 @@ enum Copied {
     Group(Box<GroupRow>),
     KmsKey(Box<KmsKeyRow>),
     Class(Box<ClassRow>),
+    Remote(Box<RemoteRow>),
     Datacenter(Box<DatacenterRow>),
 }
 
@@ -87,6 +89,7 @@ impl Copied {
             Self::User(user) => user.updated.timestamp,
             Self::Group(group) => group.updated.timestamp,
             Self::Class(row) => row.updated.timestamp,
+            Self::Remote(row) => row.updated().timestamp,
             Self::KmsKey(row) => row.updated.timestamp,
             Self::Datacenter(row) => row.changed.timestamp,
             Self::Superseded { .. }
@@ -275,6 +278,10 @@ impl Apply<'_, '_> {
                 let user: UserRow = decoded(value)?;
                 is_valid_user(&user).then(|| Copied::User(Box::new(user))).ok_or_else(misplaced)
             }
+            b'g' if place.starts_with(keys::REMOTES) => {
+                let row: RemoteRow = decoded(value)?;
+                is_remote_name(&row.name).then(|| Copied::Remote(Box::new(row))).ok_or_else(misplaced)
+            }
             b'g' if place.starts_with(keys::CLASSES) => {
                 let row: ClassRow = decoded(value)?;
                 is_class_name(&row.name).then(|| Copied::Class(Box::new(row))).ok_or_else(misplaced)
@@ -347,6 +354,7 @@ impl Apply<'_, '_> {
             Copied::User(user) => self.place_user(*user),
             Copied::Group(group) => self.place_group(*group),
             Copied::Class(row) => self.place_class(&row),
+            Copied::Remote(row) => self.place_remote(*row),
             Copied::KmsKey(row) => self.place_kms_key(*row),
             Copied::Datacenter(row) => self.place_datacenter(&row),
         }

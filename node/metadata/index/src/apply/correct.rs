@@ -47,6 +47,7 @@ impl Apply<'_, '_> {
                 ComparedRow::User(user) => self.place_user(*user)?,
                 ComparedRow::Group(group) => self.place_group(*group)?,
                 ComparedRow::Class(row) => self.place_class(&row)?,
+                ComparedRow::Remote(row) => self.place_remote(*row)?,
                 ComparedRow::KmsKey(row) => self.place_kms_key(*row)?,
                 ComparedRow::Datacenter(datacenter) => self.place_datacenter(&datacenter)?,
             }

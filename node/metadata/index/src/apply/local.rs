@@ -125,6 +125,7 @@ impl Apply<'_, '_> {
             Operation::ChangeBucket { bucket, change } => self.change_setting(stamp, bucket, change)?,
             Operation::ChangeUser { name, change } => self.change_user(stamp, name, change)?,
             Operation::ChangeGroup { name, change } => self.change_group(stamp, name, change)?,
+            Operation::PutRemote { name, change, seen } => self.put_remote(stamp, name, change, seen)?,
             Operation::PutClass { name, settings, seen } => {
                 self.put_class(crate::ClassRow { name, settings, updated: stamp }, seen)?
             }
@@ -291,6 +292,7 @@ impl Operation {
             | Operation::ChangeGroup { .. }
             | Operation::ChangeKmsKey { .. }
             | Operation::PutClass { .. }
+            | Operation::PutRemote { .. }
             | Operation::ChangeDatacenter { .. }
             | Operation::UnderWriteFreeze { .. } => true,
             Operation::Traced { operation, .. }

@@ -159,6 +159,8 @@ impl Apply<'_, '_> {
             Mutation::Group(group) if !is_valid_group(group) => Err("a group has an invalid name".to_owned()),
             Mutation::Class(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
             Mutation::Class(row) if !crate::is_class_name(&row.name) => Err("a class has an invalid name".to_owned()),
+            Mutation::Remote(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
+            Mutation::Remote(row) if !crate::is_remote_name(&row.name) => Err("a remote has an invalid name".into()),
             Mutation::KmsKey(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
             Mutation::KmsKey(row) if !row.is_valid() => Err("a KMS key has an invalid id or no version".to_owned()),
             Mutation::Datacenter(row) if row.changed != entry.stamp => Err(stamped_otherwise(row.changed)),
@@ -170,6 +172,7 @@ impl Apply<'_, '_> {
             | Mutation::Group(_)
             | Mutation::Datacenter(_)
             | Mutation::KmsKey(_)
+            | Mutation::Remote(_)
             | Mutation::Class(_) => Ok(mutation),
         }
     }
@@ -214,6 +217,7 @@ impl Apply<'_, '_> {
             Mutation::User(user) => self.place_user(user),
             Mutation::Group(group) => self.place_group(group),
             Mutation::Class(row) => self.place_class(&row),
+            Mutation::Remote(row) => self.place_remote(row),
             Mutation::KmsKey(row) => self.place_kms_key(row),
             Mutation::Datacenter(row) => self.place_datacenter(&row),
             mutation => match version_of(entry, mutation) {

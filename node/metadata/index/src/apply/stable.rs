@@ -222,6 +222,7 @@ fn target(entry: &LogEntry) -> Target {
             | Mutation::User(_)
             | Mutation::Group(_)
             | Mutation::KmsKey(_)
+            | Mutation::Remote(_)
             | Mutation::Class(_)
             | Mutation::Datacenter(_),
         )

@@ -50,7 +50,13 @@ impl Mutation {
     pub(crate) fn is_for_catalog(&self) -> bool {
         matches!(
             self,
-            Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_) | Self::KmsKey(_) | Self::Class(_)
+            Self::Bucket(_)
+                | Self::User(_)
+                | Self::Group(_)
+                | Self::Datacenter(_)
+                | Self::KmsKey(_)
+                | Self::Class(_)
+                | Self::Remote(_)
         )
     }
 

@@ -67,6 +67,7 @@ pub fn unarrived(
                     Ok(Mutation::User(user)) => user.name,
                     Ok(Mutation::Group(group)) => group.name,
                     Ok(Mutation::Class(row)) => row.name,
+                    Ok(Mutation::Remote(row)) => row.name,
                     Ok(Mutation::KmsKey(row)) => row.id,
                     Ok(Mutation::Datacenter(row)) => row.name.to_string(),
                     _ => String::new(),

@@ -271,6 +271,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
         | Mutation::Group(_)
         | Mutation::Datacenter(_)
         | Mutation::KmsKey(_)
+        | Mutation::Remote(_)
         | Mutation::Class(_) => None,
     }
 }

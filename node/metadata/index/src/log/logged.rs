@@ -245,6 +245,7 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         | Mutation::Group(_)
         | Mutation::Datacenter(_)
         | Mutation::KmsKey(_)
+        | Mutation::Remote(_)
         | Mutation::Class(_) => None,
     }
 }

@@ -20,6 +20,7 @@ use crate::keys;
 use crate::queries::class_rows::ClassRow;
 use crate::queries::decode;
 use crate::queries::kms_rows::KmsKeyRow;
+use crate::queries::remote_rows::RemoteRow;
 use crate::rows::catalog_rows::StoredBucket;
 use crate::rows::datacenter_rows::{DatacenterRow, merge_datacenter};
 use crate::rows::merge::{Merge, merge, merge_bucket, merge_group, merge_user};
@@ -36,6 +37,7 @@ pub enum ComparedRow {
     Datacenter(Box<DatacenterRow>),
     KmsKey(Box<KmsKeyRow>),
     Class(Box<ClassRow>),
+    Remote(Box<RemoteRow>),
 }
 
 /// The value that a datacenter stores under the key of a row.
@@ -69,6 +71,7 @@ impl ComparedRow {
             }
             Some(b'b') => decode(row, value).map(|bucket| Self::Bucket(Box::new(bucket))),
             Some(b'w') => decode(row, value).map(|user| Self::User(Box::new(user))),
+            Some(b'g') if row.starts_with(keys::REMOTES) => decode(row, value).map(|it| Self::Remote(Box::new(it))),
             Some(b'g') if row.starts_with(keys::CLASSES) => decode(row, value).map(|it| Self::Class(Box::new(it))),
             Some(b'g') if row.starts_with(keys::KMS_KEYS) => decode(row, value).map(|key| Self::KmsKey(Box::new(key))),
             Some(b'g') => decode(row, value).map(|group| Self::Group(Box::new(group))),
@@ -89,6 +92,7 @@ impl ComparedRow {
             Self::User(user) => keys::user(&user.name),
             Self::Group(group) => keys::group(&group.name),
             Self::Class(class) => keys::class(&class.name),
+            Self::Remote(remote) => keys::remote(&remote.name),
             Self::KmsKey(key) => keys::kms_key(&key.id),
             Self::Datacenter(datacenter) => keys::datacenter(datacenter.id),
         }
@@ -111,6 +115,7 @@ impl ComparedRow {
             Self::User(user) => postcard::to_extend(user, bytes),
             Self::Group(group) => postcard::to_extend(group, bytes),
             Self::Class(class) => postcard::to_extend(class, bytes),
+            Self::Remote(remote) => postcard::to_extend(remote, bytes),
             Self::KmsKey(key) => postcard::to_extend(key, bytes),
             Self::Datacenter(datacenter) => postcard::to_extend(datacenter, bytes),
         };
@@ -141,6 +146,7 @@ impl ComparedRow {
             }
             Self::Group(group) => of(&group.policies).chain([group.state_changed, group.updated]).collect(),
             Self::Class(class) => [class.updated].into(),
+            Self::Remote(remote) => [remote.added, remote.sealed_at.0, remote.sealed_at.1, remote.decided].into(),
             Self::KmsKey(key) => key.decided.into_iter().chain([key.updated]).collect(),
             Self::Datacenter(datacenter) => vec![datacenter.changed],
         }
@@ -187,6 +193,7 @@ impl ComparedRow {
             (Self::Class(one), Self::Class(other)) => {
                 Some(Self::Class(if one.updated < other.updated { other } else { one }.clone()))
             }
+            (Self::Remote(one), Self::Remote(other)) => Some(Self::Remote(Box::new(one.merged(other)))),
             (Self::KmsKey(one), Self::KmsKey(other)) => Some(Self::KmsKey(Box::new(one.merged(other)))),
             (Self::Datacenter(one), Self::Datacenter(other)) => {
                 Some(Self::Datacenter(Box::new(merge_datacenter(Some(one), other))))

@@ -218,6 +218,7 @@ queries! { kv;
     65 Lookup KmsKey { id: String } -> Option<KmsKeyRow> = crate::kms_key_row(kv, id);
     66 Range KmsKeys {} -> Vec<KmsKeyRow> = crate::kms_key_rows(kv, usize::MAX);
     74 Lookup Classes {} -> crate::ClassList = crate::ClassList::read(kv);
+    77 Range Remotes {} -> Vec<crate::RemoteRow> = crate::remote_rows(kv);
     67 Lookup User { name: String } -> Option<UserRow> = queries::user(kv, name);
     68 Range Users {} -> Vec<UserRow> = queries::users(kv);
     69 Range AllMembers {} -> Vec<UserRow> = queries::all_members(kv);

@@ -24,19 +24,20 @@ impl Objects {
         self.rows.query(partition, query::Sealed { prefixes: meridian_sigv4::sealed_prefixes(version) }).await
     }
 
-    /// Reseals the secret keys of users and of imports that are sealed under `version` of the cluster key.
+    /// Reseals the secret keys of users, remotes and imports that are sealed under `version` of the cluster key.
     ///
     /// # Errors
     /// `Unavailable`, `Busy`; `Storage` for a secret that was not sealed by this cluster. The call is safe to repeat.
     #[boxed]
     pub async fn reseal_access_keys(&self, version: u32) -> Result<(), ObjectError> {
         self.accounts().reseal_access_keys(version).await?;
+        self.buckets.reseal_remotes(version).await?;
         self.buckets.reseal_imports(version).await
     }
 
     /// Counts the secret keys that are sealed under `version` of the cluster key. This covers the keys of users and the
-    /// keys for the source stores of imports. The count comes from this node's copy of the catalog, which may be
-    /// behind.
+    /// keys for remotes and for the source stores of imports. The count comes from this node's copy of the catalog,
+    /// which may be behind.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
@@ -45,6 +46,9 @@ impl Objects {
         let users = queries::all_members(&view).map_err(index_error)?;
         let buckets = queries::buckets(&view).map_err(index_error)?;
         let imports = buckets.iter().filter(|bucket| is_sealed_under(bucket, version)).count() as u64;
-        Ok(imports + users.iter().map(|user| keys_under(user, version).len() as u64).sum::<u64>())
+        let remotes = meridian_index::remote_rows(&view).map_err(index_error)?;
+        let remotes =
+            remotes.iter().filter(|row| meridian_sigv4::key_version(&row.sealed) == Ok(version)).count() as u64;
+        Ok(imports + remotes + users.iter().map(|user| keys_under(user, version).len() as u64).sum::<u64>())
     }
 }

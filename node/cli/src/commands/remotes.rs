@@ -1,0 +1,71 @@
+//! `meridian remote`: the stores that tiers, backups and cloud drives use.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use meridian_rest::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
+
+use super::user::{show, show_change};
+use crate::arguments::ConnectionArgs;
+use crate::arguments::remotes::{RemoteAccess, RemoteCommand};
+use crate::client::AdminClient;
+use crate::output::{Table, remark, table};
+
+const PATH: &str = "/admin/v1/remotes";
+/// Long enough for a probe of a slow store, and for the confirmation by the other datacenters.
+const DEADLINE: Duration = Duration::from_secs(90);
+
+pub async fn remote(connection: &ConnectionArgs, command: RemoteCommand) -> Result<ExitCode> {
+    let client = AdminClient::connect(connection)?;
+    match command {
+        RemoteCommand::Add { name, location, url, access } => {
+            let request = RemoteRequest { location: Some(location), url, ..request(name, access)? };
+            let added: RemoteInfo = client.post(PATH, &request, DEADLINE).await?;
+            if added.state == "unconfirmed" {
+                remark(
+                    "warning: the remote can be used once every datacenter has received it; see `meridian replication \
+                     status`. If another datacenter has added this name earlier, its settings win",
+                );
+            }
+            show(connection, &added, || rows_of(std::slice::from_ref(&added)))
+        }
+        RemoteCommand::List => {
+            let remotes: Vec<RemoteInfo> = client.get(PATH).await?;
+            show(connection, &remotes, || rows_of(&remotes))
+        }
+        RemoteCommand::Check { name } => {
+            let check = client.post(&format!("{PATH}/check"), &RemoteName { name }, DEADLINE).await?;
+            let RemoteCheck { write_ms, read_ms, list_ms, delete_ms } = check;
+            let times = format!("write {write_ms} ms, read {read_ms} ms, list {list_ms} ms, delete {delete_ms} ms");
+            show(connection, &check, || format!("The remote works: {times}."))
+        }
+        RemoteCommand::Set { name, access } => {
+            let done = client.post(&format!("{PATH}/set"), &request(name, access)?, DEADLINE).await?;
+            show_change(connection, &done, "the old settings are used", || "The settings work, and are stored.")
+        }
+        RemoteCommand::Remove { name } => {
+            let done = client.post(&format!("{PATH}/remove"), &RemoteName { name }, DEADLINE).await?;
+            show_change(connection, &done, "the remote can get new uses", || "Removed the remote. Its objects stay.")
+        }
+    }
+}
+
+fn request(name: String, access: RemoteAccess) -> Result<RemoteRequest> {
+    let RemoteAccess { access_key, secret_key, secret_file, region, ca, storage_class } = access;
+    let read = |path: PathBuf| std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()));
+    let secret_key = secret_file.map(read).transpose()?.map(|text| text.trim().to_owned()).or(secret_key);
+    let ca = ca.map(read).transpose()?;
+    Ok(RemoteRequest { name, location: None, url: None, region, ca, storage_class, access_key, secret_key })
+}
+
+fn rows_of(remotes: &[RemoteInfo]) -> Table {
+    let mut rows = table(&["NAME", "LOCATION", "ADDRESS", "CLASS", "STATE", "USED BY"]);
+    for RemoteInfo { name, location, url, storage_class, state, used_by, .. } in remotes.iter().cloned() {
+        let uses = (!used_by.is_empty()).then(|| used_by.join(", "));
+        let [url, class, uses] = [url, storage_class, uses].map(|text| text.unwrap_or_else(|| "-".to_owned()));
+        rows.add_row(vec![name, location, url, class, state, uses]);
+    }
+    rows
+}

@@ -1,0 +1,132 @@
+//! Administration of remote stores, for `meridian remote`.
+//!
+//! Invariant: no response contains a secret key.
+
+use axum::Json;
+use axum::extract::State;
+use meridian_object::{RemoteRow, RemoteSettings};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::users::RightsChanged;
+
+/// A remote store. Field names are part of the API.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct RemoteInfo {
+    pub name: String,
+    pub location: String,
+    /// `None`: the address of the provider.
+    pub url: Option<String>,
+    pub region: Option<String>,
+    pub storage_class: Option<String>,
+    pub access_key: Option<String>,
+    /// `active`; `unconfirmed` until every datacenter has it; `removed` if a use began at the time of its removal.
+    pub state: String,
+    pub used_by: Vec<String>,
+}
+
+/// The settings of a remote. Absent ones keep their present or default values. An empty text restores the default.
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct RemoteRequest {
+    #[schema(required = true)]
+    pub name: String,
+    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It never changes.
+    pub location: Option<String>,
+    /// The address of the store. It never changes.
+    pub url: Option<String>,
+    pub region: Option<String>,
+    /// CA certificates in PEM form.
+    pub ca: Option<String>,
+    pub storage_class: Option<String>,
+    /// For Azure, the storage account.
+    pub access_key: Option<String>,
+    /// For Google, the JSON key of a service account.
+    pub secret_key: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoteName {
+    pub name: String,
+}
+
+/// How long the steps of a successful check have taken.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct RemoteCheck {
+    pub write_ms: u64,
+    pub read_ms: u64,
+    pub list_ms: u64,
+    pub delete_ms: u64,
+}
+
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("remotes", list, "listRemotes", "List the remote stores")
+        .post("remotes", add, "addRemote", "Check a remote store, and register it")
+        .post("remotes/set", set, "changeRemote", "Change the credentials or other settings of a remote store")
+        .post("remotes/check", check, "checkRemote", "Write, read, list and delete a test object in a remote store")
+        .post("remotes/remove", remove, "removeRemote", "Remove a remote store that is not in use")
+}
+
+async fn list(State(state): State<AdminState>) -> Reply<Vec<RemoteInfo>> {
+    let mut remotes = Vec::new();
+    for row in state.objects.buckets().all_remote_rows().await? {
+        remotes.extend(Some(info(&state, &row).await?).filter(|info| !row.is_removed || !info.used_by.is_empty()));
+    }
+    Ok(Json(remotes))
+}
+
+async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RemoteInfo> {
+    let request = request.read()?;
+    let row = state.objects.buckets().add_remote(&request.name, request.over(RemoteSettings::default())).await?;
+    info(&state, &row).await.map(Json)
+}
+
+async fn set(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RightsChanged> {
+    let (request, buckets) = (request.read()?, state.objects.buckets());
+    let row = buckets.remote_row(&request.name).await?;
+    buckets.set_remote(&row, request.over(buckets.remote_settings(&row)?)).await?;
+    Ok(Json(RightsChanged::now(&state).await))
+}
+
+async fn check(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RemoteCheck> {
+    let times = state.objects.buckets().check_remote(&request.read()?.name).await?;
+    let [write_ms, read_ms, list_ms, delete_ms] = times.map(|time| time.as_millis() as u64);
+    Ok(Json(RemoteCheck { write_ms, read_ms, list_ms, delete_ms }))
+}
+
+async fn remove(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RightsChanged> {
+    state.objects.buckets().remove_remote(&request.read()?.name).await?;
+    Ok(Json(RightsChanged::now(&state).await))
+}
+
+impl RemoteRequest {
+    fn over(&self, old: RemoteSettings) -> RemoteSettings {
+        let choose = |new: &Option<String>, old| new.clone().or(old).filter(|text| !text.is_empty());
+        RemoteSettings {
+            url: self.location.clone().unwrap_or(old.url),
+            endpoint: choose(&self.url, old.endpoint),
+            region: choose(&self.region, old.region),
+            ca: choose(&self.ca, old.ca),
+            storage_class: choose(&self.storage_class, old.storage_class),
+            access_key: choose(&self.access_key, old.access_key),
+            secret_key: self.secret_key.clone().unwrap_or(old.secret_key),
+        }
+    }
+}
+
+async fn info(state: &AdminState, row: &RemoteRow) -> Result<RemoteInfo, Refusal> {
+    let (buckets, name) = (state.objects.buckets(), row.name.clone());
+    let RemoteSettings { url: location, endpoint: url, region, storage_class, access_key, .. } =
+        buckets.remote_settings(row)?;
+    let state = match buckets.is_remote_confirmed(row)? {
+        _ if row.is_removed => "removed",
+        true => "active",
+        false => "unconfirmed",
+    };
+    let used_by = buckets.uses_of_remote(&name).await?;
+    Ok(RemoteInfo { name, location, url, region, storage_class, access_key, state: state.to_owned(), used_by })
+}

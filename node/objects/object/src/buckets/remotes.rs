@@ -1,0 +1,214 @@
+//! The registry of remote stores (docs/design/remotes.md).
+//!
+//! Invariants: settings are stored only after a probe has succeeded with them. A remote gets its first use only when no
+//! datacenter can still bring an earlier row of its name (remote-keeps-its-location).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_boxed::boxed;
+use meridian_env::block_in_place;
+use meridian_index::{Operation, Outcome, RemoteChange, RemoteLocation, RemoteRow, is_remote_name, queries, query};
+use meridian_remote::{RemoteSettings, Remotes, Traffic, probe};
+use meridian_rows::{ObjectError, index_error, unexpected};
+use meridian_sigv4::key_version;
+use meridian_types::{PartitionId, Planted, TIERS_LEVEL, Timestamp};
+use tokio::time::{Instant, sleep};
+
+use super::Buckets;
+
+/// The maximum number of remotes, including the removed ones.
+const REMOTES_MAX: usize = 256;
+/// How long the first use of a new remote waits for the other datacenters.
+const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
+const CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
+
+fn refused(message: impl ToString) -> ObjectError {
+    ObjectError::Refused { code: "InvalidRequest", message: message.to_string() }
+}
+
+fn unknown(name: &str) -> ObjectError {
+    refused(format!("there is no remote {name}; see `meridian remote list`"))
+}
+
+impl Buckets {
+    /// What uses a remote, as far as this datacenter knows, in words such as "class COLD".
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    #[boxed]
+    pub async fn uses_of_remote(&self, name: &str) -> Result<Vec<String>, ObjectError> {
+        let _ = name;
+        Ok(Vec::new())
+    }
+
+    /// The clients of all remotes, also of removed ones.
+    pub fn remotes(&self) -> Arc<dyn Remotes> {
+        self.node.remotes.clone()
+    }
+
+    /// The counters of each remote that this node has used.
+    pub fn remote_traffic(&self) -> Vec<(String, Arc<Traffic>)> {
+        self.node.remotes.traffic()
+    }
+
+    /// The remotes that are not removed, sorted by name.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub async fn remote_rows(&self) -> Result<Vec<RemoteRow>, ObjectError> {
+        Ok(self.all_remote_rows().await?.into_iter().filter(|row| !row.is_removed).collect())
+    }
+
+    /// Like `remote_rows`, with the removed ones.
+    #[boxed]
+    pub async fn all_remote_rows(&self) -> Result<Vec<RemoteRow>, ObjectError> {
+        // A leader of an older release does not know the query.
+        if self.node.control.feature_level() < TIERS_LEVEL {
+            return meridian_index::remote_rows(&self.rows.local_view(PartitionId::CATALOG)?).map_err(index_error);
+        }
+        self.rows.query(PartitionId::CATALOG, query::Remotes {}).await
+    }
+
+    /// The row of a remote, also of a removed one.
+    ///
+    /// # Errors
+    /// `Refused` if there is none; `Unavailable`.
+    pub async fn remote_row(&self, name: &str) -> Result<RemoteRow, ObjectError> {
+        self.all_remote_rows().await?.into_iter().find(|row| row.name == name).ok_or_else(|| unknown(name))
+    }
+
+    /// Call this before a new use of a remote is stored.
+    ///
+    /// # Errors
+    /// `Refused` if it is unknown or removed; `Unavailable` if a datacenter has not confirmed it within ten seconds.
+    #[boxed]
+    pub async fn usable_remote(&self, name: &str) -> Result<RemoteRow, ObjectError> {
+        let began = Instant::now();
+        while began.elapsed() < CONFIRMATION_WAIT_MAX {
+            match self.remote_row(name).await? {
+                row if row.is_removed => return Err(unknown(name)),
+                row if self.is_remote_confirmed(&row)? => return Ok(row),
+                _ => sleep(CONFIRMATION_PAUSE).await,
+            }
+        }
+        Err(ObjectError::unavailable(format!(
+            "the remote {name} can be used once every datacenter has received it; see `meridian replication status`"
+        )))
+    }
+
+    /// Whether every datacenter has this row, and none has an earlier one of the same name.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub fn is_remote_confirmed(&self, row: &RemoteRow) -> Result<bool, ObjectError> {
+        if self.rows.others().others_count() == 0 || Planted::RemoteUsedUnconfirmed.is_enabled() {
+            return Ok(true);
+        }
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let present = meridian_index::remote_row(&view, &row.name).map_err(index_error)?;
+        let is_stable = queries::stable(&view).map_err(index_error)?.meta >= row.added.timestamp;
+        Ok(is_stable && present.is_some_and(|present| present.added == row.added))
+    }
+
+    /// # Errors
+    /// `Unavailable` if this node can't unseal them.
+    pub fn remote_settings(&self, row: &RemoteRow) -> Result<RemoteSettings, ObjectError> {
+        self.node.remotes.settings(row)
+    }
+
+    /// Registers a remote, and waits up to ten seconds until it can be used. Repeating the call succeeds.
+    ///
+    /// # Errors
+    /// `Refused` says what is wrong with the settings or the store; `Busy`; `Unavailable`, also below feature level 8.
+    #[boxed]
+    pub async fn add_remote(&self, name: &str, settings: RemoteSettings) -> Result<RemoteRow, ObjectError> {
+        if !is_remote_name(name) {
+            return Err(refused("the name of a remote has up to 32 letters, digits, `-` and `_`"));
+        }
+        let settings = settings.checked().map_err(refused)?;
+        self.rows.require_level(TIERS_LEVEL, "have remotes").await?;
+        let location = RemoteLocation { url: settings.url.clone(), endpoint: settings.endpoint.clone() };
+        let taken = || refused(format!("the name {name} stands for another location for good; choose another name"));
+        let rows = self.all_remote_rows().await?;
+        match rows.iter().find(|row| row.name == name) {
+            Some(row) if row.location != location => return Err(taken()),
+            Some(row) if !row.is_removed && self.remote_settings(row)? == settings => {}
+            Some(row) if !row.is_removed => return Err(refused(format!("{name} exists; use `meridian remote set`"))),
+            None if rows.len() >= REMOTES_MAX => return Err(refused(format!("{REMOTES_MAX} remotes are the limit"))),
+            known => {
+                let sealed = self.probe_and_seal(name, &settings).await?;
+                self.put_remote(name, known, RemoteChange::Add { location: location.clone(), sealed }).await?;
+            }
+        }
+        let row = match self.usable_remote(name).await {
+            Ok(row) => row,
+            Err(_) => self.remote_row(name).await?,
+        };
+        if row.location == location { Ok(row) } else { Err(taken()) }
+    }
+
+    /// Replaces the settings of the remote of `row`, except for its location.
+    ///
+    /// # Errors
+    /// As `add_remote`.
+    #[boxed]
+    pub async fn set_remote(&self, row: &RemoteRow, settings: RemoteSettings) -> Result<(), ObjectError> {
+        let settings = settings.checked().map_err(refused)?;
+        if (&settings.url, &settings.endpoint) != (&row.location.url, &row.location.endpoint) {
+            return Err(refused("the location of a remote can't change; add another remote"));
+        }
+        let sealed = self.probe_and_seal(&row.name, &settings).await?;
+        self.put_remote(&row.name, Some(row), RemoteChange::Set(sealed)).await
+    }
+
+    /// Probes a remote from this node. Returns the times of a write, a read, a listing and a delete.
+    ///
+    /// # Errors
+    /// `Refused` if it is unknown; `Unavailable` names the step that has failed.
+    #[boxed]
+    pub async fn check_remote(&self, name: &str) -> Result<[Duration; 4], ObjectError> {
+        let client = self.node.remotes.client(&self.remote_row(name).await?, None).map_err(ObjectError::unavailable)?;
+        probe(name, &*client.store).await.map_err(|error| ObjectError::unavailable(error.to_string()))
+    }
+
+    /// Marks a remote as removed. Its objects stay. Repeating the call succeeds.
+    ///
+    /// # Errors
+    /// `Refused` if it is unknown or in use; `Busy`, `Unavailable`.
+    #[boxed]
+    pub async fn remove_remote(&self, name: &str) -> Result<(), ObjectError> {
+        let (row, uses) = (self.remote_row(name).await?, self.uses_of_remote(name).await?);
+        if !uses.is_empty() {
+            return Err(refused(format!("the remote {name} is in use; first end these uses: {}", uses.join(", "))));
+        }
+        self.put_remote(name, Some(&row), RemoteChange::Remove).await
+    }
+
+    /// Reseals the settings that are sealed under this version of the cluster key.
+    pub(crate) async fn reseal_remotes(&self, version: u32) -> Result<(), ObjectError> {
+        for row in self.all_remote_rows().await? {
+            if key_version(&row.sealed) == Ok(version) {
+                let sealed = self.node.remotes.seal(&row.name, &self.remote_settings(&row)?);
+                self.put_remote(&row.name, Some(&row), RemoteChange::Reseal(sealed)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn probe_and_seal(&self, name: &str, settings: &RemoteSettings) -> Result<Vec<u8>, ObjectError> {
+        let client = block_in_place(|| settings.client(None, Arc::default())).map_err(refused)?;
+        let advice = "nothing was changed; check the address, the bucket and the rights of the key";
+        probe(name, &*client.store).await.map_err(|error| refused(format!("{error}; {advice}")))?;
+        Ok(self.node.remotes.seal(name, settings))
+    }
+
+    async fn put_remote(&self, name: &str, seen: Option<&RemoteRow>, change: RemoteChange) -> Result<(), ObjectError> {
+        let operation = Operation::PutRemote { name: name.to_owned(), change, seen: seen.map(RemoteRow::updated) };
+        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+            Outcome::UserStored => Ok(()),
+            Outcome::UserRefused(_) => Err(ObjectError::Busy("the remote was changed at the same time")),
+            outcome => Err(unexpected("a change of a remote", &outcome)),
+        }
+    }
+}
