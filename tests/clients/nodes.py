@@ -57,6 +57,15 @@ class Nodes:
                 (self.home(name) / file).touch(mode=0o600)
                 (self.home(name) / file).write_text(content)
 
+    def set(self, section, **values):
+        """Sets numbers in a section of every `node.toml`."""
+        for path in self.directory.glob("*/*/node.toml"):
+            lines = [line for line in path.read_text().splitlines() if line.split(" ")[0] not in values]
+            lines += [] if f"[{section}]" in lines else [f"[{section}]"]
+            at = lines.index(f"[{section}]") + 1
+            lines[at:at] = [f"{key} = {value}" for key, value in values.items()]
+            path.write_text("\n".join(lines) + "\n")
+
     def start(self, *names):
         for name in names or self.nodes:
             with open(self.home(name) / "log", "ab") as log:

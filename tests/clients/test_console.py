@@ -19,6 +19,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from conftest import KEYS, MIB, READY_DEADLINE_S, free_ports, fresh_name
+from remotes import Minio
 from test_monitoring import Separate
 
 sync_api = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")

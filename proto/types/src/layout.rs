@@ -166,7 +166,7 @@ pub struct Segment {
     /// A data segment has the needles from this key up to the first key of the next one.
     pub first_key: NeedleKey,
     pub needles: u64,
-    /// The bytes of its needles, which the index follows.
+    /// The bytes of its needles in the volume. The index begins here, or earlier if some are stored as references.
     pub index_position: u64,
     pub length: u64,
     /// BLAKE3 of its `length` bytes.
@@ -207,7 +207,7 @@ impl Layout {
         let fits = |coding: &Coding| {
             coding.segments.len() == coding.ratio.segments()
                 && coding.segments.iter().all(|it| self.datacenters.contains(&it.datacenter))
-                && coding.segments.iter().all(|it| it.index_position <= it.length && it.needles <= it.length)
+                && coding.segments.iter().all(|it| it.index_position <= coding.length && it.needles <= it.length)
         };
         !self.datacenters.is_empty() && self.coding.as_ref().is_none_or(fits)
     }

@@ -170,6 +170,8 @@ pub enum Planted {
     ClassDatacentersIgnored,
     /// A new remote can be used before every datacenter has it (remote-keeps-its-location).
     RemoteUsedUnconfirmed,
+    /// Chunks that begin alike are stored once (only-equal-chunks-shared).
+    SimilarChunksShared,
     /// Bytes are given up although a failed disk may return with their mirror (one-adopter).
     FailedDiskCountsAsEmpty,
     /// A volume switches to another disk without its latest writes (move-keeps-one-file).
@@ -278,6 +280,7 @@ impl Planted {
         Planted::CompressionGuessedFromBytes,
         Planted::ClassDatacentersIgnored,
         Planted::RemoteUsedUnconfirmed,
+        Planted::SimilarChunksShared,
         Planted::FailedDiskCountsAsEmpty,
         Planted::MoveMissesWrites,
         Planted::DiskIdentityIgnored,

@@ -57,7 +57,12 @@ impl Inventory {
                 format!("/{fid}")
             }
             Workload::Buckets => format!("{}/{:07}", self.current_bucket(), value.0),
-            _ => format!("/archive/{:07}", value.0),
+            _ => {
+                let path = format!("/archive/{:07}", value.0);
+                // Some objects are equal, so that segments have references.
+                value = self.items.borrow().last().filter(|_| value.0.is_multiple_of(3)).map_or(value, |it| it.value);
+                path
+            }
         };
         let put = self.request("PUT", &path).body(value.bytes()).send(cluster, &client.node).await.call;
         self.items.borrow_mut().push(Item { path, value, put, deletes: Vec::new(), is_doomed: false });

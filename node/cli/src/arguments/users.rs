@@ -186,7 +186,7 @@ pub enum BucketCommand {
     },
     /// List all buckets.
     List,
-    /// Show a bucket.
+    /// Show a bucket, and how many of its bytes are duplicates.
     Show { name: String },
     /// Delete an empty bucket. All datacenters must be reachable.
     Delete { name: String },

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use http::Method;
+use meridian_object::Duplicates;
 use meridian_replication::short_duration;
 use meridian_rest::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
@@ -33,7 +34,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             let request = BucketRequest { name, owner, replication, class, home };
             client.send(Method::POST, "/admin/v1/buckets", Some(&request)).await?
         }
-        BucketCommand::Show { name } => client.get(&format!("/admin/v1/buckets/{}", encode(&name))).await?,
+        BucketCommand::Show { name } => return show_one(connection, &client, &name).await,
         BucketCommand::Delete { name } => {
             let path = format!("/admin/v1/buckets/{}", encode(&name));
             let done: Done = client.send(Method::DELETE, &path, None::<&()>).await?;
@@ -88,6 +89,21 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         }
     };
     show(connection, &one, || rows_of(std::slice::from_ref(&one)))
+}
+
+async fn show_one(connection: &ConnectionArgs, client: &AdminClient, name: &str) -> Result<ExitCode> {
+    let path = format!("/admin/v1/buckets/{}", encode(name));
+    let bucket: BucketInfo = client.get(&path).await?;
+    let duplicates = client.get::<Duplicates>(&format!("{path}/duplicates")).await;
+    let mut json = serde_json::to_value(&bucket)?;
+    json["duplicates"] = serde_json::to_value(duplicates.as_ref().ok())?;
+    let duplicates = match duplicates {
+        Ok(Duplicates { objects, bytes, is_complete }) => {
+            format!("{}{} in {objects} objects", if is_complete { "" } else { "at least " }, super::short_bytes(bytes))
+        }
+        Err(error) => format!("unknown ({error})"),
+    };
+    show(connection, &json, || format!("{}\n\nDuplicates: {duplicates}.", rows_of(&[bucket])))
 }
 
 /// A takeover waits for the old home, and then twice for each other datacenter.

@@ -66,6 +66,10 @@ impl Space {
         Self { proposing, volumes, freed_bytes, has_no_holes, cluster_level }
     }
 
+    pub(crate) fn cluster_level(&self) -> FeatureLevel {
+        FeatureLevel(self.cluster_level.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn set_cluster_level(&self, level: FeatureLevel) {
         self.cluster_level.store(level.0, Ordering::Relaxed);
     }
@@ -79,7 +83,7 @@ impl Space {
     }
 
     pub(crate) fn is_level_in_force(&self) -> bool {
-        FeatureLevel(self.cluster_level.load(Ordering::Relaxed)) >= SPACE_LEVEL
+        self.cluster_level() >= SPACE_LEVEL
     }
 
     pub(crate) async fn run(self: Arc<Self>, health: Health) {

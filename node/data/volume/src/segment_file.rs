@@ -17,7 +17,7 @@ use meridian_types::{FileGeneration, NeedleKey, Planted, Segment};
 use crate::VolumeError;
 use crate::disks::{DataDisk, blocking};
 use crate::format::needle::BLOCK_SIZE;
-use crate::format::segment::{NeedleHead, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentIndex};
+use crate::format::segment::{IndexedNeedle, NeedleHead, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentIndex};
 use crate::status::SegmentName;
 
 pub(crate) const SEGMENT_ENDING: &str = ".segment";
@@ -159,9 +159,11 @@ impl SegmentFile {
         let Some(bytes) = content(page.clone())? else { return Ok(None) };
         let found = index.find(page.start, &bytes, key).ok_or_else(|| self.damaged(&"its index is damaged"))?;
         let Some(needle) = found else { return Ok(Some(None)) };
-        let [front, data] = needle.parts(range);
+        let Some(reference) = content(needle.reference())? else { return Ok(None) };
+        let [front, data] = needle.resolved(&reference).parts(range);
         let Some(data) = content(data)? else { return Ok(None) };
         let Some(front) = content(front)? else { return Ok(None) };
+        let front = IndexedNeedle::with_header(&reference, front);
         let verified = needle.verify((self.name.volume, *generation), range, [front, data]);
         Ok(Some(Some(verified.ok_or_else(|| self.damaged(&format_args!("needle {key} fails its checksum")))?)))
     }

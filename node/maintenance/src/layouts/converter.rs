@@ -238,6 +238,7 @@ impl Conversions {
         let built = self.local.clock.wall().max(control.compaction_requested());
         let header = self.volumes.state(volume).ok_or("its file is gone")?.header;
         let (division, list) = self.layouts.divide(volume, ratio).await?;
+        let division = division.deduplicated(control.cluster_level() >= meridian_types::TIERS_LEVEL);
         let before = control.layouts(volume);
         let id = next_id(
             before.as_ref().map(|it| it.newest_id()).unwrap_or_default(),

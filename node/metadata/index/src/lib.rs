@@ -63,6 +63,7 @@ pub use queries::reclaim::ENTRIES_TRIMMED_MAX;
 pub use queries::reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
 pub use queries::remote_rows::{RemoteChange, RemoteLocation, RemoteRow, is_remote_name, remote_row, remote_rows};
 pub use queries::sealed_keys::{SealedObjects, sealed_objects};
+pub use queries::usage::contents::Contents;
 pub use queries::usage::{Stored, Usage};
 pub use queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
 pub use queries::write_freeze_outcome::{WriteFreezeOutcome, WriteFreezePage};

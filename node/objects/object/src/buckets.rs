@@ -7,6 +7,7 @@
 mod cache;
 pub(crate) mod classes;
 mod delete;
+pub(crate) mod duplicates;
 pub(crate) mod event_rules;
 mod home;
 pub(crate) mod import_document;

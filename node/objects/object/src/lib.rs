@@ -28,6 +28,7 @@ pub use blobs::places::{BlobNode, VolumeLocations};
 pub use blobs::put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
 pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
 pub use buckets::classes::CLASSES_MAX;
+pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
 pub use buckets::limits::UsageReport;
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};

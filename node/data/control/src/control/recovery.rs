@@ -97,6 +97,11 @@ impl Control {
         self.inner.space.set_cluster_level(level);
     }
 
+    /// The feature level that all datacenters are known to have.
+    pub fn cluster_level(&self) -> FeatureLevel {
+        self.inner.space.cluster_level()
+    }
+
     pub fn space(&self) -> SpaceView {
         let space = &self.inner.space;
         SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }

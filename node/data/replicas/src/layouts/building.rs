@@ -20,6 +20,8 @@ use super::reading::{coding_of, read_ranges};
 
 /// The bytes at each end of a data segment that are decoded through a new parity segment.
 const SAMPLE_SIZE: u64 = 64 << 10;
+/// The most bytes that are read without a pause. Duplicates hardly fill a stripe.
+const UNPAUSED_SIZE_MAX: u64 = 64 << 20;
 
 /// Is called with the bytes that are done.
 type Progress<'a> = &'a (dyn Fn(u64) + Sync);
@@ -57,8 +59,13 @@ impl Layouts {
         try_join_all(all().map(|index| call(index, SegmentCall::Begin, Bytes::new()))).await?;
         let (mut encoder, mut position, mut done) = (SegmentEncoder::new((*volume, *id), coding, division), 0, 0);
         loop {
-            let began = Instant::now();
+            let (mut began, mut paused_at) = (Instant::now(), done);
             while let Some((index, needles)) = encoder.wanted() {
+                if done - paused_at > UNPAUSED_SIZE_MAX {
+                    progress(done);
+                    self.pace.pause(began).await;
+                    (began, paused_at) = (Instant::now(), done);
+                }
                 for (needle, bytes) in needles.iter().zip(self.source_bytes(*volume, &needles).await?) {
                     done += bytes.len() as u64;
                     if !encoder.push(index, needle, &bytes) {

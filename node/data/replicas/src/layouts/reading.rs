@@ -80,7 +80,7 @@ pub(super) async fn read_ranges<'a>(
     ranges: &[(usize, Range<u64>)],
     read: &(dyn Fn(usize, Range<u64>) -> BoxFuture<'a, Result<Bytes, String>> + Sync),
 ) -> Result<Vec<Bytes>, String> {
-    let mut order: Vec<usize> = (0..ranges.len()).collect();
+    let mut order: Vec<usize> = (0..ranges.len()).filter(|at| !ranges[*at].1.is_empty()).collect();
     order.sort_by_key(|at| (ranges[*at].0, ranges[*at].1.start));
     let mut runs: Vec<(usize, Range<u64>, Vec<usize>)> = Vec::new();
     for at in order {
@@ -216,8 +216,11 @@ impl Layouts {
             Wanted::Data(cookie, range) => (Some(cookie), range),
             Wanted::Head(size_max) => (None, 0..size_max),
         };
-        let [front, data] = needle.parts(&range).map(|part| self.content(placed, index, part, true));
+        let reference = self.content(placed, index, needle.reference(), true).await?;
+        let [front, data] =
+            needle.resolved(&reference).parts(&range).map(|part| self.content(placed, index, part, true));
         let (front, data) = futures::try_join!(front, data)?;
+        let front = IndexedNeedle::with_header(&reference, front);
         let (head, bytes) = needle.verify((name.volume, coding.generation), &range, [front, data]).ok_or(damaged)?;
         Ok(cookie.is_none_or(|cookie| cookie == head.cookie).then_some((Some(head), bytes)))
     }
@@ -415,8 +418,15 @@ impl Layouts {
         placed: &PlacedLayout,
         needles: &[IndexedNeedle],
     ) -> Result<Vec<Bytes>, String> {
-        let ranges: Vec<_> = needles.iter().map(|it| (coding_of(placed).segment_of(it.key), it.in_segment())).collect();
-        read_ranges(&ranges, &|index, range| self.content(placed, index as u8, range, false).boxed()).await
+        let read = |index: usize, range| self.content(placed, index as u8, range, false).boxed();
+        let mut ranges: Vec<_> =
+            needles.iter().map(|it| (coding_of(placed).segment_of(it.key), it.reference())).collect();
+        let references = read_ranges(&ranges, &read).await?;
+        for ((needle, reference), (_, range)) in needles.iter().zip(&references).zip(&mut ranges) {
+            *range = needle.resolved(reference).in_segment();
+        }
+        let stored = read_ranges(&ranges, &read).await?;
+        Ok(references.iter().zip(stored).map(|(it, bytes)| IndexedNeedle::with_header(it, bytes)).collect())
     }
 
     /// A range of the volume, with gaps between `needles`.

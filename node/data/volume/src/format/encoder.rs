@@ -4,22 +4,27 @@
 //! Invariants: only verified needles enter a segment (verify-before-release). The memory for bytes is bounded by a
 //! stripe and one needle for each segment, and by the indexes.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use meridian_types::{Coding, LayoutId, NeedleKey, Ratio, Segment, VolumeId};
+use meridian_types::{Coding, LayoutId, NeedleKey, Planted, Ratio, Segment, VolumeId};
 
 use crate::format::erasure::{add_weighted, weights};
-use crate::format::needle::{FileIdentity, verify};
+use crate::format::needle::{FileIdentity, front_size, verify};
 use crate::format::segment::{IndexedNeedle, SegmentIndex};
 use crate::status::SegmentName;
 
 /// The bytes of each segment in one stripe.
 pub const STRIPE_SIZE: usize = 2 << 20;
+/// Shorter data is always stored, because a reference costs a further read. In bytes.
+const SHARED_LENGTH_MIN: u32 = 4096;
+/// The most needles of one segment to which later ones can refer. Each takes up to 82 bytes of memory.
+const ORIGINALS_MAX: usize = 1 << 16;
 
 /// The live needles of a volume, divided by key into parts of about equal size.
 pub struct Division {
     parts: Vec<(NeedleKey, Vec<IndexedNeedle>)>,
+    deduplicates: bool,
 }
 
 impl Division {
@@ -40,7 +45,12 @@ impl Division {
             *first_key = next;
             needles.sort_unstable_by_key(|needle| needle.in_volume().start);
         }
-        Self { parts }
+        Self { parts, deduplicates: false }
+    }
+
+    /// Whether equal data is stored once within a segment. That needs feature level 8.
+    pub fn deduplicated(self, deduplicates: bool) -> Self {
+        Self { deduplicates, ..self }
     }
 
     /// The segments before they are written, in the given datacenter each.
@@ -77,12 +87,29 @@ struct Part {
     /// The content that is in no stripe yet.
     buffer: BytesMut,
     has_index: bool,
+    /// The bytes of content before the index.
+    position: u64,
+    /// The number in `entries` of the first needle with each hash of its data.
+    originals: HashMap<blake3::Hash, usize>,
+}
+
+impl Part {
+    /// An earlier needle with the same data. If there is none, the next entry becomes the original.
+    fn original_of(&mut self, data: &[u8]) -> Option<IndexedNeedle> {
+        let hash = blake3::hash(if Planted::SimilarChunksShared.is_enabled() { &data[..64] } else { data });
+        let original = self.originals.get(&hash).map(|number| self.entries[*number]);
+        if original.is_none() && self.originals.len() < ORIGINALS_MAX {
+            self.originals.insert(hash, self.entries.len());
+        }
+        original
+    }
 }
 
 /// Encodes one layout. Call `wanted`, `push` and `stripe` in turn, until there is no further stripe.
 pub struct SegmentEncoder {
     identity: FileIdentity,
     layout: LayoutId,
+    deduplicates: bool,
     parts: Vec<Part>,
     /// The weights of the data segments in each parity segment.
     parity: Vec<Vec<u8>>,
@@ -98,6 +125,7 @@ impl SegmentEncoder {
         Self {
             identity: FileIdentity { volume, generation: coding.generation },
             layout,
+            deduplicates: division.deduplicates,
             parts: division.parts.into_iter().map(|(_, it)| Part { waiting: it.into(), ..Part::default() }).collect(),
             parity: parity.map(|weights| weights.expect("the data segments determine the parity")).collect(),
             segments: coding.segments.iter().map(empty).collect(),
@@ -127,8 +155,14 @@ impl SegmentEncoder {
         if !header.is_ok_and(|header| (header.key, header.length) == (needle.key, needle.length)) {
             return false;
         }
-        part.entries.push(IndexedNeedle::new(needle.key, range.start, segment.index_position, needle.length));
-        part.buffer.extend_from_slice(&bytes[..(range.end - range.start) as usize]);
+        let mut entry = IndexedNeedle::new(needle.key, range.start, part.position, needle.length);
+        let data = &bytes[front_size(needle.length)..][..needle.length as usize];
+        let original = (self.deduplicates && needle.length >= SHARED_LENGTH_MIN).then(|| part.original_of(data));
+        let reference = original.flatten().map(|original| entry.refer_to(&original, bytes));
+        let stored = reference.as_deref().unwrap_or(&bytes[..(range.end - range.start) as usize]);
+        part.entries.push(entry);
+        part.buffer.extend_from_slice(stored);
+        part.position += stored.len() as u64;
         part.missing -= 1;
         (segment.needles, segment.index_position) =
             (segment.needles + 1, segment.index_position + range.end - range.start);
@@ -150,7 +184,8 @@ impl SegmentEncoder {
                 let mut entries = std::mem::take(&mut part.entries);
                 entries.sort_unstable_by_key(|needle| needle.key);
                 let name = SegmentName { volume: self.identity.volume, layout: self.layout, index };
-                part.buffer.extend_from_slice(&SegmentIndex::of(name, segment).encode(&entries));
+                let pages = SegmentIndex { name, needles: segment.needles, position: part.position };
+                part.buffer.extend_from_slice(&pages.encode(&entries));
             }
             pieces.push(part.buffer.split_to(part.buffer.len().min(STRIPE_SIZE)).freeze());
         }

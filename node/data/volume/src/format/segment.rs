@@ -10,6 +10,9 @@
 //! The index is a part of the content, so that it can be decoded too. The header and the checksums are not, because
 //! a rebuilt segment computes them again.
 //!
+//! A needle with the same data as an earlier one of its segment may be stored as a reference: its own header, and the
+//! position of that needle. A reader puts the two together.
+//!
 //! Invariants: needles are unchanged, so their checksums still cover their original offsets (offsets-never-move).
 //! Every other checksum covers the name of the segment (segments-name-their-layout).
 
@@ -33,6 +36,9 @@ const VERSION: u32 = 1;
 const PAGE_SIZE: usize = 4096;
 const ENTRY_SIZE: usize = 20;
 const PAGE_ENTRIES: usize = (PAGE_SIZE - 4) / ENTRY_SIZE;
+/// This bit of the length in an entry says that the needle is stored as a reference. From feature level 8 on.
+const IS_REFERENCE: u32 = 1 << 31;
+const REFERENCE_SIZE: usize = NEEDLE_HEADER_SIZE + 8;
 
 impl SegmentName {
     pub(crate) fn parse(stem: &str) -> Option<Self> {
@@ -112,6 +118,7 @@ pub struct IndexedNeedle {
     position: u32,
     /// Bytes of data.
     pub length: u32,
+    is_reference: bool,
 }
 
 /// The fields of a needle's header that a reader checks.
@@ -126,7 +133,7 @@ pub struct NeedleHead {
 impl IndexedNeedle {
     pub(crate) fn new(key: NeedleKey, offset: u64, position: u64, length: u32) -> Self {
         let unit = |bytes: u64| u32::try_from(bytes / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX");
-        Self { key, offset: unit(offset), position: unit(position), length }
+        Self { key, offset: unit(offset), position: unit(position), length, is_reference: false }
     }
 
     /// Its bytes in the volume.
@@ -135,7 +142,36 @@ impl IndexedNeedle {
         offset..offset + span(self.length)
     }
 
-    /// Its bytes in the content of its segment.
+    /// Makes this the entry of a reference to `original`, and returns the reference. `bytes` are the whole needle.
+    pub(crate) fn refer_to(&mut self, original: &Self, bytes: &[u8]) -> Vec<u8> {
+        self.is_reference = true;
+        [&bytes[..NEEDLE_HEADER_SIZE], &original.position.to_le_bytes(), &[0; 4]].concat()
+    }
+
+    /// The part of the content with its reference. It is empty if the needle is stored whole.
+    pub fn reference(&self) -> Range<u64> {
+        let start = self.in_segment().start;
+        start..start + if self.is_reference { REFERENCE_SIZE as u64 } else { 0 }
+    }
+
+    /// Takes the bytes of `reference`, and returns the entry that leads to the data. A wrong reference is noticed
+    /// later, because the checksum in its header covers the data.
+    pub fn resolved(self, reference: &[u8]) -> Self {
+        match reference.len() {
+            REFERENCE_SIZE => Self { position: u32_at(reference, NEEDLE_HEADER_SIZE), is_reference: false, ..self },
+            _ => self,
+        }
+    }
+
+    /// Gives the first bytes of a `resolved` needle their own header.
+    pub fn with_header(reference: &[u8], bytes: Bytes) -> Bytes {
+        match reference.get(..NEEDLE_HEADER_SIZE).zip(bytes.get(NEEDLE_HEADER_SIZE..)) {
+            Some((header, rest)) => [header, rest].concat().into(),
+            None => bytes,
+        }
+    }
+
+    /// Its bytes in the content of its segment. A reference must be `resolved` first.
     pub fn in_segment(&self) -> Range<u64> {
         let position = u64::from(self.position) * ALIGNMENT;
         position..position + span(self.length)
@@ -193,7 +229,9 @@ pub struct SegmentIndex {
 
 impl SegmentIndex {
     pub fn of(name: SegmentName, segment: &Segment) -> Self {
-        Self { name, needles: segment.needles, position: segment.index_position }
+        let index = Self { name, needles: segment.needles, position: 0 };
+        // References make the needles shorter than the row says. The index ends the content in any case.
+        Self { position: segment.index_position.min(segment.length.saturating_sub(index.first_keys().end)), ..index }
     }
 
     fn page_count(&self) -> u64 {
@@ -220,7 +258,8 @@ impl SegmentIndex {
             let start = bytes.len();
             for needle in page {
                 bytes.extend(needle.key.0.to_le_bytes());
-                bytes.extend([needle.offset, needle.position, needle.length].into_iter().flat_map(u32::to_le_bytes));
+                let length = needle.length | if needle.is_reference { IS_REFERENCE } else { 0 };
+                bytes.extend([needle.offset, needle.position, length].into_iter().flat_map(u32::to_le_bytes));
             }
             bytes.resize(start + PAGE_SIZE - 4, 0);
             seal(&mut bytes, start);
@@ -260,7 +299,8 @@ impl SegmentIndex {
 
     fn entry(bytes: &[u8; ENTRY_SIZE]) -> IndexedNeedle {
         let (offset, position, length) = (u32_at(bytes, 8), u32_at(bytes, 12), u32_at(bytes, 16));
-        IndexedNeedle { key: NeedleKey(u64_at(bytes, 0)), offset, position, length }
+        let (length, is_reference) = (length & !IS_REFERENCE, length & IS_REFERENCE != 0);
+        IndexedNeedle { key: NeedleKey(u64_at(bytes, 0)), offset, position, length, is_reference }
     }
 
     /// Looks for `key` in the page at `position`. The outer `None` means that the page is damaged.

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use meridian_object::{
-    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, STANDARD_CLASS,
-    SettingChange, UsageReport,
+    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, Duplicates, LossBudget, ObjectError, Objects, Quota,
+    STANDARD_CLASS, SettingChange, UsageReport,
 };
 use meridian_types::{BucketName, ReplicaCode};
 use serde::{Deserialize, Serialize};
@@ -128,6 +128,7 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .get("buckets", list, "listBuckets", "List the buckets")
         .post("buckets", create, "createBucket", "Create a bucket")
         .get("buckets/{bucket}", show, "showBucket", "Show a bucket")
+        .get("buckets/{bucket}/duplicates", duplicates, "countDuplicates", "Count the equal objects of a bucket")
         .put("buckets/{bucket}", change_code, "changeBucket", "Change a bucket's replica code")
         .delete("buckets/{bucket}", delete, "deleteBucket", "Delete an empty bucket")
         .put("buckets/{bucket}/owner", change_owner, "setBucketOwner", "Give a bucket to another account")
@@ -170,6 +171,10 @@ async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -
 async fn show(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BucketInfo> {
     let row = state.objects.buckets().head_bucket(&bucket_named(&bucket)?).await?;
     reply(&state.objects, &row).await
+}
+
+async fn duplicates(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Duplicates> {
+    Ok(Json(state.objects.buckets().duplicates(&bucket_named(&bucket)?).await?))
 }
 
 async fn change_code(

@@ -8,6 +8,8 @@
 //! Invariant: the stored counts always match the rows that have been counted so far (usage-equals-rows). `miscounted`
 //! checks this.
 
+pub(crate) mod contents;
+
 use std::collections::BTreeMap;
 
 use meridian_types::{BucketId, ObjectKey};

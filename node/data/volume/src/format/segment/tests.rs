@@ -48,6 +48,29 @@ fn the_index_has_golden_bytes() {
 }
 
 #[test]
+fn a_reference_has_golden_bytes_and_is_covered_by_the_checksum_of_its_needle() {
+    use crate::format::needle::{NeedleHeader, encode_front, verify};
+    let identity = FileIdentity { volume: name().volume, generation: FileGeneration(1) };
+    let whole = |entry: &IndexedNeedle, data: &[u8; 7]| {
+        let (cookie, stamp) = (Cookie(1), Timestamp::ZERO);
+        let header = NeedleHeader { key: entry.key, cookie, length: 7, stamp, batch_first: false };
+        Bytes::from([&encode_front(identity, entry.in_volume().start, &header, &[], data)[..], data, &[0]].concat())
+    };
+    let [other, original, mut copy] = needles(3)[..] else { unreachable!() };
+    let bytes = whole(&copy, b"content");
+    let reference = copy.refer_to(&original, &bytes);
+    assert_eq!(hex(&reference), format!("{}1000000000000000", hex(&bytes[..32])));
+    let index = SegmentIndex { name: name(), needles: 1, position: 0 };
+    let page = index.encode(&[copy]);
+    assert_eq!(hex(&page[..ENTRY_SIZE]), "0e00000000000000200200002000000007000080");
+    assert_eq!(index.find(0, &page[..PAGE_SIZE], copy.key), Some(Some(copy)));
+    assert_eq!((copy.reference(), copy.resolved(&reference).in_segment()), (256..296, original.in_segment()));
+    assert_eq!(IndexedNeedle::with_header(&reference, whole(&original, b"content")), bytes);
+    let misled = IndexedNeedle::with_header(&reference, whole(&other, b"another"));
+    assert!(verify(identity, copy.in_volume().start, &misled).is_err());
+}
+
+#[test]
 fn the_index_finds_each_key_unless_it_is_damaged_or_of_another_layout() {
     for count in [0, 1, PAGE_ENTRIES as u64, PAGE_ENTRIES as u64 + 1, 1000] {
         let (needles, index) = (needles(count), SegmentIndex { name: name(), needles: count, position: 0 });
