@@ -23,9 +23,10 @@ const READY_DEADLINE: Duration = Duration::from_secs(90);
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(25);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// The test profile: `[timing]` settings that a node gets unless its test sets them. With these values, the bytes of
-/// deleted objects are reclaimed while most tests still run.
-const TEST_TIMING: [(&str, i64); 2] = [("read_grace_ms", 2000), ("reclaim_retry_ms", 2000)];
+/// The test profile: settings that a node gets unless its test sets them. With these values, the bytes of
+/// deleted objects are reclaimed while most tests still run, and no cache hides a loss.
+const TEST_PROFILE: [(&str, &str, i64); 3] =
+    [("timing", "read_grace_ms", 2000), ("timing", "reclaim_retry_ms", 2000), ("limits", "object_cache_mib", 0)];
 
 /// Which processes make up a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -346,7 +347,7 @@ impl Cluster {
             command.args(self.options.tls.then_some("--tls"));
             command.arg("--dir").arg(&self.directory);
         } else {
-            self.apply_test_timing(name)?;
+            self.apply_test_profile(name)?;
             command.arg("node").arg("--config").arg(self.node_directory(name).join("node.toml"));
         }
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
@@ -356,17 +357,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes `TEST_TIMING` into a node's configuration. An earlier release would refuse these keys, so they are
+    /// Writes `TEST_PROFILE` into a node's configuration. An earlier release would refuse these keys, so they are
     /// removed if the node runs another binary.
-    fn apply_test_timing(&self, name: &str) -> Result<()> {
+    fn apply_test_profile(&self, name: &str) -> Result<()> {
         let path = self.node_directory(name).join("node.toml");
         let mut file = read_node_file(&path)?;
-        let timing = file.entry("timing").or_insert_with(|| toml::Table::new().into());
-        let timing = timing.as_table_mut().context("[timing] is a table")?;
-        for (key, value) in TEST_TIMING {
+        for (section, key, value) in TEST_PROFILE {
+            let section = file.entry(section).or_insert_with(|| toml::Table::new().into());
+            let section = section.as_table_mut().context("a section is a table")?;
             match self.program_of(name) == program() {
-                true => drop(timing.entry(key).or_insert(value.into())),
-                false => drop(timing.remove(key)),
+                true => drop(section.entry(key).or_insert(value.into())),
+                false => drop(section.remove(key)),
             }
         }
         Ok(std::fs::write(&path, toml::to_string(&file)?)?)

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cloud::{self, Cloud};
 use crate::history::{Call, Loss, Site, Value};
 use crate::journal::{Journal, Violation, check};
-use crate::plan::{NEWEST_RELEASE, Settings, pick};
+use crate::plan::{NEWEST_RELEASE, NO_CACHE, Settings, pick};
 use crate::requests::Connections;
 use crate::testbed::{Machine, Stop, Testbed};
 
@@ -148,6 +148,7 @@ impl Cluster {
                 let home: PathBuf = ["cluster", &datacenter.name, &name].iter().collect();
                 let port = node["s3"].as_str().and_then(|url| url.rsplit(':').next()).context("a port")?.parse()?;
                 let machine = Machine { number: self.names.borrow().len(), name, home, port };
+                machine.set(NO_CACHE)?;
                 self.settings.options.iter().try_for_each(|option| machine.set(*option))?;
                 if self.is_upgraded.get() {
                     machine.set(NEWEST_RELEASE)?;

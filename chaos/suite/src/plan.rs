@@ -24,6 +24,9 @@ pub type NodeOption = (&'static str, &'static str, u64);
 const PREVIOUS_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64 - 1);
 pub const NEWEST_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64);
 const SMALL_CODED_VOLUMES: NodeOption = ("limits", "coded_kib_min", 1);
+/// A cache would hide a loss. So nodes have none unless their plan says so, and never during the final checks.
+pub const NO_CACHE: NodeOption = ("limits", "object_cache_mib", 0);
+pub const SMALL_CACHE: NodeOption = ("limits", "object_cache_mib", 2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Workload {
@@ -313,6 +316,7 @@ impl Plan {
                 }
             }
         }
+        plan.settings.options.extend(random.chance(250).then_some(SMALL_CACHE));
         plan
     }
 

@@ -8,13 +8,13 @@ use meridian_env::Random;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
-use crate::faults::inject;
+use crate::faults::{inject, stop_for};
 use crate::journal::{Journal, Violation};
 use crate::operators::{Operator, safe_datacenters};
-use crate::plan::{Action, Plan, Step, Workload};
+use crate::plan::{Action, NO_CACHE, Plan, SMALL_CACHE, Step, Workload};
 use crate::requests::Request;
 use crate::scenarios::Script;
-use crate::testbed::Testbed;
+use crate::testbed::{Stop, Testbed};
 use crate::workloads::Workloads;
 
 /// How often the replication status is read.
@@ -88,6 +88,11 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     }
     cluster.eventually("C13", "", async || is_reclaimed(cluster).await).await?;
     cluster.settle().await?;
+    if plan.settings.options.contains(&SMALL_CACHE) {
+        cluster.nodes().iter().try_for_each(|node| node.machine.set(NO_CACHE))?;
+        stop_for(cluster, &cluster.nodes(), Stop::Clean, Duration::ZERO).await?;
+        cluster.settle().await?;
+    }
     workloads.verify(cluster).await?;
     for node in cluster.entrances() {
         cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;

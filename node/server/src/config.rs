@@ -168,6 +168,9 @@ pub struct LimitsSection {
     pub write_buffers_mib: usize,
     /// Memory for buffering the object data of fast clients.
     pub chunk_budget_mib: usize,
+    /// Memory for object data that came from elsewhere, or was decoded. 0 switches this cache off.
+    #[serde(skip_serializing_if = "is_default::<{ limits::OBJECT_CACHE_MIB_DEFAULT }>")]
+    pub object_cache_mib: u64,
     /// Maximum number of connections at the S3 port.
     pub s3_connections_max: usize,
     /// Maximum number of concurrent TLS handshakes at each client port.
@@ -187,6 +190,7 @@ impl Default for LimitsSection {
             cache_mib: 48,
             write_buffers_mib: 48,
             chunk_budget_mib: 96,
+            object_cache_mib: limits::OBJECT_CACHE_MIB_DEFAULT,
             s3_connections_max: 4096,
             handshakes_max: 256,
             requests_per_key_max: 3072,

@@ -58,6 +58,13 @@ impl Figures {
         lifecycle::show(&self.lifecycle, &self.metrics);
         self.ports.show(&self.metrics);
         remotes::show(&self.objects, &self.metrics);
+        if let Some(cache) = self.objects.cache_figures() {
+            for (outcome, bytes) in [("hit", cache.hit_bytes), ("miss", cache.missed_bytes)] {
+                let labels = vec![Label::new("outcome", outcome)];
+                self.metrics.counter("meridian_cache_read_bytes_total", labels).absolute(bytes);
+            }
+            self.metrics.gauge("meridian_cache_bytes", Vec::new()).set(cache.used_bytes as f64);
+        }
     }
 
     /// Updates the usage of buckets in `/metrics`. With many buckets the update is slow, and any client may request

@@ -10,6 +10,8 @@ pub const NEEDLE_SIZE_MAX: usize = 16 << 20;
 pub const VOLUME_SIZE_MAX: u64 = 32 << 30;
 /// The default size below which a volume gets no erasure code, because padding and files would cost more than it saves.
 pub const CODED_KIB_MIN_DEFAULT: u64 = 16 << 10;
+/// The size of a gateway's cache for object data.
+pub const OBJECT_CACHE_MIB_DEFAULT: u64 = 64;
 /// Largest object, uploaded in parts (S3).
 pub const OBJECT_SIZE_MAX: u64 = 5 << 40;
 /// Largest part of a multipart upload, and largest single PUT (S3).

@@ -77,6 +77,7 @@ struct Piece {
     /// The byte range within the needle's stored data, or within the plaintext of a compressed chunk.
     range: Range<u32>,
     sealed: Option<SealedPiece>,
+    uses_cache: bool,
     compressed: Option<Arc<CompressedChunk>>,
 }
 
@@ -168,15 +169,21 @@ impl Rest {
     /// The next piece, with its memory reservation, if that piece can be large. Returns `None` if the reader is slow,
     /// if little data is left, or if too little memory is free.
     fn large_piece(&mut self) -> Option<(Piece, OwnedSemaphorePermit)> {
-        let size_max = self.pace.size_max(self.store.is_here(self.pieces.chunk()?));
+        let is_here = self.store.is_here(self.pieces.chunk()?);
+        let size_max = self.pace.size_max(is_here);
         let size = self.pieces.size(size_max);
         if size <= SMALL_SIZE_MAX {
             return None;
         }
         let mut permit = self.store.memory.spare(size, self.pace.is_fast())?;
-        let piece = self.pieces.next(size_max)?;
+        let piece = self.take(size_max, is_here)?;
         trim(&mut permit, piece.size());
         Some((piece, permit))
+    }
+
+    /// A blob never uses the cache, because it has no row that would say that it was deleted.
+    fn take(&mut self, size_max: u32, is_here: bool) -> Option<Piece> {
+        Some(Piece { uses_cache: !is_here && self.lease.is_some(), ..self.pieces.next(size_max)? })
     }
 
     async fn small_piece(&mut self) -> Result<(Piece, OwnedSemaphorePermit), ChunkError> {
@@ -184,7 +191,7 @@ impl Rest {
         let is_here = self.pieces.chunk().is_some_and(|chunk| self.store.is_here(chunk));
         let size_max = if is_slow && is_here { SLOW_PIECE_SIZE } else { SMALL_SIZE_MAX } as u32;
         let mut permit = self.store.memory.small(self.pieces.size(size_max)).await?;
-        let piece = self.pieces.next(size_max).expect("the stream has not ended");
+        let piece = self.take(size_max, is_here).expect("the stream has not ended");
         trim(&mut permit, piece.size());
         Ok((piece, permit))
     }
@@ -333,7 +340,9 @@ impl Pieces {
             Some(Arc::new(CompressedChunk { place, plain_length: length, stored_length, table: OnceCell::new() }))
         });
         Some(match is_sealed {
-            false => Piece { fid, range: from..next, sealed: None, compressed: self.compressed.clone() },
+            false => {
+                Piece { fid, range: from..next, sealed: None, uses_cache: false, compressed: self.compressed.clone() }
+            }
             true => sealed_piece(place, from..next, length),
         })
     }
@@ -357,7 +366,7 @@ fn end_of_blocks(from: u32, step: u32) -> u32 {
 fn sealed_piece(place: ChunkPosition, range: Range<u32>, chunk_length: u32) -> Piece {
     let window = window(range, chunk_length).expect("a piece has some bytes of its chunk");
     let (fid, range) = (place.fid, window.stored.clone());
-    Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }), compressed: None }
+    Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }), uses_cache: false, compressed: None }
 }
 
 fn damaged(what: &str) -> ChunkError {
@@ -452,9 +461,9 @@ impl ChunkStore {
     /// Returns the plaintext of a piece.
     async fn read_bytes(&self, piece: Piece, key: Option<&DataKey>) -> Result<Bytes, ChunkError> {
         if let Some(chunk) = &piece.compressed {
-            return Box::pin(self.read_compressed(chunk, piece.range, key)).await.map(Bytes::from);
+            return Box::pin(self.read_compressed(chunk, piece.range, key, piece.uses_cache)).await.map(Bytes::from);
         }
-        let bytes = self.read_stored(piece.fid, piece.range).await?;
+        let bytes = self.read_cached(piece.fid, piece.range, piece.uses_cache).await?;
         let looks_compressed = || bytes.get(..5).is_some_and(|table| BlockTable::decode(table, 1, None).is_ok());
         match (&piece.sealed, key) {
             (None, _) if Planted::CompressionGuessedFromBytes.is_enabled() && looks_compressed() => {
@@ -472,31 +481,54 @@ impl ChunkStore {
         chunk: &CompressedChunk,
         plain: Range<u32>,
         key: Option<&DataKey>,
+        uses_cache: bool,
     ) -> Result<Vec<u8>, ChunkError> {
         let (fid, sealing) = (chunk.place.fid, key.map(|key| (key, chunk.place)));
         let is_all = plain == (0..chunk.plain_length);
         let whole = match chunk.stored_length.filter(|length| is_all || *length <= SMALL_SIZE_MAX as u32) {
-            Some(length) => Some(self.read_stored(fid, 0..length).await?),
+            Some(length) => Some(self.read_cached(fid, 0..length, uses_cache).await?),
             None => None,
         };
         let table = match chunk.table.get() {
             Some(table) => table,
             None => {
                 let range = 0..BlockTable::stored_length(chunk.plain_length, key.is_some());
-                let stored = self.read_unless_held(fid, range, whole.as_ref()).await?;
+                let stored = self.read_unless_held(fid, range, whole.as_ref(), uses_cache).await?;
                 let table = BlockTable::decode(&stored, chunk.plain_length, sealing)?;
                 chunk.table.get_or_init(|| std::future::ready(table)).await
             }
         };
-        table.read(&plain, &self.read_unless_held(fid, table.stored_range(&plain), whole.as_ref()).await?, sealing)
+        table.read(
+            &plain,
+            &self.read_unless_held(fid, table.stored_range(&plain), whole.as_ref(), uses_cache).await?,
+            sealing,
+        )
     }
 
-    async fn read_unless_held(&self, fid: Fid, range: Range<u32>, whole: Option<&Bytes>) -> Result<Bytes, ChunkError> {
+    async fn read_unless_held(
+        &self,
+        fid: Fid,
+        range: Range<u32>,
+        whole: Option<&Bytes>,
+        uses_cache: bool,
+    ) -> Result<Bytes, ChunkError> {
         match whole {
             Some(whole) if whole.len() < range.end as usize => Err(compression::damaged()),
             Some(whole) => Ok(whole.slice(range.start as usize..range.end as usize)),
-            None => self.read_stored(fid, range).await,
+            None => self.read_cached(fid, range, uses_cache).await,
         }
+    }
+
+    async fn read_cached(&self, fid: Fid, range: Range<u32>, uses_cache: bool) -> Result<Bytes, ChunkError> {
+        let (cache, start) = (self.cache.as_ref().filter(|_| uses_cache), range.start);
+        if let Some(bytes) = cache.and_then(|cache| cache.get(fid, range.clone())) {
+            return Ok(bytes);
+        }
+        let bytes = self.read_stored(fid, range).await?;
+        if let Some(cache) = cache {
+            cache.insert(fid, start, &bytes);
+        }
+        Ok(bytes)
     }
 
     /// Reads bytes of a needle from a replica or mirror in this datacenter, or else from another datacenter.

@@ -7,6 +7,7 @@
 mod body;
 mod bytes_in;
 mod bytes_out;
+mod cache;
 mod compression;
 mod error;
 mod incoming;
@@ -19,6 +20,7 @@ mod store;
 pub use body::{ByteStream, StreamError};
 pub use bytes_in::{BodyCipher, BodyStorage, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
 pub use bytes_out::{ReadLease, Source};
+pub use cache::CacheFigures;
 pub use compression::is_compressed_already;
 pub use error::ChunkError;
 pub use incoming::Gathered;

@@ -9,6 +9,7 @@ use meridian_types::limits::CHUNK_SIZE_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::body::ByteStream;
+use crate::cache::{CacheFigures, ChunkCache};
 use crate::error::ChunkError;
 use crate::incoming::{Gathered, Incoming};
 use crate::md5_lanes::UNHASHED_SIZE_MAX;
@@ -32,19 +33,36 @@ pub struct ChunkStore {
     pub(crate) memory: TransferMemory,
     pub(crate) spool: Arc<Spool>,
     pub(crate) compressions: Semaphore,
+    pub(crate) cache: Option<ChunkCache>,
 }
 
 impl ChunkStore {
     /// `budget_bytes` is the memory for chunks and other large buffers. A value below 9 MiB is raised to that minimum.
+    /// `cache_bytes` comes on top of it, and 0 switches the cache off.
     pub fn new(
         budget_bytes: usize,
+        cache_bytes: usize,
         spool: Arc<Spool>,
         replicas: Replicas,
         control: Control,
         remote: Arc<dyn RemoteChunks>,
     ) -> Arc<Self> {
         let memory = TransferMemory::new(budget_bytes.clamp(CHUNK_BUDGET_BYTES_MIN, Semaphore::MAX_PERMITS));
-        Arc::new(Self { replicas, control, remote, memory, spool, compressions: Semaphore::new(COMPRESSIONS_MAX) })
+        let cache = (cache_bytes > 0).then(|| ChunkCache::new(cache_bytes));
+        Arc::new(Self {
+            replicas,
+            control,
+            remote,
+            memory,
+            spool,
+            cache,
+            compressions: Semaphore::new(COMPRESSIONS_MAX),
+        })
+    }
+
+    /// `None` if the cache is switched off.
+    pub fn cache_figures(&self) -> Option<CacheFigures> {
+        self.cache.as_ref().map(ChunkCache::figures)
     }
 
     /// The free transfer memory: the sum over the budgets for small and for large buffers.

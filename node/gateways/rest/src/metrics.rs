@@ -46,6 +46,8 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_tombstones", "Tombstones kept until every datacenter has them."),
     ("meridian_conflicts", "Recorded writes that lost to a concurrent one, in partitions that this node leads."),
     ("meridian_proxied_reads_total", "Reads forwarded to other nodes or datacenters, by outcome."),
+    ("meridian_cache_read_bytes_total", "Object data that was looked up in the cache, by outcome (hit or miss)."),
+    ("meridian_cache_bytes", "Memory that the cache of object data uses."),
     ("meridian_remote_requests_total", "Requests to remote stores, by remote and kind."),
     ("meridian_remote_bytes_total", "Bytes exchanged with remote stores, by remote and direction."),
     ("meridian_remote_failures_total", "Requests to remote stores that failed or were denied, by remote."),

@@ -60,6 +60,8 @@ pub struct ObjectsConfig {
     /// The memory budget for chunks and other large buffers, shared by all running requests. A value below 9 MiB
     /// is raised to that minimum.
     pub chunk_budget_bytes: usize,
+    /// The memory for bytes that came from elsewhere, or were decoded. 0 switches the cache off.
+    pub cache_bytes: usize,
     /// How long a download may continue after its object was replaced or deleted.
     pub read_grace: Duration,
     /// Buffers the bytes of slow uploads on disk until a whole chunk has arrived.
@@ -115,8 +117,14 @@ impl Objects {
         let catalog = meta.clone();
         control.attach_classes(move || catalog.classes().unwrap_or_default());
         let rows = Rows::new(datacenter, region, partitions, meta, clock, remote.clone(), others);
-        let chunks =
-            ChunkStore::new(config.chunk_budget_bytes, spool, replicas.clone(), control.clone(), remote.clone());
+        let chunks = ChunkStore::new(
+            config.chunk_budget_bytes,
+            config.cache_bytes,
+            spool,
+            replicas.clone(),
+            control.clone(),
+            remote.clone(),
+        );
         let (accounts, kms) = (
             Accounts::new(rows.clone(), keys.clone(), config.account, config.sign_on),
             Kms::new(rows.clone(), config.kms),
@@ -193,6 +201,11 @@ impl Objects {
     /// The number of partitions of the object index.
     pub fn partitions(&self) -> u16 {
         self.rows.partitions()
+    }
+
+    /// `None` if the cache is switched off.
+    pub fn cache_figures(&self) -> Option<meridian_chunks::CacheFigures> {
+        self.parts.chunks.cache_figures()
     }
 
     /// The node's wall clock, in milliseconds since the Unix epoch.

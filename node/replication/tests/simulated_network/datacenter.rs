@@ -128,6 +128,7 @@ impl Datacenter {
             region: NAMES[index].parse().unwrap(),
             default_code: everywhere(),
             chunk_budget_bytes: 64 << 20,
+            cache_bytes: 0,
             spool: meridian_object::Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),
             read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),

@@ -153,6 +153,7 @@ fn objects(
         region: config.datacenter.name.clone(),
         default_code: config.code,
         chunk_budget_bytes: config.limits.chunk_budget_mib << 20,
+        cache_bytes: (config.limits.object_cache_mib as usize).saturating_mul(1 << 20),
         read_grace: Duration::from_millis(config.timing.read_grace_ms),
         spool: Spool::open(local_disk(), config.data.join("spool"))?,
         cluster_keys: consensus.secrets.keeper().cluster_keys(),

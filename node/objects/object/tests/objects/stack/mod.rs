@@ -132,6 +132,7 @@ impl Stack {
             region: "dc-a".parse().unwrap(),
             default_code: code,
             chunk_budget_bytes: settings.chunk_budget_bytes,
+            cache_bytes: 0,
             spool: Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),
             read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),
