@@ -89,8 +89,11 @@ class TestErrors:
         with refused(404, "NoSuchKey"):
             s3.restore_object(Bucket=known, Key="nothing", RestoreRequest={"Days": 1})
         s3.put_object(Bucket=known, Key="archived", StorageClass="GLACIER")
+        s3.restore_object(Bucket=known, Key="archived", RestoreRequest={"Days": 1})
+        with refused(400, "InvalidArgument"):
+            s3.restore_object(Bucket=known, Key="archived", RestoreRequest={"Days": 0})
         with refused(501, "NotImplemented"):
-            s3.restore_object(Bucket=known, Key="archived", RestoreRequest={"Days": 1})
+            s3.restore_object(Bucket=known, Key="archived", RestoreRequest={"Type": "SELECT"})
 
     def test_an_invalid_tag_is_named(self, raw, known):
         document = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b&amp;c</Value></Tag></TagSet></Tagging>"

@@ -18,6 +18,7 @@ mod requests;
 mod run;
 mod scenarios;
 mod testbed;
+mod transitions;
 mod workloads;
 
 pub use campaign::main;

@@ -20,6 +20,7 @@ use crate::journal::check;
 use crate::plan::{NEWEST_RELEASE, Operation, Workload, pick};
 use crate::requests::Request;
 use crate::testbed::{BULK_CUT, CLEAN_STOP_MAX, DiskChange, LOGS_CUT, Stop};
+use crate::transitions;
 use crate::workloads::{HOME_BUCKET, Workloads};
 
 /// No nodes are added to a cluster of this size.
@@ -104,6 +105,7 @@ impl<'o> Operator<'o> {
                 self.use_class(&format!(" --datacenters {}", names.join(","))).await
             }
             Operation::ChangeLayout => self.change_layout(pause).await,
+            Operation::Transition => transitions::run(cluster, &node, pause, &mut self.random).await,
             Operation::ReplaceDisks => DataDisks(cluster, &node).replace_all().await.map(drop),
             Operation::UnplugDisk | Operation::LoseDisk => {
                 self.fail_disk(operation == Operation::LoseDisk, pause).await
@@ -151,7 +153,7 @@ impl<'o> Operator<'o> {
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::TakeOverHome => is_newest && has_others && self.workloads.has(Workload::HomeRegisters),
-            Operation::ChangeOwner | Operation::ChangeRemote => is_newest,
+            Operation::ChangeOwner | Operation::Transition | Operation::ChangeRemote => is_newest,
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }
@@ -184,6 +186,9 @@ impl<'o> Operator<'o> {
             cluster.journal.count(if outcome.is_ok() { "command ended" } else { "command interrupted" });
             let outcome = outcome.unwrap_or_else(|_| Err(format!("`{line}` is interrupted after {limit:?}")));
             cluster.note(outcome.as_ref().map_or_else(String::clone, |_| format!("`{line}` has succeeded")));
+            if let Err(output) = &outcome {
+                transitions::widen_class(cluster, node, output).await;
+            }
             // After its point of no return, an interrupted `dc remove` names the command that completes it.
             let advice = outcome.as_ref().err().and_then(|error| error.strip_suffix("` takes the last steps"));
             if let Some((_, advised)) = advice.and_then(|advice| advice.rsplit_once("`meridian ")) {

@@ -95,6 +95,7 @@ pub enum Operation {
     UseClass,
     NameDatacenters,
     ChangeLayout,
+    Transition,
     TakeOverHome,
     ChangeOwner,
 }
@@ -246,7 +247,7 @@ impl Settings {
             Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
             Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
-            Operation::ChangeLayout | Operation::ChangeOwner => true,
+            Operation::ChangeLayout | Operation::ChangeOwner | Operation::Transition => true,
             Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
@@ -278,6 +279,7 @@ impl Plan {
         let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));
         // Cuts make writes concurrent, which is what most rules are about.
         faults.extend(random.chance(500).then_some(Fault::CutOff));
+        let has_transitions = random.chance(350);
         let is_coded = random.chance(400);
         plan.settings.options.extend(is_coded.then_some(SMALL_CODED_VOLUMES));
         for round in 0..random.between(2, 4) {
@@ -304,6 +306,15 @@ impl Plan {
             }
             if let Some(operation) = operation {
                 add(random, Action::Operator(operation), length_ms, (1000, 20_000));
+            }
+            // Two of them can give the sides of a cut different rules.
+            for _ in 0..if has_transitions { random.between(1, 2) } else { 0 } {
+                add(
+                    random,
+                    Action::Operator(Operation::Transition),
+                    length_ms / 2,
+                    (length_ms / 2, length_ms + 10_000),
+                );
             }
             if is_coded {
                 add(random, Action::Operator(Operation::ChangeLayout), length_ms, (100, 10_000));

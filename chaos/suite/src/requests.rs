@@ -206,6 +206,11 @@ impl Unfinished {
         Ok(self.stream.write_all(&self.rest.split_to(bytes)).await?)
     }
 
+    /// Reads at most `bytes` bytes of the response into `received`. Returns false at the end of the connection.
+    pub async fn receive(&mut self, bytes: u64, received: &mut Vec<u8>) -> Result<bool> {
+        Ok((&mut self.stream).take(bytes).read_to_end(received).await? > 0)
+    }
+
     /// Sends the rest, and returns whether the request has succeeded.
     pub async fn finish(mut self) -> Result<bool> {
         self.send(self.rest.len()).await?;

@@ -17,6 +17,7 @@ mod reclaim;
 mod remotes;
 mod renames;
 mod scene;
+mod transitions;
 mod webhooks;
 
 use anyhow::Result;
@@ -60,6 +61,7 @@ pub fn all() -> Vec<Scenario> {
         reclaim::all,
         remotes::all,
         renames::all,
+        transitions::all,
         webhooks::all,
     ];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()

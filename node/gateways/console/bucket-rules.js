@@ -15,6 +15,12 @@ const EXPIRIES = [
   ["uploads", "Abort unfinished uploads after", "AbortIncompleteMultipartUpload", "DaysAfterInitiation"],
 ];
 
+/** @type {[name: string, label: string, parent: string, child: string][]} */
+const MOVES = [
+  ["move", "Move objects after", "Transition", "Days"],
+  ["moveOld", "Move old versions after", "NoncurrentVersionTransition", "NoncurrentDays"],
+];
+
 /** @type {[event: string, label: string][]} */
 const EVENTS = [
   ["s3:ObjectCreated:*", "Objects are written"],
@@ -73,6 +79,10 @@ export const lifecycleRules = (settings, stored) =>
       const filters = [...all(rule, "Prefix"), ...all(rule, "Filter").flatMap((filter) => filter.children)];
       const effects = rule.children.filter(({ name }) => !["ID", "Prefix", "Filter", "Status"].includes(name));
       const effect = (/** @type {Element} */ it) => {
+        const move = MOVES.find(
+          ([, , parent, child]) => it.name === parent && it.children.length === 2 && textAt(it, child),
+        );
+        if (move) return h("div", {}, `${move[1]} ${textAt(it, move[3])} days to ${textAt(it, "StorageClass")}`);
         const known = EXPIRIES.find(
           ([, , parent, child]) => it.name === parent && it.children.length === 1 && textAt(it, child),
         );
@@ -84,11 +94,16 @@ export const lifecycleRules = (settings, stored) =>
     fields: () => [
       field("Prefix", "prefix", {}, "Empty: all objects. The rule also applies to those that exist."),
       EXPIRIES.map(([name, label]) => field(`${label}, in days`, name, DAYS)),
+      MOVES.map(([name, label]) => field(`${label}, in days`, name, { ...DAYS, min: 0 })),
+      field("Move to the storage class", "class", {}, "Objects under 128 KiB are not moved."),
     ],
     content: (values) => [
       xml("Filter", [xml("Prefix", values.prefix)]),
       xml("Status", "Enabled"),
       ...EXPIRIES.map(([name, , parent, child]) => (values[name] ? xml(parent, [xml(child, values[name])]) : "")),
+      ...MOVES.map(([name, , parent, child]) =>
+        values[name] ? xml(parent, [xml(child, values[name]), xml("StorageClass", values.class)]) : "",
+      ),
     ],
   });
 

@@ -208,6 +208,22 @@ pub enum Planted {
     OldSegmentsUnused,
     /// The record of an administrative request is written only after its change (audit-before-change).
     AuditedAfterChange,
+    /// A transition gives its chunks to a version that was written meanwhile (transition-is-a-write).
+    TransitionUnconditional,
+    /// A transition is committed before its chunks are mirrored (transition-is-a-write).
+    TransitionBeforeMirrors,
+    /// A version with a transition is renamed without a copy (transition-is-a-write).
+    TransitionedRenamedInPlace,
+    /// The old chunks are queued under the stamp of their version (transition-is-a-write).
+    EarlierListReclaimedAtOnce,
+    /// A version whose new chunks are lost is removed, although the old ones exist (transition-is-a-write).
+    EarlierListNotRestored,
+    /// A version in the reclaim queue keeps the chunks from before its transition (transition-is-a-write).
+    QueuedRowKeepsList,
+    /// A late lock restores a version with the chunks from before its transition (transition-is-a-write).
+    LateCopyKeepsList,
+    /// A running download goes on reading the old chunks (transition-is-a-write).
+    DownloadKeepsList,
     /// A new home does not record the late writes of the old one (late-writes-are-listed).
     LateWriteNotListed,
     /// The partitions of a home that was taken over go on accepting writes (old-home-steps-down).
@@ -299,6 +315,14 @@ impl Planted {
         Planted::MovedSegmentNotProbed,
         Planted::OldSegmentsUnused,
         Planted::AuditedAfterChange,
+        Planted::TransitionUnconditional,
+        Planted::TransitionBeforeMirrors,
+        Planted::TransitionedRenamedInPlace,
+        Planted::EarlierListReclaimedAtOnce,
+        Planted::EarlierListNotRestored,
+        Planted::QueuedRowKeepsList,
+        Planted::LateCopyKeepsList,
+        Planted::DownloadKeepsList,
         Planted::LateWriteNotListed,
         Planted::OldHomeStays,
     ];

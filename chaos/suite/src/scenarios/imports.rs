@@ -10,6 +10,7 @@ use crate::testbed::Stop;
 
 pub fn all() -> Vec<Scenario> {
     vec![
+        scenario!(transition_of_imported_versions, shape(2, 1)),
         scenario!(import_through_crashes, shape(1, 3).partitions(2)),
         scenario!(import_of_a_forgotten_datacenter, shape(2, 1)),
     ]
@@ -69,4 +70,12 @@ async fn import_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {
     scene.forget("dc-b", "dc-a").await?;
     cut_over(scene, "dc-b", &source).await?;
     scene.expect("dc-b", "later", Some(1)).await
+}
+
+async fn transition_of_imported_versions(scene: Scene<'_>) -> Result<()> {
+    let source = begin(scene).await?;
+    scene.run("dc-a", "class create COLD --datacenters dc-b").await?;
+    cut_over(scene, "dc-a", &source).await?;
+    super::transitions::archive_all(scene).await?;
+    scene.expect_all("dc-a,dc-b", "old", SIZES).await
 }

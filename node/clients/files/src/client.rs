@@ -30,7 +30,7 @@ use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
 use tokio::time::Instant;
 
 use crate::error::FileError;
-use crate::media::media_type;
+use crate::media::{kept_header, media_type};
 use crate::text::{form_decoded, percent_decoded, percent_encoded};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
@@ -321,7 +321,7 @@ impl Client {
         let mut headers =
             vec![("x-amz-copy-source", path_of(bucket, from)), ("x-amz-copy-source-if-match", format!("\"{etag}\""))];
         for name in KEPT_HEADERS {
-            headers.extend(source.headers().get(name).and_then(|value| Some((name, value.to_str().ok()?.to_owned()))));
+            headers.extend(kept_header(source.headers(), name).map(|value| (name, value.to_owned())));
         }
         checked(&self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await?)
     }

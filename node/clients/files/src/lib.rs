@@ -46,7 +46,7 @@ pub use error::FileError;
 pub use extents::Extents;
 pub use lock_file::Locks;
 pub use lock_table::{HeldLock, LockKind, LockOwner, LockRange, LockTable};
-pub use media::media_type;
+pub use media::{kept_header, media_type};
 pub use read_cache::ReadCache;
 pub use text::percent_encoded;
 pub use tree::{Entry, FileTree, Found};

@@ -1,4 +1,4 @@
-//! Media types by file extension.
+//! Headers of new objects: media types by file extension, and what a copy keeps.
 
 const TYPES: &[(&str, &str)] = &[
     ("avif", "image/avif"),
@@ -50,4 +50,11 @@ const TYPES: &[(&str, &str)] = &[
 pub fn media_type(name: &str) -> Option<&'static str> {
     let (_, ending) = name.rsplit_once('.')?;
     TYPES.iter().find(|(known, _)| ending.eq_ignore_ascii_case(known)).map(|(_, media_type)| *media_type)
+}
+
+/// The value of the header `name` for a copy of the object with the headers `source`. A copy begins in the class that
+/// its source had before its transitions, because the present one may not be stored in this datacenter.
+pub fn kept_header<'h>(source: &'h http::HeaderMap, name: &str) -> Option<&'h str> {
+    let written = source.get("x-meridian-written-class").filter(|_| name == "x-amz-storage-class");
+    written.or_else(|| source.get(name))?.to_str().ok()
 }

@@ -7,6 +7,8 @@
 //! append. Each chunk keeps its memory reservation until it is stored. A body fails if it is shorter or longer than
 //! announced.
 
+mod copying;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +27,7 @@ use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
+pub use self::copying::CopyError;
 use crate::body::ByteStream;
 use crate::compression;
 use crate::error::ChunkError;

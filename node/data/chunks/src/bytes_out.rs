@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_cipher::{BLOCK_SIZE, ChunkPosition, DataKey, Window, plain_length, window};
-use meridian_index::{ChunkRef, PartSize};
+use meridian_index::{ChunkRef, ObjectBody, PartSize};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, Planted};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
@@ -52,6 +52,8 @@ const REMOTE_WAIT: Duration = Duration::from_secs(30);
 /// An object's bytes: its chunks, and its data key if they are encrypted.
 pub struct Source<'a> {
     pub chunks: &'a [ChunkRef],
+    /// See `ChunkList::first_fids`.
+    pub first_fids: &'a [Fid],
     /// The parts of a multipart object. Decryption needs them, because chunks are numbered from the start of their
     /// part.
     pub parts: &'a [PartSize],
@@ -65,9 +67,11 @@ pub trait ReadLease: Send {
     /// Whether `renew` must be called before the next piece is read.
     fn is_due(&self) -> bool;
 
+    /// Returns the object if a transition has given it other chunks. The lease then covers only those.
+    ///
     /// # Errors
     /// The chunks may be gone, and the stream must end.
-    async fn renew(&mut self) -> Result<(), ChunkError>;
+    async fn renew(&mut self) -> Result<Option<ObjectBody>, ChunkError>;
 }
 
 /// A range of one needle.
@@ -84,6 +88,7 @@ struct Piece {
 /// What the pieces of a compressed chunk share.
 #[derive(Debug, PartialEq, Eq)]
 struct CompressedChunk {
+    fid: Fid,
     place: ChunkPosition,
     plain_length: u32,
     /// The length of the needle's data. It is known for the last chunk of a run.
@@ -135,8 +140,12 @@ impl Rest {
     /// Reads the next piece. Must not be called after the last piece.
     async fn next(&mut self) -> Result<Bytes, ChunkError> {
         self.pace.piece_requested();
-        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_due()) {
-            lease.renew().await?;
+        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_due())
+            && let Some(moved) = lease.renew().await?
+        {
+            let (list, key) = (moved.list(), self.key.clone());
+            let source = Source { chunks: &list.chunks, first_fids: &list.first_fids, parts: &moved.parts, key };
+            self.pieces = Pieces::new(&source, self.pieces.range.clone())?;
         }
         let bytes = match self.ahead.take() {
             Some(task) => match task.await {
@@ -240,6 +249,8 @@ impl Pace {
 /// The consecutive chunks that one `ChunkRef` refers to, and their position in the object.
 struct Span {
     chunk: ChunkRef,
+    /// The fid from which the key of the first chunk derives.
+    first_fid: Fid,
     /// The offset in the object.
     start: u64,
     /// The plaintext size of the span's last chunk.
@@ -276,7 +287,7 @@ impl Pieces {
         let mut spans = Vec::new();
         let mut places = Places::new(source.parts);
         let mut start = 0u64;
-        for chunk in source.chunks {
+        for (number, chunk) in source.chunks.iter().enumerate() {
             let last_length = match source.key.as_ref().filter(|_| chunk.compressed.is_none()) {
                 None => chunk.length,
                 Some(_) => {
@@ -284,7 +295,8 @@ impl Pieces {
                 }
             };
             let (part, index) = places.next(start, chunk.count());
-            let span = Span { chunk: *chunk, start, last_length, part, index };
+            let first_fid = source.first_fids.get(number).copied().unwrap_or(chunk.fid);
+            let span = Span { chunk: *chunk, first_fid, start, last_length, part, index };
             start = span.end();
             if range.start < start && range.end > span.start {
                 spans.push(span);
@@ -330,20 +342,21 @@ impl Pieces {
         let start = span.start + number * CHUNK_SIZE_MAX as u64;
         // Both offsets are within the chunk, whose length is a u32.
         let (from, to) = ((at - start) as u32, (self.range.end - start).min(u64::from(length)) as u32);
-        let fid = Fid { key: NeedleKey(span.chunk.fid.key.0 + number), ..span.chunk.fid };
-        let place = ChunkPosition { fid, part: span.part, index: span.index + number as u32 };
+        let [fid, first_fid] =
+            [span.chunk.fid, span.first_fid].map(|it| Fid { key: NeedleKey(it.key.0 + number), ..it });
+        let place = ChunkPosition { fid: first_fid, part: span.part, index: span.index + number as u32 };
         let is_sealed = self.is_sealed && span.chunk.compressed.is_none();
         let next = if is_sealed { end_of_blocks(from, step) } else { end_of_step(from, step) }.min(to);
         self.range.start = start + u64::from(next);
         self.compressed = self.compressed.take().filter(|chunk| chunk.place == place).or_else(|| {
             let stored_length = Some(span.chunk.compressed?).filter(|_| is_last);
-            Some(Arc::new(CompressedChunk { place, plain_length: length, stored_length, table: OnceCell::new() }))
+            Some(Arc::new(CompressedChunk { fid, place, plain_length: length, stored_length, table: OnceCell::new() }))
         });
         Some(match is_sealed {
             false => {
                 Piece { fid, range: from..next, sealed: None, uses_cache: false, compressed: self.compressed.clone() }
             }
-            true => sealed_piece(place, from..next, length),
+            true => sealed_piece(fid, place, from..next, length),
         })
     }
 }
@@ -363,9 +376,9 @@ fn end_of_blocks(from: u32, step: u32) -> u32 {
     (from / BLOCK_SIZE).saturating_add(blocks).saturating_mul(BLOCK_SIZE)
 }
 
-fn sealed_piece(place: ChunkPosition, range: Range<u32>, chunk_length: u32) -> Piece {
+fn sealed_piece(fid: Fid, place: ChunkPosition, range: Range<u32>, chunk_length: u32) -> Piece {
     let window = window(range, chunk_length).expect("a piece has some bytes of its chunk");
-    let (fid, range) = (place.fid, window.stored.clone());
+    let range = window.stored.clone();
     Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }), uses_cache: false, compressed: None }
 }
 
@@ -483,7 +496,7 @@ impl ChunkStore {
         key: Option<&DataKey>,
         uses_cache: bool,
     ) -> Result<Vec<u8>, ChunkError> {
-        let (fid, sealing) = (chunk.place.fid, key.map(|key| (key, chunk.place)));
+        let (fid, sealing) = (chunk.fid, key.map(|key| (key, chunk.place)));
         let is_all = plain == (0..chunk.plain_length);
         let whole = match chunk.stored_length.filter(|length| is_all || *length <= SMALL_SIZE_MAX as u32) {
             Some(length) => Some(self.read_cached(fid, 0..length, uses_cache).await?),
@@ -532,7 +545,7 @@ impl ChunkStore {
     }
 
     /// Reads bytes of a needle from a replica or mirror in this datacenter, or else from another datacenter.
-    async fn read_stored(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ChunkError> {
+    pub(crate) async fn read_stored(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ChunkError> {
         let size = range.len();
         let bytes = match self.replicas.read(fid, range.clone()).await {
             Ok(bytes) => bytes,
@@ -582,7 +595,7 @@ mod tests {
     }
 
     fn plain(chunks: &[ChunkRef]) -> Source<'_> {
-        Source { chunks, parts: &[], key: None }
+        Source { chunks, first_fids: &[], parts: &[], key: None }
     }
 
     fn cut(range: Range<u64>, step: u32) -> Vec<(u64, Range<u32>)> {
@@ -629,7 +642,7 @@ mod tests {
                 [(1, 9), (7, whole), (8, whole), (9, 5), (20, 3)].map(|(key, plain)| chunk(key, stored(plain)));
             let size = 2 * u64::from(whole) + 17;
             let cut = |chunks: &[ChunkRef], range, step| {
-                pieces_of(&Source { chunks, parts: &[], key: key.clone() }, &range, step).unwrap()
+                pieces_of(&Source { chunks, first_fids: &[], parts: &[], key: key.clone() }, &range, step).unwrap()
             };
             for start in [0, 8, 9, 10, u64::from(whole) + 8, u64::from(whole) + 9, size - 8, size - 1] {
                 for (end, step) in [(size, whole), (size, u32::MAX), (size, 1 << 20), (start + 1, whole)] {
@@ -649,7 +662,7 @@ mod tests {
         let chunks = [chunk(1, stored(3 * BLOCK_SIZE)), chunk(2, stored(5)), chunk(3, stored(7)), chunk(4, stored(1))];
         let sizes = [part(2, 3 * u64::from(BLOCK_SIZE) + 5), part(3, 0), part(9, 7), part(11, 1)];
         let key = Some(Arc::new(DataKey::new([1; 32])));
-        let source = Source { chunks: &chunks, parts: &sizes, key };
+        let source = Source { chunks: &chunks, first_fids: &[], parts: &sizes, key };
         let size = 3 * u64::from(BLOCK_SIZE) + 13;
         let pieces = pieces_of(&source, &(1..size), 2 * BLOCK_SIZE + 9).unwrap();
         let found: Vec<_> = pieces
@@ -669,7 +682,7 @@ mod tests {
                 assert_eq!(taken, size - start);
             }
         }
-        let odd = Source { chunks: &[chunk(1, 16)], parts: &[], key: source.key.clone() };
+        let odd = Source { chunks: &[chunk(1, 16)], first_fids: &[], parts: &[], key: source.key.clone() };
         assert!(matches!(pieces_of(&odd, &(0..1), 100), Err(ChunkError::Storage(_))));
     }
 }

@@ -18,7 +18,7 @@ mod spool;
 mod store;
 
 pub use body::{ByteStream, StreamError};
-pub use bytes_in::{BodyCipher, BodyStorage, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
+pub use bytes_in::{BodyCipher, BodyStorage, CopyError, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
 pub use bytes_out::{ReadLease, Source};
 pub use cache::CacheFigures;
 pub use compression::is_compressed_already;

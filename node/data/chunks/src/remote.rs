@@ -17,6 +17,14 @@ pub trait RemoteChunks: Send + Sync {
     /// `RemoteError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError>;
 
+    /// Returns up to `size_max` bytes from the start of a needle's data, and the total size of that data.
+    ///
+    /// # Errors
+    /// As `fetch`; `NotFound` only when all datacenters that may have the needle have responded.
+    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
+        Err(RemoteError::NotFound { reason: format!("no other datacenter has the first {size_max} bytes of {fid:?}") })
+    }
+
     /// Called before a chunk of `size` bytes is appended. Delays the append if a reachable datacenter is falling behind
     /// in replication (`replication_backpressure`). The delay is limited.
     async fn before_append(&self, _size: usize) {}

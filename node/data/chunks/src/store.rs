@@ -25,6 +25,9 @@ const CHUNK_BUDGET_BYTES_MIN: usize = 2 * CHUNK_SIZE_MAX + UNHASHED_SIZE_MAX;
 /// At most this many chunks are compressed at once. Meanwhile each takes up to 4 MiB beyond the budget.
 const COMPRESSIONS_MAX: usize = 8;
 
+/// At most this many chunks are copied at once, so that transitions leave the budget and the disks to clients.
+const COPIES_MAX: usize = 2;
+
 /// Stores streams as chunks in volumes (`store_body`), and reads them again (`open_stream`).
 pub struct ChunkStore {
     pub(crate) replicas: Replicas,
@@ -33,6 +36,7 @@ pub struct ChunkStore {
     pub(crate) memory: TransferMemory,
     pub(crate) spool: Arc<Spool>,
     pub(crate) compressions: Semaphore,
+    pub(crate) copies: Semaphore,
     pub(crate) cache: Option<ChunkCache>,
 }
 
@@ -57,6 +61,7 @@ impl ChunkStore {
             spool,
             cache,
             compressions: Semaphore::new(COMPRESSIONS_MAX),
+            copies: Semaphore::new(COPIES_MAX),
         })
     }
 

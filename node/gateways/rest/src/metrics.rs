@@ -97,6 +97,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_bucket_objects", "Objects that a bucket stores, by kind, in partitions that this node leads."),
     ("meridian_disk_full", "What a full disk prevents: 0 nothing, 1 new object data, 2 all but deletes, 3 all writes."),
     ("meridian_lifecycle_rounds_total", "Completed runs of the lifecycle worker."),
+    ("meridian_lifecycle_transitioned_bytes_total", "Bytes of the versions moved to another storage class."),
     ("meridian_lifecycle_scanned_total", "Versions and uploads checked by the lifecycle worker."),
     ("meridian_lifecycle_actions_total", "Actions of the lifecycle worker, by action."),
     ("meridian_audit_waiting_records", "Records of the audit trail that its target has not accepted yet."),

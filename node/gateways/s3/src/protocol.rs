@@ -11,6 +11,7 @@ pub(crate) mod document_xml;
 pub(crate) mod error_details;
 pub(crate) mod error_response;
 pub(crate) mod errors;
+pub(crate) mod lifecycle_marks;
 pub(crate) mod logged_head;
 pub(crate) mod object_errors;
 pub(crate) mod operation;

@@ -375,7 +375,7 @@ async fn copy_call(session: &Session, bucket: &str, from: &str, to: &str) -> Res
     let source = session.call(&Call::new(Method::HEAD, bucket, from), Bytes::new()).await?;
     let mut call = Call::new(Method::PUT, bucket, to).header("x-amz-copy-source", object_path(bucket, from));
     for name in KEPT_HEADERS {
-        if let Some(value) = source.headers().get(name).and_then(|value| value.to_str().ok()) {
+        if let Some(value) = meridian_files::kept_header(source.headers(), name) {
             call = call.header(name, value);
         }
     }

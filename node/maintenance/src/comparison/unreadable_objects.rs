@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use meridian_index::{ChunkRef, ObjectChunks, VersionId, object_chunks};
-use meridian_object::{RemoteBytes, RemoteChunks};
+use meridian_object::RemoteChunks;
 use meridian_replication::REPORT_DEADLINE;
 use meridian_topology::FileCensus;
 use meridian_types::PartitionId;

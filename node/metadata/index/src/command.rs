@@ -455,6 +455,8 @@ pub enum Operation {
         change: RemoteChange,
         seen: Option<Stamp>,
     },
+    /// The outcome is `Stored`, or `NoSuchVersion` if the condition fails. From feature level 8 on.
+    Transition(Box<crate::rows::transition::ListChange>),
 }
 
 impl Operation {

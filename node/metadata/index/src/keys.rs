@@ -338,6 +338,13 @@ pub(crate) fn parse_reclaim(row: &[u8]) -> Option<(Stamp, BucketId, ObjectKey)> 
     Some((Stamp::from_bytes(*stamp).ok()?, BucketId(*bucket), key))
 }
 
+/// The superseded versions whose last transition may still be unknown in some datacenter.
+pub(crate) const LATEST_LISTS: &[u8] = b"W";
+
+pub(crate) fn latest_list(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {
+    join(b'W', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
+}
+
 /// The key of a loan row. While a version is being renamed, this row records that the version's chunks (the pieces of
 /// its bytes) are lent to the partition of the new name (see `moves`).
 pub(crate) fn loan(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {

@@ -60,6 +60,7 @@ pub use queries::needle_owners::{NeedleOwner, needle_owners};
 pub use queries::object_chunks::{ObjectChunks, object_chunks};
 pub use queries::old_names::{OldName, OpenRename, RemovedName, RenameRow};
 pub use queries::reclaim::ENTRIES_TRIMMED_MAX;
+pub use queries::reclaim::earlier_lists::earlier_list;
 pub use queries::reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
 pub use queries::remote_rows::{RemoteChange, RemoteLocation, RemoteRow, is_remote_name, remote_row, remote_rows};
 pub use queries::sealed_keys::{SealedObjects, sealed_objects};
@@ -83,6 +84,7 @@ pub use rows::is_derived;
 pub use rows::listed::{ListedChecksum, ListedObject};
 pub use rows::locks::{GUARD_LOCKS_LEVEL, Guards};
 pub use rows::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
+pub use rows::transition::{ChunkList, ListChange, NewList, Transition};
 pub use rows::user_rows::{
     AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, Secret, UserChange,
     UserRefusal, UserRow, UserState, present,

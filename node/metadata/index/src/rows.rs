@@ -19,6 +19,7 @@ pub(crate) mod listed;
 pub(crate) mod locks;
 pub(crate) mod merge;
 pub(crate) mod stored_annotations;
+pub(crate) mod transition;
 pub(crate) mod user_rows;
 
 use std::fmt;

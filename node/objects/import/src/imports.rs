@@ -474,6 +474,7 @@ fn listed_object(key: ObjectKey, version: SourceVersion) -> ListedObject {
 
 fn listed_info(key: &ObjectKey, version: &SourceVersion, id: VersionId, place: Stamp) -> ObjectInfo {
     ObjectInfo {
+        written_class: None,
         key: key.clone(),
         size: version.size,
         etag: version.etag.clone().unwrap_or_default(),
@@ -498,6 +499,7 @@ fn info_of(bucket: &BucketRow, key: &ObjectKey, head: ObjectHead, tags: Vec<(Str
         Some(id) => ImportedVersion::kept_id(id).map(VersionName::Original),
     };
     ObjectInfo {
+        written_class: head.attributes.storage_class.clone(),
         key: key.clone(),
         size: head.size,
         etag: head.etag,

@@ -1,5 +1,6 @@
 //! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. The module `walk` evaluates the
 //! rules for the versions of a key, without I/O. The module `worker` reads the rows and performs the resulting actions.
+//! The modules `targets` and `mover` do the same for transitions between storage classes.
 //!
 //! A version is expired by the datacenter that wrote it. Another datacenter expires the version only when the expiry is
 //! overdue by `Clock::grace_ms`. So an expiry leaves one delete marker instead of one per datacenter, and versions
@@ -12,9 +13,14 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 
+mod mover;
 mod rules;
+mod targets;
 mod walk;
 mod worker;
 
-pub use rules::{DAY_MS, Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, expiry_of};
+pub use mover::Mover;
+pub use rules::{
+    DAY_MS, Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, TransitionRule, TransitionTime, expiry_of,
+};
 pub use worker::{Lifecycle, LifecycleConfig, LifecycleCounts, ParseRules};

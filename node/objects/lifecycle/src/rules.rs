@@ -15,6 +15,22 @@ pub struct LifecycleRule {
     pub noncurrent: Option<NoncurrentExpiry>,
     /// The number of days after which an incomplete upload is aborted.
     pub abort_days: Option<u32>,
+    pub transitions: Vec<TransitionRule>,
+}
+
+/// A move to another storage class.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransitionRule {
+    pub class: String,
+    pub time: TransitionTime,
+    /// Versions with fewer bytes stay where they are.
+    pub size_min: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransitionTime {
+    Current(Expiry),
+    Noncurrent(NoncurrentExpiry),
 }
 
 /// Selects objects; all conditions must hold.

@@ -26,11 +26,11 @@ use crate::rules::{LifecycleRule, due_unix_ms};
 use crate::walk::{Action, Clock, KeyWalk, Seen};
 
 /// The number of rows read from a partition at a time.
-const PAGE_ROWS: usize = 1000;
+pub(crate) const PAGE_ROWS: usize = 1000;
 /// The maximum number of mutations in flight. It is small, so that client requests have priority.
 const ACTIONS_IN_FLIGHT_MAX: usize = 16;
 /// The pause after each page: at most 50,000 rows per second are read.
-const PAGE_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const PAGE_PAUSE: Duration = Duration::from_millis(20);
 /// The number of rounds per day. The resulting interval is clamped to `INTERVAL_MIN..=INTERVAL_MAX`.
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -56,6 +56,13 @@ pub struct LifecycleConfig {
     pub parse: ParseRules,
 }
 
+impl LifecycleConfig {
+    /// The pause between two rounds.
+    pub(crate) fn interval(&self) -> Duration {
+        (self.day / ROUNDS_IN_DAY).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    }
+}
+
 impl fmt::Debug for LifecycleConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LifecycleConfig").field("day", &self.day).finish_non_exhaustive()
@@ -76,6 +83,10 @@ pub struct LifecycleCounts {
     pub aborted: AtomicU64,
     /// Decisions refused because of a lock or a newer write.
     pub refused: AtomicU64,
+    /// Versions moved to another class, and their sizes.
+    pub transitioned: AtomicU64,
+    pub transitioned_bytes: AtomicU64,
+    pub failed_transitions: AtomicU64,
 }
 
 /// The worker that applies the lifecycle rules.
@@ -93,7 +104,7 @@ impl Lifecycle {
 
     /// Starts the worker. The first round begins after one interval.
     pub fn start(self, workers: &Workers) {
-        let interval = (self.config.day / ROUNDS_IN_DAY).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let interval = self.config.interval();
         let lifecycle = Arc::new(self);
         workers.every("lifecycle", interval, move || {
             let lifecycle = Arc::clone(&lifecycle);
@@ -343,7 +354,7 @@ fn is_upload_due(row: &UploadRow, rules: &[LifecycleRule], now_unix_ms: u64, day
 }
 
 /// The longest prefix common to all rules.
-fn common_prefix(rules: &[LifecycleRule]) -> String {
+pub(crate) fn common_prefix(rules: &[LifecycleRule]) -> String {
     let mut prefixes = rules.iter().map(|rule| rule.filter.prefix.as_str());
     let first = prefixes.next().unwrap_or_default();
     let shared = prefixes.fold(first, |shared, other| {

@@ -116,6 +116,17 @@ impl Acks {
         waited.map_err(|error| self.not_acknowledged(error))
     }
 
+    /// Waits until every mirror of their volumes has `chunks`, which were written in this datacenter.
+    pub(crate) async fn await_mirrors(&self, chunks: &[meridian_index::ChunkRef]) -> Result<(), ObjectError> {
+        let holders = self.holders(&chunks.iter().map(|chunk| chunk.fid.volume).collect());
+        let holders = holders.ok_or_else(|| ObjectError::unavailable("a new volume is not known here yet"))?;
+        if holders.is_empty() {
+            return Ok(());
+        }
+        let waited = self.remote.await_copies(meridian_chunks::greatest_stamp(chunks), &holders, 0).await;
+        waited.map_err(|error| ObjectError::unavailable(format!("the copy was not mirrored in time: {error}")))
+    }
+
     /// The error for a write that is committed here, but that other datacenters did not confirm.
     fn not_acknowledged(&self, error: RemoteError) -> ObjectError {
         let (datacenters, reason) = match error {

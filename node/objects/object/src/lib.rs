@@ -27,7 +27,7 @@ pub use blobs::open::{BlobBody, BlobInfo, OpenBlob};
 pub use blobs::places::{BlobNode, VolumeLocations};
 pub use blobs::put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
 pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
-pub use buckets::classes::CLASSES_MAX;
+pub use buckets::classes::{CLASSES_MAX, TransitionTarget};
 pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
 pub use buckets::limits::UsageReport;
@@ -65,7 +65,7 @@ pub use meridian_accounts::{
     ProviderSettings, Quota, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf,
     SignOnConfig, SignOnError, SignedOn, SourceKey, WebToken, managed_policy, new_account_id, policy_arn,
 };
-pub use meridian_chunks::{ByteStream, RemoteChunks, RemoteError, Spool, StreamError};
+pub use meridian_chunks::{ByteStream, CopyError, RemoteChunks, RemoteError, Spool, StreamError};
 pub use meridian_index::{
     AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, ClassSettings,
     Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,

@@ -19,6 +19,7 @@ mod read_row;
 pub(crate) mod rename;
 mod restore;
 mod sealed_texts;
+mod transition;
 pub(crate) mod upload;
 pub(crate) mod upload_list;
 pub(crate) mod version;

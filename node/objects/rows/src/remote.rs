@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use meridian_chunks::{RemoteChunks, RemoteError};
 use meridian_index::{BucketHome, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{KnownCopy, OriginCursor};
@@ -16,14 +15,6 @@ use meridian_types::{
 /// What reads and writes need from the other datacenters.
 #[async_trait]
 pub trait RemoteBytes: RemoteChunks {
-    /// Returns up to `size_max` bytes from the start of a needle's data, and the total size of that data.
-    ///
-    /// # Errors
-    /// As `fetch`; `NotFound` only when all datacenters that may have the needle have responded.
-    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
-        Err(RemoteError::NotFound { reason: format!("no other datacenter has the first {size_max} bytes of {fid:?}") })
-    }
-
     /// Deletes a needle on every replica in the datacenter that owns its volume. The owner must be another datacenter.
     /// The deletion is durable when the call returns.
     ///

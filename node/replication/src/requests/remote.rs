@@ -99,10 +99,7 @@ impl RemoteChunks for Remote {
             }
         }
     }
-}
 
-#[async_trait]
-impl RemoteBytes for Remote {
     async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
         let limit = size_max as usize + PREFIX_LENGTH_SIZE;
         let response =
@@ -112,7 +109,10 @@ impl RemoteBytes for Remote {
         let length = bytes.get_u32_le();
         Ok((bytes, length))
     }
+}
 
+#[async_trait]
+impl RemoteBytes for Remote {
     async fn delete_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
         self.delete_needle_at_owner(fid).await
     }

@@ -19,11 +19,16 @@ pub fn show(counts: &LifecycleCounts, metrics: &NodeMetrics) {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     metrics.counter("meridian_lifecycle_rounds_total", Vec::new()).absolute(count(&counts.rounds));
     metrics.counter("meridian_lifecycle_scanned_total", Vec::new()).absolute(count(&counts.scanned));
+    metrics
+        .counter("meridian_lifecycle_transitioned_bytes_total", Vec::new())
+        .absolute(count(&counts.transitioned_bytes));
     for (action, counter) in [
         ("expire", &counts.expired),
         ("remove", &counts.removed),
         ("abort", &counts.aborted),
         ("refused", &counts.refused),
+        ("transition", &counts.transitioned),
+        ("failed", &counts.failed_transitions),
     ] {
         let labels = vec![Label::new("action", action)];
         metrics.counter("meridian_lifecycle_actions_total", labels).absolute(count(counter));

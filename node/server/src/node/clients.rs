@@ -8,7 +8,7 @@ use anyhow::Result;
 use meridian_env::local_disk;
 use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
 use meridian_import::Imports;
-use meridian_lifecycle::{Lifecycle, LifecycleCounts};
+use meridian_lifecycle::{Lifecycle, LifecycleCounts, Mover};
 use meridian_maintenance::Maintenance;
 use meridian_object::{Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
@@ -44,6 +44,7 @@ pub(super) fn serve(
     imports.start_worker(serving);
     let lifecycle = Arc::new(LifecycleCounts::default());
     let (rules, control) = (lifecycle::config(config.lifecycle), consensus.control.clone());
+    Mover::new(objects.clone(), rules.clone(), Arc::clone(&lifecycle)).start(serving);
     Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
     objects.start_workers(serving);
     serving.run("reload the files of client ports", |health| ports.clone().follow(health));

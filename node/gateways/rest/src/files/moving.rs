@@ -69,13 +69,10 @@ async fn transfer_file(
         let request = RenameRequest { bucket, from, to: to.key, condition, source };
         return objects.move_to(request, &to.bucket).await.map(drop);
     }
-    let ObjectInfo { attributes: stored, etag, .. } = objects.head(read_of(from)).await?.info;
+    let ObjectInfo { attributes: stored, etag, written_class, .. } = objects.head(read_of(from)).await?.info;
     let encryption = RequestedEncryption::like(stored.encryption.as_deref())?;
-    let attributes = Attributes {
-        storage_class: stored.storage_class,
-        website_redirect: stored.website_redirect,
-        ..Attributes::default()
-    };
+    let attributes =
+        Attributes { storage_class: written_class, website_redirect: stored.website_redirect, ..Attributes::default() };
     // If the file is replaced meanwhile, the new content must not get this version's encryption.
     let preconditions = Preconditions { if_match: Some(EtagMatch::OneOf(vec![etag])), ..Preconditions::default() };
     let source = CopySource { bucket: from.bucket.clone(), key: from.key.clone(), version: None, preconditions };

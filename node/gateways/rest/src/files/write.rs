@@ -150,7 +150,7 @@ async fn appended(
     };
     let length = put.length.map(|length| current.info.size + length);
     Ok(PutRequest {
-        attributes: current.info.attributes,
+        attributes: current.info.attributes_to_keep(),
         body: current.body.chain(put.body).boxed(),
         length,
         condition: Condition::Etag(current.info.etag),

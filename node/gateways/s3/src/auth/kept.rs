@@ -63,7 +63,7 @@ pub(crate) async fn read_kept(
         return Err(invalid_request(format!("{name} can't be combined with {KEEP_HEADER}.")));
     }
     match objects.head(plain_read(row.name.clone(), key, None)?).await {
-        Ok(found) => context.granted.set_kept(found.info.attributes),
+        Ok(found) => context.granted.set_kept(found.info.attributes_to_keep()),
         Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => {}
         Err(failure) => return Err(object_error(failure, Some(context))),
     }

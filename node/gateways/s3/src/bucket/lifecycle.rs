@@ -6,18 +6,19 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
-use meridian_object::DocumentKind;
+use meridian_object::{DocumentKind, STANDARD_CLASS, is_class_name};
 use s3s::dto;
 use s3s::dto::TimestampFormat;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::{bucket_row, failed};
 use crate::bucket::BucketGateway;
 use crate::bucket::documents::{check_tag_texts, fingerprint};
 use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::errors::{error, invalid_request, malformed_xml};
+use crate::protocol::lifecycle_marks::Marks;
 use crate::protocol::wire_values::format_timestamp;
 
 /// Maximum number of rules in one configuration, as in S3.
@@ -33,7 +34,8 @@ const FILTER_TAGS_MAX: usize = 10;
 /// The two settings for the minimum object size of transitions: S3's default, and the only alternative.
 const SIZE_MIN_DEFAULT: &str = "all_storage_classes_128K";
 const SIZE_MIN_OTHER: &str = "varies_by_storage_class";
-const SIZE_MIN_OTHER_COMMENT: &str = "<!--varies_by_storage_class-->";
+/// The response header that reveals transitions from an earlier release (`Marks::moves`).
+const TRANSITIONS_HEADER: &str = "x-meridian-transitions";
 
 impl BucketGateway {
     pub(crate) async fn on_put_bucket_lifecycle_configuration(
@@ -43,13 +45,17 @@ impl BucketGateway {
         let S3Request { input, extensions, .. } = request;
         let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let size_min = input.transition_default_minimum_object_size;
-        let comment = match size_min.as_ref().map_or(SIZE_MIN_DEFAULT, |size_min| size_min.as_str()) {
-            SIZE_MIN_DEFAULT => "",
-            SIZE_MIN_OTHER => SIZE_MIN_OTHER_COMMENT,
+        let size_min_varies = match size_min.as_ref().map_or(SIZE_MIN_DEFAULT, |size_min| size_min.as_str()) {
+            SIZE_MIN_DEFAULT => false,
+            SIZE_MIN_OTHER => true,
             other => return Err(invalid_request(format!("Invalid TransitionDefaultMinimumObjectSize found: {other}"))),
         };
         let lifecycle = checked_lifecycle(input.lifecycle_configuration.ok_or_else(malformed_xml)?)?;
-        let text = format!("{comment}{}", to_text(&lifecycle)?);
+        let classes = target_classes(&lifecycle);
+        for class in &classes {
+            self.objects.buckets().check_transition(&row, class).await.map_err(failed(&extensions))?;
+        }
+        let text = Marks { size_min_varies, moves: !classes.is_empty() }.before(&to_text(&lifecycle)?);
         let transition_default_minimum_object_size = Some(size_min_of(&text));
         self.set_document(&extensions, &row.name, DocumentKind::Lifecycle, Some(text)).await?;
         Ok(S3Response::new(dto::PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size }))
@@ -64,15 +70,28 @@ impl BucketGateway {
         let absent = || error(S3ErrorCode::NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist");
         let text = row.settings.document(DocumentKind::Lifecycle).ok_or_else(absent)?;
         let lifecycle: dto::BucketLifecycleConfiguration = from_text(text)?;
-        Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput {
+        let is_inactive = !Marks::of(text).moves && !target_classes(&lifecycle).is_empty();
+        let mut response = S3Response::new(dto::GetBucketLifecycleConfigurationOutput {
             rules: Some(lifecycle.rules),
             transition_default_minimum_object_size: Some(size_min_of(text)),
-        }))
+        });
+        if is_inactive {
+            response.headers.insert(TRANSITIONS_HEADER, http::HeaderValue::from_static("inactive"));
+        }
+        Ok(response)
     }
 }
 
+/// The classes that the enabled rules move versions to.
+fn target_classes(lifecycle: &dto::BucketLifecycleConfiguration) -> BTreeSet<&str> {
+    let rules = lifecycle.rules.iter().filter(|rule| rule.status.as_str() == "Enabled");
+    let current = rules.clone().flat_map(|rule| rule.transitions.iter().flatten()).map(|it| &it.storage_class);
+    let older = rules.flat_map(|rule| rule.noncurrent_version_transitions.iter().flatten()).map(|it| &it.storage_class);
+    current.chain(older).flatten().map(|class| class.as_str()).collect()
+}
+
 fn size_min_of(text: &str) -> dto::TransitionDefaultMinimumObjectSize {
-    let is_other = text.starts_with(SIZE_MIN_OTHER_COMMENT);
+    let is_other = Marks::of(text).size_min_varies;
     dto::TransitionDefaultMinimumObjectSize::from_static(if is_other { SIZE_MIN_OTHER } else { SIZE_MIN_DEFAULT })
 }
 
@@ -126,9 +145,7 @@ fn check_rule(rule: &dto::LifecycleRule) -> S3Result<()> {
             return Err(malformed_xml());
         }
         positive("NoncurrentDays for NoncurrentVersionExpiration", noncurrent.noncurrent_days)?;
-        if noncurrent.newer_noncurrent_versions.is_some_and(|count| !(1..=NEWER_VERSIONS_MAX).contains(&count)) {
-            return Err(invalid("NewerNoncurrentVersions must be between 1 and 100"));
-        }
+        check_newer(noncurrent.newer_noncurrent_versions)?;
     }
     if let Some(abort) = &rule.abort_incomplete_multipart_upload {
         if tagged || sized {
@@ -169,7 +186,7 @@ fn check_filter(rule: &dto::LifecycleRule) -> S3Result<(bool, bool)> {
     let pair = |tag: &&dto::Tag| Some((tag.key.clone()?, tag.value.clone()?));
     let pairs: Option<Vec<(String, String)>> = tags.iter().map(pair).collect();
     let pairs = pairs.ok_or_else(malformed_xml)?;
-    if pairs.iter().map(|(name, _)| name).collect::<std::collections::BTreeSet<_>>().len() < pairs.len() {
+    if pairs.iter().map(|(name, _)| name).collect::<BTreeSet<_>>().len() < pairs.len() {
         return Err(invalid_request("Duplicate Tag Keys are not allowed."));
     }
     check_tag_texts(&pairs, FILTER_TAGS_MAX)?;
@@ -234,6 +251,7 @@ fn check_transitions(rule: &dto::LifecycleRule) -> S3Result<()> {
     }
     for transition in rule.noncurrent_version_transitions.iter().flatten() {
         check_class(transition.storage_class.as_ref().ok_or_else(malformed_xml)?.as_str())?;
+        check_newer(transition.newer_noncurrent_versions)?;
         if transition.noncurrent_days.is_none_or(|days| days < 0) {
             return Err(invalid("'NoncurrentDays' for NoncurrentVersionTransition action must be nonnegative"));
         }
@@ -241,15 +259,19 @@ fn check_transitions(rule: &dto::LifecycleRule) -> S3Result<()> {
     Ok(())
 }
 
+fn check_newer(count: Option<i32>) -> S3Result<()> {
+    match count {
+        None | Some(1..=NEWER_VERSIONS_MAX) => Ok(()),
+        Some(_) => Err(invalid("NewerNoncurrentVersions must be between 1 and 100")),
+    }
+}
+
 fn is_infrequent(class: &str) -> bool {
     matches!(class, "STANDARD_IA" | "ONEZONE_IA")
 }
 
 fn check_class(class: &str) -> S3Result<()> {
-    match class {
-        "GLACIER" | "STANDARD_IA" | "ONEZONE_IA" | "INTELLIGENT_TIERING" | "DEEP_ARCHIVE" | "GLACIER_IR" => Ok(()),
-        _ => Err(malformed_xml()),
-    }
+    if is_class_name(class) && class != STANDARD_CLASS { Ok(()) } else { Err(malformed_xml()) }
 }
 
 fn check_midnight(what: &str, date: &dto::Timestamp) -> S3Result<()> {
@@ -303,7 +325,7 @@ mod tests {
             (format!("<Prefix/>{ON}<Expiration/>"), "MalformedXML"),
             (format!("<Prefix/><Filter/>{ON}{DAYS}"), "MalformedXML"),
             (
-                format!("<Prefix/>{ON}<Transition><Days>1</Days><StorageClass>COLD</StorageClass></Transition>"),
+                format!("<Prefix/>{ON}<Transition><Days>1</Days><StorageClass>STANDARD</StorageClass></Transition>"),
                 "MalformedXML",
             ),
             (format!("<Prefix/>{ON}<AbortIncompleteMultipartUpload/>"), "MalformedXML"),
@@ -323,7 +345,7 @@ mod tests {
     fn a_document_with_a_leading_comment_is_parsed() {
         let text = format!("<LifecycleConfiguration><Rule><Filter/>{ON}{DAYS}</Rule></LifecycleConfiguration>");
         assert_eq!(size_min_of(&text).as_str(), "all_storage_classes_128K");
-        let text = format!("{SIZE_MIN_OTHER_COMMENT}{text}");
+        let text = format!("<!--varies_by_storage_class-->{text}");
         assert_eq!(size_min_of(&text).as_str(), "varies_by_storage_class");
         assert_eq!(crate::lifecycle_rules(&text).len(), 1);
     }

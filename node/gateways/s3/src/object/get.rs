@@ -22,6 +22,7 @@ use crate::object::lifecycle_rules::expiration_header;
 use crate::object::locks::{legal_hold_status, mode_name};
 use crate::object::put::checksum_type;
 use crate::object::replication_status::replication_status;
+use crate::object::restore::restore_header;
 use crate::protocol::checksums::{Texts, add_headers, texts};
 use crate::protocol::conditions::{ReadConditions, date_of, range_of};
 use crate::protocol::context::context_of;
@@ -123,6 +124,7 @@ impl ObjectGateway {
             tag_count: tag_count(&info),
             version_id: version_text(info.shown_version.as_ref()),
             website_redirect_location: info.attributes.website_redirect.clone(),
+            restore: restore_header(info.attributes.storage_class.as_deref()),
             storage_class: info.attributes.storage_class.clone().map(dto::StorageClass::from),
             object_lock_mode: lock_mode(&info),
             object_lock_retain_until_date: info.attributes.retention.map(|it| timestamp(it.until_unix_ms)),
@@ -183,6 +185,7 @@ impl ObjectGateway {
             parts_count: parts_count(&info, input.part_number),
             version_id: version_text(info.shown_version.as_ref()),
             website_redirect_location: info.attributes.website_redirect.clone(),
+            restore: restore_header(info.attributes.storage_class.as_deref()),
             storage_class: info.attributes.storage_class.clone().map(dto::StorageClass::from),
             object_lock_mode: lock_mode(&info),
             object_lock_retain_until_date: info.attributes.retention.map(|it| timestamp(it.until_unix_ms)),
@@ -191,6 +194,11 @@ impl ObjectGateway {
             ..Default::default()
         });
         add_headers(&mut response.headers, shown);
+        if info.written_class != info.attributes.storage_class
+            && let Ok(class) = info.written_class.as_deref().unwrap_or(meridian_object::STANDARD_CLASS).parse()
+        {
+            response.headers.insert("x-meridian-written-class", class);
+        }
         if let Some(count) = tag_count(&info) {
             // The HEAD output of s3s has no field for the tag count, so the header is set directly.
             response.headers.insert("x-amz-tagging-count", HeaderValue::from(count));
@@ -337,6 +345,7 @@ mod tests {
 
     fn info(size: u64, parts: usize, composite: bool) -> ObjectInfo {
         ObjectInfo {
+            written_class: None,
             key: "k".parse().unwrap(),
             size,
             etag: "e".to_owned(),

@@ -5,22 +5,31 @@
 
 use futures::FutureExt;
 use http::Extensions;
-use meridian_lifecycle::{Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, expiry_of};
+use meridian_lifecycle::{
+    Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, TransitionRule, TransitionTime, expiry_of,
+};
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo};
 use s3s::dto;
 
 use crate::object::ObjectGateway;
+use crate::object::restore::is_restorable;
 use crate::protocol::context::context_of;
 use crate::protocol::document_xml::from_text;
+use crate::protocol::lifecycle_marks::Marks;
 use crate::protocol::version_ids::plain_read;
 use crate::protocol::wire_values::{http_date, unix_ms};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
+/// By default, smaller objects are not moved to another class, as in S3.
+const TRANSITION_SIZE_MIN: u64 = 128 << 10;
 
 /// The enabled rules of a document.
 pub fn lifecycle_rules(text: &str) -> Vec<LifecycleRule> {
     match from_text::<dto::BucketLifecycleConfiguration>(text) {
-        Ok(document) => document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled").map(rule_of).collect(),
+        Ok(document) => {
+            let enabled = document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled");
+            enabled.map(|rule| rule_of(rule, Marks::of(text))).collect()
+        }
         Err(failure) => {
             tracing::error!(%failure, "a stored lifecycle document can't be read; its rules are ignored");
             Vec::new()
@@ -28,8 +37,11 @@ pub fn lifecycle_rules(text: &str) -> Vec<LifecycleRule> {
     }
 }
 
-fn rule_of(rule: &dto::LifecycleRule) -> LifecycleRule {
-    let days = |days: Option<i32>| days.and_then(|days| u32::try_from(days).ok());
+fn days(days: Option<i32>) -> Option<u32> {
+    days.and_then(|days| u32::try_from(days).ok())
+}
+
+fn rule_of(rule: &dto::LifecycleRule, marks: Marks) -> LifecycleRule {
     let expiration = rule.expiration.as_ref();
     let by_days = expiration.and_then(|it| days(it.days)).map(Expiry::Days);
     let by_date = || expiration.and_then(|it| it.date.as_ref()).map(|date| Expiry::At(unix_ms(date)));
@@ -44,7 +56,26 @@ fn rule_of(rule: &dto::LifecycleRule) -> LifecycleRule {
             keep: days(it.newer_noncurrent_versions).unwrap_or(0),
         }),
         abort_days: abort.and_then(|it| days(it.days_after_initiation)),
+        transitions: if marks.moves { transitions_of(rule, marks) } else { Vec::new() },
     }
+}
+
+fn transitions_of(rule: &dto::LifecycleRule, marks: Marks) -> Vec<TransitionRule> {
+    let current = rule.transitions.iter().flatten().filter_map(|it| {
+        let time = days(it.days).map(Expiry::Days).or_else(|| Some(Expiry::At(unix_ms(it.date.as_ref()?))))?;
+        Some((it.storage_class.as_ref()?.as_str(), TransitionTime::Current(time)))
+    });
+    let older = rule.noncurrent_version_transitions.iter().flatten().filter_map(|it| {
+        let time =
+            NoncurrentExpiry { days: days(it.noncurrent_days)?, keep: days(it.newer_noncurrent_versions).unwrap_or(0) };
+        Some((it.storage_class.as_ref()?.as_str(), TransitionTime::Noncurrent(time)))
+    });
+    let LifecycleFilter { size_above, size_below, .. } = filter_of(rule);
+    let transitions = current.chain(older).map(|(class, time)| {
+        let takes_small = size_above.or(size_below).is_some() || (marks.size_min_varies && is_restorable(class));
+        TransitionRule { class: class.to_owned(), time, size_min: if takes_small { 0 } else { TRANSITION_SIZE_MIN } }
+    });
+    transitions.collect()
 }
 
 fn filter_of(rule: &dto::LifecycleRule) -> LifecycleFilter {
@@ -119,6 +150,21 @@ fn abort_by(rules: &[LifecycleRule], key: &str, initiated_unix_ms: u64) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transitions_of_earlier_releases_stay_inactive() {
+        let text = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Transition><Days>1</Days>\
+            <StorageClass>GLACIER</StorageClass></Transition></Rule></LifecycleConfiguration>";
+        for (marks, size_min) in [
+            ("", None),
+            ("<!--varies_by_storage_class-->", None),
+            ("<!--transitions-->", Some(131_072)),
+            ("<!--varies_by_storage_class--><!--transitions-->", Some(0)),
+        ] {
+            let rules = lifecycle_rules(&format!("{marks}{text}"));
+            assert_eq!(rules[0].transitions.first().map(|it| it.size_min), size_min, "{marks}");
+        }
+    }
 
     #[test]
     fn all_fields_of_enabled_rules_are_parsed() {

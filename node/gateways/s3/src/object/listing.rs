@@ -19,6 +19,7 @@ use crate::auth::authorized::failed;
 use crate::auth::row_access::ownership;
 use crate::object::ObjectGateway;
 use crate::object::attributes::STANDARD;
+use crate::object::restore::restore_status;
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, invalid_value};
 use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, open_token, page_size, token, url_encode};
@@ -38,21 +39,32 @@ impl ObjectGateway {
     }
 
     /// The entries of a page. The bucket's owner, who owns most objects, is looked up once.
-    fn contents(&self, encoding: Encoding, page: &ListPage, row: &BucketRow, with_owner: bool) -> Vec<dto::Object> {
+    fn contents(
+        &self,
+        encoding: Encoding,
+        page: &ListPage,
+        row: &BucketRow,
+        with_owner: bool,
+        headers: &http::HeaderMap,
+    ) -> Vec<dto::Object> {
         let usual = with_owner.then(|| owner_of(&self.objects, &row.owner));
         let with_writer = with_owner && !is_enforced(row);
         let owner = |object: &ListedObject| match &object.owner {
             Some(other) if with_writer => Some(owner_of(&self.objects, other)),
             _ => usual.clone(),
         };
-        page.entries.iter().map(|object| encoding.object(object, owner(object))).collect()
+        let entry = |object: &ListedObject| dto::Object {
+            restore_status: restore_status(headers, object.storage_class.as_deref()),
+            ..encoding.object(object, owner(object))
+        };
+        page.entries.iter().map(|object| entry(object)).collect()
     }
 
     pub(crate) async fn on_list_objects(
         &self,
         request: S3Request<dto::ListObjectsInput>,
     ) -> S3Result<S3Response<dto::ListObjectsOutput>> {
-        let S3Request { input, extensions, uri, .. } = request;
+        let S3Request { input, extensions, uri, headers, .. } = request;
         refuse_parameters_of_v2(&uri)?;
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = page_size("max-keys", input.max_keys, PAGE_MAX)?;
@@ -78,7 +90,7 @@ impl ObjectGateway {
             marker: Some(encoding.text(&marker)),
             max_keys: Some(limit as i32),
             is_truncated: Some(page.truncated),
-            contents: Some(self.contents(encoding, &page, &row, principal_of(&extensions).is_ok())),
+            contents: Some(self.contents(encoding, &page, &row, principal_of(&extensions).is_ok(), &headers)),
             common_prefixes: Some(encoding.prefixes(&page.common_prefixes)),
             delimiter: delimiter.map(|delimiter| encoding.text(&delimiter)),
             next_marker,
@@ -119,7 +131,7 @@ impl ObjectGateway {
             continuation_token: input.continuation_token,
             is_truncated: Some(page.truncated),
             next_continuation_token: page.next.as_deref().map(token),
-            contents: Some(self.contents(encoding, &page, &row, input.fetch_owner == Some(true))),
+            contents: Some(self.contents(encoding, &page, &row, input.fetch_owner == Some(true), &headers)),
             common_prefixes: Some(encoding.prefixes(&page.common_prefixes)),
             delimiter: delimiter.map(|delimiter| encoding.text(&delimiter)),
             encoding_type: input.encoding_type,

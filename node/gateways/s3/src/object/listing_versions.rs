@@ -16,6 +16,7 @@ use crate::object::ObjectGateway;
 use crate::object::attributes::storage_class;
 use crate::object::listing::{Encoding, checksum_algorithms};
 use crate::object::put::checksum_type;
+use crate::object::restore::restore_status;
 use crate::protocol::errors::invalid_argument;
 use crate::protocol::version_ids::{version_id, version_text};
 use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, page_size};
@@ -26,7 +27,7 @@ impl ObjectGateway {
         &self,
         request: S3Request<dto::ListObjectVersionsInput>,
     ) -> S3Result<S3Response<dto::ListObjectVersionsOutput>> {
-        let S3Request { input, extensions, .. } = request;
+        let S3Request { input, extensions, headers, .. } = request;
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = page_size("max-keys", input.max_keys, PAGE_MAX)?;
         let key_marker = input.key_marker.unwrap_or_default();
@@ -62,7 +63,9 @@ impl ObjectGateway {
             for info in &page.versions {
                 match &info.object {
                     Some(object) => {
-                        xml.part("Version", &version(encoding, info, object, self.object_owner(&row, object)))
+                        let mut entry = version(encoding, info, object, self.object_owner(&row, object));
+                        entry.restore_status = restore_status(&headers, object.attributes.storage_class.as_deref());
+                        xml.part("Version", &entry)
                     }
                     None => xml.part("DeleteMarker", &delete_marker(encoding, info, &marker_owner)),
                 }

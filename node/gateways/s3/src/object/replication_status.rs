@@ -67,6 +67,7 @@ mod tests {
     #[test]
     fn enabled_rules_select_objects_by_prefix_and_tag() {
         let info = |key: &str, tags: &[(&str, &str)]| ObjectInfo {
+            written_class: None,
             key: key.parse().unwrap(),
             size: 0,
             etag: "e".to_owned(),

@@ -45,9 +45,10 @@ enum Copied {
         row: Box<ObjectVersion>,
     },
     Superseded {
-        place: Bytes,
+        bucket: BucketId,
+        key: ObjectKey,
         superseding: Stamp,
-        row: Bytes,
+        row: Box<ObjectVersion>,
     },
     Conflict {
         bucket: BucketId,
@@ -245,7 +246,7 @@ impl Apply<'_, '_> {
                 match decoded(value)? {
                     ReclaimRow::Version(row) => {
                         let is_there = keys::reclaim_version(superseding, bucket, &key, row.stamp) == place[..];
-                        let copied = Copied::Superseded { place: place.clone(), superseding, row: value.clone() };
+                        let copied = Copied::Superseded { bucket, key, superseding, row: Box::new(row) };
                         is_there.then_some(copied).ok_or_else(misplaced)
                     }
                     ReclaimRow::Part { .. } => Err("parts of uploads can't be copied".to_owned()),
@@ -325,14 +326,16 @@ impl Apply<'_, '_> {
                 }
                 Ok(())
             }
-            Copied::Superseded { place, superseding, row } => {
+            Copied::Superseded { bucket, key, superseding, row } => {
                 // The row is a superseded (overwritten or deleted) version whose space is not reclaimed yet. The
                 // stable-data time is the time up to which all datacenters have every write, including the bytes. If
                 // the superseding write is stamped at or below that time, the version is already in the local reclaim
                 // queue, or was already reclaimed here. In that case, skip the row.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
+                let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
+                self.merge_copied_list((bucket, &key), &row)?;
                 if is_due && self.view.get(&place)?.is_none() {
-                    self.view.put(place.to_vec(), row);
+                    self.view.put(place, ReclaimRow::Version(*row).to_record());
                 }
                 Ok(())
             }

@@ -20,11 +20,15 @@ use crate::queries::lost_writes::LostWriteRow;
 use crate::queries::old_names::RemovedName;
 use crate::queries::reclaim::{ReclaimName, Superseded};
 use crate::queries::{self, guards_locks};
+use crate::rows::transition::{ListChange, NewList};
 use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
 
 impl Operation {
     /// Replaces a lost version with the newest complete version of the same key.
     pub fn fall_back(lost: &LostVersion) -> Self {
+        if lost.has_earlier_list() {
+            return Self::Transition(ListChange::new(lost.bucket, lost.key.clone(), &lost.version, NewList::Earlier));
+        }
         if !lost.version.kind.is_visible() {
             let replaced = lost.falls_back_to.as_ref().map(|replaced| replaced.superseding);
             let after = replaced.unwrap_or_else(|| position_of(&lost.version));

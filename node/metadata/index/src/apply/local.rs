@@ -171,6 +171,7 @@ impl Apply<'_, '_> {
                 self.view.put(keys::GUARDS_LOCKS.to_vec(), Vec::new());
                 Outcome::LocksGuarded
             }
+            Operation::Transition(change) => self.transition(stamp, *change)?,
             Operation::DecideLoan { name } => self.decide_loan(stamp, name)?,
             Operation::EndLoan { bucket, key, version, lent, is_taken } => {
                 self.end_loan(stamp, (bucket, key), version, lent, is_taken)?
@@ -279,6 +280,7 @@ impl Operation {
             | Operation::RemoveCopiedName { .. }
             | Operation::RestoreCopiedName { .. }
             | Operation::GuardLocks
+            | Operation::Transition(_)
             | Operation::ExpectLateWrites { .. }
             | Operation::DecideLoan { .. }
             | Operation::EndLoan { .. }

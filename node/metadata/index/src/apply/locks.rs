@@ -212,7 +212,7 @@ impl Apply<'_, '_> {
                 continue;
             }
             if !is_queued {
-                self.queue_version(superseding, &winner.kind, bucket, key, row.clone());
+                self.queue_version(superseding, &winner.kind, bucket, key, row.clone())?;
             }
             if let Some(locked) = rivals.outlived_by(row) {
                 // An imported row that loses is no conflict, because the import's source still decides about it.
@@ -265,7 +265,7 @@ impl Rivals {
 }
 
 /// Whether both rows come from one write. Equal stamps do not prove this for derived rows.
-fn is_same(one: &ObjectVersion, other: &ObjectVersion) -> bool {
+pub(super) fn is_same(one: &ObjectVersion, other: &ObjectVersion) -> bool {
     !outranks(one, other) && !outranks(other, one)
 }
 

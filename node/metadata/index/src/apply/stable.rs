@@ -89,6 +89,7 @@ impl Apply<'_, '_> {
         }
         room -= self.release_saved_tombstones(through, room)?;
         room -= self.forget_moves(through, room)?;
+        room -= self.forget_lists(through, room)?;
         if row != before {
             self.view.put(keys::STABLE.to_vec(), row.to_record());
         }

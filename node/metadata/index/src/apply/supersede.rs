@@ -8,6 +8,8 @@
 //! - Each loser of concurrent writes is recorded as a conflict (concurrency-without-clocks).
 //! - A part of a multipart upload moves either to the reclaim queue or to an object, never to both.
 
+mod transitions;
+
 use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 
 use crate::apply::Apply;
@@ -25,9 +27,10 @@ impl Apply<'_, '_> {
         &mut self,
         bucket: BucketId,
         key: &ObjectKey,
-        incoming: ObjectVersion,
-        existing: Option<ObjectVersion>,
+        mut incoming: ObjectVersion,
+        mut existing: Option<ObjectVersion>,
     ) -> Result<(), MachineError> {
+        self.merge_lists((bucket, key), &mut incoming, existing.as_mut())?;
         let row = match incoming.version {
             VersionId::Null => keys::object_null(bucket, key),
             VersionId::Stamp(stamp) => {
@@ -72,7 +75,7 @@ impl Apply<'_, '_> {
         // winner later loses against a lock.
         let are_tombstones = winner.kind == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone;
         if !are_tombstones || guards_locks(self.view)? {
-            self.queue_version(superseding, &winner.kind, bucket, key, loser);
+            self.queue_version(superseding, &winner.kind, bucket, key, loser)?;
         }
         Ok(())
     }
@@ -151,7 +154,8 @@ impl Apply<'_, '_> {
         bucket: BucketId,
         key: &ObjectKey,
         mut loser: ObjectVersion,
-    ) {
+    ) -> Result<(), MachineError> {
+        self.remember_list((bucket, key), &loser)?;
         // If a request was applied twice (retry-under-request-id), both versions refer to the same chunks of data.
         // These chunks must not be deleted while the winner exists. So the loser is queued without its chunks. The
         // loser must still be queued, because a fall-back finds earlier versions through the loser's row.
@@ -162,6 +166,7 @@ impl Apply<'_, '_> {
         }
         let row = keys::reclaim_version(superseding, bucket, key, loser.stamp);
         self.view.put(row, ReclaimRow::Version(loser).to_record());
+        Ok(())
     }
 
     pub(super) fn queue_part(

@@ -13,6 +13,7 @@ mod moves;
 mod reclaim;
 mod remote;
 mod stable;
+mod transitions;
 mod uploads;
 mod users;
 mod versions;

@@ -131,7 +131,7 @@ impl ComparedRow {
             Self::Version { version, .. } => {
                 let annotations = version.body().and_then(|body| body.annotations.as_deref());
                 let changes = annotations.into_iter().flat_map(|it| it.stamps().chain(it.guards.stamps()));
-                changes.chain([version.stamp]).collect()
+                changes.chain(version.transitioned()).chain([version.stamp]).collect()
             }
             Self::Bucket(stored) => {
                 let changes = stored.row.changes.values().map(|change| change.stamp);

@@ -19,6 +19,7 @@ use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::queries::derived::{is_void_removal, lost_renames};
 use crate::queries::moves::is_elsewhere;
+use crate::queries::reclaim::earlier_lists::surviving_list;
 use crate::queries::reclaim::{ReclaimName, Reclaimable};
 use crate::queries::{collect, decode, read, scan};
 use crate::rows::chunks::ChunkRef;
@@ -34,6 +35,7 @@ pub struct LostVersion {
     pub key: ObjectKey,
     pub version: ObjectVersion,
     /// The row of the reclaim queue that replaces the lost version. With `None`, the lost version is deleted instead.
+    /// It may be an earlier list of the same version (`has_earlier_list`).
     pub falls_back_to: Option<Reclaimable>,
 }
 
@@ -81,7 +83,9 @@ pub fn lost_versions(
         Ok(Step::Next)
     })?;
     let versions = lost.into_iter().map(|(bucket, key, version)| {
+        let earlier = surviving_list(kv, (bucket, &key), &version, is_lost)?;
         let falls_back_to = match version.version {
+            _ if earlier.is_some() => earlier,
             VersionId::Null => fall_back_of(kv, bucket, &key, version.stamp, is_lost)?,
             VersionId::Stamp(_) => None,
         };
@@ -102,11 +106,13 @@ pub fn is_needed_for_fall_back(
     queued: &Reclaimable,
     is_missing: &dyn Fn(Stamp, &ChunkRef) -> bool,
 ) -> Result<bool, IndexError> {
-    if !matches!(&queued.row, ReclaimRow::Version(version) if version.version == VersionId::Null) {
-        return Ok(false); // a client has deleted this version by its id, or it is a part
-    }
-    let current: Option<ObjectVersion> = read(kv, &keys::object_null(queued.bucket, &queued.key))?;
-    Ok(current.is_some_and(|current| !is_complete(&current, &|chunk| is_missing(current.stamp, chunk))))
+    let ReclaimRow::Version(version) = &queued.row else { return Ok(false) };
+    // A version with an id is both stored and queued if a transition has replaced its list.
+    let current: Option<ObjectVersion> = read(kv, &keys::object_row(queued.bucket, &queued.key, version.version))?;
+    Ok(current.is_some_and(|current| {
+        let written = current.transitioned().unwrap_or(current.stamp);
+        !is_complete(&current, &|chunk| is_missing(written, chunk))
+    }))
 }
 
 pub(crate) fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> bool {
@@ -129,21 +135,16 @@ pub(crate) fn fall_back_of(
     lost: Stamp,
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<Option<Reclaimable>, IndexError> {
-    let mut found = superseded_by(kv, bucket, key, lost)?;
-    let is_usable = |version: &ObjectVersion| is_complete(version, is_lost) && !is_without_chunks(version);
-    found.retain(|row| matches!(&row.row, ReclaimRow::Version(version) if is_usable(version)));
+    let found = superseded_by(kv, bucket, key, lost)?;
     let mut kept = Vec::with_capacity(found.len());
     for row in found {
+        let ReclaimRow::Version(version) = &row.row else { continue };
+        // If only the earlier list has survived, the next search restores that.
+        let has_bytes = is_complete(version, is_lost) || surviving_list(kv, (bucket, key), version, is_lost)?.is_some();
         // The bytes of a version that was renamed belong to another key.
-        let is_elsewhere = match stamp_of(&row) {
-            Some(version) => !is_derived(version) && is_elsewhere(kv, bucket, key, version)?,
-            None => false,
-        };
-        let is_void = match &row.row {
-            ReclaimRow::Version(version) => is_void_removal(kv, (bucket, key), version, is_lost)?,
-            ReclaimRow::Part { .. } => false,
-        };
-        if !is_elsewhere && !is_void {
+        let is_elsewhere = !is_derived(version.stamp) && is_elsewhere(kv, bucket, key, version.stamp)?;
+        let is_void = is_void_removal(kv, (bucket, key), version, is_lost)?;
+        if has_bytes && !is_without_chunks(version) && !is_elsewhere && !is_void {
             kept.push(row);
         }
     }
@@ -225,7 +226,12 @@ pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>
 impl LostVersion {
     /// Whether a write is lost. If not, the key does not change, and an older version is kept (see `derived`).
     pub fn is_write(&self) -> bool {
-        self.version.kind.is_visible() || !is_derived(self.version.stamp)
+        (self.version.kind.is_visible() || !is_derived(self.version.stamp)) && !self.has_earlier_list()
+    }
+
+    /// Whether only a transition is lost, so that the version returns to the chunks that it had before.
+    pub fn has_earlier_list(&self) -> bool {
+        self.falls_back_to.as_ref().is_some_and(|to| Some(to.superseding) == self.version.transitioned())
     }
 
     /// The name of the row that the key falls back to.

@@ -70,7 +70,7 @@ pub struct OpenRename {
 /// The old names that the object gets if datacenter `own` renames this version of `key`. Returns `None` if the version
 /// has to be copied instead. Only a null version (S3's version without an id) that has a body can be renamed. The
 /// version must also have been written by `own` in the current log incarnation, have its chunks in volumes of `own`,
-/// and not have too many old names.
+/// and have neither a transition nor too many old names.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -86,6 +86,10 @@ pub fn old_names(
     // entries of that rename may be lost. So such a version is not renamed.
     let is_own = version.stamp.datacenter == own && version.origin.incarnation == state(kv)?.incarnation;
     if !is_own || body.chunks.iter().any(|chunk| chunk.fid.volume.datacenter() != own) {
+        return Ok(None);
+    }
+    // The new name would have neither the fids from which the keys derive, nor the earlier list to return to.
+    if body.transition().is_some() && !Planted::TransitionedRenamedInPlace.is_enabled() {
         return Ok(None);
     }
     let earlier = read::<RenameRow>(kv, &keys::rename(version.stamp))?;

@@ -9,6 +9,8 @@
 //! Invariants: a row is reclaimable once every member has the bytes of the row's successor (reclaim-after-all-members);
 //! a chunk is not deleted if the successor still refers to it.
 
+pub(crate) mod earlier_lists;
+
 use std::collections::BTreeSet;
 
 use meridian_replicator::{Cursor, OriginCursor};

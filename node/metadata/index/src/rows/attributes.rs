@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::encryption::Encryption;
 use crate::rows::locks::{Guards, Locks};
+use crate::rows::transition::Transition;
 
 /// Headers, user metadata and tags, returned to clients unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +88,10 @@ pub struct Annotations {
     /// `metadata`, which a datacenter that did not know of the lock may have changed. Stored only with `guards`.
     #[serde(skip)]
     pub locked_metadata: Option<Stamped<Option<UserMetadata>>>,
+    /// No client has made this change, so `stamps` omits it. So does `join`, because it is merged together with the
+    /// chunks (`ObjectVersion::adopt_list`).
+    #[serde(skip)]
+    pub transition: Option<Transition>,
 }
 
 /// Names and values.
@@ -177,6 +182,9 @@ impl Attributes {
         }
         if let Some(acl) = &annotations.acl {
             self.acl.clone_from(&acl.value);
+        }
+        if let Some(moved) = &annotations.transition {
+            self.storage_class.clone_from(&moved.class);
         }
         let locks = Locks::of(&self, Some(annotations));
         if annotations.legal_hold.is_some() {

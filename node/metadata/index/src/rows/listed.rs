@@ -176,6 +176,8 @@ impl Body<'_> {
         let owned = |text: Option<&str>| text.map(str::to_owned);
         let checksums = self.checksums.into_iter();
         let written = self.attributes.user_metadata.into_iter();
+        let moved = self.annotations.as_ref().and_then(|annotations| annotations.transition.as_ref());
+        let storage_class = owned(moved.map_or(self.attributes.storage_class, |moved| moved.class.as_deref()));
         let user_metadata = match self.annotations.and_then(|annotations| annotations.metadata) {
             Some(changed) => changed.value,
             None => written.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
@@ -187,7 +189,7 @@ impl Body<'_> {
             size: self.size,
             etag: self.etag,
             content_type: owned(self.attributes.content_type),
-            storage_class: owned(self.attributes.storage_class),
+            storage_class,
             owner: owned(self.attributes.owner),
             checksums: checksums.map(|(algorithm, _, composite)| ListedChecksum { algorithm, composite }).collect(),
             user_metadata,

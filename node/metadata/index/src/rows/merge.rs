@@ -86,7 +86,7 @@ fn rank(existing: &ObjectVersion, incoming: &ObjectVersion) -> Precedence {
 
 /// Orders derived rows with the same stamp (see the module `derived`). An object wins against a delete.
 fn derived_rank(row: &ObjectVersion) -> impl Ord {
-    let object = row.body().map(|body| (body.chunks.first().map(|it| (it.fid.volume, it.fid.key)), body.etag.clone()));
+    let object = row.body().map(|body| (body.first_fid().map(|fid| (fid.volume, fid.key)), body.etag.clone()));
     (object, row.kind == VersionKind::DeleteMarker, row.modified_ms())
 }
 
@@ -96,13 +96,14 @@ fn join_annotations(existing: &ObjectVersion, incoming: &ObjectVersion) -> Merge
     let known = annotations(existing);
     let mut joined = known.clone().unwrap_or_default();
     joined.join(&new);
-    if known.as_ref() == Some(&joined) {
+    if known.as_ref() == Some(&joined) && incoming.transitioned() <= existing.transitioned() {
         return Merge::Same;
     }
     let mut row = existing.clone();
     if let VersionKind::Object(body) = &mut row.kind {
         body.annotations = Some(joined);
     }
+    row.adopt_list(incoming);
     Merge::Joined(Box::new(row))
 }
 

@@ -5,18 +5,21 @@
 //! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
 //! user metadata, and is written only when all nodes support it (feature level 2 or higher).
 //! `Stored::WithGuards` also has the guards of the locks and the locked metadata. It needs feature level 3.
+//! `Stored::WithTransition` adds the last transition, and needs feature level 8.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::rows::attributes::{Annotations, Stamped, UserMetadata};
 use crate::rows::locks::Guards;
+use crate::rows::transition::Transition;
 
 #[derive(Serialize, Deserialize)]
-enum Stored<A, M, G, L> {
+enum Stored<A, M, G, L, T> {
     Nothing,
     Plain(A),
     WithMetadata(A, M),
     WithGuards(A, Option<M>, G, Option<L>),
+    WithTransition(A, Option<M>, G, Option<L>, T),
 }
 
 type Metadata = Stamped<UserMetadata>;
@@ -26,8 +29,11 @@ pub(crate) fn serialize<S: Serializer>(
     annotations: &Option<Box<Annotations>>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let stored: Stored<&Annotations, &Metadata, &Guards, &LockedMetadata> = match annotations.as_deref() {
+    let stored: Stored<&Annotations, &Metadata, &Guards, &LockedMetadata, &Transition> = match annotations.as_deref() {
         None => Stored::Nothing,
+        Some(all @ Annotations { metadata, guards, locked_metadata, transition: Some(moved), .. }) => {
+            Stored::WithTransition(all, metadata.as_ref(), guards, locked_metadata.as_ref(), moved)
+        }
         Some(annotations) if !annotations.guards.is_empty() => {
             let Annotations { metadata, guards, locked_metadata, .. } = annotations;
             Stored::WithGuards(annotations, metadata.as_ref(), guards, locked_metadata.as_ref())
@@ -41,7 +47,7 @@ pub(crate) fn serialize<S: Serializer>(
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Annotations>>, D::Error> {
-    Ok(match Stored::<Annotations, Metadata, Guards, LockedMetadata>::deserialize(deserializer)? {
+    Ok(match Stored::<Annotations, Metadata, Guards, LockedMetadata, Transition>::deserialize(deserializer)? {
         Stored::Nothing => None,
         Stored::Plain(annotations) => Some(Box::new(annotations)),
         Stored::WithMetadata(annotations, metadata) => {
@@ -49,6 +55,9 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         }
         Stored::WithGuards(annotations, metadata, guards, locked_metadata) => {
             Some(Box::new(Annotations { metadata, guards, locked_metadata, ..annotations }))
+        }
+        Stored::WithTransition(annotations, metadata, guards, locked_metadata, moved) => {
+            Some(Box::new(Annotations { metadata, guards, locked_metadata, transition: Some(moved), ..annotations }))
         }
     })
 }

@@ -30,6 +30,15 @@ const LAYOUTS_MAX: usize = 8;
 const LABELS: [&str; 7] =
     ["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "DEEP_ARCHIVE", "GLACIER_IR"];
 
+/// A class that the versions of a bucket can be moved to.
+#[derive(Debug, Clone)]
+pub struct TransitionTarget {
+    pub(crate) class: String,
+    pub(crate) code: ReplicaCode,
+    /// The datacenters that can write to it, in ascending order. Never empty.
+    pub writers: Vec<DatacenterId>,
+}
+
 fn refused(message: String) -> ObjectError {
     ObjectError::Refused { code: "InvalidStorageClass", message }
 }
@@ -240,16 +249,56 @@ impl Buckets {
         Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless && self.has_level() })
     }
 
-    fn check_datacenters(&self, class: &ClassRow, default: Option<&ClassRow>) -> Result<(), ObjectError> {
-        let only =
-            |row: &ClassRow| format!("{} is stored only in {}", row.name, self.names_of(&row.settings).join(", "));
+    /// Checks a lifecycle rule with a transition to the class `name`, before it is stored.
+    ///
+    /// # Errors
+    /// Those of `transition_target`; `Unavailable` below feature level 8.
+    #[boxed]
+    pub async fn check_transition(&self, bucket: &BucketRow, name: &str) -> Result<(), ObjectError> {
+        self.transition_target(bucket, name).await?;
+        self.rows.require_level(meridian_types::TIERS_LEVEL, "have lifecycle transitions").await
+    }
+
+    /// # Errors
+    /// `Refused` says why no version of `bucket` can be moved to the class `name`; `Unavailable`.
+    #[boxed]
+    pub async fn transition_target(&self, bucket: &BucketRow, name: &str) -> Result<TransitionTarget, ObjectError> {
+        let classes = self.current_classes().await?;
+        let missing = || refused(format!("There is no storage class {name}; see `meridian class create`"));
+        let class = classes.named(name).ok_or_else(missing)?;
+        let default = Self::default_class(bucket).map(|name| classes.named(name).ok_or_else(|| unknown(name)));
+        self.check_within(class, default.transpose()?)?;
+        let others = self.rows.others().members().into_iter().map(|(id, _)| id);
+        let mut writers: Vec<_> =
+            others.chain([self.rows.datacenter()]).filter(|id| class.settings.allows(*id)).collect();
+        writers.sort_unstable();
+        // Data must not drift into a single datacenter because the other one of its class was lost.
+        if writers.len() < class.settings.datacenters.len().min(2) {
+            return Err(refused(format!(
+                "Too few datacenters of class {name} are left; run `meridian class set {name} --datacenters ...`"
+            )));
+        }
+        Ok(TransitionTarget { class: class.name.clone(), code: self.code_in(bucket, Some(class)), writers })
+    }
+
+    fn stored_only(&self, row: &ClassRow) -> String {
+        format!("{} is stored only in {}", row.name, self.names_of(&row.settings).join(", "))
+    }
+
+    /// Refuses a class that would take bytes out of the datacenters of the bucket's class.
+    fn check_within(&self, class: &ClassRow, default: Option<&ClassRow>) -> Result<(), ObjectError> {
         let named = &class.settings.datacenters;
         let limit = default.filter(|row| !row.settings.datacenters.is_empty());
         if let Some(limit) = limit.filter(|limit| named.is_empty() || !named.is_subset(&limit.settings.datacenters)) {
-            return Err(refused(format!("The bucket's class {}, and {} is not", only(limit), class.name)));
+            return Err(refused(format!("The bucket's class {}, and {} is not", self.stored_only(limit), class.name)));
         }
+        Ok(())
+    }
+
+    fn check_datacenters(&self, class: &ClassRow, default: Option<&ClassRow>) -> Result<(), ObjectError> {
+        self.check_within(class, default)?;
         if !class.settings.allows(self.rows.datacenter()) {
-            let message = format!("The storage class {}; send the request there", only(class));
+            let message = format!("The storage class {}; send the request there", self.stored_only(class));
             return Err(ObjectError::Refused { code: "IllegalLocationConstraintException", message });
         }
         Ok(())

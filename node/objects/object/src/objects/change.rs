@@ -134,6 +134,7 @@ impl Objects {
                 retention: None,
                 legal_hold: None,
                 encryption: None,
+                storage_class: info.written_class,
                 ..info.attributes
             },
             condition: Condition::Matches(Wanted::stamped(info.stamp)),

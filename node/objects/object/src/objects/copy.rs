@@ -105,7 +105,7 @@ impl Objects {
         }
         let attributes = copied_attributes(&request, &source.info.attributes);
         // An imported object may have the name of any class.
-        if attributes.storage_class != source.info.attributes.storage_class {
+        if attributes.storage_class != source.info.written_class {
             self.buckets.check_class(&attributes).await?;
         }
         let body = source.open(&self.parts.chunks, data_key, 0..size).await?;

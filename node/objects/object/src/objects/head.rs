@@ -23,6 +23,8 @@ pub struct ObjectInfo {
     pub etag: String,
     /// The current attributes, including changes since the write.
     pub attributes: Attributes,
+    /// The storage class before all transitions.
+    pub written_class: Option<String>,
     pub stamp: Stamp,
     pub version: VersionId,
     /// The version id that clients see. It is `None` in listings, and in a bucket that never had versioning.
@@ -31,6 +33,14 @@ pub struct ObjectInfo {
     /// Empty unless the object was uploaded in parts.
     pub parts: Vec<PartSize>,
     pub checksums: Vec<Checksum>,
+}
+
+impl ObjectInfo {
+    /// The attributes for a new object that takes the place of this one. Its age begins again, and so does its way
+    /// through the storage classes. The present class may not even be stored in this datacenter.
+    pub fn attributes_to_keep(&self) -> Attributes {
+        Attributes { storage_class: self.written_class.clone(), ..self.attributes.clone() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

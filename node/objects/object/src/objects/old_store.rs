@@ -188,7 +188,7 @@ impl Objects {
                 info.attributes.encryption = new.map(|new| new.encryption);
                 self.rows.trace().check_authorized((&bucket.name, key, version), &info.attributes)?;
                 let there = Some(bytes);
-                Ok(ReadRow { info, chunks: Vec::new(), lease: None, there })
+                Ok(ReadRow { info, chunks: Vec::new(), first_fids: Vec::new(), lease: None, there })
             }
             Err(error) if here == Here::Nothing => Err(error),
             Err(error) => {

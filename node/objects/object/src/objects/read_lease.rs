@@ -4,7 +4,7 @@
 //! When an object is replaced or deleted, its bytes are kept until some time after every datacenter has applied that
 //! change (reclaim-after-all-members). The bytes could be deleted before a long download ends, so the download reads
 //! the row again from time to time. While the row exists, the download continues without a time limit. After the row is
-//! removed, the download ends within `ObjectsConfig::read_grace`.
+//! removed, the download ends within `ObjectsConfig::read_grace`. After a transition, it continues with the new chunks.
 //!
 //! Invariant: no byte is read later than the read grace after the row was last known to exist.
 
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_chunks::{ChunkError, ReadLease};
-use meridian_index::{VersionId, VersionKind, query};
+use meridian_index::{ObjectBody, ObjectVersion, VersionId, query};
 use meridian_rows::{ObjectError, Rows};
-use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp};
+use meridian_types::{BucketId, Fid, ObjectKey, PartitionId, Planted, Stamp};
 use tokio::time::Instant;
 
 /// How often a long download checks its row within the read grace.
@@ -30,6 +30,9 @@ pub(super) struct RowLease {
     pub(super) key: ObjectKey,
     pub(super) version: VersionId,
     pub(super) stamp: Stamp,
+    pub(super) first_fid: Option<Fid>,
+    /// The stamp of the transition whose chunks are being read.
+    pub(super) transitioned: Option<Stamp>,
     /// When the row was last found. The time is taken just before the index is read.
     pub(super) found_at: Instant,
     /// The row no longer exists.
@@ -43,27 +46,34 @@ impl ReadLease for RowLease {
     }
 
     /// Fails when the row has been absent, or could not be read, for too long.
-    async fn renew(&mut self) -> Result<(), ChunkError> {
-        let now = Instant::now();
+    async fn renew(&mut self) -> Result<Option<ObjectBody>, ChunkError> {
+        let (now, mut moved) = (Instant::now(), None);
         let mut reason = "it was replaced or deleted meanwhile".to_owned();
         if !self.is_replaced {
-            match self.is_there().await {
-                Ok(true) => (self.found_at, reason) = (now, "its metadata took too long to read".to_owned()),
-                Ok(false) => self.is_replaced = true,
+            match self.row().await {
+                Ok(Some(row)) => {
+                    (self.found_at, reason) = (now, "its metadata took too long to read".to_owned());
+                    if row.transitioned() != self.transitioned && !Planted::DownloadKeepsList.is_enabled() {
+                        (self.transitioned, moved) = (row.transitioned(), row.body().cloned());
+                    }
+                }
+                Ok(None) => self.is_replaced = true,
                 Err(error) => reason = error.to_string(),
             }
         }
         if self.found_at.elapsed() < self.grace {
-            return Ok(());
+            return Ok(moved);
         }
         Err(ChunkError::unavailable(format!("the object can't be read any further: {reason}; read it again")))
     }
 }
 
 impl RowLease {
-    async fn is_there(&self) -> Result<bool, ObjectError> {
+    async fn row(&self) -> Result<Option<ObjectVersion>, ObjectError> {
         let row = query::Row { bucket: self.bucket, key: self.key.clone(), which: query::Which::Version(self.version) };
         let row = self.rows.query(self.partition, row).await?;
-        Ok(row.is_some_and(|row| row.kind != VersionKind::Tombstone && row.stamp == self.stamp))
+        // Derived rows can share a stamp, and the chunks of another object must never be adopted.
+        let is_same = |row: &ObjectVersion| row.body().is_some_and(|body| body.first_fid() == self.first_fid);
+        Ok(row.filter(|row| row.stamp == self.stamp && is_same(row)))
     }
 }

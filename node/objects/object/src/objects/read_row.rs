@@ -9,8 +9,8 @@ use meridian_chunks::Source;
 use meridian_cipher::DataKey;
 use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionKind, Versioning, query};
 use meridian_rows::{ObjectError, VersionName, expires_unix_ms};
-use meridian_types::ObjectKey;
 use meridian_types::limits::PART_NUMBER_MAX;
+use meridian_types::{Fid, ObjectKey};
 use tokio::time::Instant;
 
 use super::Objects;
@@ -25,6 +25,8 @@ use crate::encryption::CustomerKey;
 pub(super) struct ReadRow {
     pub(super) info: ObjectInfo,
     pub(super) chunks: Vec<ChunkRef>,
+    /// See `ChunkList::first_fids`.
+    pub(super) first_fids: Vec<Fid>,
     /// Limits how long a download may use this row. Only `row_here` sets it.
     pub(super) lease: Option<RowLease>,
     /// Provides the object's bytes from the store that the bucket is being imported from. This field is set only if the
@@ -35,7 +37,7 @@ pub(super) struct ReadRow {
 impl ReadRow {
     /// Describes where the object's bytes are stored. `key` is the data key, if they are encrypted.
     pub(super) fn source(&self, key: Option<Arc<DataKey>>) -> Source<'_> {
-        Source { chunks: &self.chunks, parts: &self.info.parts, key }
+        Source { chunks: &self.chunks, first_fids: &self.first_fids, parts: &self.info.parts, key }
     }
 }
 
@@ -109,6 +111,7 @@ impl Objects {
         };
         let (id, name, last_modified_unix_ms) = (found.version, VersionName::of(&found), found.modified_ms());
         let retention = found.body().and_then(|body| body.retention_at(now_unix_ms));
+        let (first_fid, transitioned) = (found.body().and_then(ObjectBody::first_fid), found.transitioned());
         match read_row(key.clone(), found) {
             Some(mut row) => {
                 self.rows.trace().check_authorized((&bucket.name, key, version), &row.info.attributes)?;
@@ -123,6 +126,8 @@ impl Objects {
                     key,
                     version,
                     stamp,
+                    first_fid,
+                    transitioned,
                     found_at,
                     is_replaced: false,
                 });
@@ -145,6 +150,7 @@ pub(super) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow
         key,
         size,
         etag,
+        written_class: attributes.storage_class.clone(),
         attributes: attributes.annotated(annotations.as_deref()),
         stamp,
         version: id,
@@ -153,7 +159,8 @@ pub(super) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow
         parts,
         checksums,
     };
-    Some(ReadRow { info, chunks, lease: None, there: None })
+    let first_fids = annotations.and_then(|it| it.transition).map(|moved| moved.first_fids).unwrap_or_default();
+    Some(ReadRow { info, chunks, first_fids, lease: None, there: None })
 }
 
 /// The bytes of the object that a request selects.
@@ -204,6 +211,7 @@ mod tests {
 
     fn info(parts: &[(u16, u64)], size: u64) -> ObjectInfo {
         ObjectInfo {
+            written_class: None,
             key: "k".parse().unwrap(),
             size,
             etag: String::new(),

@@ -185,7 +185,7 @@ impl Objects {
         let current = match copy.take() {
             Some(current) => current,
             None => {
-                let attributes = rename.copied_attributes(row.info.attributes.clone());
+                let attributes = rename.copied_attributes(row.info.attributes_to_keep());
                 let (to, condition) = ((*to_bucket, request.to.clone()), request.condition.clone());
                 let body = self.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
                 StoredCopy { version, chunks: ProposedChunks::new(&self.parts.chunks, body.chunks.clone()), body }
@@ -299,11 +299,12 @@ impl Objects {
         let Some(source) = version.body() else { return Ok(None) };
         let attributes = match copied {
             Some(copied) => {
-                let Attributes { retention, legal_hold, encryption, .. } = copied.attributes.clone();
+                let Attributes { retention, legal_hold, encryption, storage_class, .. } = copied.attributes.clone();
                 Some(Attributes {
                     retention,
                     legal_hold,
                     encryption,
+                    storage_class,
                     ..rename.copied_attributes(source.attributes_now())
                 })
             }

@@ -42,7 +42,7 @@ impl Objects {
             let reason = "that write is not kept; `meridian replication conflicts` lists the kept writes".to_owned();
             return Err(ObjectError::InvalidArgument { argument: "id", reason });
         };
-        let attributes = row.info.attributes.clone();
+        let attributes = row.info.attributes_to_keep();
         let Staged { key, body, .. } =
             self.stage_again((bucket.id, &row), (&*bucket, key), attributes, Condition::None).await?;
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());

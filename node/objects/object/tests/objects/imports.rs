@@ -205,6 +205,7 @@ impl OldStore for Fake {
             }
             "large" => {
                 let info = ObjectInfo {
+                    written_class: None,
                     key: key.clone(),
                     size: 5,
                     etag: "e".to_owned(),

@@ -50,7 +50,7 @@ fn end(group: &mut Group) {
     }
 }
 
-fn copy(group: &mut Group, source: &Group, reason: CopyReason) {
+pub(super) fn copy(group: &mut Group, source: &Group, reason: CopyReason) {
     start(group, reason);
     while !merge_part(group, source, 300).has_all_rows() {}
     end(group);
@@ -61,7 +61,7 @@ fn cut(group: &mut Group, origin: u8, through: u64) {
     while group.apply(&command) == (Response::Stable { more: true }) {}
 }
 
-fn settle(group: &mut Group, through: Timestamp) {
+pub(super) fn settle(group: &mut Group, through: Timestamp) {
     let times = StableTimes { meta: through, data: through, settled: through };
     while group.apply(&Command::Stable(times)) == (Response::Stable { more: true }) {}
 }

@@ -1,0 +1,187 @@
+//! Applies transitions, and gives all copies of a version its latest list of chunks (`transition-is-a-write`).
+//!
+//! A partition can meet a version in its row, in the reclaim queue, and in the log entry of each change of its tags or
+//! locks. Any of these copies may become the stored row, through a lock or a fall-back.
+//!
+//! Invariants:
+//! - A copy that can return has the latest list that the partition has seen.
+//! - A list that is replaced enters the reclaim queue under the stamp of the transition that replaces it. So it stays
+//!   until every datacenter has that transition, its bytes, and all changes that were made without knowing of it.
+
+use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
+
+use crate::apply::Apply;
+use crate::apply::locks::is_same;
+use crate::apply::machine::MachineError;
+use crate::command::{Mutation, Outcome};
+use crate::kv::KvRead;
+use crate::queries::derived::directly_after;
+use crate::queries::lost_versions::versions_superseded_by;
+use crate::queries::reclaim::earlier_lists::earlier_list;
+use crate::rows::transition::{ListChange, NewList};
+use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionKind};
+use crate::{keys, queries};
+
+type Name<'k> = (BucketId, &'k ObjectKey);
+
+impl Apply<'_, '_> {
+    pub(in crate::apply) fn transition(&mut self, stamp: Stamp, change: ListChange) -> Result<Outcome, MachineError> {
+        let ListChange { bucket, key, version, read, to } = change;
+        // The home may not store the class. No condition of a client depends on a transition.
+        match self.refusal(bucket)? {
+            None | Some(Outcome::HomeElsewhere { .. }) => {}
+            Some(refusal) => return Ok(refusal),
+        }
+        let is_read = |row: &ObjectVersion| row.list_name() == read || Planted::TransitionUnconditional.is_enabled();
+        let is_later = read.0 < stamp && read.1 < Some(stamp);
+        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let Some(existing) = existing.filter(|row| row.kind.is_visible() && is_read(row) && is_later) else {
+            return Ok(Outcome::NoSuchVersion);
+        };
+        let mut row = existing.clone();
+        match to {
+            NewList::Copy { .. } if self.is_lent(bucket, &key, row.stamp)? => return Ok(Outcome::Lent { at: None }),
+            NewList::Copy { list, .. } if self.is_behind_horizon(&list.chunks) => return Ok(Outcome::TookTooLong),
+            NewList::Copy { class, list } => row.set_list(stamp, Some(&class), list),
+            NewList::Earlier => match earlier_list(self.view, (bucket, &key), &row)?.map(|queued| queued.row) {
+                Some(ReclaimRow::Version(ObjectVersion { kind: VersionKind::Object(earlier), .. })) => {
+                    row.set_list(stamp, earlier.class_now(), earlier.list());
+                }
+                _ => return Ok(Outcome::NoSuchVersion),
+            },
+        }
+        let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
+        if row.chunks().len() > CHUNKS_IN_ROW_MAX || encoded.len() > MUTATION_SIZE_MAX {
+            return Ok(Outcome::TooLarge);
+        }
+        self.append_log(stamp, encoded);
+        self.place(bucket, &key, row, Some(existing))?;
+        Ok(Outcome::Stored { stamp, version, replaced: false })
+    }
+
+    /// Gives `incoming` and the stored copies of its version the latest of their lists. `existing` is the stored row.
+    pub(super) fn merge_lists(
+        &mut self,
+        (bucket, key): Name<'_>,
+        incoming: &mut ObjectVersion,
+        existing: Option<&mut ObjectVersion>,
+    ) -> Result<(), MachineError> {
+        let Some((body, existing)) = incoming.body().zip(existing) else { return Ok(()) };
+        if body.annotations.is_none() && incoming.stamp > existing.stamp {
+            return Ok(()); // an ordinary overwrite
+        }
+        self.spread_list((bucket, key), incoming, existing)?;
+        if existing.transitioned().is_some() && is_same(existing, incoming) {
+            self.replace_list((bucket, key), incoming, existing)?;
+        } else if let Some(latest) = self.latest_list((bucket, key), incoming)? {
+            self.replace_list((bucket, key), incoming, &latest)?;
+        }
+        Ok(())
+    }
+
+    /// Like `merge_lists`, for a row from the reclaim queue of another datacenter. That row does not change, because
+    /// it may be an earlier list.
+    pub(in crate::apply) fn merge_copied_list(
+        &mut self,
+        (bucket, key): Name<'_>,
+        copied: &ObjectVersion,
+    ) -> Result<(), MachineError> {
+        if copied.transitioned().is_some()
+            && let Some(mut existing) = queries::version_row(self.view, bucket, key, copied.version)?
+        {
+            self.spread_list((bucket, key), copied, &mut existing)?;
+        }
+        self.remember_list((bucket, key), copied)
+    }
+
+    /// Gives the list of `moved` to the stored copies of that version that have an earlier one.
+    fn spread_list(
+        &mut self,
+        (bucket, key): Name<'_>,
+        moved: &ObjectVersion,
+        existing: &mut ObjectVersion,
+    ) -> Result<(), MachineError> {
+        if moved.transitioned().is_none() {
+            return Ok(());
+        }
+        if is_same(existing, moved) {
+            if self.replace_list((bucket, key), existing, moved)? {
+                self.view.put(keys::object_row(bucket, key, existing.version), existing.encode());
+            }
+            return Ok(());
+        }
+        self.remember_list((bucket, key), moved)?;
+        // These are the places where fall-backs, locks, undone renames and restores of losers look for a version.
+        let mut successors = vec![existing.stamp, moved.stamp, directly_after(moved)];
+        let conflict = queries::read(self.view, &keys::conflict(moved.stamp, bucket, key.as_str()))?;
+        if let Some(ConflictRow::Object { winner, .. }) = conflict {
+            successors.push(winner);
+        }
+        for successor in successors.into_iter().filter(|_| !Planted::QueuedRowKeepsList.is_enabled()) {
+            for mut queued in versions_superseded_by(self.view, bucket, key, moved.version, successor)? {
+                if let ReclaimRow::Version(copy) = &mut queued.row
+                    && is_same(copy, moved)
+                    && self.replace_list((bucket, key), copy, moved)?
+                {
+                    self.view.put(queued.name().row_key(), queued.row.to_record());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives `copy` the list of `moved` if that is later, and queues the list that it had. Returns whether it did.
+    fn replace_list(
+        &mut self,
+        (bucket, key): Name<'_>,
+        copy: &mut ObjectVersion,
+        moved: &ObjectVersion,
+    ) -> Result<bool, MachineError> {
+        let replaced = copy.clone();
+        let Some(stamp) = moved.transitioned().filter(|_| copy.adopt_list(moved)) else { return Ok(false) };
+        if let Some(earlier) = earlier_list(self.view, (bucket, key), &replaced)?
+            && earlier.chunks() == copy.chunks()
+        {
+            self.view.delete(earlier.name().row_key()); // it is in use again
+        }
+        let superseding = if Planted::EarlierListReclaimedAtOnce.is_enabled() { copy.stamp } else { stamp };
+        // After concurrent transitions, the place may be taken. It is not in the datacenter that made the losing copy
+        // and has to delete it, because that copy was the stored list there.
+        let place = keys::reclaim_version(superseding, bucket, key, replaced.stamp);
+        if !replaced.chunks().is_empty() && replaced.chunks() != copy.chunks() && self.view.get(&place)?.is_none() {
+            self.view.put(place, ReclaimRow::Version(replaced).to_record());
+        }
+        Ok(true)
+    }
+
+    fn latest_list(&self, (bucket, key): Name<'_>, of: &ObjectVersion) -> Result<Option<ObjectVersion>, MachineError> {
+        let latest = queries::read(self.view, &keys::latest_list(bucket, key, of.stamp))?;
+        Ok(latest.filter(|latest| is_same(latest, of) && !Planted::LateCopyKeepsList.is_enabled()))
+    }
+
+    /// Keeps the list of a superseded version for as long as copies with an earlier list can arrive. The reclaim queue
+    /// can't serve for that: it is not sorted by key, and nothing leads to an expired version in it.
+    pub(super) fn remember_list(&mut self, name: Name<'_>, version: &ObjectVersion) -> Result<(), MachineError> {
+        if let Some(stamp) = version.transitioned()
+            && stamp.timestamp > queries::stable(self.view)?.settled
+            && !version.chunks().is_empty()
+            && self.latest_list(name, version)?.is_none_or(|known| known.transitioned() < Some(stamp))
+        {
+            self.view.put(keys::latest_list(name.0, name.1, version.stamp), version.encode());
+        }
+        Ok(())
+    }
+
+    /// Reads up to `limit` rows of `remember_list`, and removes those that are settled. Returns how many they are.
+    pub(in crate::apply) fn forget_lists(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
+        let end = keys::successor(keys::LATEST_LISTS.to_vec());
+        let mut rows = queries::collect(self.view, keys::LATEST_LISTS, &end, limit, |row, value| {
+            Ok(Some((row.to_vec(), queries::decode::<ObjectVersion>(row, value)?.transitioned())))
+        })?;
+        rows.retain(|(_, stamp)| stamp.is_none_or(|stamp| stamp.timestamp <= settled));
+        let count = rows.len();
+        rows.into_iter().for_each(|(row, _)| self.view.delete(row));
+        Ok(count)
+    }
+}
