@@ -58,7 +58,7 @@ class Nodes:
                 (self.home(name) / file).write_text(content)
 
     def set(self, section, **values):
-        """Sets numbers in a section of every `node.toml`."""
+        """Sets values, in TOML's spelling, in a section of every `node.toml`."""
         for path in self.directory.glob("*/*/node.toml"):
             lines = [line for line in path.read_text().splitlines() if line.split(" ")[0] not in values]
             lines += [] if f"[{section}]" in lines else [f"[{section}]"]

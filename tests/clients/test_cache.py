@@ -12,6 +12,7 @@ from nodes import Nodes
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     with Nodes(tmp_path_factory.mktemp("cache"), "--datacenters", 2, "--replication", "000") as nodes:
+        nodes.set("encryption", customer_keys_over_http="true")
         nodes.start()
         nodes.client().create_bucket(Bucket="far")
         yield nodes

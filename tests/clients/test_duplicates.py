@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 
 from conftest import MIB, body
 from nodes import Nodes, eventually
@@ -10,13 +11,10 @@ SIZE = 8 * MIB if os.environ.get("FULL") == "1" else MIB // 2
 
 
 def test_a_hundred_copies_take_a_tenth_and_the_last_one_outlives_the_others(tmp_path):
-    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 6) as nodes:
         nodes.set("limits", object_cache_mib=0)
         nodes.set("timing", read_grace_ms=3000, reclaim_retry_ms=1000)
         nodes.start()
-        for number in range(6):
-            (tmp_path / f"disk-{number}").mkdir()
-            nodes.cli("disk", "add", "dc-a-1", tmp_path / f"disk-{number}")
         s3, content = nodes.client(), os.urandom(SIZE)
         s3.create_bucket(Bucket="copies")
         for number in range(100):
@@ -30,11 +28,12 @@ def test_a_hundred_copies_take_a_tenth_and_the_last_one_outlives_the_others(tmp_
 
         def compacted():
             nodes.cli("volume", "compact")
-            return sum(file.stat().st_blocks * 512 for file in tmp_path.glob("**/volumes/*"))
+            words = ["du", "-scB1", *nodes.directory.glob("*/*/data/volumes"), *nodes.directory.glob("*/*/data/stubs")]
+            return int(subprocess.run(words, capture_output=True, text=True).stdout.split()[-2])
 
+        eventually(lambda: compacted() <= 10 * SIZE)
         occupied = compacted()
         print(f"100 copies occupy {occupied} bytes, {occupied / SIZE:.2f} % of their size")
-        assert occupied <= 10 * SIZE
         assert all(body(s3.get_object(Bucket="copies", Key=str(number))) == content for number in range(100))
         for number in range(99):
             s3.delete_object(Bucket="copies", Key=str(number))

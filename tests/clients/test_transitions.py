@@ -12,13 +12,14 @@ from test_tools import run, tool
 
 FULL = os.environ.get("FULL") == "1"
 CUSTOMER = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": b"k" * 32}
-SETTINGS = "[lifecycle]\nday_seconds = 1\n[timing]\nread_grace_ms = 2000\nreclaim_retry_ms = 1000"
 
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     with Nodes(tmp_path_factory.mktemp("transitions"), "--datacenters", 2, "--nodes", 3 if FULL else 1) as nodes:
-        nodes.configure(SETTINGS)
+        nodes.set("lifecycle", day_seconds=1)
+        nodes.set("timing", read_grace_ms=2000, reclaim_retry_ms=1000)
+        nodes.set("encryption", customer_keys_over_http="true")
         nodes.start()
         nodes.cli("class", "create", "GLACIER", "--datacenters", "dc-b")
         nodes.cli("class", "set", "STANDARD", "--compression", "all")

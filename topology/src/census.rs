@@ -16,6 +16,9 @@ pub struct FileCensus {
     reporters: BTreeSet<DatacenterId>,
 }
 
+/// The node of a segment in a remote. Each datacenter that has a stub of its volume reports it.
+pub const REMOTE_NODE: NodeId = NodeId(u32::MAX);
+
 /// The node that has a file, or should have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileHolder {
@@ -86,8 +89,16 @@ impl FileCensus {
     /// Adds the files of all nodes of `datacenter`. Call it once for each datacenter.
     pub fn add_report(&mut self, datacenter: DatacenterId, files: impl IntoIterator<Item = ReportedFile>) {
         self.reporters.insert(datacenter);
-        for file in files {
-            self.volumes.entry(file.volume).or_default().push((FileHolder { datacenter, node: file.node }, file));
+        for mut file in files {
+            let known = self.volumes.entry(file.volume).or_default();
+            // A remote segment is one file, so it is lost if any datacenter says so.
+            for (_, other) in known.iter_mut() {
+                if file.node == REMOTE_NODE && other.segment == file.segment {
+                    file.intact_bytes = file.intact_bytes.min(other.intact_bytes);
+                    other.intact_bytes = file.intact_bytes;
+                }
+            }
+            known.push((FileHolder { datacenter, node: file.node }, file));
         }
     }
 
@@ -156,7 +167,8 @@ impl FileCensus {
     pub fn complete_copies(&self, volume: VolumeId, length_bytes: u64) -> usize {
         let whole = self.wholes(volume).filter(|(_, file)| file.intact_bytes >= length_bytes.max(1));
         let is_coded_in = |datacenter: &&DatacenterId| {
-            let here = || self.files(volume).filter(|(holder, _)| holder.datacenter == **datacenter).map(|it| &it.1);
+            let is_here = |holder: &FileHolder| holder.datacenter == **datacenter && holder.node != REMOTE_NODE;
+            let here = || self.files(volume).filter(|(holder, _)| is_here(holder)).map(|it| &it.1);
             let has =
                 |is_segment| readable(here().filter(|it| it.segment.is_some() == is_segment)) >= length_bytes.max(1);
             has(true) && !has(false)

@@ -1,9 +1,9 @@
 //! Decides into which layout a sealed volume is converted next (docs/design/erasure-codes.md). It does no I/O.
 //!
-//! Invariants: only a volume's owner chooses a code across datacenters (owner-chooses-datacenters). Any holder may
-//! return to whole files, because that drops nothing before all holders have them.
+//! Invariants: only a volume's owner chooses a code across datacenters or a remote (owner-chooses-datacenters). Any
+//! holder may return to whole files, because that drops nothing before all holders have them.
 
-use meridian_types::{DatacenterId, Layout, LayoutRule, Planted, Ratio, ReplicaCode, Scope};
+use meridian_types::{Coding, DatacenterId, Layout, LayoutRule, Planted, Ratio, ReplicaCode, Scope};
 
 use crate::coding::{SegmentNodes, Tolerance, default_ratio, ratio_across, spread};
 
@@ -33,6 +33,8 @@ pub struct ConvertedVolume<'a> {
     pub is_broken: bool,
     /// Compaction is wanted whatever share is deleted.
     pub is_forced: bool,
+    /// Its owner is forgotten, and the file here is complete.
+    pub is_inherited: bool,
 }
 
 /// What happens to a volume next.
@@ -45,6 +47,8 @@ pub enum Conversion {
     Inside(Ratio),
     /// New segments, in the given datacenter each.
     Across(Ratio, Vec<DatacenterId>),
+    /// New segments in the remote with this name.
+    Remote(String),
     /// Whole files.
     Decode,
 }
@@ -60,6 +64,9 @@ pub fn plan_conversion(volume: &ConvertedVolume<'_>, nodes: &SegmentNodes) -> Co
     if coded.is_some() && volume.is_broken {
         return Conversion::Decode;
     }
+    if let Some((coding, place)) = coded.and_then(|(layout, coding)| Some((coding, layout.remote()?))) {
+        return volume.after_tier(coding, &place.name);
+    }
     let is_across = coded.is_some_and(|(layout, _)| layout.id.is_shared());
     let may_decide = volume.mirrors.is_some() || !is_across || Planted::AnyHolderChoosesLayout.is_enabled();
     let Some(rules) = volume.rules.filter(|_| volume.is_settled && may_decide && volume.live_bytes > 0) else {
@@ -74,9 +81,13 @@ pub fn plan_conversion(volume: &ConvertedVolume<'_>, nodes: &SegmentNodes) -> Co
     });
     let wanted = match rule_at(rules, volume.age_ms) {
         None => match rule_at(rules, volume.age_ms.saturating_add(AGE_TOLERANCE_MS)) {
-            Some(rule) if !is_across || rule.scope == Scope::Across => Conversion::None,
+            Some(rule) if !is_across || rule.scope == Scope::Across || rule.remote.is_some() => Conversion::None,
             _ => Conversion::Decode,
         },
+        Some(LayoutRule { remote: Some(name), .. }) if volume.mirrors.is_some() => {
+            return Conversion::Remote(name.clone());
+        }
+        Some(LayoutRule { remote: Some(_), .. }) => Conversion::None,
         Some(rule) if rule.scope == Scope::Across => volume.across(rule, nodes),
         Some(rule) if is_across || (volume.mirrors.is_none() && rule.scope == Scope::Owner) => Conversion::Decode,
         Some(rule) => volume.inside(rule, nodes, present.as_ref()),
@@ -100,6 +111,27 @@ impl ConvertedVolume<'_> {
     /// What segments inside this datacenter must survive.
     pub fn tolerance(&self, ratio: Ratio) -> Tolerance {
         Tolerance::new(ratio, if self.mirrors.is_some() { self.code } else { ReplicaCode::NONE })
+    }
+
+    /// The next conversion of a volume whose newest layout is in the remote `present`. It leaves only for another
+    /// remote or for whole files. The latter is possible before the release too, which a datacenter may hold up.
+    fn after_tier(&self, coding: &Coding, present: &str) -> Conversion {
+        let Some(rules) = self.rules.filter(|_| self.mirrors.is_some() || self.is_inherited) else {
+            return Conversion::None;
+        };
+        let remote_at = |age_ms| rule_at(rules, age_ms).and_then(|rule| rule.remote.as_deref());
+        let soon = remote_at(self.age_ms.saturating_add(AGE_TOLERANCE_MS)).filter(|name| *name == present);
+        let deleted_bytes = coding.needle_bytes().saturating_sub(self.live_bytes);
+        let is_due = deleted_bytes > 0 && (self.is_forced || deleted_bytes * 2 >= coding.needle_bytes());
+        match soon.or(remote_at(self.age_ms)) {
+            // Nobody uploads or drops an inherited volume, so this is how it leaves the remote.
+            name if self.is_inherited && (name != Some(present) || self.live_bytes == 0) => Conversion::Decode,
+            _ if self.is_inherited || self.live_bytes == 0 => Conversion::None,
+            None => Conversion::Decode,
+            Some(name) if name != present && !self.is_settled => Conversion::Decode,
+            Some(name) if self.is_settled && (name != present || is_due) => Conversion::Remote(name.to_owned()),
+            Some(_) => Conversion::None,
+        }
     }
 
     fn across(&self, rule: &LayoutRule, nodes: &SegmentNodes) -> Conversion {

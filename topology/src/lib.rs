@@ -22,7 +22,7 @@ mod repair;
 mod tree;
 mod verification;
 
-pub use census::{FileCensus, FileHolder, ReportedFile, ReportedSegment, Shortfall};
+pub use census::{FileCensus, FileHolder, REMOTE_NODE, ReportedFile, ReportedSegment, Shortfall};
 pub use coding::{
     RepairLayout, SegmentMove, SegmentNode, SegmentNodes, Tolerance, decode_sources, default_ratio, plan_segment_moves,
     ratio_across, spread,

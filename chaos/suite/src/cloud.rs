@@ -1,7 +1,7 @@
 //! A cloud store with faults: as much of S3 as remotes use. It runs beside the clients, on both testbeds. Every bucket
 //! exists. Of a signature, only the access key is checked.
 //!
-//! Invariant: no fault changes what is stored.
+//! Invariant: no `Mode` changes what is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -53,6 +53,9 @@ pub struct Cloud(Arc<Mutex<State>>);
 struct State {
     is_started: bool,
     mode: Mode,
+    next_put_delay: Option<Duration>,
+    /// A bit of the next object with this many bytes or more is stored wrongly.
+    spoiled_size: Option<usize>,
     revoked: BTreeSet<String>,
     buckets: BTreeMap<String, BTreeMap<String, Object>>,
     /// The headers and the parts of each open upload.
@@ -93,6 +96,16 @@ impl Cloud {
         self.state().mode = mode;
     }
 
+    /// The next PUT takes effect only after this time, even if its sender has given up.
+    pub fn delay_next_put(&self, seconds: u64) {
+        self.state().next_put_delay = Some(Duration::from_secs(seconds));
+    }
+
+    /// Inverts a bit in the middle of the next object or part of at least `size` bytes, before it is stored.
+    pub fn spoil_next_write(&self, size: usize) {
+        self.state().spoiled_size = Some(size);
+    }
+
     pub fn revoke(&self, access_key: &str) {
         self.state().revoked.insert(format!("Credential={access_key}/"));
     }
@@ -122,6 +135,14 @@ impl Cloud {
     async fn respond(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
+        let delay = self.state().next_put_delay.take_if(|_| head.method == "PUT");
+        if let Some(delay) = delay {
+            let late = tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                self.state().perform(&head, body)
+            });
+            return Ok(late.await??.map(Full::new));
+        }
         let response = self.state().perform(&head, body)?;
         if self.state().mode == Mode::Slow {
             tokio::time::sleep(DELAY).await;
@@ -135,7 +156,10 @@ impl State {
         self.buckets.entry(name.to_owned()).or_default()
     }
 
-    fn perform(&mut self, head: &Parts, body: Bytes) -> Result<Response<Bytes>> {
+    fn perform(&mut self, head: &Parts, mut body: Bytes) -> Result<Response<Bytes>> {
+        if self.spoiled_size.take_if(|size| body.len() >= *size).is_some() {
+            body = body.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == body.len() / 2)).collect();
+        }
         *self.requests.entry(head.method.to_string()).or_default() += 1;
         ensure!(self.mode != Mode::Down);
         if header(head, "authorization").is_none_or(|text| self.revoked.iter().any(|key| text.contains(key))) {

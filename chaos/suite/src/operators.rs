@@ -104,7 +104,9 @@ impl<'o> Operator<'o> {
                 let names: Vec<String> = cluster.datacenters().iter().map(|it| it.name.clone()).collect();
                 self.use_class(&format!(" --datacenters {}", names.join(","))).await
             }
-            Operation::ChangeLayout => self.change_layout(pause).await,
+            Operation::ChangeLayout | Operation::ChangeTier => {
+                self.change_layout(operation == Operation::ChangeTier, pause).await
+            }
             Operation::Transition => transitions::run(cluster, &node, pause, &mut self.random).await,
             Operation::ReplaceDisks => DataDisks(cluster, &node).replace_all().await.map(drop),
             Operation::UnplugDisk | Operation::LoseDisk => {
@@ -114,6 +116,10 @@ impl<'o> Operator<'o> {
             Operation::TakeOverHome => self.take_over_home(pause).await,
             Operation::ChangeOwner => self.change_owner().await,
             Operation::FlipBit => self.flip_bit().await,
+            Operation::ChangeBackups => {
+                crate::backups::operate(cluster, &node, &mut self.random).await;
+                Ok(())
+            }
             Operation::ServeWhileCutOff => self.serve_while_cut_off(pause).await,
             Operation::TrustStatus => self.trust_status().await,
             Operation::Upgrade => self.upgrade(pause).await,
@@ -148,8 +154,11 @@ impl<'o> Operator<'o> {
             Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
+            Operation::ChangeBackups => is_newest,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
-            Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout => is_newest,
+            Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout | Operation::ChangeTier => {
+                is_newest
+            }
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::TakeOverHome => is_newest && has_others && self.workloads.has(Workload::HomeRegisters),
@@ -285,19 +294,29 @@ impl<'o> Operator<'o> {
 
     /// Gives all classes another layout, and starts the conversions. It runs beside other operations, so any command
     /// may fail.
-    async fn change_layout(&mut self, pause: Duration) -> Result<()> {
+    async fn change_layout(&mut self, is_tier: bool, pause: Duration) -> Result<()> {
         let (cluster, node) = (self.cluster, Rc::clone(&self.node));
         let mut layouts =
             vec!["none", "auto", "2+1", "2+1,scope=each", "2+2,scope=each", "3+2", "2+1 --layout 2+2,after=1m"];
         if cluster.settings.code[0] >= 2 {
             layouts.extend(["auto,scope=across", "2+1,scope=across", "3+3,scope=across"].repeat(3));
         }
+        if is_tier {
+            layouts =
+                vec!["none", "remote=cloud", "remote=cloud", "remote=cloud", "remote=other", "remote=cloud,after=20s"];
+        }
         let layout = *pick(&mut self.random, &layouts);
         let command = async |line: &str| {
             let outcome = timeout(DETECTION_TIME, cluster.command(Some(&node), line)).await;
             cluster.note(format!("`{line}`: {:?}", outcome.map(|it| it.map(drop))));
         };
-        if cluster.settings.nodes < 3 && cluster.testbed.simulator().is_some() {
+        if is_tier {
+            cluster.cloud.start().await?;
+            for name in ["cloud", "other"].into_iter().filter(|name| layout.contains(name)) {
+                command(&format!("remote add {name} s3://{name}/meridian {}", cloud::OPTIONS)).await;
+            }
+            command("remote confirm-deletes").await;
+        } else if cluster.settings.nodes < 3 && cluster.testbed.simulator().is_some() {
             for node in cluster.nodes() {
                 for number in 0..4 {
                     let line = format!("disk add {} /coded/{number}", node.machine.name);
@@ -316,6 +335,9 @@ impl<'o> Operator<'o> {
         let status = timeout(DETECTION_TIME, cluster.command_json(&node, "volume status")).await.unwrap_or_default();
         if status["datacenters"].as_array().into_iter().flatten().any(|it| it["summary"]["segments"] != 0) {
             cluster.journal.count("volumes coded");
+        }
+        if status["tiers"].as_array().into_iter().flatten().any(|it| it["only_there_bytes"] != 0) {
+            cluster.journal.count("volumes tiered");
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ const SMALL_CODED_VOLUMES: NodeOption = ("limits", "coded_kib_min", 1);
 /// A cache would hide a loss. So nodes have none unless their plan says so, and never during the final checks.
 pub const NO_CACHE: NodeOption = ("limits", "object_cache_mib", 0);
 pub const SMALL_CACHE: NodeOption = ("limits", "object_cache_mib", 2);
+const EARLY_REMOTE_DELETES: NodeOption = ("timing", "remote_delete_ms", 3000);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Workload {
@@ -86,6 +87,7 @@ pub enum Operation {
     TrustStatus,
     Upgrade,
     Drill,
+    ChangeBackups,
     RotateSecret,
     ChangeRemote,
     AddDisks,
@@ -95,6 +97,7 @@ pub enum Operation {
     UseClass,
     NameDatacenters,
     ChangeLayout,
+    ChangeTier,
     Transition,
     TakeOverHome,
     ChangeOwner,
@@ -245,9 +248,9 @@ impl Settings {
             Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && self.local_copies() > 1,
             Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
-            Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote => true,
+            Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote | Operation::ChangeBackups => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
-            Operation::ChangeLayout | Operation::ChangeOwner | Operation::Transition => true,
+            Operation::ChangeLayout | Operation::ChangeTier | Operation::ChangeOwner | Operation::Transition => true,
             Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
@@ -280,8 +283,13 @@ impl Plan {
         // Cuts make writes concurrent, which is what most rules are about.
         faults.extend(random.chance(500).then_some(Fault::CutOff));
         let has_transitions = random.chance(350);
+        let has_backups = random.chance(300);
+        faults.extend(has_backups.then_some(Fault::Cloud));
         let is_coded = random.chance(400);
         plan.settings.options.extend(is_coded.then_some(SMALL_CODED_VOLUMES));
+        let is_tiered = random.chance(350);
+        plan.settings.options.extend(is_tiered.then_some(EARLY_REMOTE_DELETES));
+        faults.extend(is_tiered.then_some(Fault::Cloud));
         for round in 0..random.between(2, 4) {
             plan.rounds.push(Vec::new());
             let length_ms = random.between(10_000, 30_000);
@@ -318,6 +326,12 @@ impl Plan {
             }
             if is_coded {
                 add(random, Action::Operator(Operation::ChangeLayout), length_ms, (100, 10_000));
+            }
+            if has_backups && (round == 0 || random.chance(400)) {
+                add(random, Action::Operator(Operation::ChangeBackups), length_ms / 4, (100, 1000));
+            }
+            if is_tiered {
+                add(random, Action::Operator(Operation::ChangeTier), length_ms, (3000, 15_000));
             }
             // Most bugs need requests just before a fault or an operation, and during it.
             for step in plan.rounds[round as usize].clone() {

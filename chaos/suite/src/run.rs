@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::faults::{inject, stop_for};
 use crate::journal::{Journal, Violation};
 use crate::operators::{Operator, safe_datacenters};
-use crate::plan::{Action, NO_CACHE, Plan, SMALL_CACHE, Step, Workload};
+use crate::plan::{Action, NO_CACHE, Operation, Plan, SMALL_CACHE, Step, Workload};
 use crate::requests::Request;
 use crate::scenarios::Script;
 use crate::testbed::{Stop, Testbed};
@@ -69,10 +69,17 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     let workloads = Workloads::create(cluster, kinds).await?;
     cluster.settle().await?;
     for round in &plan.rounds {
+        let is_newest = cluster.is_upgraded.get() || !cluster.settings.begins_with_previous_release();
+        if is_newest && round.iter().any(|step| matches!(step.action, Action::Operator(Operation::ChangeBackups))) {
+            cluster.add_remote().await?;
+        }
         let steps = try_join_all(round.iter().map(|step| Box::pin(perform(cluster, &workloads, *step))));
         tokio::select! {
             outcome = steps => drop(outcome?),
             () = watch_status(cluster, Random::new(round[0].seed)) => {}
+        }
+        if round.iter().any(|step| matches!(step.action, Action::Operator(crate::plan::Operation::Transition))) {
+            crate::transitions::end_round(cluster).await?;
         }
         cluster.settle().await?;
         for datacenter in cluster.datacenters() {
@@ -94,6 +101,7 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
         cluster.settle().await?;
     }
     workloads.verify(cluster).await?;
+    crate::backups::verify(cluster).await?;
     for node in cluster.entrances() {
         cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;
         // Without one of its datacenters, a cluster may be too small for its replica code.

@@ -2,6 +2,7 @@
 //! seed, a script keeps its meaning when the code or the random plans change. Each ends with the checks of every run.
 
 mod audit;
+mod backups;
 mod classes;
 mod clocks;
 mod datacenters;
@@ -17,6 +18,7 @@ mod reclaim;
 mod remotes;
 mod renames;
 mod scene;
+mod tiers;
 mod transitions;
 mod webhooks;
 
@@ -54,6 +56,7 @@ pub fn all() -> Vec<Scenario> {
     let of_clusters = [clocks::all, datacenters::all, disks::all, large::all, leases::all, links::all, nodes::all];
     let of_data = [
         audit::all,
+        backups::all,
         classes::all,
         imports::all,
         layouts::all,
@@ -61,6 +64,7 @@ pub fn all() -> Vec<Scenario> {
         reclaim::all,
         remotes::all,
         renames::all,
+        tiers::all,
         transitions::all,
         webhooks::all,
     ];

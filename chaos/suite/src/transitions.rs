@@ -72,6 +72,16 @@ pub async fn run(cluster: &Cluster, node: &Node, lasts: Duration, random: &mut R
     Ok(())
 }
 
+/// Removes the rules of `run` once more, in every datacenter, because a removal can be lost with its datacenter.
+pub async fn end_round(cluster: &Cluster) -> Result<()> {
+    for node in cluster.entrances() {
+        for bucket in BUCKETS {
+            set_rules(bucket, "").insist(cluster, &node).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Follows the advice in the output of a command, if it asks for more datacenters in one of the classes of `run`.
 pub async fn widen_class(cluster: &Cluster, node: Option<&Node>, output: &str) {
     if let Some((_, rest)) = output.split_once(&format!("class set {CLASS_PREFIX}")) {

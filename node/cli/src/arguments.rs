@@ -2,6 +2,7 @@
 //!
 //! docs/reference/commands.md is generated from the help texts (`make reference`).
 
+pub mod backup;
 pub mod bench;
 pub mod classes;
 pub mod comparison;
@@ -26,6 +27,7 @@ use clap::{Args, Parser, Subcommand};
 use meridian_server::version;
 use meridian_types::ReplicaCode;
 
+pub use backup::BackupCommand;
 pub use bench::BenchArgs;
 pub use comparison::{BacklogArgs, CompareArgs};
 pub use datacenters::DatacenterCommand;
@@ -139,6 +141,9 @@ pub enum Command {
     /// import.
     #[command(subcommand)]
     Import(ImportCommand),
+    /// Keep copies of buckets in a remote store, as plain objects.
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Mount a bucket as a directory (FUSE), until it is unmounted. The keys are read from MERIDIAN_ACCESS_KEY and
     /// MERIDIAN_SECRET_KEY, or from the ready file.
     Mount(MountArgs),

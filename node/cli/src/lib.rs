@@ -140,6 +140,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Kms(command) => commands::kms(&cli.connection, command).await,
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
         Command::Import(command) => commands::import(&cli.connection, command).await,
+        Command::Backup(command) => commands::backup(&cli.connection, command).await,
         Command::Mount(args) => commands::mount(&cli.connection, &args).await,
         Command::Plan(args) => plan::plan(&args, cli.connection.json),
         Command::Bench(args) => bench::bench(&cli.connection, &args).await,

@@ -1,6 +1,7 @@
 // The settings of one bucket. Most are changed with S3 requests, so the policies of the user decide.
 
 import { RequestError, all, signInFacts, textAt, toXml, xml } from "./api.js";
+import { bucketBackups } from "./backups.js";
 import { eventRules, lifecycleRules } from "./bucket-rules.js";
 import { badge, button, checkbox, choice, command, confirmation, edit, field, h, openDialog, section } from "./dom.js";
 import { date, span } from "./format.js";
@@ -336,7 +337,7 @@ export const bucket = {
   under: "objects",
   async show(context) {
     const settings = new Settings(context, context.path[0]);
-    const [lifecycle, events, placed, ...lines] = await Promise.all([
+    const [lifecycle, events, placed, backups, ...lines] = await Promise.all([
       ifAllowed(
         "Rules",
         settings.read("lifecycle").then((stored) => lifecycleRules(settings, stored)),
@@ -346,6 +347,7 @@ export const bucket = {
         settings.read("notification").then((stored) => eventRules(settings, stored)),
       ),
       context.api.isAdmin && placement(settings),
+      context.api.isAdmin && bucketBackups(context, settings.name),
       ifAllowed("Access", access(settings)),
       ifAllowed("Website", website(settings)),
       ifAllowed("Versions", versioning(settings)),
@@ -364,6 +366,7 @@ export const bucket = {
       placed && section("Storage", null, h("div.settings", {}, placed)),
       section("Lifecycle", null, lifecycle),
       section("Events", null, events),
+      backups && section("Backups", null, backups),
     ];
   },
 };

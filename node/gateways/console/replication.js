@@ -3,9 +3,11 @@
 // All figures come from the reports of the datacenters themselves. A state that this page does not know is shown by its
 // name.
 
+import { backupTable } from "./backups.js";
 import { lagChart } from "./chart.js";
 import { badge, command, h, openDialog, section, table } from "./dom.js";
 import { clock, count, counted, date, list, size, span } from "./format.js";
+import { tierTable } from "./storage.js";
 
 /** @typedef {import("./dom.js").Severity} Severity */
 /** @typedef {any} Link A link of `meridian replication status --json`. */
@@ -138,6 +140,7 @@ export function headline(status) {
   const links = [...status.links].sort(worstFirst);
   const worst = links[0];
   const severity = /** @type {Record<string, Severity>} */ ({ ok: "ok", critical: "bad" })[status.verdict] ?? "warn";
+  if (!worst && severity !== "ok") return { severity, title: String(status.summary), why: "", help: null };
   if (!worst) return { severity, title: "There is one datacenter: nothing is replicated.", why: "", help: null };
   const lag = Math.max(...links.map((link) => link.durable_ms ?? 0));
   if (worst.state === "ok") {
@@ -525,6 +528,8 @@ export const replication = {
         matrix(status),
       ),
       imports.length ? section("Imports from other stores", null, importTable(imports)) : null,
+      status.backups?.length ? section("Backups", null, backupTable(context, status.backups)) : null,
+      status.tiers?.length ? section("Tiers", null, tierTable(context, status.tiers)) : null,
       section("If a datacenter were lost now", null, losses(status)),
       status.budgets?.length ? section("Buckets that limit their losses", null, budgetTable(status.budgets)) : null,
       past(status, history, context),

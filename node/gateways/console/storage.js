@@ -107,6 +107,9 @@ function editClass(context, old) {
     field("Replica code", "replication", {}, "Empty: that of the bucket. It can't be changed later."),
   ];
   const places = old?.datacenters?.join(", ") ?? "";
+  const note = h("p.note", { role: "status" });
+  /** @type {string | undefined} */
+  let estimated;
   openDialog(old ? `Change ${old.name}` : "New class", (close) =>
     form(
       [
@@ -119,18 +122,28 @@ function editClass(context, old) {
           "layouts",
           { value: old?.layouts?.join(" ") ?? "" },
           "Erasure codes, such as auto or 5+4,after=30d,scope=across. Empty: whole copies. With scope=across, a " +
-            "datacenter that is cut off can't read most of these objects.",
+            "datacenter that is cut off can't read most of these objects. remote=NAME,after=90d moves them to a tier.",
         ),
         command(old ? `meridian class set ${old.name} --disk-type hdd` : "meridian class create NAME"),
+        note,
       ],
       "Save",
-      (fields) => {
+      async (fields) => {
         const lists = {
           datacenters: fields.datacenters.match(/[^\s,]+/g),
           layouts: fields.layouts.match(/\S+/g) ?? [],
         };
         const body = { name: old?.name, ...filled(fields), ...lists };
-        return send(context, close, old ? "PUT" : "POST", "classes", body);
+        const method = old ? "PUT" : "POST";
+        // A change that moves data to or from a remote is saved only after its estimate was shown.
+        const { estimate } = await context.api.admin(method, "classes", {}, { ...body, dry_run: true });
+        if (!estimate?.read_requests || estimated === fields.layouts) {
+          return send(context, close, method, "classes", body);
+        }
+        estimated = fields.layouts;
+        note.textContent =
+          `About ${size(estimate.uploaded_bytes)} are uploaded and ${size(estimate.downloaded_bytes)} downloaded, ` +
+          `with ${counted(estimate.write_requests + estimate.read_requests, "request")}. Save again to begin.`;
       },
     ),
   );
@@ -193,5 +206,33 @@ export function conversionTable(context, { summary, nodes }) {
     ),
     table(["Node", "Doing", "Volumes left#", "Left#"], rows, "No conversion is waiting."),
     h("button", { type: "button", onclick: () => compact(context) }, "Compact"),
+  ];
+}
+
+/** @param {Context} context */
+function confirmDeletes(context) {
+  const note = "Confirm only if no removed or forgotten datacenter still runs. It could no longer read its objects.";
+  openDialog("Confirm deletes", (close) =>
+    form(
+      [h("p.note", {}, note), command("meridian remote confirm-deletes")],
+      "Confirm",
+      () => send(context, close, "POST", "volumes/confirm-deletes", {}),
+      "danger",
+    ),
+  );
+}
+
+/** @param {Context} context @param {any[]} tiers */
+export function tierTable(context, tiers) {
+  const rows = tiers.map((tier) => [
+    h("strong", {}, tier.remote),
+    ...[tier.stored_bytes, tier.only_there_bytes, tier.retired_bytes].map((bytes) => size(bytes)),
+    count(tier.damaged_segments),
+  ]);
+  return [
+    table(["Remote", "Stored#", "Only there#", "To be deleted#", "Damaged segments#"], rows, "There are none."),
+    tiers.some((tier) => tier.unconfirmed_bytes > 0)
+      ? h("button", { type: "button", onclick: () => confirmDeletes(context) }, "Confirm deletes")
+      : null,
   ];
 }

@@ -20,9 +20,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_replicas::Layouts;
 use meridian_replication::{Local, Peers, Remote, Replication, ReplicationError, Reporter, reason_of};
 use meridian_types::DatacenterId;
-use meridian_volume::{FileChecks, NeedleLists, VolumeLayout};
+use meridian_volume::{FileChecks, NeedleLists};
 use meridian_wire::call;
 use meridian_wire::comparison::ProgressRequest;
 use parking_lot::Mutex;
@@ -141,7 +142,7 @@ pub struct Comparisons {
     remote: Arc<Remote>,
     reporter: Arc<Reporter>,
     objects: Arc<NeedleObjects>,
-    layout: Arc<dyn VolumeLayout>,
+    layout: Arc<Layouts>,
     needles: NeedleLists,
     checks: FileChecks,
     state: Arc<ComparisonState>,
@@ -151,7 +152,7 @@ impl Comparisons {
     pub(crate) fn new(
         replication: &Replication,
         objects: Arc<NeedleObjects>,
-        (layout, needles, checks): (Arc<dyn VolumeLayout>, NeedleLists, FileChecks),
+        (layout, needles, checks): (Arc<Layouts>, NeedleLists, FileChecks),
         state: Arc<ComparisonState>,
     ) -> Arc<Self> {
         let Replication { local, peers, remote, reporter, .. } = replication.clone();

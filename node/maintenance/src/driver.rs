@@ -37,6 +37,8 @@ pub struct MaintenanceConfig {
     pub smart_reports: PathBuf,
     /// A volume with fewer live bytes gets no erasure code.
     pub coded_bytes_min: u64,
+    /// How long an unused object stays in a tier (remote-deletes-wait).
+    pub remote_delete_ms: u64,
 }
 
 impl Maintenance {
@@ -74,8 +76,12 @@ impl Maintenance {
         let responder = Arc::clone(&disks);
         replication_service
             .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));
-        let conversions =
-            Conversions::start(replication, (replicas.layouts(), volumes), config.coded_bytes_min, workers);
+        let conversions = Conversions::start(
+            replication,
+            (replicas.layouts(), volumes),
+            (config.coded_bytes_min, config.remote_delete_ms),
+            workers,
+        );
         Self { reclaim, scrub, comparisons, repair, disks, conversions }
     }
 }

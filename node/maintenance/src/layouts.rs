@@ -1,16 +1,19 @@
 //! Converts volumes between layouts, and keeps their segments complete (docs/design/erasure-codes.md). Each node runs
-//! three workers, so that a long conversion delays no repair:
+//! four workers, so that a long conversion delays no repair:
 //!
 //! - `converter` begins conversions and writes new segments, for the volumes of which this node has the primary replica
 //!   or the mirror.
 //! - `segments` reports, rebuilds, moves and deletes the segments of this node.
 //! - `files` checks the replicas and mirrors of this node against a new layout, and exchanges files and stubs.
+//! - `remotes` reseals the keys of remote layouts, checks suspect segments, and deletes retired ones.
 //!
 //! Invariants: the workers remember no progress. Each finds its work in the committed rows and the local files, so a
 //! restart repeats at most one task. Work that fails does not hold up that of other volumes.
 
 mod converter;
+mod estimate;
 mod files;
+mod remotes;
 mod segments;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +23,7 @@ use std::time::Duration;
 use meridian_env::Backoff;
 use meridian_index::STANDARD_CLASS;
 use meridian_replicas::Layouts;
-use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts};
+use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, TierStatus, tier_status};
 use meridian_types::{ClassId, LAYOUTS_LEVEL, NodeId, PlacedLayout, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet};
 use meridian_workers::Workers;
@@ -28,6 +31,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
+
+pub use self::estimate::TierEstimate;
+pub(crate) use self::remotes::check_remote;
 
 /// How often a worker looks for work.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -42,6 +48,8 @@ pub struct LayoutListing {
     pub datacenters: Vec<DatacenterLayouts>,
     /// The datacenters and nodes that did not respond, with the reasons.
     pub silent: BTreeMap<String, String>,
+    #[serde(default)]
+    pub tiers: Vec<TierStatus>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -65,6 +73,8 @@ pub struct LayoutSummary {
     pub crowded_volumes: u64,
     /// Volumes whose new layout is not released yet.
     pub converting_volumes: u64,
+    /// Segments that are missing or damaged in a remote.
+    pub damaged_remote_segments: u64,
 }
 
 /// The work of one node.
@@ -81,6 +91,8 @@ pub struct NodeLayouts {
     /// Work that has failed, and will be tried again.
     pub failures: Vec<String>,
     pub classes: BTreeMap<String, ClassBytes>,
+    /// The volumes with live bytes whose primary it is, by class and remote.
+    pub volumes: Vec<ClassVolumes>,
 }
 
 /// What a node has of a storage class. The sums over all nodes of all datacenters are those of the cluster.
@@ -90,6 +102,19 @@ pub struct ClassBytes {
     pub data_bytes: u64,
     /// The space that its replicas, mirrors and segments occupy.
     pub stored_bytes: u64,
+}
+
+/// Volumes of one class, for an estimate of what a change of its layouts costs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClassVolumes {
+    pub class: String,
+    /// The remote that has their bytes now.
+    pub remote: Option<String>,
+    /// The number of replicas and mirrors of each.
+    pub copies: u64,
+    pub count: u64,
+    /// One copy, after compression.
+    pub bytes: u64,
 }
 
 /// A running task.
@@ -138,7 +163,7 @@ impl Conversions {
     pub(crate) fn start(
         replication: &Replication,
         (layouts, volumes): (&Arc<Layouts>, &Arc<VolumeSet>),
-        coded_bytes_min: u64,
+        (coded_bytes_min, remote_delete_ms): (u64, u64),
         workers: &Workers,
     ) -> Arc<Self> {
         let Replication { local, peers, layouts: shared, .. } = replication.clone();
@@ -150,6 +175,7 @@ impl Conversions {
         conversions.shared.serve_status(move || report().unwrap_or_default());
         workers.spawn(converter::Converter(Arc::clone(&conversions)));
         workers.spawn(segments::SegmentKeeper(Arc::clone(&conversions)));
+        workers.spawn(remotes::RemoteKeeper::new(&conversions, remote_delete_ms));
         workers.spawn(files::FileKeeper(Arc::clone(&conversions)));
         conversions
     }
@@ -165,7 +191,9 @@ impl Conversions {
             Some(record) => record.replicas().collect(),
             None => control
                 .mirror_node(volume)
-                .or(self.peers.siblings().is_empty().then(|| self.local.node()))
+                .or_else(|| {
+                    (self.peers.siblings().is_empty() && self.local.has_copy(volume)).then(|| self.local.node())
+                })
                 .into_iter()
                 .collect(),
         }
@@ -202,7 +230,8 @@ impl Conversions {
         let (control, mut summary) = (&self.local.control, LayoutSummary::default());
         let (records, nodes) = (control.all_layouts(), control.segment_nodes());
         for record in records.values() {
-            summary.coded_volumes += u64::from(record.coded().next().is_some());
+            summary.coded_volumes += u64::from(record.coded().any(|(_, coding)| coding.remote.is_none()));
+            summary.damaged_remote_segments += record.objects.damage.len() as u64;
             summary.converting_volumes += u64::from(!record.is_settled());
             let is_crowded = |placed: &PlacedLayout| {
                 let on = |node: NodeId| placed.places.iter().filter(|place| place.node == node).count();
@@ -249,6 +278,7 @@ impl Conversions {
             held: survey.held,
             failures: self.failures.lock().iter().take(FAILURES_LISTED_MAX).map(failure).collect(),
             classes: self.class_bytes(),
+            volumes: self.class_volumes(),
         }
     }
 
@@ -269,11 +299,37 @@ impl Conversions {
             let class = record.as_ref().and_then(|record| record.coded().next()?.1.code.class());
             sums.entry(class).or_default().stored_bytes += segment.occupied_bytes;
         }
+        sums.into_iter().map(|(class, sum)| (self.class_name(class), sum)).collect()
+    }
+
+    fn class_volumes(&self) -> Vec<ClassVolumes> {
+        let mut sums = BTreeMap::<_, (u64, u64)>::new();
+        for file in self.volumes.states().into_iter().filter(|file| file.bytes > 0 && !file.mirror) {
+            if let Some(record) =
+                self.local.control.volume(file.header.volume).filter(|it| it.primary == self.local.node())
+            {
+                let copies =
+                    1 + u64::from(record.code.other_racks() + record.code.same_rack()) + record.mirrors.len() as u64;
+                let sum = sums.entry((record.code.class(), self.layouts.remote_of(record.id), copies)).or_default();
+                *sum = (sum.0 + 1, sum.1 + file.bytes);
+            }
+        }
+        let listed = |((class, remote, copies), (count, bytes))| ClassVolumes {
+            class: self.class_name(class),
+            remote,
+            copies,
+            count,
+            bytes,
+        };
+        sums.into_iter().map(listed).collect()
+    }
+
+    fn class_name(&self, class: Option<ClassId>) -> String {
         let classes = self.local.meta.classes().unwrap_or_default();
         let name = |id: ClassId| {
             classes.0.iter().find(|row| row.id() == Some(id)).map_or_else(|| id.0.to_string(), |row| row.name.clone())
         };
-        sums.into_iter().map(|(class, sum)| (class.map_or_else(|| STANDARD_CLASS.to_owned(), name), sum)).collect()
+        class.map_or_else(|| STANDARD_CLASS.to_owned(), name)
     }
 
     /// Like `listing`, for this datacenter alone. Nodes that do not respond are left out.
@@ -285,7 +341,7 @@ impl Conversions {
 
     /// What the nodes of all datacenters do, and what is left.
     pub async fn listing(&self) -> LayoutListing {
-        let mut listing = LayoutListing::default();
+        let mut listing = LayoutListing { tiers: tier_status(&self.local), ..LayoutListing::default() };
         for (datacenter, reports) in self.shared.reports().await {
             match reports {
                 Ok(reports) => listing.add(datacenter, reports),

@@ -30,7 +30,10 @@ pub use disks::{
     NodeDisks, SmartReport,
 };
 pub use driver::{Maintenance, MaintenanceConfig};
-pub use layouts::{ClassBytes, Conversions, DatacenterLayouts, LayoutListing, LayoutSummary, LayoutWork, NodeLayouts};
+pub use layouts::{
+    ClassBytes, ClassVolumes, Conversions, DatacenterLayouts, LayoutListing, LayoutSummary, LayoutWork, NodeLayouts,
+    TierEstimate,
+};
 pub use reclaim::ReclaimFigures;
 pub use repair::{CopyProgress, Repair, RepairListing};
 pub use scrub::{

@@ -114,6 +114,9 @@ pub struct VerificationRun {
     pub repaired: u64,
     pub seconds: u64,
     pub ended: bool,
+    /// The first remote segments that are damaged, with some of their objects, or that could not be checked.
+    #[serde(default)]
+    pub remote_problems: Vec<String>,
 }
 
 /// The volume to verify now. `None`: all volumes.

@@ -7,6 +7,7 @@
 //! Invariant: a datacenter places and repairs its own segments. No request names a node.
 
 mod exchange;
+mod tiers;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -14,15 +15,17 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use http::StatusCode;
 use meridian_control::LayoutChange;
 use meridian_index::DatacenterState;
 use meridian_replicas::{LayoutContext, Layouts, PeerClient, PeerError, Refusal};
 use meridian_topology::{Tolerance, rule_at};
-use meridian_types::{Coding, DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, ReplicaCode, VolumeId};
+use meridian_types::{Coding, DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::exchange::LayoutExchange;
+pub use self::tiers::{TierStatus, last_forgotten, tier_status};
 use crate::local::Local;
 use crate::peers::Peers;
 
@@ -33,6 +36,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const STATUS_DEADLINE: Duration = Duration::from_secs(4);
 /// A request is sent to at most this many nodes of a datacenter.
 const NODES_TRIED_MAX: usize = 3;
+const OLD_RELEASE: &str = "it runs a release without layouts";
 
 /// Variants are identified by their position, so add new ones at the end.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +58,10 @@ enum Request {
     },
     /// The response is the number of volumes that still need the segments in this datacenter.
     CodedIn(DatacenterId),
+    /// The response is those of these layouts that the datacenter has. From feature level 8 on, like the next.
+    Uses(Vec<(VolumeId, LayoutId)>),
+    /// See `RemoteObjects::confirmed`.
+    ConfirmDeletes(Timestamp),
 }
 
 /// Returns this node's report on its conversions.
@@ -114,6 +122,9 @@ impl SharedLayouts {
             match link.bulk.post(LAYOUTS_PATH, body, limits.0, limits.1).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(PeerError::Refused { refusal, .. }) => return Err(refusal),
+                Err(PeerError::Status { status: StatusCode::METHOD_NOT_ALLOWED, .. }) => {
+                    OLD_RELEASE.clone_into(&mut reason)
+                }
                 Err(error) => reason = error.to_string(),
             }
         }
@@ -150,6 +161,10 @@ impl SharedLayouts {
             }
             Request::Compact => control.request_compaction().await.map(|()| Bytes::new()).map_err(failed),
             Request::CodedIn(datacenter) => Ok(encode(&self.coded_here_and_in(datacenter))),
+            Request::Uses(layouts) => Ok(encode(&self.used_here(layouts).await.map_err(failed)?)),
+            Request::ConfirmDeletes(through) => {
+                self.confirm_deletes_here(through).await.map(|()| Bytes::new()).map_err(failed)
+            }
             Request::Status { is_of_node: true } => Ok(encode(&self.own_report().await)),
             Request::Status { is_of_node: false } => Ok(encode(&self.reports_here().await)),
         }
@@ -157,7 +172,7 @@ impl SharedLayouts {
 
     /// The nodes for this datacenter's segments of a shared layout.
     fn place(&self, layout: &Layout) -> Option<Vec<NodeId>> {
-        let Some(coding) = &layout.coding else { return Some(Vec::new()) };
+        let Some(coding) = layout.coding.as_ref().filter(|it| it.remote.is_none()) else { return Some(Vec::new()) };
         let lengths: Vec<u64> = layout.segments_in(self.local.own()).map(|(_, segment)| segment.length).collect();
         let (size_bytes, tolerance) = (lengths.iter().copied().max()?, Tolerance::new(coding.ratio, ReplicaCode::NONE));
         let placed =
@@ -185,20 +200,22 @@ impl SharedLayouts {
         if is_pending { Ok(()) } else { Err(format!("{name} has a later layout, or is repairing the volume")) }
     }
 
-    /// Makes a layout that this node will write pending in all of its datacenters.
+    /// Makes a layout that this node will write pending in all of its datacenters. A remote one becomes pending in all
+    /// members (members-keep-remote-layouts).
     ///
     /// # Errors
     /// Why one of them refuses. The caller cancels the layout here, and the others follow.
     pub async fn prepare(&self, layout: &Layout) -> Result<(), String> {
         self.prepare_here(layout.clone(), Some(self.local.node())).await?;
-        let (request, others) =
-            (Request::Prepare(layout.clone()), layout.datacenters.iter().filter(|it| **it != self.local.own()));
+        let all = if layout.remote().is_some() { self.staying() } else { layout.datacenters.clone() };
+        let (request, others) = (Request::Prepare(layout.clone()), all.iter().filter(|it| **it != self.local.own()));
         join_all(others.map(|other| self.request::<()>(*other, &request, DEADLINE))).await.into_iter().collect()
     }
 
     fn coded_here_and_in(&self, datacenter: DatacenterId) -> u64 {
-        let has =
-            |record: &&Arc<LayoutRecord>| record.coded().any(|(it, _)| it.layout.datacenters.contains(&datacenter));
+        let has = |record: &&Arc<LayoutRecord>| {
+            record.coded().any(|(it, _)| it.layout.segments_in(datacenter).next().is_some())
+        };
         self.local.control.all_layouts().values().filter(has).count() as u64
     }
 

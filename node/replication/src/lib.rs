@@ -57,7 +57,7 @@ pub use error::{ReplicationError, in_words, reason_of};
 pub use full_copy::{FullCopy, FullCopyProgress};
 pub use human_format::{short_bytes, short_count, short_duration};
 pub use lanes::{Lanes, take_deletes};
-pub use layouts::{NodeReports, SharedLayouts};
+pub use layouts::{NodeReports, SharedLayouts, TierStatus, last_forgotten, tier_status};
 pub use local::Local;
 pub use nodes::{AddedNode, CopyListing, NodeEntry, NodeListing, Nodes, RemovedNode, VolumeListing};
 pub use own_logs::{KeptLog, KeptVolumes, OwnLogs};
@@ -67,8 +67,8 @@ pub use report::{LiveNodes, MaintenanceReport, RebuildListing, RebuildProgress, 
 pub use requests::{ForwardedClient, Forwarding, Remote};
 pub use service::{BootKnowledge, BootMemory, ForwardHandler, ReplicationService, serve_bulk, starting};
 pub use status::{
-    BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, BudgetState, BudgetStatus, CONFLICTS_PAGE_MAX, Conflict, ConflictPage,
-    ConflictQuery, DatacenterStatus, Explanation, Exposure, Figures, Health, Inspection, LagCell, LagState, LedBacklog,
-    LinkFigures, LinkStatus, MissingBytes, MissingWrite, ParkedVolume, ReplicationStatus, RestoreRequest, RetryRequest,
-    VersionAt,
+    BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, BackupStatus, BudgetState, BudgetStatus, CONFLICTS_PAGE_MAX, Conflict,
+    ConflictPage, ConflictQuery, DatacenterStatus, Explanation, Exposure, Figures, Health, Inspection, LagCell,
+    LagState, LedBacklog, LinkFigures, LinkStatus, MissingBytes, MissingWrite, ParkedVolume, ReplicationStatus,
+    RestoreRequest, RetryRequest, VersionAt,
 };

@@ -9,7 +9,9 @@ use meridian_index::query::{self, Query};
 use meridian_index::{CopyReason, CopyRow, DatacenterState, queries};
 use meridian_partitions::Meta;
 use meridian_replicator::{Cursor, meta_watermark};
-use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp};
+use meridian_types::{
+    BucketId, DatacenterId, Incarnation, LayoutRecord, NodeId, PartitionId, RequestId, Timestamp, VolumeId,
+};
 use meridian_volume::VolumeStates;
 use meridian_wire::LocalNode;
 use meridian_wire::common::Caller;
@@ -147,6 +149,16 @@ impl Local {
             .partitions()
             .filter_map(|partition| Some((partition, self.cursor(partition, origin).ok()?)))
             .min_by_key(|(_, cursor)| cursor.applied_through)
+    }
+
+    /// Whether this datacenter owns or mirrors a volume. Every member has the row of a remote layout, also without that.
+    pub fn has_copy(&self, volume: VolumeId) -> bool {
+        let is_named =
+            |record: Arc<LayoutRecord>| record.layouts.iter().any(|it| it.layout.datacenters.contains(&self.own()));
+        volume.datacenter() == self.own()
+            || self.control.mirror_node(volume).is_some()
+            || self.volumes.role(volume).is_some()
+            || self.control.layouts(volume).is_some_and(is_named)
     }
 
     /// The state of `datacenter` according to the local catalog.

@@ -7,6 +7,7 @@
 //! newest entries) and volume sizes include every write that this datacenter has acknowledged. A report waits at most
 //! `SIBLING_DEADLINE` (700 ms) for the other nodes of the datacenter.
 
+pub(crate) mod backups;
 mod file_reports;
 mod rebuild_progress;
 mod recent;
@@ -42,6 +43,8 @@ use crate::requests::{RequestCounts, add_budget_events};
 
 /// The report counts the conflicts of the last day. A conflict is counted if its losing write is at most this old.
 const CONFLICTS_AGE_MS: u64 = 24 * 60 * 60 * 1000;
+/// How much longer than for the other nodes a report waits for the backlogs of backups.
+const BACKUPS_WAIT: std::time::Duration = std::time::Duration::from_millis(300);
 /// The maximum number of the last day's conflicts that are counted in one partition.
 const CONFLICTS_COUNTED_MAX: usize = 10_000;
 /// The size of a log is estimated from this many entries at its start, and the same number at its end.
@@ -227,6 +230,7 @@ fn node_report(reporter: &Reporter) -> StatusReply {
     let (proxied_ok_count, proxied_failed_count) = reporter.counts.proxied_in_last_minute(now_ms);
     let maintenance = reporter.maintenance.get().map(|report| report()).unwrap_or_default();
     StatusReply {
+        backups: String::new(),
         datacenter: u32::from(reporter.local.own().get()),
         datacenter_name: reporter.local.config.datacenter_name.to_string(),
         reported_at: reporter.local.clock.wall().raw(),
@@ -454,6 +458,7 @@ impl Reporter {
 
     /// This datacenter's own report: what this node knows, combined with the reports of the other nodes (its siblings).
     pub(crate) async fn report_of_datacenter(&self, with_files: bool) -> StatusReply {
+        let deadline = tokio::time::Instant::now() + SIBLING_DEADLINE + BACKUPS_WAIT;
         let requests = self.peers.siblings().iter().map(|sibling| async move {
             let mut client = sibling.client();
             let request = StatusRequest { caller: self.local.caller(), node_only: true, age_ms_max: 0, with_files };
@@ -479,6 +484,9 @@ impl Reporter {
             report.files.extend(self.node_files());
             self.add_unlisted_files(&mut report.files, &listed);
             report.lists_files = true;
+            // After the watermarks, so that the backlogs include every write that these cover.
+            let backlogs = tokio::time::timeout_at(deadline, backups::backlogs(&self.local, &self.peers)).await;
+            report.backups = backlogs.ok().flatten().unwrap_or_default();
         }
         report
     }

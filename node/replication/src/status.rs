@@ -11,6 +11,7 @@
 
 mod all_conflicts;
 mod backlog;
+mod backups;
 mod budgets;
 mod catalog_gap;
 mod conflicts;
@@ -21,6 +22,7 @@ mod health;
 mod parked;
 
 pub use backlog::{BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, LedBacklog, MissingWrite};
+pub use backups::BackupStatus;
 pub use budgets::{BudgetState, BudgetStatus};
 pub use conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, RestoreRequest};
 pub use explain::{Explanation, VersionAt};
@@ -40,6 +42,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::full_copy::FullCopyProgress;
+use crate::layouts::{TierStatus, tier_status};
 use crate::local::Local;
 use crate::peers::{Peers, census_of};
 use crate::report::{RebuildProgress, ReclaimListing, Reporter};
@@ -71,9 +74,15 @@ pub struct ReplicationStatus {
     /// count.
     #[serde(default)]
     pub unreadable_bytes: u64,
+    /// For each remote that is a tier, what would be lost with it.
+    #[serde(default)]
+    pub tiers: Vec<TierStatus>,
     /// The buckets with a loss budget: a limit on the time span of writes that may be lost with a datacenter.
     #[serde(default)]
     pub budgets: Vec<BudgetStatus>,
+    /// The backups of buckets in remote stores.
+    #[serde(default)]
+    pub backups: Vec<BackupStatus>,
 }
 
 /// The status of one datacenter, taken from its own report.
@@ -408,9 +417,12 @@ impl Inspection {
             links,
             exposure,
             unreadable_bytes,
+            tiers: tier_status(&self.local),
             budgets: Vec::new(),
+            backups: Vec::new(),
         };
         status.budgets = self.budgets(&status, &reports.values().map(|known| &known.reply).collect::<Vec<_>>());
+        self.add_backups(&mut status, reports);
         status
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a lag or an age that is not known yet is left out.
 
+pub mod backups;
 mod disks;
 pub mod events;
 mod layouts;

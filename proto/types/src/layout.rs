@@ -2,12 +2,15 @@
 //!
 //! These values are parts of rows, so the order of their fields and variants is on disk (docs/formats/control.md).
 
+mod remote;
+
 use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::remote::{RemoteDamage, RemoteObjects, RemotePlace, RetiredLayout};
 use crate::{DatacenterId, FeatureLevel, FileGeneration, NeedleKey, NodeId, ReplicaCode, Timestamp, VolumeId};
 
 /// From this feature level on, there are layouts. All datacenters must have it.
@@ -35,6 +38,11 @@ impl Ratio {
         } else {
             None
         }
+    }
+
+    /// The segments of a remote layout, which have no parity. `count` is limited to 1 to `SEGMENTS_MAX`.
+    pub fn without_parity(count: u64) -> Self {
+        Self { data: count.clamp(1, SEGMENTS_MAX as u64) as u8, parity: 0 }
     }
 
     pub const fn data(self) -> usize {
@@ -74,7 +82,8 @@ impl TryFrom<(u8, u8)> for Ratio {
     type Error = ParseRatioError;
 
     fn try_from((data, parity): (u8, u8)) -> Result<Self, ParseRatioError> {
-        Self::new(data, parity).ok_or_else(|| ParseRatioError(format!("{data}+{parity}")))
+        let plain = Some(Self::without_parity(data.into())).filter(|it| *it == Self { data, parity });
+        Self::new(data, parity).or(plain).ok_or_else(|| ParseRatioError(format!("{data}+{parity}")))
     }
 }
 
@@ -106,6 +115,9 @@ pub struct LayoutRule {
     pub scope: Scope,
     /// The type of the disks of the segments. `None`: that of the class.
     pub disk_type: Option<String>,
+    /// The remote that replaces all copies. Such a rule has only an age, and is stored in a form of its own.
+    #[serde(skip)]
+    pub remote: Option<String>,
 }
 
 /// Identifies a layout of one volume. A later layout has a greater id.
@@ -139,6 +151,7 @@ pub struct Layout {
     /// Each of them must confirm the layout before an earlier one is released (holder-checks-replacement).
     pub datacenters: Vec<DatacenterId>,
     /// `None`: the replicas and mirrors are whole files again.
+    #[serde(with = "remote")]
     pub coding: Option<Coding>,
 }
 
@@ -157,6 +170,9 @@ pub struct Coding {
     pub built: Timestamp,
     /// The data segments, followed by the parity segments.
     pub segments: Vec<Segment>,
+    /// With a remote, no datacenter stores a segment. `Layout` encodes this field.
+    #[serde(skip)]
+    pub remote: Option<RemotePlace>,
 }
 
 /// A segment. Until it is written, `length` is an upper bound and `hash` is zero.
@@ -189,6 +205,11 @@ impl Coding {
         &self.segments[..self.ratio.data().min(self.segments.len())]
     }
 
+    /// The bytes of all segments.
+    pub fn stored_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.length).sum()
+    }
+
     /// The bytes of all needles, with their headers.
     pub fn needle_bytes(&self) -> u64 {
         self.data_segments().iter().map(|segment| segment.index_position).sum()
@@ -199,13 +220,14 @@ impl Layout {
     /// The segments that `datacenter` stores, with their numbers.
     pub fn segments_in(&self, datacenter: DatacenterId) -> impl Iterator<Item = (u8, &Segment)> {
         let all = (0..).zip(self.coding.iter().flat_map(|coding| &coding.segments));
-        all.filter(move |(_, segment)| segment.datacenter == datacenter)
+        all.filter(move |(_, segment)| segment.datacenter == datacenter && self.remote().is_none())
     }
 
     /// Whether the parts fit together. Call it for a layout that another node has sent.
     pub fn is_well_formed(&self) -> bool {
         let fits = |coding: &Coding| {
             coding.segments.len() == coding.ratio.segments()
+                && coding.remote.is_some() == (coding.ratio.parity() == 0)
                 && coding.segments.iter().all(|it| self.datacenters.contains(&it.datacenter))
                 && coding.segments.iter().all(|it| it.index_position <= coding.length && it.needles <= it.length)
         };
@@ -281,12 +303,15 @@ pub struct LayoutRecord {
     pub cancelled: Vec<LayoutId>,
     /// The volume has no live needle.
     pub is_dropped: bool,
+    /// The row of the control group encodes this field.
+    #[serde(skip)]
+    pub objects: RemoteObjects,
 }
 
 impl LayoutRecord {
     pub fn new(volume: VolumeId) -> Self {
-        let (layouts, released, pending, converter, cancelled, is_dropped) = Default::default();
-        Self { volume, layouts, released, pending, converter, cancelled, is_dropped }
+        let (layouts, released, pending, converter, cancelled, is_dropped, objects) = Default::default();
+        Self { volume, layouts, released, pending, converter, cancelled, is_dropped, objects }
     }
 
     pub fn newest(&self) -> Option<&PlacedLayout> {

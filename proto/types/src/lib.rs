@@ -30,7 +30,7 @@ pub use ids::{
 };
 pub use layout::{
     Coding, LAYOUTS_LEVEL, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio, Remnant,
-    SEGMENTS_MAX, Scope, Segment, SegmentPlace,
+    RemoteDamage, RemoteObjects, RemotePlace, RetiredLayout, SEGMENTS_MAX, Scope, Segment, SegmentPlace,
 };
 pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};
 pub use placement::partition_of;

@@ -114,6 +114,16 @@ pub enum Planted {
     EventCursorBeforeAccept,
     /// A log is trimmed although a webhook has not received its events (events-wait-for-accept).
     EventLogTrimmed,
+    /// cursor-follows-upload: a backup passes a key whose upload has failed.
+    BackupPassesFailure,
+    /// cursor-follows-upload: an upload confirms a key that was written again meanwhile.
+    BackupMissesOverwrite,
+    /// cursor-follows-upload: a backup does not compare after a gap in a log.
+    BackupIgnoresGap,
+    /// cursor-follows-upload: a key is not checked again after a request with an unknown outcome.
+    BackupTrustsTimeouts,
+    /// cursor-follows-upload: a backup overwrites a write that the cluster has lost.
+    BackupDropsLostWrite,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
     /// During a rename, the request to take over the object's chunks is delayed. The partition of the new name reports
@@ -198,6 +208,20 @@ pub enum Planted {
     ReleasedAlone,
     /// A stub reports no bytes to the search for lost writes (forget-reads-layouts).
     ForgetIgnoresLayouts,
+    /// An upload to a tier is not read back (verify-before-release).
+    UploadNotReadBack,
+    /// A datacenter deletes its copy without having read from the remote itself (verify-before-release).
+    RemoteNotReadByHolders,
+    /// Remote objects are deleted as soon as one datacenter has given them up (remote-deletes-wait).
+    RemoteDeletedAtOnce,
+    /// Remote objects that a forgotten datacenter may read are deleted without an operator (remote-deletes-wait).
+    RemoteDeletedAfterForget,
+    /// The bytes of a lost datacenter in a remote count as lost (forget-reads-layouts).
+    ForgetIgnoresRemotes,
+    /// The status counts a remote segment that is known to be missing (count-what-exists).
+    LostRemoteSegmentCounted,
+    /// A version of the cluster key is retired while layouts need it (members-keep-remote-layouts).
+    LayoutKeyNotResealed,
     /// A conversion begins while a segment of its volume is being rebuilt (one-step-per-volume).
     ConvertedDuringRepair,
     /// Needles use the room that a disk keeps for compaction (room-before-conversion).
@@ -269,6 +293,11 @@ impl Planted {
         Planted::FlightIsDifference,
         Planted::EventCursorBeforeAccept,
         Planted::EventLogTrimmed,
+        Planted::BackupPassesFailure,
+        Planted::BackupMissesOverwrite,
+        Planted::BackupIgnoresGap,
+        Planted::BackupTrustsTimeouts,
+        Planted::BackupDropsLostWrite,
         Planted::ImportOverwritesWrites,
         Planted::LateMoveAccepted,
         Planted::MovedBytesReclaimed,
@@ -310,6 +339,13 @@ impl Planted {
         Planted::AnyHolderChoosesLayout,
         Planted::ReleasedAlone,
         Planted::ForgetIgnoresLayouts,
+        Planted::UploadNotReadBack,
+        Planted::RemoteNotReadByHolders,
+        Planted::RemoteDeletedAtOnce,
+        Planted::RemoteDeletedAfterForget,
+        Planted::ForgetIgnoresRemotes,
+        Planted::LostRemoteSegmentCounted,
+        Planted::LayoutKeyNotResealed,
         Planted::ConvertedDuringRepair,
         Planted::NoRoomForCompaction,
         Planted::MovedSegmentNotProbed,

@@ -64,6 +64,8 @@ pub enum RecordKind {
     ClassRow = 152,
     RemoteRow = 153,
     AuditRecord = 160,
+    BackupProgressRow = 180,
+    BackupEntryRow = 181,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! Tests of the choice of the next layout.
 
-use meridian_types::{Coding, FileGeneration, LayoutId, NeedleKey, Segment, Timestamp, VolumeId};
+use meridian_types::{Coding, FileGeneration, LayoutId, NeedleKey, RemotePlace, Segment, Timestamp, VolumeId};
 
 use super::*;
 use crate::coding::tests::{datacenter, nodes, ratio};
@@ -22,6 +22,7 @@ fn volume<'a>(rules: &'a [LayoutRule], layout: Option<&'a Layout>) -> ConvertedV
         is_settled: true,
         is_broken: false,
         is_forced: false,
+        is_inherited: false,
     }
 }
 
@@ -42,7 +43,7 @@ fn coded(ratio: Ratio, datacenters: &[u8]) -> Layout {
     Layout {
         volume: VolumeId::new(1, datacenter(1)).unwrap(),
         id: LayoutId { shared: 1, local: u32::from(datacenters.len() == 1), random: 7 },
-        coding: Some(Coding { ratio, generation, code, length: 4000, newest: at, built: at, segments }),
+        coding: Some(Coding { ratio, generation, code, length: 4000, newest: at, built: at, segments, remote: None }),
         datacenters,
     }
 }
@@ -117,4 +118,21 @@ fn the_default_across_datacenters_fits_the_smallest_one() {
         let planned = plan_conversion(&volume, &nodes(&vec![(1, 1); count]));
         assert!(matches!(planned, Conversion::Across(it, _) if it == ratio(expected)), "{planned:?}");
     }
+}
+
+#[test]
+fn only_the_owner_moves_a_volume_to_a_remote_and_an_heir_may_recall_it() {
+    let to = |name: &str| [LayoutRule { remote: Some(name.to_owned()), ..rule(50, Scope::Owner) }];
+    let (rules, others, mut tiered) = (to("r"), to("s"), coded(Ratio::without_parity(1), &[1, 2]));
+    tiered.coding.as_mut().unwrap().remote = Some(RemotePlace { name: "r".to_owned(), sealed_key: Vec::new() });
+    let plan = |volume: ConvertedVolume<'_>| plan_conversion(&volume, &nodes(&[(1, 1); 6]));
+    let (upload, there) = (Conversion::Remote("r".to_owned()), || volume(&rules, Some(&tiered)));
+    assert_eq!(plan(ConvertedVolume { live_bytes: 1, ..volume(&rules, None) }), upload);
+    assert_eq!(plan(ConvertedVolume { mirrors: None, ..volume(&rules, None) }), Conversion::None);
+    assert_eq!(plan(ConvertedVolume { age_ms: 0, live_bytes: 1001, ..there() }), Conversion::None);
+    assert_eq!(plan(ConvertedVolume { live_bytes: 1000, ..there() }), upload);
+    assert_eq!(plan(volume(&others, Some(&tiered))), Conversion::Remote("s".to_owned()));
+    assert_eq!(plan(ConvertedVolume { is_settled: false, ..volume(&[], Some(&tiered)) }), Conversion::Decode);
+    let mirror = |is_inherited| plan(ConvertedVolume { mirrors: None, is_inherited, ..volume(&[], Some(&tiered)) });
+    assert_eq!([mirror(false), mirror(true)], [Conversion::None, Conversion::Decode]);
 }

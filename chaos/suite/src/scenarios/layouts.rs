@@ -1,5 +1,7 @@
 //! Erasure codes, inside a datacenter and across datacenters.
 
+mod duplicates;
+
 use std::cell::Cell;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -10,6 +12,7 @@ use futures::future::try_join_all;
 use meridian_env::Disk;
 use meridian_simulator::{FREE_BYTES, Link};
 
+use self::duplicates::duplicates_outlive_their_original;
 use super::scene::{Scene, mentions, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
 use crate::cluster::{Node, Nodes};
@@ -21,11 +24,11 @@ use crate::run::Unrepairable;
 use crate::testbed::{BULK_CUT, DiskChange, LOGS_CUT, Stop};
 
 /// The sizes of objects that fill several blocks of each segment.
-const SIZES: Range<usize> = 100_000..100_024;
-const KEPT: Range<usize> = 100_012..100_024;
+pub(super) const SIZES: Range<usize> = 100_000..100_024;
+pub(super) const KEPT: Range<usize> = 100_012..100_024;
 const ACROSS: &str = "5+4,scope=across";
 
-fn coded(datacenters: u64, nodes: u64) -> Settings {
+pub(super) fn coded(datacenters: u64, nodes: u64) -> Settings {
     shape(datacenters, nodes).with("limits", "coded_kib_min", 1)
 }
 
@@ -96,7 +99,7 @@ fn has_stub(scene: Scene<'_>, node: &Node) -> bool {
 }
 
 /// The numbers of the segments in `places`, and of the other files that have the last object.
-fn stored(scene: Scene<'_>, places: &str) -> (usize, usize) {
+pub(super) fn stored(scene: Scene<'_>, places: &str) -> (usize, usize) {
     let (start, mut counts) = (Value(SIZES.end - 1).bytes().slice(..32), (0, 0));
     for node in scene.at(places) {
         for path in files(scene, &node) {
@@ -110,7 +113,7 @@ fn stored(scene: Scene<'_>, places: &str) -> (usize, usize) {
     counts
 }
 
-async fn expect_stored(scene: Scene<'_>, places: &str, counts: (usize, usize)) -> Result<()> {
+pub(super) async fn expect_stored(scene: Scene<'_>, places: &str, counts: (usize, usize)) -> Result<()> {
     scene.note(format!("waiting for {counts:?} segments and files in {places}"));
     let read = async || {
         pass(2).await;
@@ -120,13 +123,13 @@ async fn expect_stored(scene: Scene<'_>, places: &str, counts: (usize, usize)) -
 }
 
 /// Writes the objects at the first node, so that one volume has them all.
-async fn begin(scene: Scene<'_>) -> Result<()> {
+pub(super) async fn begin(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     scene.put_all("dc-a", "key", SIZES).await?;
     scene.settle().await
 }
 
-async fn convert(scene: Scene<'_>, layout: &str) -> Result<()> {
+pub(super) async fn convert(scene: Scene<'_>, layout: &str) -> Result<()> {
     scene.run("dc-a", &format!("class set STANDARD --layout {layout}")).await?;
     scene.settle().await?;
     scene.run("dc-a", "volume compact").await.map(drop)
@@ -138,7 +141,7 @@ async fn begin_as(scene: Scene<'_>, layout: &str) -> Result<()> {
 }
 
 /// The first attempt of each read must succeed.
-async fn read_all(scene: Scene<'_>, place: &str, sizes: Range<usize>) -> Result<()> {
+pub(super) async fn read_all(scene: Scene<'_>, place: &str, sizes: Range<usize>) -> Result<()> {
     for size in sizes {
         let body = scene.call(place, request("GET", &format!("key/{size}")), 200).await?.body;
         ensure!(body == Value(size).bytes(), "key/{size} has other bytes");
@@ -182,40 +185,6 @@ async fn segments_replace_replicas(scene: Scene<'_>) -> Result<()> {
     convert(scene, "none").await?;
     expect_stored(scene, "dc-a", (0, 2)).await?;
     read_all(scene, "dc-a", KEPT).await
-}
-
-/// Copies are read directly and by a decode. Then the first ones are deleted, and the rest is compacted and returns to
-/// whole files. The contents are small or large, and differ only in their last byte.
-async fn duplicates_outlive_their_original(scene: Scene<'_>) -> Result<()> {
-    let content = |key: usize| [&Value([20_000, 100_000][key % 2]).bytes()[..], &[(key % 4) as u8]].concat();
-    let read = async |keys: Range<usize>| {
-        for key in keys {
-            let body = scene.insist("dc-a", request("GET", &key.to_string())).await?.body;
-            ensure!(body == content(key), "{key} has other bytes");
-        }
-        Ok(())
-    };
-    scene.begin().await?;
-    for key in 0..40 {
-        scene.call("dc-a", request("PUT", &key.to_string()).body(content(key)), 200).await?;
-    }
-    ensure!(scene.json("dc-a", "bucket show bucket").await["duplicates"]["bytes"] == 18 * 120_002);
-    convert(scene, "2+1").await?;
-    let before = scene.until(async || segment_bytes(scene).await, |it| (720_000..750_000).contains(it)).await?;
-    for node in ["dc-a-2", "dc-a-3"] {
-        scene.kill(node).await?;
-        read(0..40).await?;
-        scene.start(node);
-        scene.settle().await?;
-    }
-    for key in 0..26 {
-        scene.delete("dc-a", &key.to_string()).await?;
-    }
-    scene.until(async || segment_bytes(scene).await, |after| (1..before).contains(after)).await?;
-    read(26..40).await?;
-    convert(scene, "none").await?;
-    expect_stored(scene, "dc-a", (0, 0)).await?;
-    read(26..40).await
 }
 
 /// Two of eight disks fail. No read fails, and their segments are rebuilt, so that two more may fail.
@@ -623,7 +592,7 @@ async fn layout_needs_enough_disks_of_its_type(scene: Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn rebuild(scene: Scene<'_>, place: &str) -> Result<()> {
+pub(super) async fn rebuild(scene: Scene<'_>, place: &str) -> Result<()> {
     scene.change_disks(place, DiskChange::Wipe).await?;
     scene.start(place);
     scene.settle().await

@@ -52,6 +52,8 @@ pub enum Purpose {
     /// Secrets in a response to an administrator. They are sealed under a key that is derived from the administrator's
     /// secret key.
     Response,
+    /// The key of the segments in a remote; its context identifies the layout.
+    LayoutKey,
 }
 
 impl Purpose {
@@ -65,6 +67,7 @@ impl Purpose {
             Purpose::ObjectKey => "object key",
             Purpose::DataKey => "data key",
             Purpose::Response => "response",
+            Purpose::LayoutKey => "layout key",
         }
     }
 }

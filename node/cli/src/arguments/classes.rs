@@ -40,7 +40,11 @@ pub struct ClassArgs {
     pub compression: Option<String>,
     /// An erasure code for sealed volumes, such as `auto`, `10+4,after=7d,disk-type=hdd` or `5+4,scope=across`. The
     /// scope is `owner` (the default: mirrors stay whole), `each` (every datacenter codes its copy) or `across` (one
-    /// code for all). Repeat it for several ages. It replaces all layouts; `none` returns to whole copies.
+    /// code for all). `remote=NAME,after=90d` moves the volumes to a remote instead. Repeat it for several ages.
+    /// It replaces all layouts; `none` returns to whole copies.
     #[arg(long = "layout", value_name = "CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]")]
     pub layouts: Option<Vec<String>>,
+    /// Change nothing. Show the result, and estimate the requests and bytes to and from remotes.
+    #[arg(long)]
+    pub dry_run: bool,
 }

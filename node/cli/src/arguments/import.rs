@@ -93,7 +93,8 @@ pub struct SourceArgs {
     /// The CA certificate of the other store, if this machine does not already trust that CA.
     #[arg(long, value_name = "F")]
     pub source_ca_file: Option<PathBuf>,
-    /// A bucket to import. Repeat it for several. Default: all.
+    /// A bucket to import. Repeat it for several. Default: all. NAME=BUCKET[/PREFIX] imports the objects below a
+    /// prefix, such as a backup, into the bucket NAME.
     #[arg(long = "bucket", value_name = "BUCKET")]
     pub buckets: Vec<String>,
 }

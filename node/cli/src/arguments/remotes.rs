@@ -32,6 +32,9 @@ pub enum RemoteCommand {
         #[command(flatten)]
         access: RemoteAccess,
     },
+    /// Confirm that no removed or forgotten datacenter still runs. Until then, tiers keep the unused objects that such
+    /// a datacenter could read.
+    ConfirmDeletes,
     /// Remove a remote that nothing uses. The objects in it stay.
     Remove {
         /// The name of the remote.

@@ -1,5 +1,6 @@
 //! `meridian bucket`: administration of buckets.
 
+pub(super) mod backup;
 mod events;
 
 use std::process::ExitCode;

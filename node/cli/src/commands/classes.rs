@@ -12,17 +12,21 @@ use super::user::show;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::classes::{ClassArgs, ClassCommand};
 use crate::client::AdminClient;
-use crate::output::{Table, table};
+use crate::output::{Table, remark, table};
 
 const PATH: &str = "/admin/v1/classes";
 
 pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
-    let send = async |method, ClassArgs { name, datacenters, disk_type, compression, layouts }, replication| {
-        let compression = serde_json::from_value(compression.into())?;
-        let request = ClassRequest { name, replication, datacenters, disk_type, compression, layouts };
-        client.send(method, PATH, Some(&request)).await
-    };
+    let send =
+        async |method, ClassArgs { name, datacenters, disk_type, compression, layouts, dry_run }, replication| {
+            let compression = serde_json::from_value(compression.into())?;
+            let request = ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run };
+            if dry_run {
+                remark("This is a dry run: nothing is changed.");
+            }
+            client.send(method, PATH, Some(&request)).await
+        };
     let class: ClassInfo = match command {
         ClassCommand::Create { class, replication } => {
             send(Method::POST, class, replication.map(|code| code.to_string())).await?
@@ -61,6 +65,14 @@ fn rows_of(classes: &[ClassInfo]) -> Table {
 
 fn consequences(class: &ClassInfo) -> String {
     let mut text: String = class.effects.iter().map(|effect| format!("\n{effect}")).collect();
+    if let Some(it) = &class.estimate {
+        let (up, down) = (short_bytes(it.uploaded_bytes), short_bytes(it.downloaded_bytes));
+        text += &format!(
+            "\nAs its present data ages, about {up} are uploaded with {} requests, and {down} are downloaded with {}.",
+            it.write_requests, it.read_requests
+        );
+        text.extend(it.silent.iter().map(|name| format!("\nThat omits the data of {name}, which has not responded.")));
+    }
     let is_local = class.replication.as_ref().is_some_and(|code| code.starts_with('0'));
     if is_local || class.datacenters.as_ref().is_some_and(|names| names.len() < 2) {
         text += "\nIts objects do not survive the loss of the datacenter that has written them.";

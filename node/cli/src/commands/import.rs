@@ -96,17 +96,19 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
     let reports: Vec<ImportReport> = client.get(PATH).await?;
     let known = reports.iter().filter(|report| report.name == args.name && report.state != ImportState::Finished);
     let known: Vec<&str> = known.flat_map(|report| &report.buckets).map(|bucket| bucket.bucket.as_str()).collect();
-    for name in buckets {
+    for given in buckets {
+        let (name, source) = given.split_once('=').map_or((&*given, None), |(name, it)| (name, Some(it.to_owned())));
+        let name = name.to_owned();
         if known.contains(&name.as_str()) {
-            request.buckets.push(StartBucket { name, expected: Default::default() });
+            request.buckets.push(StartBucket { name, source, expected: Default::default() });
             continue;
         }
-        let expected = if args.no_count { Default::default() } else { store.count(&name).await?.amount };
-        let mut settings = Settings::read(&*store.bucket(&name)?, &name).await?;
+        let expected = if args.no_count { Default::default() } else { store.count(&given).await?.amount };
+        let mut settings = Settings::read(&*store.bucket(&given)?, &given).await?;
         settings.apply(&client, &name).await?;
         left_out.append(&mut settings.left_out);
         changes.append(&mut settings.changes);
-        request.buckets.push(StartBucket { name, expected });
+        request.buckets.push(StartBucket { name, source, expected });
     }
     client.post::<Done>(PATH, &request, START_DEADLINE).await?;
     left_out.iter().for_each(|what| remark(format!("not imported: {what}")));

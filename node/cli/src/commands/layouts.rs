@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_maintenance::{ClassBytes, DatacenterLayouts, LayoutListing, NodeLayouts, RepairListing};
-use meridian_replication::short_duration;
+use meridian_replication::{TierStatus, short_duration};
 use tokio::time::Instant;
 
 use super::short_bytes;
@@ -77,6 +77,36 @@ pub async fn compact(connection: &ConnectionArgs, waits: bool) -> Result<ExitCod
     show(connection, &listing, !waits || left(&listing).0 == 0)
 }
 
+pub async fn confirm_deletes(connection: &ConnectionArgs) -> Result<ExitCode> {
+    let client = AdminClient::connect(connection)?;
+    let listing: LayoutListing = client.post("/admin/v1/volumes/confirm-deletes", &(), REQUEST_DEADLINE).await?;
+    super::user::show(connection, &listing.tiers, || tiers(&listing.tiers))
+}
+
+/// The table of the remotes that are tiers, and what the operator should do about them.
+pub(super) fn tiers(tiers: &[TierStatus]) -> String {
+    let mut rows = table(&["TIER", "VOLUMES", "STORED", "ONLY THERE", "TO BE DELETED", "DAMAGED SEGMENTS"]);
+    for it in tiers {
+        let [stored, only, retired] = [it.stored_bytes, it.only_there_bytes, it.retired_bytes].map(short_bytes);
+        rows.add_row(vec![
+            it.remote.clone(),
+            it.volumes.to_string(),
+            stored,
+            only,
+            retired,
+            it.damaged_segments.to_string(),
+        ]);
+    }
+    match tiers.iter().map(|it| it.unconfirmed_bytes).sum() {
+        0 => rows.to_string(),
+        bytes => format!(
+            "{rows}\n{} are kept, because a forgotten datacenter may read them; if none runs: meridian remote \
+             confirm-deletes",
+            short_bytes(bytes)
+        ),
+    }
+}
+
 fn show(connection: &ConnectionArgs, listing: &LayoutListing, is_done: bool) -> Result<ExitCode> {
     let warnings: Vec<String> = listing.datacenters.iter().flat_map(warnings).collect();
     let code = ExitCode::from(u8::from(!is_done || !warnings.is_empty() || !listing.silent.is_empty()));
@@ -97,6 +127,9 @@ fn show(connection: &ConnectionArgs, listing: &LayoutListing, is_done: bool) -> 
         rows.add_row([datacenter.clone()].into_iter().chain(counts).chain(more).collect());
     }
     say(rows)?;
+    if !listing.tiers.is_empty() {
+        say(format!("\n{}", tiers(&listing.tiers)))?;
+    }
     let failures = nodes(listing).flat_map(|node| node.failures.iter().map(|it| format!("{}: can't {it}", node.node)));
     let silent = listing.silent.iter().map(|(name, reason)| format!("{name} has not responded: {reason}"));
     for line in listing.datacenters.iter().flat_map(progress).chain(warnings).chain(failures).chain(silent) {
@@ -144,7 +177,10 @@ pub(super) fn warnings(datacenter: &DatacenterLayouts) -> Vec<String> {
     let crowded = (crowded > 0).then(|| {
         format!("SEGMENTS SHARE DISKS: {crowded} volumes in {name} survive less than their code; add a node or a disk")
     });
-    missing.into_iter().chain(crowded).collect()
+    let damaged = Some(datacenter.summary.damaged_remote_segments).filter(|count| *count > 0).map(|count| {
+        format!("TIER DAMAGED: {name} can't read {count} remote segments; see `meridian replication verify --now`")
+    });
+    missing.into_iter().chain(crowded).chain(damaged).collect()
 }
 
 /// The lines of `meridian status`, without the warnings.

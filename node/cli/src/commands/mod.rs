@@ -26,6 +26,7 @@ mod user;
 mod verify;
 mod workers;
 
+pub use bucket::backup::backup;
 pub use bucket::bucket;
 pub use classes::class;
 pub use cluster::{init, ready, status};

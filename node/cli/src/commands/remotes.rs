@@ -31,6 +31,7 @@ pub async fn remote(connection: &ConnectionArgs, command: RemoteCommand) -> Resu
             }
             show(connection, &added, || rows_of(std::slice::from_ref(&added)))
         }
+        RemoteCommand::ConfirmDeletes => super::layouts::confirm_deletes(connection).await,
         RemoteCommand::List => {
             let remotes: Vec<RemoteInfo> = client.get(PATH).await?;
             show(connection, &remotes, || rows_of(&remotes))

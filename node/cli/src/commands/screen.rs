@@ -5,8 +5,8 @@
 //! used and is called stale. A cell from a stale report shows the report's age.
 
 use meridian_replication::{
-    BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus, ReplicationStatus,
-    short_bytes, short_count, short_duration,
+    BackupStatus, BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus,
+    ReplicationStatus, short_bytes, short_count, short_duration,
 };
 use meridian_types::Timestamp;
 
@@ -26,11 +26,40 @@ pub fn screen(status: &ReplicationStatus) -> String {
     if !status.links.is_empty() {
         parts.extend([lag(status), links(&status.links)]);
     }
+    if !status.tiers.is_empty() {
+        parts.push(super::layouts::tiers(&status.tiers));
+    }
     if !status.budgets.is_empty() {
         parts.push(budgets(&status.budgets));
     }
+    if !status.backups.is_empty() {
+        parts.push(backups(&status.backups));
+    }
     parts.push(totals(status));
     parts.join("\n\n")
+}
+
+pub(super) fn backups(rows: &[BackupStatus]) -> String {
+    let mut shown = table(&["backup of", "to", "run by", "deletes", "state", "lag", "backlog"]);
+    let mut notes = String::new();
+    for row @ BackupStatus { bucket, to, failed, skipped, escaped, .. } in rows {
+        let backlog = format!("{} keys, {}", short_count(row.backlog_keys), short_bytes(row.backlog_bytes));
+        shown.add_row(vec![
+            if row.prefix.is_empty() { bucket.clone() } else { format!("{bucket}/{}", row.prefix.escape_debug()) },
+            to.clone(),
+            row.datacenter.clone(),
+            if row.deletes { "yes" } else { "no" }.to_owned(),
+            row.state.clone(),
+            row.lag_ms.map_or("?".to_owned(), short_duration),
+            if row.state == "unknown" { "?".to_owned() } else { backlog },
+        ]);
+        notes.extend(row.problem.iter().map(|problem| format!("\n{bucket}: {problem}")));
+        if failed + skipped + escaped > 0 {
+            let counts = format!("{failed} failed, {skipped} skipped, {escaped} escaped");
+            notes += &format!("\n{bucket}: {counts}; see `meridian backup keys {bucket}`");
+        }
+    }
+    format!("{}{notes}", shown.fitted())
 }
 
 fn time(unix_ms: u64, form: &str) -> String {

@@ -48,11 +48,18 @@ pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<Ex
             sum(|run| run.repaired),
         ))?;
         say_damage(&listing)?;
+        for problem in runs(&listing, args.volume).flat_map(|run| &run.remote_problems) {
+            say(problem)?;
+        }
     }
     for node in listing.nodes.iter().filter(|node| !node.runs.iter().any(|run| run.volume == args.volume)) {
         remark(format!("error: {} was restarted; run the command again", node.node));
     }
-    let is_intact = is_complete && !listing.nodes.iter().any(NodeVerification::has_damage);
+    let is_tier_intact = runs(&listing, args.volume).all(|run| run.remote_problems.is_empty());
+    if !is_tier_intact {
+        remark("`meridian replication verify --now` lists the objects that can't be read");
+    }
+    let is_intact = is_complete && is_tier_intact && !listing.nodes.iter().any(NodeVerification::has_damage);
     Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 

@@ -48,6 +48,8 @@ const FAST_BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 const DELAY_MAX: Duration = Duration::from_millis(20);
 /// The timeout for fetching one piece from another datacenter.
 const REMOTE_WAIT: Duration = Duration::from_secs(30);
+/// The same after a tier has failed here. It has probably failed for the other datacenters too.
+const WAIT_AFTER_TIER: Duration = Duration::from_secs(5);
 
 /// An object's bytes: its chunks, and its data key if they are encrypted.
 pub struct Source<'a> {
@@ -549,6 +551,14 @@ impl ChunkStore {
         let size = range.len();
         let bytes = match self.replicas.read(fid, range.clone()).await {
             Ok(bytes) => bytes,
+            Err(error) if let Some(remote) = self.replicas.layouts().remote_of(fid.volume) => {
+                let fetched = tokio::time::timeout(WAIT_AFTER_TIER, Box::pin(self.fetch(fid, range))).await;
+                let cause =
+                    if error.is_of_existing_needle() { error.to_string() } else { "no node can read them".to_owned() };
+                let failed =
+                    || ChunkError::unavailable(format!("the object's bytes are in the remote {remote}, and {cause}"));
+                fetched.ok().and_then(Result::ok).ok_or_else(failed)?
+            }
             Err(error) => {
                 // The needle has not arrived here yet, or is damaged. Try another datacenter. If that fails too, the
                 // client gets an error, and never wrong bytes (promise 8 in docs/rules.md).

@@ -3,7 +3,7 @@
 //! datacenter.
 //!
 //! `call` defines the requests for segments, `serving` routes and performs them, `reading` reads and decodes, and
-//! `building` writes segments and files. Higher layers decide what is built, and when.
+//! `building` writes segments and files. `tier` does the same for a remote. Higher layers decide what is built.
 //!
 //! Invariant: only a read by `read_needle` skips the stub. It is for needles that a row refers to, which are not
 //! deleted while they can be read.
@@ -11,7 +11,9 @@
 mod building;
 mod call;
 mod reading;
+mod remote_segment;
 mod serving;
+mod tier;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,6 +28,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use self::call::{LayoutContext, SEGMENT_CALL_SIZE_MAX};
+pub use self::remote_segment::REMOTE_PART_SIZE;
 use crate::copy_pace::CopyPace;
 use crate::directory::ReplicaTimings;
 use crate::peers::Peers;
@@ -53,6 +56,7 @@ pub struct Layouts {
     first_keys: Mutex<BTreeMap<SegmentName, Arc<Vec<NeedleKey>>>>,
     /// The needles of the layouts that were streamed last, with the time of their last use.
     lists: Mutex<VecDeque<CachedList>>,
+    tier: tier::Tier,
 }
 
 impl Layouts {
@@ -62,8 +66,9 @@ impl Layouts {
         timings: ReplicaTimings,
         pace: Arc<CopyPace>,
     ) -> Self {
-        let ((context, drafts, first_keys, lists), decodes) = (Default::default(), Semaphore::new(DECODES_AT_ONCE_MAX));
-        Self { volumes, peers, timings, pace, context, drafts, decodes, first_keys, lists }
+        let ((context, drafts, first_keys, lists, tier), decodes) =
+            (Default::default(), Semaphore::new(DECODES_AT_ONCE_MAX));
+        Self { volumes, peers, timings, pace, context, drafts, decodes, first_keys, lists, tier }
     }
 
     /// Call this only once. Before the call, only the segments in this datacenter can be used.

@@ -44,7 +44,7 @@ pub use deleting::KEYS_IN_CALL_MAX;
 pub use directory::MirrorReader;
 pub use directory::{FileHolders, NodeAddress, Placement, ReplicaDirectory, ReplicaTimings, Stage};
 pub use error::{PeerError, Refusal, ReplicaError};
-pub use layouts::{LayoutContext, Layouts, SEGMENT_CALL_SIZE_MAX};
+pub use layouts::{LayoutContext, Layouts, REMOTE_PART_SIZE, SEGMENT_CALL_SIZE_MAX};
 pub use protocol::sealing::{Decision, Undecided};
 pub use replicas::{Replicas, ReplicasConfig};
 pub use routes::PeerHandler;

@@ -5,6 +5,7 @@
 //! exist, nor which check failed.
 
 mod audit;
+pub(crate) mod backups;
 pub(crate) mod buckets;
 pub(crate) mod classes;
 mod datacenters;
@@ -146,6 +147,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
         remotes::routes,
         events::routes,
         imports::routes,
+        backups::routes,
     ];
     modules.into_iter().fold(AdminRoutes(Routes::new("admin")), |routes, add| add(routes)).0
 }

@@ -60,7 +60,7 @@ macro_rules! assets {
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The first asset is the page itself.
-static ASSETS: [Asset; 23] = assets! {
+static ASSETS: [Asset; 24] = assets! {
     "index.html": "text/html; charset=utf-8",
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
@@ -68,6 +68,7 @@ static ASSETS: [Asset; 23] = assets! {
     "api.js": SCRIPT,
     "app.js": SCRIPT,
     "bucket.js": SCRIPT,
+    "backups.js": SCRIPT,
     "bucket-rules.js": SCRIPT,
     "chart.js": SCRIPT,
     "cluster.js": SCRIPT,

@@ -25,6 +25,7 @@ mod openapi;
 mod operations;
 mod server;
 
+pub use admin::backups::BackupDestinations;
 pub use admin::buckets::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest,
     LossBudgetInfo, TakenOver, WritesAtRisk,

@@ -106,6 +106,10 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_events_missed_total", "Log entries that were removed before a lagging webhook could receive them."),
     ("meridian_events_failed_requests_total", "Requests to webhooks that were not accepted, by webhook."),
     ("meridian_events_lag_seconds", "Age of the oldest event that a webhook has not accepted, by webhook."),
+    ("meridian_backup_keys", "Keys that backups have listed, by state."),
+    ("meridian_backup_backlog_bytes", "Size of the objects that backups have yet to store."),
+    ("meridian_backup_lag_seconds", "Age of the oldest change that waits for a backup."),
+    ("meridian_backup_failing", "1 if the remote or a key of a backup fails."),
     ("meridian_build_info", "Always 1, with the version and the commit as labels."),
 ];
 

@@ -2,23 +2,27 @@
 //!
 //! A chunk passes if a running node reports an intact file that reaches to the chunk's end (`count-what-exists`). If
 //! this node has such a file, the chunk's needles must also be in it. Only a doubtful chunk is read, from any copy.
+//! A chunk in a remote is doubtful if its segment fails a check.
 //!
 //! Invariant: a version is listed only if the files were reported after its row was read, and the row still exists
 //! afterwards. So concurrent writes and deletes cause no findings.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use meridian_index::{ChunkRef, ObjectChunks, VersionId, object_chunks};
 use meridian_object::RemoteChunks;
 use meridian_replication::REPORT_DEADLINE;
 use meridian_topology::FileCensus;
-use meridian_types::PartitionId;
-use meridian_volume::{NeedleLists, VolumeStates};
+use meridian_types::{NeedleKey, PartitionId, VolumeId};
+use meridian_volume::{NeedleLists, VolumeLayout, VolumeStates};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::comparison::Comparisons;
+use crate::layouts::check_remote;
 
 /// The maximum number of versions that a node lists. The check ends when it has found that many.
 pub const UNREADABLE_LISTED_MAX: usize = 1000;
@@ -38,23 +42,54 @@ pub struct UnreadableObject {
     pub reason: String,
 }
 
+/// For each volume in a remote, the keys of the segments that have failed their check. A text says why the remote can't
+/// be asked at all.
+pub(crate) struct CheckedTiers(BTreeMap<VolumeId, Vec<FailedSegment>>);
+type FailedSegment = (Range<NeedleKey>, Option<String>);
+
 impl Comparisons {
+    /// Checks all remote segments. A remote that does not respond is asked once.
+    pub(crate) async fn check_tiers(&self) -> Arc<CheckedTiers> {
+        let (control, mut checked, mut silent) =
+            (&self.local.control, BTreeMap::new(), BTreeMap::<String, String>::new());
+        for (volume, record) in control.all_layouts() {
+            let Some((placed, coding, place)) = record.tiered().next().filter(|it| it.0.layout.id == record.released)
+            else {
+                continue;
+            };
+            let failed: &mut Vec<_> = checked.entry(volume).or_default();
+            for index in 0..coding.segments.len() {
+                if !silent.contains_key(&place.name) {
+                    match check_remote(control, &self.layout, placed, index as u8).await {
+                        Ok(None) => continue,
+                        Ok(Some(_)) => {}
+                        Err(reason) => _ = silent.insert(place.name.clone(), reason),
+                    }
+                }
+                failed.push((coding.keys_of(index), silent.get(&place.name).cloned()));
+            }
+        }
+        Arc::new(CheckedTiers(checked))
+    }
+
     /// Returns the unreadable versions in this node's replica of `partition`, at most `found_max`. After each page of
     /// rows, it pauses for as long as the page took.
     pub(crate) async fn unreadable_objects(
         &self,
         partition: PartitionId,
+        tiers: &Arc<CheckedTiers>,
         found_max: usize,
     ) -> Result<Vec<UnreadableObject>, String> {
         let (mut census, mut found, mut next) = (self.current_files().await?, Vec::new(), Some(Vec::new()));
         while let Some(from) = next.take().filter(|_| found.len() < found_max) {
             let view = self.local.meta.local_view(partition).map_err(|error| error.to_string())?;
             let (volumes, needles) = (self.local.volumes.clone(), self.needles.clone());
-            let (known, began) = (Arc::clone(&census), Instant::now());
+            let (known, checked, began) = (Arc::clone(&census), Arc::clone(tiers), Instant::now());
             let read = move || {
                 let (mut versions, next) = object_chunks(&view, &from, PAGE_ROWS_MAX).map_err(|it| it.to_string())?;
-                versions
-                    .retain(|version| !version.chunks.iter().all(|chunk| is_intact(&known, &volumes, &needles, chunk)));
+                versions.retain(|version| {
+                    !version.chunks.iter().all(|chunk| is_intact((&known, &checked), &volumes, &needles, chunk))
+                });
                 Ok::<_, String>((versions, next))
             };
             let (doubtful, rest) = meridian_env::spawn_blocking(read).await.map_err(|error| error.to_string())??;
@@ -65,7 +100,7 @@ impl Comparisons {
             }
             for version in doubtful {
                 if found.len() < found_max {
-                    found.extend(self.examine(partition, &census, version).await?);
+                    found.extend(self.examine(partition, (&census, tiers), version).await?);
                 }
             }
         }
@@ -81,11 +116,11 @@ impl Comparisons {
     async fn examine(
         &self,
         partition: PartitionId,
-        census: &FileCensus,
+        known: (&FileCensus, &CheckedTiers),
         version: ObjectChunks,
     ) -> Result<Option<UnreadableObject>, String> {
         for chunk in &version.chunks {
-            let Err(reason) = self.read_chunk(census, chunk).await else { continue };
+            let Err(reason) = self.read_chunk(known, chunk).await else { continue };
             let view = self.local.meta.local_view(partition).map_err(|error| error.to_string())?;
             let (now, _) = object_chunks(&view, &version.position, 1).map_err(|error| error.to_string())?;
             return Ok((now.first() == Some(&version)).then(|| UnreadableObject {
@@ -100,8 +135,22 @@ impl Comparisons {
     }
 
     /// Reads a chunk from any copy. Fails without a request if no running node has a file that is long enough.
-    async fn read_chunk(&self, census: &FileCensus, chunk: &ChunkRef) -> Result<(), String> {
+    async fn read_chunk(&self, (census, tiers): (&FileCensus, &CheckedTiers), chunk: &ChunkRef) -> Result<(), String> {
         let (volume, end_offset) = (chunk.fid.volume, chunk.end_offset);
+        if let Some(failed) = tiers.0.get(&volume).filter(|_| self.layout.remote_of(volume).is_some())
+            && is_live(&self.local.volumes, &self.needles, chunk)
+        {
+            for fid in chunk.fids() {
+                match failed.iter().find(|(keys, _)| keys.contains(&fid.key)) {
+                    Some((_, Some(reason))) => return Err(reason.clone()),
+                    Some(_) => {
+                        _ = self.layout.read_head(volume, fid.key, u32::MAX).await.map_err(|it| it.to_string())?
+                    }
+                    None => {}
+                }
+            }
+            return Ok(());
+        }
         if census.readable_bytes(volume) < end_offset && !census.may_hold(volume, end_offset) {
             return Err("no node that can be reached has these bytes".to_owned());
         }
@@ -116,8 +165,19 @@ impl Comparisons {
 }
 
 /// Whether a chunk passes without being read. May wait for the disk.
-fn is_intact(census: &FileCensus, volumes: &VolumeStates, needles: &NeedleLists, chunk: &ChunkRef) -> bool {
+fn is_intact(
+    (census, tiers): (&FileCensus, &CheckedTiers),
+    volumes: &VolumeStates,
+    needles: &NeedleLists,
+    chunk: &ChunkRef,
+) -> bool {
+    let is_in_files = || census.readable_bytes(chunk.fid.volume) >= chunk.end_offset;
+    tiers.0.get(&chunk.fid.volume).map_or_else(is_in_files, Vec::is_empty) && is_live(volumes, needles, chunk)
+}
+
+/// False if the local file has deleted or lost a needle of the chunk.
+fn is_live(volumes: &VolumeStates, needles: &NeedleLists, chunk: &ChunkRef) -> bool {
     let is_here = volumes.state(chunk.fid.volume).is_some_and(|state| state.committed >= chunk.end_offset);
     let is_live = |fid| matches!(needles.needle_size(fid), Ok(_) | Err(meridian_volume::VolumeError::Stub(_)));
-    census.readable_bytes(chunk.fid.volume) >= chunk.end_offset && (!is_here || chunk.fids().all(is_live))
+    !is_here || chunk.fids().all(is_live)
 }

@@ -250,6 +250,7 @@ impl ComparisonWorker {
                 }
                 is_current
             };
+            let tiers = self.comparisons.check_tiers().await;
             let (mut is_whole, mut room) = (true, UNREADABLE_LISTED_MAX);
             for (done, subject) in subjects.iter().enumerate() {
                 if !update(&mut |run| (run.done, run.total) = (done as u64, subjects.len() as u64)) {
@@ -262,10 +263,11 @@ impl ComparisonWorker {
                 if let Subject::Partition(partition) = *subject
                     && !partition.is_catalog()
                 {
-                    let checked = self.comparisons.unreadable_objects(partition, room).await.map(|mut found| {
-                        room -= found.len();
-                        update(&mut |run| run.unreadable.append(&mut found));
-                    });
+                    let checked =
+                        self.comparisons.unreadable_objects(partition, &tiers, room).await.map(|mut found| {
+                            room -= found.len();
+                            update(&mut |run| run.unreadable.append(&mut found));
+                        });
                     outcome = outcome.and(checked);
                 }
                 if let Err(reason) = outcome {

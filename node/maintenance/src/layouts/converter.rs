@@ -29,6 +29,10 @@ const SEALED_AFTER_MS_MIN: u64 = HOUR_MS;
 const SEALED_AFTER_MS_MAX: u64 = 7 * 24 * HOUR_MS;
 /// A layout that this datacenter can't confirm for so long is given up.
 const CONFIRMED_AFTER_MS_MAX: u64 = 3 * 24 * HOUR_MS;
+/// The bytes of needles in a remote segment. The rest of 1 GiB is for its index, and for an uneven division.
+pub(super) const REMOTE_SEGMENT_SIZE: u64 = 960 << 20;
+/// A volume is not uploaded again while so many of its earlier uploads wait for their deletion.
+const RETIRED_MAX: usize = 32;
 
 /// What this node should do about the volumes for which it decides.
 #[derive(Default)]
@@ -46,6 +50,15 @@ impl Survey {
         let due = self.due.iter().map(|(volume, _, bytes)| (*volume, *bytes));
         due.chain(self.to_seal.iter().chain(&self.unsettled).copied()).collect()
     }
+}
+
+/// Where new segments are stored.
+#[derive(PartialEq)]
+enum Target {
+    Inside,
+    /// The datacenter of each segment.
+    Across(Vec<DatacenterId>),
+    Remote(String),
 }
 
 pub(super) struct Converter(pub(super) Arc<Conversions>);
@@ -80,8 +93,12 @@ impl Worker for Converter {
             return Ok(Next::After(INTERVAL));
         };
         let outcome = match conversion {
-            Conversion::Inside(ratio) => conversions.encode(volume, ratio, None, bytes).await,
-            Conversion::Across(ratio, datacenters) => conversions.encode(volume, ratio, Some(datacenters), bytes).await,
+            Conversion::Inside(ratio) => conversions.encode(volume, ratio, Target::Inside, bytes).await,
+            Conversion::Across(ratio, places) => conversions.encode(volume, ratio, Target::Across(places), bytes).await,
+            Conversion::Remote(name) => {
+                let ratio = Ratio::without_parity(bytes.div_ceil(REMOTE_SEGMENT_SIZE));
+                conversions.encode(volume, ratio, Target::Remote(name), bytes).await
+            }
             _ => conversions.return_to_files(volume).await,
         };
         conversions.note(Task::Encode, volume, outcome);
@@ -137,6 +154,7 @@ impl Conversions {
             let staying = |own: &VolumeRecord| {
                 own.mirrors.iter().filter(|id| !self.shared.is_departing(**id)).map(nodes_in).collect()
             };
+            let is_tiered = newest.is_some_and(|layout| layout.remote().is_some());
             let planned = ConvertedVolume {
                 code,
                 own: self.local.own(),
@@ -148,7 +166,8 @@ impl Conversions {
                 layout: newest,
                 is_settled: record.is_none_or(LayoutRecord::is_settled),
                 is_broken: record.is_some_and(|record| self.is_broken(record, own.as_ref(), &nodes, now_ms)),
-                is_forced: is_short_of_space || coding.is_some_and(|coding| coding.built < requested),
+                is_inherited: is_tiered && file.is_some() && self.peers.is_forgotten(volume.datacenter()),
+                is_forced: (is_short_of_space && !is_tiered) || coding.is_some_and(|coding| coding.built < requested),
             };
             let deleted_bytes = coding.map_or(0, |coding| coding.needle_bytes().saturating_sub(live_bytes));
             match plan_conversion(&planned, &nodes) {
@@ -156,13 +175,17 @@ impl Conversions {
                 Conversion::None => survey.unsettled.push((volume, 0)),
                 Conversion::Held(reason) => *survey.held.entry(reason).or_default() += 1,
                 Conversion::Decode => due.push((Reverse(u64::MAX), volume, Conversion::Decode, 0)),
+                Conversion::Remote(_) if let Some(reason) = self.upload_hindrance(record) => {
+                    *survey.held.entry(reason).or_default() += 1
+                }
                 _ if !self.is_ready(volume, record, own.as_ref(), &mut mirrors) => {
                     survey.unsettled.push((volume, live_bytes))
                 }
                 conversion => due.push((Reverse(deleted_bytes), volume, conversion, live_bytes)),
             }
         }
-        due.sort_by_key(|(urgency, volume, ..)| (*urgency, *volume));
+        // Uploads come last, so that a remote that fails holds up no other conversion.
+        due.sort_by_key(|(urgency, volume, it, _)| (matches!(it, Conversion::Remote(_)), *urgency, *volume));
         survey.due = due.into_iter().map(|(_, volume, conversion, bytes)| (volume, conversion, bytes)).collect();
         survey
     }
@@ -171,7 +194,23 @@ impl Conversions {
         let is_forced = record.created < self.local.control.compaction_requested();
         let after_ms = rules.first().map(|rule| rule.after_ms.clamp(SEALED_AFTER_MS_MIN, SEALED_AFTER_MS_MAX));
         let is_old = after_ms.is_some_and(|after_ms| is_forced || now_ms >= record.created.unix_ms() + after_ms);
-        (is_old && file.space.live_bytes >= self.coded_bytes_min) || (is_forced && file.space.deleted_bytes > 0)
+        let bytes_min = if rules.iter().any(|rule| rule.remote.is_some()) { 1 } else { self.coded_bytes_min };
+        (is_old && file.space.live_bytes >= bytes_min) || (is_forced && file.space.deleted_bytes > 0)
+    }
+
+    fn upload_hindrance(&self, record: Option<&LayoutRecord>) -> Option<String> {
+        if record.is_some_and(|record| record.objects.retired.len() >= RETIRED_MAX) {
+            return Some(format!("{RETIRED_MAX} earlier uploads of each wait for their deletion"));
+        }
+        let is_silent = |id: &DatacenterId| self.peers.sources().get(*id).is_some_and(|source| source.is_silent());
+        let silent = self.shared.staying().into_iter().find(is_silent)?;
+        Some(format!("an upload needs every datacenter, and {} does not respond", self.peers.name_of(silent)))
+    }
+
+    /// The owner of a volume and its present mirrors. Elsewhere, only this datacenter.
+    fn datacenters_with(&self, volume: VolumeId) -> Vec<DatacenterId> {
+        let mirrors = self.local.control.volume(volume).into_iter().flat_map(|record| record.mirrors);
+        mirrors.filter(|id| !self.shared.is_departing(*id)).chain([self.local.own()]).collect()
     }
 
     /// Whether the newest layout has to be given up for whole files.
@@ -186,6 +225,15 @@ impl Conversions {
         if placed.layout.id.is_shared() {
             let has_copy =
                 |id: &DatacenterId| own.is_none_or(|own| *id == self.local.own() || own.mirrors.contains(id));
+            if coding.remote.is_some() {
+                // A remote does not depend on any datacenter. Its damage can be undone only from another copy.
+                let is_damaged = record.objects.damage.iter().any(|damage| damage.id == placed.layout.id);
+                let is_awaited_in_vain = |id: &DatacenterId| !self.shared.is_departing(*id) && !has_copy(id);
+                return match is_released {
+                    true => is_damaged && self.layouts.has_file(record.volume),
+                    false => is_damaged || placed.layout.datacenters.iter().any(is_awaited_in_vain),
+                };
+            }
             return placed.layout.datacenters.iter().any(|id| self.shared.is_departing(*id) || !has_copy(id));
         }
         let remains = |node: NodeId| nodes.get(&node).is_some_and(|it| !it.node.lost);
@@ -219,6 +267,10 @@ impl Conversions {
     async fn return_to_files(&self, volume: VolumeId) -> Result<(), String> {
         let record = self.local.control.layouts(volume).ok_or("it has no layout")?;
         let Layout { id, datacenters, .. } = record.newest().ok_or("it has no layout")?.layout.clone();
+        // A remote keeps its objects until the last datacenter has left it, so nobody else need be awaited.
+        let has_places = record.coded().any(|(it, coding)| it.layout.id.is_shared() && coding.remote.is_none());
+        let datacenters =
+            if record.tiered().next().is_some() && !has_places { self.datacenters_with(volume) } else { datacenters };
         // Without a random part, all holders that decide this at once decide the same.
         let id = next_id(id, id.is_shared(), 0);
         tracing::info!(%volume, "a volume returns to whole files");
@@ -226,33 +278,41 @@ impl Conversions {
         self.local.control.change_layouts(vec![(volume, adopt)]).await.map_err(in_words)
     }
 
-    /// `across` is the datacenter of each segment, if they are not all in this one.
-    async fn encode(
-        &self,
-        volume: VolumeId,
-        ratio: Ratio,
-        across: Option<Vec<DatacenterId>>,
-        bytes: u64,
-    ) -> Result<(), String> {
+    async fn encode(&self, volume: VolumeId, ratio: Ratio, target: Target, bytes: u64) -> Result<(), String> {
         let (control, progress) = (&self.local.control, self.begin(Task::Encode, volume, bytes));
         let built = self.local.clock.wall().max(control.compaction_requested());
         let header = self.volumes.state(volume).ok_or("its file is gone")?.header;
         let (division, list) = self.layouts.divide(volume, ratio).await?;
-        let division = division.deduplicated(control.cluster_level() >= meridian_types::TIERS_LEVEL);
+        // In a remote, the reference to an equal chunk would cost each read a second request.
+        let division = division.deduplicated(
+            !matches!(target, Target::Remote(_)) && control.cluster_level() >= meridian_types::TIERS_LEVEL,
+        );
         let before = control.layouts(volume);
         let id = next_id(
             before.as_ref().map(|it| it.newest_id()).unwrap_or_default(),
-            across.is_some(),
+            target != Target::Inside,
             entropy::below(u64::MAX) + 1,
         );
-        let places = across.unwrap_or_else(|| vec![self.local.own(); ratio.segments()]);
+        let here = vec![self.local.own(); ratio.segments()];
+        let (places, remote) = match target {
+            Target::Inside => (here, None),
+            Target::Across(places) => (places, None),
+            Target::Remote(name) => (here, Some(self.layouts.new_place((volume, id), name).await?)),
+        };
         let (generation, code, segments) = (header.generation, header.code, division.planned(volume, &places));
-        let coding = Coding { ratio, generation, code, length: list.length, newest: list.newest, built, segments };
+        let coding =
+            Coding { ratio, generation, code, length: list.length, newest: list.newest, built, segments, remote };
+        let places = if coding.remote.is_some() { self.datacenters_with(volume) } else { places };
         let datacenters = places.into_iter().collect::<BTreeSet<_>>().into_iter().collect();
         let layout = Layout { volume, id, datacenters, coding: Some(coding.clone()) };
         drop(list);
         if id.is_shared() {
-            self.shared.prepare(&layout).await?;
+            let prepared = self.shared.prepare(&layout).await;
+            if prepared.is_err() && coding.remote.is_some() {
+                let changes = [LayoutChange::Cancel { id }, LayoutChange::Deleted { id }]; // nothing was uploaded
+                control.change_layouts(changes.map(|change| (volume, change)).into()).await.map_err(in_words)?;
+            }
+            prepared?;
         } else {
             let (nodes, converter) = (self.place(volume, &coding, before.as_deref())?, Some(control.node()));
             control

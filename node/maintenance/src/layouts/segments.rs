@@ -1,5 +1,5 @@
 //! Keeps the segments of this node as the committed rows say: it reports which are intact, rebuilds the others, moves
-//! them between disks, and deletes those that are given up.
+//! them between disks, and deletes those that are given up. It does the same for the indexes of remote segments.
 //!
 //! Invariants: one worker both reports and deletes, so no report names a deleted file. A segment is deleted only if a
 //! current row gives it up (`rows-delete-files`), and while its replacement has all of its bytes. Until then, the file
@@ -14,7 +14,7 @@ use std::time::Duration;
 use meridian_control::LayoutChange;
 use meridian_replication::in_words;
 use meridian_topology::Tolerance;
-use meridian_types::{Planted, SegmentPlace, VolumeId};
+use meridian_types::{LayoutRecord, Planted, SegmentPlace, VolumeId};
 use meridian_volume::SegmentName;
 use meridian_workers::{Next, WorkError, Worker};
 
@@ -99,6 +99,14 @@ impl Conversions {
         let stored: BTreeMap<SegmentName, bool> = files.iter().map(|it| (it.name, !it.is_damaged)).collect();
         for (placed, coding) in records.values().flat_map(|record| record.coded()) {
             let (volume, id) = (placed.layout.volume, placed.layout.id);
+            if coding.remote.is_some() && self.holders(volume).contains(&node) {
+                for (index, segment) in (0..).zip(&coding.segments).filter(|(_, segment)| segment.length > 0) {
+                    let name = SegmentName { volume, layout: id, index };
+                    if stored.get(&name) != Some(&true) {
+                        missing.push((Reverse(isize::MIN), name, segment.length - segment.index_position));
+                    }
+                }
+            }
             for place in placed.places.iter().filter(|place| place.node == node) {
                 let (index, name) = (place.index, SegmentName { volume, layout: id, index: place.index });
                 let is_complete = stored.get(&name) == Some(&true);
@@ -131,10 +139,19 @@ impl Conversions {
         }
         missing.sort();
         work.missing = missing.into_iter().map(|(_, name, length)| (name, length)).collect();
-        let is_obsolete =
-            |it: &SegmentName| records.get(&it.volume).is_some_and(|record| record.gives_up(it.layout, it.index, node));
+        let is_obsolete = |it: &SegmentName| {
+            records
+                .get(&it.volume)
+                .is_some_and(|record| record.gives_up(it.layout, it.index, node) || self.is_spare_index(record, *it))
+        };
         work.obsolete = stored.into_keys().filter(|name| is_obsolete(name) && !kept.contains(name)).collect();
         work
+    }
+
+    /// Whether a file is the index of a remote segment, and the stub has left this node.
+    fn is_spare_index(&self, record: &LayoutRecord, name: SegmentName) -> bool {
+        record.remote_places().any(|(id, _)| id == name.layout)
+            && !self.holders(name.volume).contains(&self.local.node())
     }
 
     /// The volumes whose segments a failed move may have left on a disk that is being drained.
@@ -149,7 +166,9 @@ impl Conversions {
             let disk_type = |name: SegmentName| {
                 let record = conversions.local.control.layouts(name.volume)?;
                 let (placed, coding) = record.coded().find(|(placed, _)| placed.layout.id == name.layout)?;
-                placed.place(name.index).filter(|place| place.node == conversions.local.node())?;
+                if coding.remote.is_none() {
+                    placed.place(name.index).filter(|place| place.node == conversions.local.node())?;
+                }
                 conversions.may_try(Task::Rebuild, name.volume).then(|| conversions.layouts.disk_type(coding))
             };
             let name = conversions.volumes.next_segment_move(disk_type)?;
@@ -161,6 +180,9 @@ impl Conversions {
     async fn delete_segment(&self, name: SegmentName) -> Result<(), String> {
         let control = &self.local.control;
         control.catch_up().await.map_err(in_words)?;
+        if control.layouts(name.volume).is_some_and(|record| self.is_spare_index(&record, name)) {
+            return self.volumes.remove_segment(name).await.map_err(in_words);
+        }
         let record = control.layouts(name.volume).filter(|it| it.gives_up(name.layout, name.index, self.local.node()));
         let Some(record) = record else { return Ok(()) };
         let is_replaced = name.layout < record.released && !Planted::ReleasedAlone.is_enabled();

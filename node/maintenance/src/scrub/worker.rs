@@ -8,7 +8,8 @@
 //! Invariants: after each read, the worker sleeps for `REST_FACTOR` times the duration of the read, so that clients
 //! have priority on a busy disk. The worker's position is stored, so that the round continues after a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,12 @@ use meridian_env::disk::{read_file, replace_file};
 use meridian_env::local_disk;
 use meridian_replicas::Replicas;
 use meridian_topology::{FileToVerify, VerifyRound, VerifyStep};
-use meridian_types::{RecordError, RecordKind, VolumeId, decode_record, encode_record};
+use meridian_types::{NeedleKey, RecordError, RecordKind, VolumeId, decode_record, encode_record};
 use meridian_volume::{DamagedRange, VOLUME_HEADER_SIZE, VolumeCheck, VolumeError};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
+use crate::layouts::check_remote;
 use crate::needle_objects::fid_prefix;
 use crate::scrub::mirror_repair::repair_mirror;
 use crate::scrub::{Scrub, VerificationRun};
@@ -41,6 +43,9 @@ const STORE_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of damaged ranges of a volume that are logged one by one.
 const RANGES_LOGGED_MAX: usize = 100;
+/// The most remote segments that a run lists, and the most needles of each whose objects are named.
+const REMOTE_PROBLEMS_MAX: usize = 20;
+const REMOTE_NEEDLES_MAX: usize = 20;
 
 const ROUND_VERSION: u8 = 1;
 
@@ -147,6 +152,9 @@ impl ScrubWorker {
                 Duration::ZERO
             }
             VerifyStep::Read { volume, offset } => {
+                if offset == 0 {
+                    self.verify_remote(volume).await;
+                }
                 let began = Instant::now();
                 let (offset, _) = self.verify_part(volume, offset).await;
                 self.round.position = Some((volume, offset));
@@ -221,6 +229,43 @@ impl ScrubWorker {
             self.repair(volume).await;
         }
         Ok((reached, damaged + restored))
+    }
+
+    /// Checks the remote segments of a volume, unless this node has a secondary replica. Describes each problem.
+    async fn verify_remote(&self, volume: VolumeId) -> Vec<String> {
+        let (control, layouts, mut problems) = (&self.scrub.local.control, self.replicas.layouts(), Vec::new());
+        let is_first = |_: &_| control.volume(volume).is_none_or(|record| record.primary == control.node());
+        let Some(record) = control.layouts(volume).filter(is_first) else { return problems };
+        for (placed, coding, _) in record.tiered().collect::<Vec<_>>() {
+            for index in 0..coding.segments.len() {
+                match check_remote(control, layouts, placed, index as u8).await {
+                    Ok(None) => {}
+                    Ok(Some(damage)) => {
+                        let objects = self.objects_in(volume, coding.keys_of(index)).await.join(", ");
+                        problems.push(format!("volume {volume}: {damage}; among its objects: {objects}"));
+                    }
+                    Err(reason) => problems.push(format!("volume {volume} is not verified: {reason}")),
+                }
+            }
+        }
+        problems
+    }
+
+    /// The objects of the first live needles with these keys.
+    async fn objects_in(&self, volume: VolumeId, keys: Range<NeedleKey>) -> Vec<String> {
+        let live = self.replicas.volumes().list_needles(volume).await.map(|list| list.needles).unwrap_or_default();
+        let needles: Vec<_> = live
+            .iter()
+            .filter(|it| keys.contains(&it.key))
+            .take(REMOTE_NEEDLES_MAX)
+            .map(|it| (volume, it.key))
+            .collect();
+        self.scrub.objects.find_objects(needles.iter().copied().collect()).await;
+        let name = |needle| match self.scrub.objects.object_of(needle) {
+            Some((bucket, key)) => format!("{bucket}/{key}"),
+            None => fid_prefix(volume, needle.1),
+        };
+        needles.into_iter().map(name).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// A damaged segment is rebuilt by the worker `segments`.
@@ -341,6 +386,11 @@ impl ScrubWorker {
         self.retry_at.clear();
         self.repair_all().await;
         for file in files {
+            let problems = self.verify_remote(file.volume).await;
+            self.update(wanted, |run| {
+                run.remote_problems.extend(problems);
+                run.remote_problems.truncate(REMOTE_PROBLEMS_MAX);
+            });
             let mut offset = 0;
             while offset < file.length {
                 let began = Instant::now();

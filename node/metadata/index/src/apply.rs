@@ -111,6 +111,9 @@ pub(crate) fn apply(
             apply.move_events(moves)?;
             Response::Done
         }
+        Command::StepBackup { backup, step } => {
+            Response::Stable { more: crate::log::backup::apply_step(apply.view, backup, step.map(|step| *step))? }
+        }
         Command::ForgetRenames { stamps } => {
             stamps.into_iter().for_each(|stamp| apply.view.delete(keys::rename(stamp)));
             Response::Done

@@ -111,6 +111,9 @@ pub enum Command {
     /// only after every member has removed these names (see the module `old_names`). From feature level 2 on. The
     /// response is `Response::Done`.
     ForgetRenames { stamps: Vec<Stamp> },
+    /// Changes the rows of a backup, or without a step removes some. From feature level 8 on. The response is
+    /// `Response::Stable`, with `more` if the step is outdated or rows remain.
+    StepBackup { backup: u64, step: Option<Box<crate::rows::backup_rows::BackupStep>> },
 }
 
 /// The correct content of a row.

@@ -36,6 +36,9 @@
 //! g name                                            catalog: group
 //! g 00 id                                           catalog: KMS key
 //! E bucket(16) configuration                        how far a webhook has received the events of this partition
+//! J backup(8)                                       the progress of a backup
+//! K backup(8) ff key                                a key that the backup has listed
+//! K backup(8) state(1) time(8) key                  index of those keys
 //! D datacenter(1)                                   catalog: a datacenter of the cluster
 //! x                                                 catalog: how often users and groups have changed here
 //! L bucket(16) key 00 stamp(9)                      loan: the chunks of a version that is being renamed
@@ -96,6 +99,7 @@ pub(crate) const CLASSES: &[u8] = b"g\0~";
 pub(crate) const REMOTES: &[u8] = b"g\0\x7f";
 pub(crate) const DATACENTERS: &[u8] = b"D";
 pub(crate) const EVENT_PROGRESS: &[u8] = b"E";
+pub(crate) const BACKUP_PROGRESS: &[u8] = b"J";
 pub(crate) const USER_CHANGES: &[u8] = b"x";
 pub(crate) const LOANS: &[u8] = b"L";
 pub(crate) const MOVED: &[u8] = b"M";
@@ -490,6 +494,31 @@ pub(crate) fn event_progress(bucket: BucketId, configuration: &str) -> Vec<u8> {
 pub(crate) fn parse_event_progress(row: &[u8]) -> Option<(BucketId, String)> {
     let (bucket, configuration) = row.get(1..)?.split_first_chunk::<BUCKET_LENGTH>()?;
     Some((BucketId(*bucket), std::str::from_utf8(configuration).ok()?.to_owned()))
+}
+
+pub(crate) fn backup_progress(backup: u64) -> Vec<u8> {
+    join(b'J', &[&backup.to_be_bytes()])
+}
+
+pub(crate) fn parse_backup_progress(row: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(row.get(1..)?.try_into().ok()?))
+}
+
+/// The start of the rows of `backup_entry` and `backup_order`.
+pub(crate) fn backup_rows(backup: u64) -> Vec<u8> {
+    join(b'K', &[&backup.to_be_bytes()])
+}
+
+pub(crate) fn backup_entry(backup: u64, key: &str) -> Vec<u8> {
+    join(b'K', &[&backup.to_be_bytes(), &[u8::MAX], key.as_bytes()])
+}
+
+pub(crate) fn backup_order(backup: u64, state: u8, at_ms: u64, key: &str) -> Vec<u8> {
+    join(b'K', &[&backup.to_be_bytes(), &[state], &at_ms.to_be_bytes(), key.as_bytes()])
+}
+
+pub(crate) fn parse_backup_order(row: &[u8]) -> Option<ObjectKey> {
+    std::str::from_utf8(row.get(1 + 8 + 1 + 8..)?).ok()?.parse().ok()
 }
 
 pub(crate) fn datacenter(datacenter: DatacenterId) -> Vec<u8> {

@@ -43,6 +43,8 @@ pub use comparison::{
 };
 pub use error::IndexError;
 pub use log::backlog::{Unarrived, unarrived};
+pub use log::backup::planning::{BackupAttempt, BackupNews, BackupScope};
+pub use log::backup::{BackupBacklog, progress as backup_progress};
 pub use log::events::{
     ChangePage, EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since,
 };
@@ -50,7 +52,7 @@ pub use queries::class_rows::{ClassList, ClassRow, ClassSettings, Compression, S
 pub use queries::compared_rows::ComparedRow;
 pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
 pub use queries::derived::{copy_of_renamed, directly_after};
-pub use queries::event_rows::{EventMove, EventTarget};
+pub use queries::event_rows::{EventMove, EventTarget, all_backup_progress};
 pub use queries::kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
 pub use queries::list::{ListPage, ListQuery, list};
 pub use queries::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
@@ -70,6 +72,7 @@ pub use queries::version_list::{ListedVersion, VersionListPage, VersionListQuery
 pub use queries::write_freeze_outcome::{WriteFreezeOutcome, WriteFreezePage};
 pub use rows::FALL_BACK_DATACENTER;
 pub use rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};
+pub use rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupState, BackupStep};
 pub use rows::catalog_rows::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
     SettingStamp, StoredBucket, Versioning,

@@ -26,6 +26,7 @@ pub use kinds::{
     UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which, WholeThrough,
     WriteFreeze,
 };
+pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries};
 
 const VERSION: u8 = 1;
 /// The number of the step that begins a vector.

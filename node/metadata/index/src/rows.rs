@@ -10,6 +10,7 @@
 //! takes at most 150 bytes in addition to its key.
 
 pub(crate) mod attributes;
+pub(crate) mod backup_rows;
 pub(crate) mod catalog_rows;
 pub(crate) mod chunks;
 pub(crate) mod datacenter_rows;

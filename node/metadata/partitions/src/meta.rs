@@ -510,6 +510,20 @@ impl Meta {
         self.command(partition, Command::MoveEvents { moves }, "the progress of webhooks").await.map(drop)
     }
 
+    /// Commits a step of a backup, or without one removes some of its rows. Returns true if the step is outdated, or if
+    /// rows remain. This node must lead the partition.
+    ///
+    /// # Errors
+    /// As `propose`.
+    pub async fn step_backup(
+        &self,
+        partition: PartitionId,
+        backup: u64,
+        step: Option<meridian_index::BackupStep>,
+    ) -> Result<bool, MetaError> {
+        self.command(partition, Command::StepBackup { backup, step: step.map(Box::new) }, "a step of a backup").await
+    }
+
     /// Drops the rows that track renames. This node must lead the partition. Call this method after every datacenter
     /// has removed the old names of the renamed objects.
     ///

@@ -15,6 +15,7 @@ use futures::StreamExt;
 use http::{HeaderName, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use meridian_object::backup_format::encode_words;
 use meridian_object::{
     Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, EncryptionMethod, GetRequest, Hasher,
     ImportOutcome, ImportedBody, ImportedRow, ImportedSlot, ImportedVersion, ListVersionsRequest, MANAGED_KEY_ID,
@@ -23,7 +24,7 @@ use meridian_object::{
 use meridian_types::ObjectKey;
 
 use crate::job::Done;
-use crate::object_head::{KMS_KEY_ID, ObjectHead, WRITTEN_BACK, encode_words};
+use crate::object_head::{KMS_KEY_ID, ObjectHead, WRITTEN_BACK};
 use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{HereVersion, SourceVersion, Step, is_current_marker, reconcile};
 use crate::source::{Source, SourceError};

@@ -10,6 +10,7 @@ use http::header::{
     EXPIRES, LAST_MODIFIED,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
+use meridian_object::restore_backup_headers;
 use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, DefaultMethod, Retention, RetentionMode};
 use meridian_sigv4::percent_decoded;
 
@@ -72,7 +73,7 @@ impl ObjectHead {
         user_metadata.sort(); // rows must not depend on the order of headers
         let mark = user_metadata.iter().position(|(name, _)| name == WRITTEN_BACK);
         let written_back = mark.map(|place| user_metadata.remove(place).1);
-        let attributes = Attributes {
+        let mut attributes = Attributes {
             content_type: text(&CONTENT_TYPE),
             cache_control: text(&CACHE_CONTROL),
             content_disposition: text(&CONTENT_DISPOSITION),
@@ -86,6 +87,7 @@ impl ObjectHead {
             legal_hold: amz("x-amz-object-lock-legal-hold").map(|hold| hold == "ON"),
             ..Attributes::default()
         };
+        restore_backup_headers(&mut attributes);
         let modified = headers.get(LAST_MODIFIED).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         let modified = modified.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
         // The ETag is an MD5 only without encryption or with SSE-S3 (`AES256`).
@@ -141,14 +143,6 @@ fn checksum(algorithm: ChecksumAlgorithm, text: &str) -> Option<Checksum> {
         None => (text, false),
     };
     Some(Checksum { algorithm, value: BASE64.decode(value).ok()?, composite })
-}
-
-/// A metadata value in a form that a header can carry. `decode_words` reverses it.
-pub fn encode_words(value: &str) -> String {
-    match value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
-        true => value.to_owned(),
-        false => format!("=?UTF-8?B?{}?=", BASE64.encode(value)),
-    }
 }
 
 /// Decodes `=?UTF-8?B?…?=` and `=?UTF-8?Q?…?=` (RFC 2047). S3 returns non-ASCII metadata in these forms.

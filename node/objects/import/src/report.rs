@@ -105,6 +105,9 @@ pub struct StartRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StartBucket {
     pub name: String,
+    /// `BUCKET[/PREFIX]` at the source. Default: `name`.
+    #[serde(default)]
+    pub source: Option<String>,
     /// The number of versions and bytes that a listing of the bucket at the source has found.
     #[serde(default)]
     pub expected: Amount,
@@ -147,14 +150,18 @@ impl Imports {
         // Check all buckets before any import begins. A bucket that already belongs to this import is accepted, so that
         // a request whose response was lost can be repeated.
         let mut new = Vec::with_capacity(request.buckets.len());
-        for StartBucket { name, expected } in &request.buckets {
+        for StartBucket { name, source, expected } in &request.buckets {
+            let there = source.as_ref().unwrap_or(name);
+            if there != name {
+                self.objects.rows().require_level(meridian_types::TIERS_LEVEL, "import under another name").await?;
+            }
             let bucket = name.parse::<BucketName>().map_err(|error| invalid(format!("bucket {name}: {error}")))?;
             let row = self.objects.buckets().head_bucket(&bucket).await?;
             match self.linked(&row)? {
                 None => {
                     // Clients write under the bucket's default encryption, even if no imported object uses its key.
                     self.objects.create_source_key(&row, None).await?;
-                    new.push((name, bucket, expected, row.settings.home));
+                    new.push((there, bucket, expected, row.settings.home));
                 }
                 Some(linked) if linked.link.name == request.name && linked.link.endpoint == request.endpoint => {
                     let with_new_key = |link: ImportLink| ImportLink {
@@ -179,7 +186,7 @@ impl Imports {
             }
         }
         let mut begun = Vec::with_capacity(new.len());
-        for (name, bucket, expected, home) in new {
+        for (there, bucket, expected, home) in new {
             // A bucket with a home datacenter accepts writes only there, so that datacenter must run the import.
             let datacenter = home.unwrap_or_else(|| self.objects.datacenter());
             let link = ImportLink {
@@ -189,14 +196,14 @@ impl Imports {
                 bytes_per_second: request.bytes_per_second,
                 write_back: request.write_back,
                 expected: *expected,
-                ..ImportLink::new(&request.endpoint, &request.region, &request.access_key, name, datacenter)
+                ..ImportLink::new(&request.endpoint, &request.region, &request.access_key, there, datacenter)
             };
             let source = Source::new(&link, &request.secret_key).map_err(|error| invalid(error.to_string()))?;
             let reached = source.has_bucket().await.map_err(|error| {
                 invalid(format!("{error}; give an address with --from that every node of this cluster can reach"))
             })?;
             if !reached {
-                return Err(invalid(format!("{} has no bucket {name}", request.endpoint)));
+                return Err(invalid(format!("{} has no bucket {there}", request.endpoint)));
             }
             // An import stores its progress as a document in the bucket's settings. Remove the document of an earlier
             // import, because it would make the new import look finished.

@@ -144,6 +144,8 @@ pub struct Source {
     endpoint: String,
     /// Empty for requests about the whole store.
     bucket: String,
+    /// Empty, or a prefix with a final slash. Only the keys below it are seen, and without it.
+    folder: String,
     signer: Signer,
     /// The cached `Traits` of the bucket, with the time when they were requested.
     traits: Mutex<Option<(Traits, Instant)>>,
@@ -161,10 +163,13 @@ impl Source {
             SourceError::Invalid(format!("{}: its certificate can't be verified; {advice}", link.endpoint))
         })?;
         let credentials = Credentials { access_key: link.access_key.clone(), secret_key: SecretKey::new(secret_key) };
+        let place = format!("{}/", link.bucket.trim_end_matches('/'));
+        let (bucket, folder) = place.split_once('/').unwrap_or_default();
         Ok(Self {
             http: HttpClient::new(client_config(roots), None),
             endpoint: link.endpoint.trim_end_matches('/').to_owned(),
-            bucket: link.bucket.clone(),
+            bucket: bucket.to_owned(),
+            folder: folder.to_owned(),
             signer: Signer::new(credentials, Scope::new(link.region.clone(), "s3"), Arc::new(SystemClock::new())),
             traits: Mutex::new(None),
             literal: Mutex::default(),
@@ -193,7 +198,7 @@ impl Source {
         (claim, body): (PayloadClaim, RequestBody),
         wait: Duration,
     ) -> Result<Response<Incoming>, SourceError> {
-        let path = key.path();
+        let path = key.path(&self.folder);
         let query = if query.is_empty() { String::new() } else { format!("?{query}") };
         let mut request =
             Request::builder().method(method).uri(format!("{}/{}{path}{query}", self.endpoint, self.bucket));
@@ -216,6 +221,16 @@ impl Source {
         let error = Element::parse(&text).unwrap_or_default();
         let (code, message) = (error.text_of("Code").to_owned(), error.text_of("Message").to_owned());
         Err(SourceError::Refused { status, code, message })
+    }
+
+    /// A key or a prefix, for the query of a listing.
+    fn sent_key(&self, key: &str) -> String {
+        encode(&format!("{}{key}", self.folder), true)
+    }
+
+    fn listed_key(&self, text: &str, is_encoded: bool) -> Result<String, SourceError> {
+        let key = decoded(text, is_encoded)?.strip_prefix(&self.folder).map(str::to_owned);
+        key.ok_or_else(|| SourceError::Invalid(format!("the source lists {text:?}, which is outside {}", self.folder)))
     }
 
     async fn document(&self, key: Address<'_>, query: &str) -> Result<Element, SourceError> {
@@ -360,9 +375,9 @@ impl Source {
         }
         let mut marker = self.marker(after).await?.map(|after| (after, String::new()));
         loop {
-            let mut query = format!("encoding-type=url&max-keys={limit}&prefix={}&versions", encode(prefix, true));
+            let mut query = format!("encoding-type=url&max-keys={limit}&prefix={}&versions", self.sent_key(prefix));
             if let Some((key, version)) = &marker {
-                query.push_str(&format!("&key-marker={}", encode(key, true)));
+                query.push_str(&format!("&key-marker={}", self.sent_key(key)));
                 if !version.is_empty() {
                     query.push_str(&format!("&version-id-marker={}", encode(version, true)));
                 }
@@ -371,7 +386,10 @@ impl Source {
             let is_encoded = document.text_of("EncodingType") == "url";
             let entries = document.children.iter().filter(|entry| ["Version", "DeleteMarker"].contains(&&*entry.name));
             for entry in entries {
-                let key = decoded(entry.exact_text_of("Key"), is_encoded)?;
+                let key = self.listed_key(entry.exact_text_of("Key"), is_encoded)?;
+                if key.is_empty() {
+                    continue; // the folder itself
+                }
                 let version = version_of(entry)?;
                 match keys.last_mut().filter(|(last, _)| *last == key) {
                     Some((_, versions)) if versions.len() == VERSIONS_OF_KEY_MAX => {
@@ -392,7 +410,7 @@ impl Source {
                 let next = keys.last().map(|(key, _)| key.clone());
                 return Ok(SourcePage { keys, next });
             }
-            let next = decoded(document.exact_text_of("NextKeyMarker"), is_encoded)?;
+            let next = self.listed_key(document.exact_text_of("NextKeyMarker"), is_encoded)?;
             let next = (next, document.text_of("NextVersionIdMarker").to_owned());
             if next.0.is_empty() || marker.as_ref() == Some(&next) {
                 return Err(does_not_continue());
@@ -410,12 +428,14 @@ impl Source {
         if !self.takes_prefix(prefix).await? {
             return Ok(CurrentPage::default());
         }
-        let mut query = format!("encoding-type=url&list-type=2&max-keys={limit}&prefix={}", encode(prefix, true));
+        // A page must not consist of the folder itself.
+        let limit = if *limit == 1 && !self.folder.is_empty() { 2 } else { *limit };
+        let mut query = format!("encoding-type=url&list-type=2&max-keys={limit}&prefix={}", self.sent_key(prefix));
         if let Some(delimiter) = delimiter {
             query.push_str(&format!("&delimiter={}", encode(delimiter, true)));
         }
         if let Some(after) = self.marker(after.as_deref()).await? {
-            query.push_str(&format!("&start-after={}", encode(&after, true)));
+            query.push_str(&format!("&start-after={}", self.sent_key(&after)));
         }
         if let Some(token) = token {
             query.insert_str(0, &format!("continuation-token={}&", encode(token, true)));
@@ -425,10 +445,10 @@ impl Source {
         let mut page = CurrentPage { truncated: document.text_of("IsTruncated") == "true", ..CurrentPage::default() };
         for entry in document.all("Contents") {
             let version = SourceVersion { id: None, ..version_of(entry)? };
-            page.objects.push((decoded(entry.exact_text_of("Key"), is_encoded)?, version));
+            page.objects.push((self.listed_key(entry.exact_text_of("Key"), is_encoded)?, version));
         }
         for prefix in document.all("CommonPrefixes") {
-            page.common_prefixes.push(decoded(prefix.exact_text_of("Prefix"), is_encoded)?);
+            page.common_prefixes.push(self.listed_key(prefix.exact_text_of("Prefix"), is_encoded)?);
         }
         self.literal.lock().learn(prefix, page.objects.iter().map(|(key, _)| key));
         if page.truncated {
@@ -438,6 +458,7 @@ impl Source {
                 return Err(does_not_continue());
             }
         }
+        page.objects.retain(|(key, _)| !key.is_empty()); // the folder itself
         Ok(page)
     }
 
@@ -624,7 +645,7 @@ mod tests {
         let version = version_of(&entry).unwrap();
         assert_eq!((version.size, version.modified_ms % 1000, version.id.unwrap().len()), (5, 885, 36));
         assert_eq!(version.etag.as_deref(), Some("5d41402abc4b2a76b9719d911017c592"));
-        assert_eq!(decoded(entry.exact_text_of("Key"), true).unwrap(), "m e+tä");
+        assert_eq!(self.listed_key(entry.exact_text_of("Key"), true).unwrap(), "m e+tä");
         let seaweedfs = "<Version><Key>d/x</Key><VersionId>null</VersionId><ETag>&#34;5d&#34;</ETag><Size>5</Size>\
                          <LastModified>2026-12-24T05:28:03Z</LastModified></Version>";
         assert_eq!(version_of(&Element::parse(seaweedfs).unwrap()).unwrap().id, None);

@@ -4,6 +4,8 @@
 //! The lookup does not protect a write against a concurrent deletion of the bucket. Instead, a deletion first blocks
 //! the bucket's writes in every partition, with a write freeze (freeze-bucket-everywhere).
 
+pub(crate) mod backup_keys;
+pub(crate) mod backups;
 mod cache;
 pub(crate) mod classes;
 mod delete;

@@ -11,6 +11,7 @@
 //! verified before they are sent.
 
 mod acks;
+pub mod backup_format;
 mod blobs;
 mod buckets;
 mod checksum;
@@ -20,6 +21,7 @@ mod precondition;
 mod quotas;
 
 pub use acks::{AckTurn, Acks};
+pub use backup_format::{holds, plain_path, restore_backup_headers};
 pub use blobs::capability::{BlobAddress, BlobGrant, COUNT_MAX, TOKEN_LIFETIME_MS};
 pub use blobs::envelope::{BLOB_START_SIZE, blob_expiry};
 pub use blobs::error::BlobError;
@@ -27,9 +29,12 @@ pub use blobs::open::{BlobBody, BlobInfo, OpenBlob};
 pub use blobs::places::{BlobNode, VolumeLocations};
 pub use blobs::put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
 pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
+pub use buckets::backup_keys::{BackupKey, BackupKeyPage};
+pub use buckets::backups::{Backup, BackupRequest, Destination, allowed_destinations, backups};
 pub use buckets::classes::{CLASSES_MAX, TransitionTarget};
 pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
+pub use buckets::import_document::job_runner;
 pub use buckets::limits::UsageReport;
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use buckets::{Buckets, CreateBucketOutcome};

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{DatacenterState, LostBytes, query};
-use meridian_types::{DatacenterId, PartitionId, VolumeId};
+use meridian_types::{DatacenterId, PartitionId, TIERS_LEVEL, VolumeId};
 
 use crate::datacenters::Datacenters;
 use crate::error::ReplicationError;
@@ -23,8 +23,11 @@ impl Datacenters {
         datacenter: DatacenterId,
         lengths: &BTreeMap<VolumeId, u64>,
     ) -> Result<LostBytes, ReplicationError> {
+        if self.local.control.feature_level() >= TIERS_LEVEL {
+            self.layouts.catch_up(Some(datacenter)).await.map_err(|reason| Self::conflict(name, reason))?;
+        }
         let mut lost = self.lost_inheritance(name, Some(datacenter)).await?;
-        lost.add(datacenter, None, lengths.clone());
+        lost.add(datacenter, None, lengths.clone().into_iter().chain(self.tiered_lengths(datacenter)));
         Ok(lost)
     }
 
@@ -48,9 +51,14 @@ impl Datacenters {
             if let Some((silent, reason)) = reasons.into_iter().next() {
                 return Err(Self::conflict(name, format!("{} does not respond: {reason}", self.peers.name_of(silent))));
             }
-            lost.add(owner, None, survivors.volume_lengths());
+            lost.add(owner, None, survivors.volume_lengths().into_iter().chain(self.tiered_lengths(owner)));
         }
         Ok(lost)
+    }
+
+    /// The bytes in a remote remain without any mirror (forget-reads-layouts).
+    fn tiered_lengths(&self, owner: DatacenterId) -> impl Iterator<Item = (VolumeId, u64)> {
+        self.layouts.tiered_of(owner).into_iter().map(|(volume, coding, _)| (volume, coding.length))
     }
 
     pub(crate) async fn forgotten_datacenters(&self) -> Result<Vec<DatacenterId>, ReplicationError> {

@@ -19,14 +19,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_control::{KeptVolume, RebuildStage, kept_by_all};
 use meridian_index::CopyRow;
-use meridian_types::{PartitionId, Planted};
+use meridian_types::{Epoch, PartitionId, Planted};
 use meridian_wire::call;
 use meridian_wire::replication::MirrorsRequest;
 use meridian_workers::Health;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
-use crate::layouts::LayoutExchange;
 use crate::own_logs::kept_volumes;
 use crate::peers::Source;
 
@@ -49,9 +48,17 @@ impl Datacenters {
             self.mirrors_at(&source).await
         }));
         let lists = lists.await.into_iter().collect::<Result<Vec<_>, String>>()?;
-        let kept: Vec<KeptVolume> = kept_by_all(lists.iter().flatten()).into_values().collect();
+        let mut kept = kept_by_all(lists.iter().flatten());
         // With their layouts, the replicas of coded volumes return as stubs. Otherwise they fetch all bytes first.
-        LayoutExchange::new(&self.layouts).round().await?;
+        self.layouts.catch_up(None).await?;
+        // A volume in a remote returns without a mirror too, unless a member has dropped its mirror.
+        for (volume, coding, mirrors) in self.layouts.tiered_of(self.local.own()) {
+            if mirrors.iter().all(|id| !self.peers.sources().contains(*id) || self.peers.is_given_up(*id)) {
+                let (code, generation, length, holders) = (coding.code, coding.generation, coding.length, [].into());
+                kept.entry(volume).or_insert(KeptVolume { volume, code, generation, epoch: Epoch(1), length, holders });
+            }
+        }
+        let kept: Vec<KeptVolume> = kept.into_values().collect();
         self.local.control.adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
         tracing::warn!(volumes = kept.len(), "the volumes of this datacenter are known again");
         self.local.control.advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())

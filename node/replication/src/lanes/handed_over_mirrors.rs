@@ -79,12 +79,17 @@ impl Lanes {
         if self.local.volumes.state(volume).is_none() {
             let code = file.code.ok_or("its replica code is not known")?;
             let (files, header) = (self.files.clone(), VolumeHeader { volume, generation, epoch: file.epoch, code });
-            let created = meridian_env::spawn_blocking(move || files.create_mirror(header)).await;
+            let is_stub = self.layout.wants_stub(volume) && self.layout.remote_of(volume).is_some();
+            let create = move || if is_stub { files.create_stub(header, true) } else { files.create_mirror(header) };
+            let created = meridian_env::spawn_blocking(create).await;
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         }
         // Fetch the deletes before the bytes. A deleted needle may read as zeros, and would otherwise look damaged
         // (deletes-travel-first).
         let taken = take_deletes(&*self.layout, &from.bulk, volume, generation, 0).await?;
+        if self.local.volumes.state(volume).is_some_and(|it| it.space.is_stub && it.committed < file.committed) {
+            self.layout.fill_stub(volume).await?;
+        }
         loop {
             let have = self.local.volumes.state(volume).map_or(0, |state| state.committed);
             if have >= file.committed {

@@ -3,7 +3,8 @@
 //! from an old disk, learns its layouts in the same way.
 //!
 //! Invariant: a layout is released only if each of its datacenters has confirmed it, or one of them has released it
-//! (holder-checks-replacement). For whole files, those that are lost or leaving are not awaited.
+//! (holder-checks-replacement). For whole files and remotes, those that are lost or leaving are not awaited. A remote
+//! layout also waits until every member has its row (members-keep-remote-layouts).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,8 +62,8 @@ pub(crate) struct LayoutExchange {
     /// The last list of each datacenter, with its token.
     lists: BTreeMap<DatacenterId, (u64, List)>,
     requested: Option<Instant>,
-    /// For each volume, the last layout in which this datacenter had no part.
-    foreign: BTreeMap<VolumeId, LayoutId>,
+    /// For each volume, the last layout in which this datacenter had no part, and whether it had a copy then.
+    foreign: BTreeMap<VolumeId, (LayoutId, bool)>,
 }
 
 impl Worker for LayoutExchange {
@@ -86,7 +87,7 @@ impl Worker for LayoutExchange {
         if self.requested.is_none_or(|at| at.elapsed() >= interval) {
             self.requested = Some(Instant::now());
             // A datacenter that does not respond is shown in the status already.
-            self.round().await?;
+            self.round(self.shared.peers.sources().ids()).await?;
         }
         Ok(Next::After(INTERVAL))
     }
@@ -97,11 +98,10 @@ impl LayoutExchange {
         Self { shared: Arc::clone(shared), lists: BTreeMap::new(), requested: None, foreign: BTreeMap::new() }
     }
 
-    /// Returns the datacenters that have not responded, with the reasons.
-    pub(crate) async fn round(&mut self) -> Result<Vec<(DatacenterId, String)>, String> {
+    /// Asks the datacenters `ids`. Returns those that have not responded, with the reasons.
+    pub(crate) async fn round(&mut self, ids: Vec<DatacenterId>) -> Result<Vec<(DatacenterId, String)>, String> {
         let (shared, mut silent) = (Arc::clone(&self.shared), Vec::new());
         let (control, before) = (&shared.local.control, shared.local.control.all_layouts());
-        let ids = shared.peers.sources().ids();
         let requests = ids.iter().map(async |id| {
             let known = self.lists.get(id).map_or(0, |(token, _)| *token);
             shared.request::<(u64, Option<List>)>(*id, &Request::List { known }, DEADLINE).await
@@ -113,8 +113,8 @@ impl LayoutExchange {
             }
         }
         self.lists.retain(|id, _| ids.contains(id) && silent.iter().all(|(other, _)| other != id));
-        self.adopt().await?;
-        let mut changes = Vec::new();
+        silent.extend(self.adopt().await?);
+        let (mut changes, staying) = (Vec::new(), shared.staying());
         for (volume, record) in control.all_layouts().into_iter().filter(|(_, record)| !record.is_dropped) {
             let entry = |id: &DatacenterId| self.lists.get(id).and_then(|(_, list)| list.get(&volume));
             let owner = volume.datacenter();
@@ -130,17 +130,33 @@ impl LayoutExchange {
             if entry(&owner).is_some_and(|it| it.is_dropped) && !has_mirror {
                 changes.push((volume, LayoutChange::Drop));
             }
+            // Without a copy, this datacenter takes no part in a recall, and only learns of its end.
+            let has_only_row = record.tiered().next().is_some() && !shared.local.has_copy(volume);
+            let is_recalled = |it: &Entry| {
+                it.is_released
+                    && !it.is_dropped
+                    && it.id > record.newest_id()
+                    && self.foreign.get(&volume) == Some(&(it.id, false))
+            };
+            if has_only_row && ids.iter().filter_map(entry).any(is_recalled) {
+                changes.push((volume, LayoutChange::Recalled { seen: record.newest_id() }));
+            }
             let unreleased = record.newest().filter(|it| it.layout.id.is_shared() && it.layout.id != record.released);
             let Some(newest) = unreleased else { continue };
             let Layout { id, datacenters, coding, .. } = &newest.layout;
             let has = |other, what: fn(&Entry) -> bool| {
                 entry(other).is_some_and(|it| it.id == *id && !it.is_dropped && what(it))
             };
-            let is_excused =
-                |other: DatacenterId| other == shared.local.own() || (coding.is_none() && shared.is_departing(other));
+            let is_remote = newest.layout.remote().is_some();
+            let is_excused = |other: DatacenterId| {
+                other == shared.local.own() || ((coding.is_none() || is_remote) && shared.is_departing(other))
+            };
             let is_confirmed = datacenters.iter().all(|other| is_excused(*other) || has(other, |it| it.is_confirmed));
+            let is_confirmed = is_confirmed && (!is_remote || staying.iter().all(|other| has(other, |_| true)));
             let is_released = ids.iter().any(|other| has(other, |it| it.is_released));
-            if (newest.is_confirmed && (is_confirmed || is_released)) || (is_released && coding.is_some()) {
+            if ((newest.is_confirmed || has_only_row) && (is_confirmed || is_released))
+                || (is_released && coding.is_some())
+            {
                 changes.push((volume, LayoutChange::Release { id: *id }));
             }
         }
@@ -148,54 +164,70 @@ impl LayoutExchange {
         Ok(silent)
     }
 
-    /// Adopts the layouts that are later than those here.
-    async fn adopt(&mut self) -> Result<(), String> {
+    /// Adopts the layouts that are later than those here. Returns the datacenters from which one could not be taken.
+    async fn adopt(&mut self) -> Result<Vec<(DatacenterId, String)>, String> {
         let shared = &Arc::clone(&self.shared);
         let control = &shared.local.control;
         let mut later = BTreeMap::<VolumeId, (LayoutId, DatacenterId)>::new();
         for (source, (_, list)) in &self.lists {
             for (volume, entry) in list.iter().filter(|(_, entry)| !entry.is_dropped && entry.id.shared > 0) {
                 let is_later = control.layouts(*volume).is_none_or(|it| !it.is_dropped && it.newest_id() < entry.id);
-                let is_later = is_later && self.foreign.get(volume) != Some(&entry.id);
-                if is_later && self.concerns(*volume) && later.get(volume).is_none_or(|(id, _)| *id < entry.id) {
+                let is_foreign = self.foreign.get(volume) == Some(&(entry.id, shared.local.has_copy(*volume)));
+                let is_later = is_later && !is_foreign;
+                // Only the layout itself shows whether it is remote, and thus concerns every member.
+                if is_later
+                    && (entry.id.random != 0 || self.concerns(*volume))
+                    && later.get(volume).is_none_or(|(id, _)| *id < entry.id)
+                {
                     later.insert(*volume, (entry.id, *source));
                 }
             }
         }
-        let later: Vec<_> = later.into_iter().collect();
+        let (later, mut failed) = (later.into_iter().collect::<Vec<_>>(), Vec::new());
         for part in later.chunks(ADOPTED_AT_ONCE_MAX) {
             let fetch = async |(volume, (id, source)): &(VolumeId, (LayoutId, DatacenterId))| {
-                let layout =
-                    shared.request::<Option<Layout>>(*source, &Request::Get(*volume, *id), DEADLINE).await.ok()?;
+                let layout = shared.request::<Option<Layout>>(*source, &Request::Get(*volume, *id), DEADLINE).await?;
+                let has_copy = shared.local.has_copy(*volume);
                 // The source may have coded its own copy since, and then no longer keeps the layout of whole files.
                 let files = || Layout {
                     volume: *volume,
                     id: *id,
-                    datacenters: vec![shared.local.own(), *source],
+                    datacenters: [*source].into_iter().chain(has_copy.then_some(shared.local.own())).collect(),
                     coding: None,
                 };
-                layout.or_else(|| (id.random == 0).then(files))
+                let mut layout = layout.or_else(|| (id.random == 0).then(files)).ok_or("a layout has just changed")?;
+                if let Some(place) = layout.coding.as_mut().and_then(|coding| coding.remote.as_mut()) {
+                    // Its version of the cluster key may be about to be retired.
+                    place.sealed_key = shared.layouts.resealed((*volume, *id), place)?;
+                }
+                Ok::<_, String>(layout)
             };
             let mut changes = Vec::new();
-            for layout in join_all(part.iter().map(fetch)).await.into_iter().flatten() {
-                if !layout.datacenters.contains(&shared.local.own()) {
-                    self.foreign.insert(layout.volume, layout.id);
-                } else if let Some(nodes) = shared.place(&layout) {
+            for ((volume, (_, source)), layout) in part.iter().zip(join_all(part.iter().map(fetch)).await) {
+                let Ok(layout) = layout.map_err(|reason| failed.push((*source, reason))) else { continue };
+                let is_tiered = control.layouts(*volume).is_some_and(|record| record.tiered().next().is_some());
+                let has_part = match &layout.coding {
+                    Some(coding) if coding.remote.is_some() => true,
+                    // A mirror may have been added since the upload.
+                    None if is_tiered => shared.local.has_copy(*volume),
+                    _ => layout.datacenters.contains(&shared.local.own()),
+                };
+                if !has_part {
+                    self.foreign.insert(*volume, (layout.id, shared.local.has_copy(*volume)));
+                } else if (layout.remote().is_some() || self.concerns(*volume))
+                    && let Some(nodes) = shared.place(&layout)
+                {
                     changes.push((layout.volume, LayoutChange::Adopt { layout, nodes }));
                 }
             }
             control.change_layouts(changes).await.map_err(|error| error.to_string())?;
         }
-        Ok(())
+        Ok(failed)
     }
 
     /// Whether this datacenter has or had a copy of the volume. While it is rebuilt, it does not know yet.
     fn concerns(&self, volume: VolumeId) -> bool {
         let local = &self.shared.local;
-        let has_copy = local.control.mirror_node(volume).is_some() || local.volumes.role(volume).is_some();
-        has_copy
-            || volume.datacenter() == local.own()
-            || local.control.layouts(volume).is_some()
-            || local.rebuild().is_some()
+        local.has_copy(volume) || local.control.layouts(volume).is_some() || local.rebuild().is_some()
     }
 }

@@ -228,7 +228,10 @@ impl Nodes {
                     let (node, is_stored) =
                         (place.and_then(|it| nodes.get(&it.node)), place.is_none_or(|it| it.is_complete));
                     CopyListing {
-                        datacenter: self.peers.name_of(segment.datacenter),
+                        datacenter: match &coding.remote {
+                            Some(remote) => format!("remote {}", remote.name),
+                            None => self.peers.name_of(segment.datacenter),
+                        },
                         rack: node.map(|node| node.info.rack.clone()),
                         node: node.map(|node| node.info.name.to_string()),
                         role: format!("{kind} {index}"),
@@ -266,6 +269,7 @@ fn by_volume(reply: MirrorsReply) -> BTreeMap<VolumeId, MirrorCopy> {
 
 fn layout_name(record: &meridian_types::LayoutRecord) -> String {
     let name = |layout: &meridian_types::Layout| match &layout.coding {
+        _ if let Some(remote) = layout.remote() => format!("remote {}", remote.name),
         Some(coding) if layout.id.is_shared() => format!("{} across", coding.ratio),
         Some(coding) => coding.ratio.to_string(),
         None => "files".to_owned(),

@@ -56,7 +56,8 @@ impl Peers {
             // Segments may outlive their stub.
             let records = self.local.control.all_layouts().into_values();
             let coded = records.filter(|it| it.is_released_to_segments() && it.volume.datacenter() != self.local.own());
-            let volumes = mirrors.map(|state| state.header.volume).chain(coded.map(|record| record.volume));
+            let coded = coded.map(|record| record.volume).filter(|volume| self.local.has_copy(*volume));
+            let volumes = mirrors.map(|state| state.header.volume).chain(coded);
             volumes.collect::<BTreeSet<_>>().into_iter().map(|volume| (volume, self.local.node())).collect()
         } else {
             self.local.control.mirrors().into_iter().collect()

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_control::{NodeState, VolumeRecord, VolumeState};
-use meridian_topology::FileCensus;
-use meridian_types::{Coding, DatacenterId, Layout, NodeId, Planted, SegmentPlace, Timestamp, VolumeId};
+use meridian_topology::{FileCensus, REMOTE_NODE};
+use meridian_types::{Coding, DatacenterId, Layout, NodeId, PlacedLayout, Planted, SegmentPlace, Timestamp, VolumeId};
 use meridian_volume::{SegmentName, VolumeStatus};
 use meridian_wire::replication::{SegmentFile, VolumeFile};
 
@@ -145,6 +145,16 @@ impl Reporter {
         let key = |file: &VolumeFile| file.segment.map(|it| (file.volume, it.random, it.index, file.node));
         let listed: BTreeSet<_> = files.iter().filter_map(key).collect();
         for record in self.local.control.all_layouts().values() {
+            for (PlacedLayout { layout, .. }, coding, _) in
+                record.tiered().filter(|_| self.local.has_copy(record.volume))
+            {
+                let is_intact = |index| {
+                    record.objects.damage_of(layout.id, index).is_none()
+                        || Planted::LostRemoteSegmentCounted.is_enabled()
+                };
+                let all = 0..coding.segments.len() as u8;
+                files.extend(all.map(|index| listed_segment((layout, coding), index, REMOTE_NODE, is_intact(index))));
+            }
             for (placed, coding) in record.coded() {
                 for SegmentPlace { index, node, is_complete, .. } in placed.places.iter().copied() {
                     let is_slow = || self.peers.siblings().get(node).is_some_and(|sibling| !sibling.is_failing());

@@ -247,7 +247,12 @@ impl Remote {
                 Ok(bytes) => tracing::warn!(?fid, got = bytes.len(), limit, "a proxied read has the wrong length"),
                 Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
                 Err(error) => {
-                    if let Holder::Here(sibling) = &holder {
+                    // The failure of a tier says nothing about the node.
+                    let is_tiered =
+                        self.local.control.layouts(fid.volume).is_some_and(|it| it.released_remote().is_some());
+                    if let Holder::Here(sibling) = &holder
+                        && !is_tiered
+                    {
                         sibling.failed();
                     }
                     unreachable.push((holder.name(), error.to_string()));

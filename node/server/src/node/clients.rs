@@ -40,6 +40,7 @@ pub(super) fn serve(
     let serving = &workers.serving;
     let objects = objects(&config, storage, consensus, replication)?;
     consensus.secrets.attach(SealedSearch::new(objects.clone(), serving.clone()));
+    consensus.replicas.layouts().attach_remotes(objects.buckets().remotes(), consensus.secrets.keeper().cluster_keys());
     let imports = Imports::new(&objects);
     imports.start_worker(serving);
     let lifecycle = Arc::new(LifecycleCounts::default());
@@ -50,6 +51,7 @@ pub(super) fn serve(
     serving.run("reload the files of client ports", |health| ports.clone().follow(health));
     let events = events(&config, consensus)?;
     events.start_worker(serving);
+    meridian_backup::start(&objects, serving);
     if let Some(target) = config.exposure.audit.clone() {
         let (datacenter, node) = (config.datacenter.name.to_string(), config.member.name.to_string());
         let audit = Audit::open(AuditConfig { directory: config.data.join("audit"), target, datacenter, node })?;

@@ -68,6 +68,7 @@ impl Worker for Joining {
             return Ok(Next::Done);
         }
         if replication.full_copy.has_copied_all() {
+            replication.layouts.catch_up(None).await?;
             replication.datacenters.set_datacenter_state(own.as_str(), DatacenterState::Member).await?;
             tracing::info!(datacenter = %own, "this datacenter has joined the cluster");
         }

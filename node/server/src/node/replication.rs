@@ -104,6 +104,7 @@ pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
         comparison: CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD },
         smart_reports: config.smart_reports.clone(),
         coded_bytes_min: config.limits.coded_kib_min.saturating_mul(1024),
+        remote_delete_ms: config.timing.remote_delete_ms,
     }
 }
 

@@ -280,6 +280,7 @@ impl NodeView for View {
         }
         self.figures.show_counters();
         events::show(&self.events, wall, metrics);
+        figures::backups::show(metrics, &self.meta, self.config.datacenter.id, wall);
         let (directories, free): (Vec<_>, Vec<u64>) = self.storage.volumes.active_directories().into_iter().unzip();
         let sizes = directories.iter().filter_map(|directory| meridian_env::size_bytes(directory).ok());
         metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free.iter().sum::<u64>() as f64);

@@ -73,7 +73,10 @@ impl Settings {
             };
             let (text, change) = adapted(setting.name, text, traits.is_minio, traits.is_tree_ordered);
             settings.changes.extend(change.map(|change| format!("{bucket}: {change}")));
-            if !text.is_empty() && text.contains(setting.used) {
+            // These name the other bucket or its keys.
+            if bucket.contains('=') && !text.is_empty() && ["policy", "lifecycle"].contains(&setting.name) {
+                settings.left_out.push(format!("{bucket}: its {}, because the names differ here", setting.name));
+            } else if !text.is_empty() && text.contains(setting.used) {
                 settings.documents.push((setting, text));
             }
         }

@@ -69,8 +69,9 @@ impl Store {
         Ok(Self { link, secret_key: args.secret_key.clone(), ca_pem })
     }
 
-    /// Returns a client for one bucket, or for the whole store if `name` is empty.
+    /// Returns a client for one bucket, or for the whole store if `name` is empty. `name` is as in `--bucket`.
     pub fn bucket(&self, name: &str) -> Result<Arc<Source>> {
+        let name = name.split_once('=').map_or(name, |(_, there)| there);
         let link = ImportLink { bucket: name.to_owned(), ..self.link.clone() };
         Ok(Arc::new(Source::new(&link, &self.secret_key)?))
     }

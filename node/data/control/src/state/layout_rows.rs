@@ -9,10 +9,12 @@
 //!   live needles in it (verify-before-release, holder-checks-replacement).
 //! - The repair of a segment cancels a conversion, and no conversion to segments begins during one
 //!   (one-step-per-volume).
+//! - A remote layout that leaves a record stays listed until its objects are deleted (remote-deletes-wait).
 
 use meridian_index::kv::Overlay;
 use meridian_types::{
-    DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, PlacedLayout, Planted, SegmentPlace, Timestamp, VolumeId,
+    DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, PlacedLayout, Planted, RemoteDamage, RemoteObjects,
+    RetiredLayout, SegmentPlace, Timestamp, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +90,34 @@ pub enum LayoutChange {
         seen: Option<NodeId>,
         former: Option<NodeId>,
     },
+    /// Gives up all layouts in a datacenter that has no copy, because the volume has left the remote after `seen`.
+    /// This change and the following ones need feature level 8.
+    Recalled {
+        seen: LayoutId,
+    },
+    Reseal {
+        id: LayoutId,
+        sealed_key: Vec<u8>,
+    },
+    /// Where a remote segment can't be read, or that it is intact again.
+    Damaged {
+        id: LayoutId,
+        index: u8,
+        position: Option<u64>,
+    },
+    /// Since when no datacenter has a retired layout, or that one has it again.
+    Unused {
+        id: LayoutId,
+        since: Option<Timestamp>,
+    },
+    /// A retired layout has no objects.
+    Deleted {
+        id: LayoutId,
+    },
+    /// See `RemoteObjects::confirmed`.
+    ConfirmDeletes {
+        through: Timestamp,
+    },
 }
 
 /// The number of devices of a node that get new files.
@@ -107,10 +137,14 @@ pub(crate) fn change_layouts(
         return Err(Refusal::TooManyMirrors.into());
     }
     for (volume, change) in changes {
-        let known = read_layouts(view, volume)?;
-        let mut record = known.clone().unwrap_or_else(|| LayoutRecord::new(volume));
+        let known = read_layouts(view, volume)?.unwrap_or_else(|| LayoutRecord::new(volume));
+        let mut record = known.clone();
         let is_dropped = read_volume(view, volume).is_ok_and(|it| it.state == VolumeState::Dropped);
-        if is_dropped || record.is_dropped {
+        let is_of_retired = matches!(
+            change,
+            LayoutChange::Unused { .. } | LayoutChange::Deleted { .. } | LayoutChange::ConfirmDeletes { .. }
+        );
+        if (is_dropped || record.is_dropped) && !is_of_retired {
             continue;
         }
         if let LayoutChange::RemoveReplica { replicas, node, primary } = &change {
@@ -130,11 +164,31 @@ pub(crate) fn change_layouts(
                 release(&mut record, id);
             }
         }
-        if record != known.unwrap_or_else(|| LayoutRecord::new(volume)) {
-            put(view, Row::Layouts(record));
+        if record != known {
+            put(view, row(&known, record));
         }
     }
     Ok(committed(view, state))
+}
+
+/// The row for `record`. The remote layouts that it has lost since `before` are retired. Only the datacenter that
+/// writes a pending layout retires it.
+fn row(before: &LayoutRecord, mut record: LayoutRecord) -> Row {
+    let mut objects = std::mem::take(&mut record.objects);
+    let written = before.layouts.iter().chain(before.pending.iter().filter(|_| before.converter.is_some()));
+    for PlacedLayout { layout, .. } in written {
+        objects.retired.extend(layout.coding.as_ref().zip(layout.remote()).map(|(coding, place)| RetiredLayout {
+            id: layout.id,
+            remote: place.name.clone(),
+            segments: coding.segments.len() as u8,
+            bytes: coding.stored_bytes(),
+            built: coding.built,
+            unused_since: None,
+        }));
+    }
+    objects.retired.retain(|retired| record.layout(retired.id).is_none());
+    objects.damage.retain(|damage| record.layout(damage.id).is_some());
+    if objects == RemoteObjects::default() { Row::Layouts(record) } else { Row::TieredLayouts(record, objects) }
 }
 
 /// Whether the newest layout should be confirmed now. `holders` are the nodes of the replicas or of the mirror.
@@ -195,6 +249,26 @@ fn apply(record: &mut LayoutRecord, own: DatacenterId, change: LayoutChange) {
                 place.former = former.filter(|node| *node != place.node);
             }
         }
+        LayoutChange::Recalled { seen } => {
+            if record.newest_id() == seen {
+                release(record, LayoutId { shared: seen.shared + 1, ..LayoutId::default() });
+            }
+        }
+        LayoutChange::Reseal { id, sealed_key } => {
+            let found = record.layouts.iter_mut().chain(&mut record.pending).find(|it| it.layout.id == id);
+            if let Some(place) = found.and_then(|it| it.layout.coding.as_mut()?.remote.as_mut()) {
+                place.sealed_key = sealed_key;
+            }
+        }
+        LayoutChange::Damaged { id, index, position } => {
+            record.objects.damage.retain(|it| (it.id, it.index) != (id, index));
+            record.objects.damage.extend(position.map(|position| RemoteDamage { id, index, position }));
+        }
+        LayoutChange::Unused { id, since } => {
+            record.objects.retired.iter_mut().filter(|it| it.id == id).for_each(|it| it.unused_since = since);
+        }
+        LayoutChange::Deleted { id } => record.objects.retired.retain(|it| it.id != id),
+        LayoutChange::ConfirmDeletes { through } => record.objects.confirmed = record.objects.confirmed.max(through),
         LayoutChange::Drop => *record = dropped(record),
         LayoutChange::Cancel { .. } | LayoutChange::Confirm | LayoutChange::RemoveReplica { .. } => {}
     }
@@ -215,10 +289,12 @@ fn placed(record: &LayoutRecord, own: DatacenterId, layout: Layout, nodes: Vec<N
     })
 }
 
-fn finish(record: &mut LayoutRecord, layout: Layout) {
+fn finish(record: &mut LayoutRecord, mut layout: Layout) {
     let is_later = layout.id > record.newest_id() && layout.is_well_formed();
     if let Some(pending) = record.pending.take_if(|pending| pending.layout.id == layout.id && is_later) {
         record.converter = None;
+        // The key may have been resealed during the upload.
+        layout.coding.iter_mut().for_each(|coding| coding.remote = pending.layout.remote().cloned());
         // Each node has read its segment back.
         let places = pending.places.iter().map(|place| SegmentPlace { is_complete: true, ..*place }).collect();
         record.layouts.push(PlacedLayout { layout, places, ..pending });
@@ -243,19 +319,25 @@ fn place_mut(record: &mut LayoutRecord, id: LayoutId, index: u8) -> Option<&mut 
 }
 
 fn dropped(record: &LayoutRecord) -> LayoutRecord {
-    LayoutRecord { released: record.newest_id(), is_dropped: true, ..LayoutRecord::new(record.volume) }
+    LayoutRecord {
+        released: record.newest_id(),
+        is_dropped: true,
+        objects: record.objects.clone(),
+        ..LayoutRecord::new(record.volume)
+    }
 }
 
 fn read_layouts(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<LayoutRecord>, Failure> {
     Ok(match Row::read(view, &layouts_key(volume))? {
         Some(Row::Layouts(record)) => Some(record),
+        Some(Row::TieredLayouts(record, objects)) => Some(LayoutRecord { objects, ..record }),
         _ => None,
     })
 }
 
 /// Gives up all segments of a volume that has no live needle.
 pub(crate) fn drop_layouts(view: &mut Overlay<'_>, volume: VolumeId) -> Result<(), Failure> {
-    read_layouts(view, volume)?.into_iter().for_each(|record| put(view, Row::Layouts(dropped(&record))));
+    read_layouts(view, volume)?.into_iter().for_each(|record| put(view, row(&record, dropped(&record))));
     Ok(())
 }
 

@@ -182,6 +182,7 @@ impl Registry {
             }
             Row::Rebuild(record) => self.rebuild = Some(record),
             Row::Layouts(record) => _ = self.layouts.insert(record.volume, Arc::new(record)),
+            Row::TieredLayouts(record, objects) => self.take(Row::Layouts(LayoutRecord { objects, ..record })),
             Row::Disks(disks) => _ = self.disks.insert(disks.node, disks.count),
             Row::Compaction(at) => self.compaction = at,
             Row::Applied(_) => {} // only the state machine reads these rows

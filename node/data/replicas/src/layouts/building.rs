@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
-use meridian_types::{Cookie, Fid, Layout, LayoutId, PlacedLayout, Planted, Ratio, VolumeId};
+use meridian_types::{Cookie, Fid, Layout, LayoutId, PlacedLayout, Planted, Ratio, Segment, VolumeId};
 use meridian_volume::{Division, IndexedNeedle, NeedleList, SegmentEncoder, SegmentName, VolumeError};
 use tokio::time::Instant;
 
@@ -24,10 +24,58 @@ const SAMPLE_SIZE: u64 = 64 << 10;
 const UNPAUSED_SIZE_MAX: u64 = 64 << 20;
 
 /// Is called with the bytes that are done.
-type Progress<'a> = &'a (dyn Fn(u64) + Sync);
+pub(super) type Progress<'a> = &'a (dyn Fn(u64) + Sync);
 
-fn text(error: impl ToString) -> String {
+pub(super) fn text(error: impl ToString) -> String {
     error.to_string()
+}
+
+/// Feeds the encoder of a pending layout.
+pub(super) struct Stripes<'a> {
+    layouts: &'a Layouts,
+    volume: VolumeId,
+    /// Absent while it computes, and after a failure.
+    encoder: Option<SegmentEncoder>,
+    began: Instant,
+    /// The bytes of needles that were read.
+    pub(super) done: u64,
+}
+
+impl<'a> Stripes<'a> {
+    pub(super) fn new(layouts: &'a Layouts, pending: &PlacedLayout, division: Division) -> Self {
+        let Layout { volume, id, .. } = pending.layout;
+        let encoder = Some(SegmentEncoder::new((volume, id), coding_of(pending), division));
+        Self { layouts, volume, encoder, began: Instant::now(), done: 0 }
+    }
+
+    /// See `SegmentEncoder::stripe`. The list is empty if the stripe is not full after `UNPAUSED_SIZE_MAX` bytes.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, String> {
+        let (layouts, volume, mut encoder) = (self.layouts, self.volume, self.encoder.take().ok_or("it has failed")?);
+        layouts.pace.pause(self.began).await;
+        self.began = Instant::now();
+        let limit = self.done + UNPAUSED_SIZE_MAX;
+        while let Some((index, needles)) = encoder.wanted() {
+            for (needle, bytes) in needles.iter().zip(layouts.source_bytes(volume, &needles).await?) {
+                self.done += bytes.len() as u64;
+                if !encoder.push(index, needle, &bytes) {
+                    layouts.check_deleted(volume, needle).await?;
+                    encoder.skip(index);
+                }
+            }
+            if self.done > limit {
+                self.encoder = Some(encoder);
+                return Ok(Some(Vec::new()));
+            }
+        }
+        let stripe;
+        (stripe, self.encoder) =
+            meridian_env::spawn_blocking(move || (encoder.stripe(), Some(encoder))).await.map_err(text)?;
+        Ok(stripe)
+    }
+
+    pub(super) fn finish(self) -> Vec<Segment> {
+        self.encoder.expect("no stripe has failed").finish()
+    }
 }
 
 impl Layouts {
@@ -51,40 +99,24 @@ impl Layouts {
         division: Division,
         progress: Progress<'_>,
     ) -> Result<Layout, String> {
-        let (Layout { volume, id, .. }, coding) = (&pending.layout, coding_of(pending));
+        let coding = coding_of(pending);
+        if coding.remote.is_some() {
+            return self.upload(pending, division, progress).boxed().await;
+        }
         let call = |index: u8, call, data| async move {
             self.call(pending, index, call, data).await.map_err(|refusal| format!("segment {index}: {refusal}"))
         };
         let all = || 0..coding.segments.len() as u8;
         try_join_all(all().map(|index| call(index, SegmentCall::Begin, Bytes::new()))).await?;
-        let (mut encoder, mut position, mut done) = (SegmentEncoder::new((*volume, *id), coding, division), 0, 0);
-        loop {
-            let (mut began, mut paused_at) = (Instant::now(), done);
-            while let Some((index, needles)) = encoder.wanted() {
-                if done - paused_at > UNPAUSED_SIZE_MAX {
-                    progress(done);
-                    self.pace.pause(began).await;
-                    (began, paused_at) = (Instant::now(), done);
-                }
-                for (needle, bytes) in needles.iter().zip(self.source_bytes(*volume, &needles).await?) {
-                    done += bytes.len() as u64;
-                    if !encoder.push(index, needle, &bytes) {
-                        self.check_deleted(*volume, needle).await?;
-                        encoder.skip(index);
-                    }
-                }
-            }
-            let stripe;
-            (stripe, encoder) =
-                meridian_env::spawn_blocking(move || (encoder.stripe(), encoder)).await.map_err(text)?;
-            let Some(pieces) = stripe else { break };
+        let (mut stripes, mut position) = (Stripes::new(self, pending, division), 0);
+        while let Some(pieces) = stripes.next().await? {
+            let size = if pieces.is_empty() { 0 } else { PIECE_SIZE_MAX };
             let pieces = all().zip(pieces).filter(|(_, piece)| !piece.is_empty());
             try_join_all(pieces.map(|(index, piece)| call(index, SegmentCall::Write { position }, piece))).await?;
-            position += PIECE_SIZE_MAX;
-            progress(done);
-            self.pace.pause(began).await;
+            position += size;
+            progress(stripes.done);
         }
-        let (mut written, segments) = (pending.clone(), encoder.finish());
+        let (mut written, segments) = (pending.clone(), stripes.finish());
         let finish = |(index, segment): (u8, &_)| call(index, SegmentCall::Finish { segment: *segment }, Bytes::new());
         try_join_all(all().zip(&segments).map(finish)).await?;
         written.layout.coding = Some(meridian_types::Coding { segments, ..coding.clone() });
@@ -145,7 +177,8 @@ impl Layouts {
         Ok(())
     }
 
-    /// Writes a segment on this node, from its former file or else from the other segments. Durable on return.
+    /// Writes a segment on this node, from its former file or else from the other segments. Of a remote segment,
+    /// it writes the index. Durable on return.
     ///
     /// # Errors
     /// Why it is not complete, also if it is no longer assigned to this node.
@@ -156,6 +189,10 @@ impl Layouts {
         index: u8,
         progress: Progress<'_>,
     ) -> Result<(), String> {
+        let record = self.record(volume);
+        if let Some(placed) = record.as_ref().and_then(|it| it.layout(id)).filter(|it| it.layout.remote().is_some()) {
+            return self.copy_index(placed, index).boxed().await;
+        }
         let current = || {
             let placed = self.record(volume).and_then(|record| record.layout(id).cloned());
             let is_here = |it: &PlacedLayout| it.place(index).is_some_and(|place| place.node == self.peers.local.node);
@@ -190,6 +227,9 @@ impl Layouts {
             let request = SegmentRequest { volume: *volume, layout: *id, index: 0, call: SegmentCall::HasFile };
             return self.call_any(self.file_nodes(*volume), request, Bytes::new()).await.map(drop).map_err(text);
         };
+        if coding.remote.is_some() {
+            return self.probe_remote(placed).boxed().await;
+        }
         let all = (0..coding.segments.len() as u8).map(|index| self.probe_segment(placed, index));
         join_all(all).await.into_iter().collect()
     }
@@ -209,6 +249,9 @@ impl Layouts {
     /// What differs, or why the indexes can't be read.
     pub async fn check_covered(&self, placed: &PlacedLayout) -> Result<(), String> {
         let list = self.needles_of(placed).await?;
+        if placed.layout.remote().is_some() {
+            self.probe(placed).await?;
+        }
         self.volumes.check_covered(placed.layout.volume, list).await.map_err(text)
     }
 
@@ -247,11 +290,22 @@ impl Layouts {
         let nodes: Vec<_> = self.file_nodes(volume).into_iter().filter(has_bytes).collect();
         let others = self.context.get().map(|context| context.datacenters()).unwrap_or_default();
         let (mut source, mut reasons) = (0, Vec::new());
+        // Downloads cost money, so a recall reads each live needle once, and no other.
+        let record = self.record(volume).filter(|record| record.released_remote().is_some());
+        let recalled = match record.as_ref().and_then(|record| record.layouts.first()) {
+            Some(placed) => self.live_entries(placed).await.map(|needles| (placed, needles)),
+            None => None,
+        };
         while restoration.length() < stub.committed {
             let (began, offset) = (Instant::now(), restoration.length());
             let call = SegmentCall::Stream { generation, offset, size_max };
             let request = SegmentRequest { volume, layout: LayoutId::default(), index: 0, call };
             let bytes = match (source, others.get(usize::saturating_sub(source, 2))) {
+                (0, _) if let Some((placed, needles)) = &recalled => {
+                    let end = stub.committed.min(offset + size_max);
+                    let cut = needles.get(needles.partition_point(|needle| needle.in_volume().end <= end));
+                    self.stream_part(placed, needles, offset..cut.map_or(end, |it| end.min(it.in_volume().start))).await
+                }
                 (0, _) => self.stream_segments(volume, offset, size_max).await.map_err(text),
                 (1, _) => self.call_any(nodes.clone(), request, Bytes::new()).await.map_err(text),
                 (_, Some((other, _))) => self.call_datacenter(*other, request, Bytes::new()).await.map_err(text),

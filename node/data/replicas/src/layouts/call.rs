@@ -56,6 +56,8 @@ pub(super) enum SegmentCall {
     Stream { generation: FileGeneration, offset: u64, size_max: u64 },
     /// Succeeds if a replica or mirror has its bytes, and is complete and intact. Layout and index are not used.
     HasFile,
+    /// The response is this range of the copy of a remote segment's index. From feature level 8 on.
+    Index { start: u64, end: u64 },
 }
 
 impl SegmentCall {
@@ -63,7 +65,9 @@ impl SegmentCall {
         match self {
             Self::Needle { start, end, .. } => end.saturating_sub(start) as usize,
             Self::Head { size_max, .. } => HEAD_SIZE_MAX + size_max as usize,
-            Self::Range { start, end } | Self::Combine { start, end, .. } => end.saturating_sub(start) as usize,
+            Self::Range { start, end } | Self::Index { start, end } | Self::Combine { start, end, .. } => {
+                end.saturating_sub(start) as usize
+            }
             Self::Stream { size_max, .. } => size_max as usize,
             Self::Probe | Self::Begin | Self::Write { .. } | Self::Finish { .. } | Self::HasFile => 0,
         }

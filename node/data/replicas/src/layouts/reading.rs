@@ -48,7 +48,7 @@ pub(super) fn coding_of(placed: &PlacedLayout) -> &Coding {
     placed.layout.coding.as_ref().expect("only a layout with segments is read")
 }
 
-fn name_of(placed: &PlacedLayout, index: u8) -> SegmentName {
+pub(super) fn name_of(placed: &PlacedLayout, index: u8) -> SegmentName {
     SegmentName { volume: placed.layout.volume, layout: placed.layout.id, index }
 }
 
@@ -137,11 +137,13 @@ impl Layouts {
         Ok(self.find(volume, key, Wanted::Head(size_max)).await?.and_then(|(head, bytes)| Some((head?, bytes))))
     }
 
-    /// Tries the newest layout first. After a failure, it checks whether the layouts have changed.
+    /// Tries the newest layout first, and remote ones last. After a failure, it checks whether the layouts have changed.
     async fn find(&self, volume: VolumeId, key: NeedleKey, wanted: Wanted) -> Result<Found, VolumeError> {
         let (mut record, mut reason) = (self.record(volume), "it has none".to_owned());
         for is_last in [false, true] {
-            for (placed, _) in record.iter().flat_map(|record| record.coded().rev()) {
+            let mut layouts: Vec<_> = record.iter().flat_map(|record| record.coded().rev()).collect();
+            layouts.sort_by_key(|(_, coding)| coding.remote.is_some());
+            for (placed, _) in layouts {
                 match self.find_in(placed, key, &wanted).await {
                     Ok(None) if record.as_ref().is_some_and(|it| it.released != placed.layout.id) => {}
                     Ok(found) => return Ok(found),
@@ -163,6 +165,9 @@ impl Layouts {
 
     async fn find_in(&self, placed: &PlacedLayout, key: NeedleKey, wanted: &Wanted) -> Result<Found, String> {
         let index = coding_of(placed).segment_of(key) as u8;
+        if placed.layout.remote().is_some() {
+            return self.decode_needle(placed, index, key, wanted).boxed().await;
+        }
         let direct = async {
             let call = match wanted.clone() {
                 Wanted::Data(cookie, Range { start, end }) => SegmentCall::Needle { key, cookie, start, end },
@@ -216,11 +221,15 @@ impl Layouts {
             Wanted::Data(cookie, range) => (Some(cookie), range),
             Wanted::Head(size_max) => (None, 0..size_max),
         };
-        let reference = self.content(placed, index, needle.reference(), true).await?;
-        let [front, data] =
-            needle.resolved(&reference).parts(&range).map(|part| self.content(placed, index, part, true));
-        let (front, data) = futures::try_join!(front, data)?;
-        let front = IndexedNeedle::with_header(&reference, front);
+        let [front, data] = if coding.remote.is_some() {
+            self.remote_parts((placed, index), &needle, &range, cookie.is_some()).await?
+        } else {
+            let reference = self.content(placed, index, needle.reference(), true).await?;
+            let [front, data] =
+                needle.resolved(&reference).parts(&range).map(|part| self.content(placed, index, part, true));
+            let (front, data) = futures::try_join!(front, data)?;
+            [IndexedNeedle::with_header(&reference, front), data]
+        };
         let (head, bytes) = needle.verify((name.volume, coding.generation), &range, [front, data]).ok_or(damaged)?;
         Ok(cookie.is_none_or(|cookie| cookie == head.cookie).then_some((Some(head), bytes)))
     }
@@ -233,6 +242,9 @@ impl Layouts {
         range: Range<u64>,
         must_decode: bool,
     ) -> Result<Bytes, String> {
+        if placed.layout.remote().is_some() {
+            return self.remote_content(placed, index, range).boxed().await;
+        }
         let piece = |start: u64| async move {
             let piece = start..range.end.min(start + PIECE_SIZE_MAX);
             let direct =
@@ -402,8 +414,17 @@ impl Layouts {
         (list.length == coding_of(placed).length).then_some(list.needles)
     }
 
+    /// Those of `needles_of` that are among the `live_needles`.
+    pub(super) async fn live_entries(&self, placed: &PlacedLayout) -> Option<Vec<IndexedNeedle>> {
+        let (list, live) = (self.needles_of(placed).await.ok()?, self.live_needles(placed).await?);
+        let start = |needle: &IndexedNeedle| needle.in_volume().start;
+        let is_live = |needle: &&IndexedNeedle| live.binary_search_by_key(&start(needle), start).is_ok();
+        Some(list.needles.iter().filter(is_live).copied().collect())
+    }
+
     /// Frees what is no longer used: cached lists, and the drafts of layouts that are not pending. Call it regularly.
     pub fn free_unused(&self) {
+        self.tier.free_unused();
         self.lists.lock().retain(|(.., used)| used.elapsed() < LIST_CACHED_FOR);
         let pending = |name: &SegmentName| self.record(name.volume)?.pending.as_ref().map(|it| it.layout.id);
         let unused: Vec<_> = self.drafts.lock().extract_if(.., |name, _| pending(name) != Some(name.layout)).collect();
@@ -430,7 +451,7 @@ impl Layouts {
     }
 
     /// A range of the volume, with gaps between `needles`.
-    async fn stream_part(
+    pub(super) async fn stream_part(
         &self,
         placed: &PlacedLayout,
         needles: &[IndexedNeedle],
@@ -461,11 +482,7 @@ impl Layouts {
                     Err(reason) => reason,
                 };
                 // The loss of deleted needles must not keep the others from being copied.
-                let live = self.live_needles(placed).await.ok_or(reason)?;
-                let start = |needle: &IndexedNeedle| needle.in_volume().start;
-                let is_live = |needle: &&IndexedNeedle| live.binary_search_by_key(&start(needle), start).is_ok();
-                let needles: Vec<IndexedNeedle> = list.needles.iter().filter(is_live).copied().collect();
-                self.stream_part(placed, &needles, range).await
+                self.stream_part(placed, &self.live_entries(placed).await.ok_or(reason)?, range).await
             };
             match streamed.boxed().await {
                 Ok(bytes) => return Ok(bytes),

@@ -41,7 +41,7 @@ impl Layouts {
         self.peers.local.datacenter
     }
 
-    fn is_up(&self, node: NodeId) -> bool {
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
         !self.peers.is_suspect(node) && self.peers.directory().is_none_or(|directory| directory.is_live(node))
     }
 
@@ -126,7 +126,7 @@ impl Layouts {
     /// The refusal, for `LayoutContext::call`.
     pub async fn serve_datacenter(&self, message: Bytes) -> Result<Bytes, Refusal> {
         let (request @ SegmentRequest { volume, layout, index, call }, data) = decode(&message)?;
-        if let SegmentCall::Stream { .. } | SegmentCall::HasFile = call {
+        if let SegmentCall::Stream { .. } | SegmentCall::HasFile | SegmentCall::Index { .. } = call {
             return self.call_any(self.file_nodes(volume), request, data).await;
         }
         let record = self.record_with(volume, |record| record.layout(layout).is_some()).await?;
@@ -182,7 +182,9 @@ impl Layouts {
                 response.extend_from_slice(&bytes);
                 Ok(response.freeze())
             }
-            SegmentCall::Range { start, end } => volumes.read_segment(name, start..end).await.map_err(failed),
+            SegmentCall::Range { start, end } | SegmentCall::Index { start, end } => {
+                volumes.read_segment(name, start..end).await.map_err(failed)
+            }
             SegmentCall::Combine { .. } => Err(Refusal::Call("only a datacenter combines segments".to_owned())),
             SegmentCall::Probe => {
                 done(volumes.segment(name).is_some_and(|it| !it.is_damaged), "the segment is missing or damaged")

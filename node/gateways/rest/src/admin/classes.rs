@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::State;
+use meridian_maintenance::TierEstimate;
 use meridian_object::{ClassSettings, Compression, STANDARD_CLASS};
 use meridian_replication::VolumeListing;
 use meridian_types::{DatacenterId, LayoutRule, ReplicaCode, Scope};
@@ -28,7 +29,8 @@ pub struct ClassInfo {
     /// `off`, `unencrypted` or `all`.
     #[schema(value_type = String)]
     pub compression: Compression,
-    /// How sealed volumes are stored, by age: `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]`.
+    /// How sealed volumes are stored, by age: `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]` or
+    /// `remote=NAME[,after=AGE]`.
     #[serde(default)]
     pub layouts: Vec<String>,
     /// For each layout, what it costs and survives.
@@ -41,6 +43,9 @@ pub struct ClassInfo {
     pub volumes: u64,
     /// The space that the reported copies of these volumes occupy, by datacenter.
     pub occupied_bytes: BTreeMap<String, u64>,
+    /// In the response to a change of layouts that concerns a remote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub estimate: Option<TierEstimate>,
 }
 
 /// The settings of a class. Absent ones keep their present or default values.
@@ -59,6 +64,9 @@ pub struct ClassRequest {
     /// Replaces all layouts. An empty list, or `none`, means whole files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layouts: Option<Vec<String>>,
+    /// Checks the change and describes its result, without making it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
@@ -85,7 +93,7 @@ async fn change(State(state): State<AdminState>, request: Sent<ClassRequest>) ->
 }
 
 async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<ClassInfo> {
-    let ClassRequest { name, replication, datacenters, disk_type, compression, layouts } = request;
+    let ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run } = request;
     let layouts = layouts.map(|texts| layout_rules::parse_all(&texts)).transpose().map_err(Refusal::bad_request)?;
     let code = replication.map(|text| text.parse::<ReplicaCode>()).transpose().map_err(Refusal::bad_request)?;
     let datacenters = datacenters.map(|names| datacenters_named(state, &names)).transpose()?;
@@ -110,6 +118,10 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
             return Err(Refusal::bad_request(reason));
         }
     }
+    let estimate = match &layouts {
+        Some(rules) => state.maintenance.conversions.listing().await.estimate(&name, rules),
+        None => None,
+    };
     let change = |settings: &mut ClassSettings| {
         settings.code = code.or(settings.code);
         settings.datacenters = datacenters.unwrap_or_else(|| settings.datacenters.clone());
@@ -117,8 +129,8 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
         settings.compression = compression.unwrap_or(settings.compression);
         settings.layouts = layouts.unwrap_or_else(|| settings.layouts.clone());
     };
-    let settings = state.objects.buckets().put_class(&name, is_new, change).await?;
-    Ok(Json(info(state, name, settings, &state.replication.nodes.volumes().await)))
+    let settings = state.objects.buckets().put_class(&name, (is_new, dry_run), change).await?;
+    Ok(Json(ClassInfo { estimate, ..info(state, name, settings, &state.replication.nodes.volumes().await) }))
 }
 
 fn datacenters_named(state: &AdminState, names: &[String]) -> Result<BTreeSet<DatacenterId>, Refusal> {
@@ -156,6 +168,7 @@ fn info(state: &AdminState, name: String, settings: ClassSettings, volumes: &[Vo
         compression: settings.compression,
         volumes: own.len() as u64,
         occupied_bytes,
+        estimate: None,
         name,
     }
 }

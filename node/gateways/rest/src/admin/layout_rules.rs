@@ -1,5 +1,5 @@
-//! The text form of a class's layouts, `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]`, and what each one means for an
-//! operator.
+//! The text form of a class's layouts, `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]` or `remote=NAME[,after=AGE]`,
+//! and what each one means for an operator.
 
 use meridian_topology::{default_ratio, ratio_across};
 use meridian_types::{LayoutRule, Ratio, Scope};
@@ -19,9 +19,14 @@ pub(super) fn parse_all(texts: &[String]) -> Result<Vec<LayoutRule>, String> {
 
 fn parse(text: &str) -> Result<LayoutRule, String> {
     let (mut parts, mut seen) = (text.split(','), Vec::new());
-    let ratio = parts.next().filter(|code| *code != "auto").map(str::parse).transpose();
-    let mut rule =
-        LayoutRule { ratio: ratio.map_err(|error| format!("{error}; or use `auto`"))?, ..LayoutRule::default() };
+    let first = parts.next();
+    let remote = first.and_then(|first| first.strip_prefix("remote=")).map(str::to_owned);
+    let ratio = first.filter(|code| *code != "auto" && remote.is_none()).map(str::parse).transpose();
+    let mut rule = LayoutRule {
+        ratio: ratio.map_err(|error| format!("{error}; or use `auto` or `remote=NAME`"))?,
+        remote,
+        ..LayoutRule::default()
+    };
     for part in parts {
         let wrong = || format!("{part:?} is not after=AGE such as 7d, scope=owner|each|across, or disk-type=TAG");
         let (name, value) = part.split_once('=').filter(|(name, _)| !seen.contains(name)).ok_or_else(wrong)?;
@@ -31,6 +36,7 @@ fn parse(text: &str) -> Result<LayoutRule, String> {
             "after" => {
                 rule.after_ms = UNITS.into_iter().find_map(age).filter(|ms| *ms <= AFTER_MS_MAX).ok_or_else(wrong)?
             }
+            _ if rule.remote.is_some() => return Err(format!("a remote replaces all copies, so it takes no {name}")),
             "scope" => rule.scope = SCOPES.iter().find(|(known, _)| *known == value).ok_or_else(wrong)?.1,
             "disk-type" if !value.is_empty() => rule.disk_type = Some(value.to_owned()),
             _ => return Err(wrong()),
@@ -48,7 +54,8 @@ fn age(after_ms: u64) -> String {
 pub(super) fn text(rule: &LayoutRule) -> String {
     let scope = SCOPES.iter().find(|(_, scope)| *scope == rule.scope && *scope != Scope::Owner);
     let parts = [
-        Some(rule.ratio.map_or_else(|| "auto".to_owned(), |ratio| ratio.to_string())),
+        rule.remote.as_ref().map(|name| format!("remote={name}")),
+        rule.remote.is_none().then(|| rule.ratio.map_or_else(|| "auto".to_owned(), |ratio| ratio.to_string())),
         (rule.after_ms > 0).then(|| format!("after={}", age(rule.after_ms))),
         scope.map(|(name, _)| format!("scope={name}")),
         rule.disk_type.as_ref().map(|tag| format!("disk-type={tag}")),
@@ -59,6 +66,7 @@ pub(super) fn text(rule: &LayoutRule) -> String {
 /// The default ratio depends on the number of `datacenters` of the class, and on the `disks` of each node here.
 pub(super) fn ratio(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> Option<Ratio> {
     rule.ratio.or_else(|| match rule.scope {
+        _ if rule.remote.is_some() => None,
         Scope::Across => ratio_across(datacenters, disks.len()),
         _ => default_ratio(disks, datacenters > 1),
     })
@@ -69,6 +77,12 @@ pub(super) fn ratio(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> O
 pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> String {
     let when =
         if rule.after_ms > 0 { format!("After {}", age(rule.after_ms)) } else { "Once a volume is sealed".to_owned() };
+    if let Some(name) = &rule.remote {
+        return format!(
+            "{when}: one encrypted copy in the remote {name}, and none in any datacenter. Reading a chunk is one \
+             request. While {name} is unreachable, these objects return 503. If it loses them, they are lost."
+        );
+    }
     let Some(ratio) = ratio(rule, datacenters, disks) else {
         return format!("{when}: no erasure code yet, because there are too few nodes or disks.");
     };
@@ -109,12 +123,22 @@ mod tests {
 
     #[test]
     fn rules_survive_a_round_trip_and_wrong_ones_are_refused() {
-        let texts = ["auto", "4+2,after=90m,scope=each", "5+4,after=30d,scope=across,disk-type=hdd"].map(String::from);
-        let rules = parse_all(&[texts[2].clone(), texts[0].clone(), texts[1].clone()]).unwrap();
+        let texts =
+            ["auto", "4+2,after=90m,scope=each", "5+4,after=30d,scope=across,disk-type=hdd", "remote=r,after=90d"]
+                .map(String::from);
+        let rules = parse_all(&[2, 3, 0, 1].map(|at| texts[at].clone())).unwrap();
         assert_eq!(rules.iter().map(text).collect::<Vec<_>>(), texts);
         assert_eq!(parse_all(&["none".to_owned()]), Ok(Vec::new()));
-        let wrong =
-            ["", "4", "4+2,", "4+2,after=7", "auto,scope=all", "auto,after=1d,after=2d", "auto,after=99999999d"];
+        let wrong = [
+            "",
+            "4",
+            "remote=r,scope=each",
+            "4+2,",
+            "4+2,after=7",
+            "auto,scope=all",
+            "auto,after=1d,after=2d",
+            "auto,after=99999999d",
+        ];
         wrong.into_iter().for_each(|text| assert!(parse(text).is_err(), "{text}"));
     }
 

@@ -52,6 +52,7 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .get("volumes/summary", summary, "volumeSummary", "Count the volumes, and list those that miss a copy")
         .get("volumes/layouts", layouts, "volumeLayouts", "Show the erasure codes and conversions of all datacenters")
         .post("volumes/compact", compact, "compactVolumes", "Free the space of all deleted data, in all datacenters")
+        .post("volumes/confirm-deletes", confirm_deletes, "confirmDeletes", "Allow deletes in tiers after `dc forget`")
         .get("repair", repair, "repair", "Show the repair of missing copies")
         .post("repair", pause_repair, "pauseRepair", "Pause repair, or continue it")
         .get("verification", verification, "verification", "Show how far volumes were read again, and what is damaged")
@@ -72,6 +73,11 @@ async fn layouts(State(state): State<AdminState>) -> Json<LayoutListing> {
 
 async fn compact(State(state): State<AdminState>) -> Json<LayoutListing> {
     Json(state.maintenance.conversions.compact().await)
+}
+
+async fn confirm_deletes(State(state): State<AdminState>) -> Reply<LayoutListing> {
+    state.replication.layouts.confirm_deletes().await.map_err(meridian_object::ObjectError::unavailable)?;
+    Ok(Json(state.maintenance.conversions.listing().await))
 }
 
 async fn repair(State(state): State<AdminState>) -> Json<RepairListing> {

@@ -9,12 +9,12 @@ use std::collections::HashSet;
 
 use http::StatusCode;
 use md5::{Digest, Md5};
-use meridian_object::{BucketRow, DefaultEncryption, DocumentKind};
+use meridian_object::{BackupRequest, BucketRow, DefaultEncryption, DocumentKind};
 use s3s::dto;
 use s3s::xml::Deserialize;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::{bucket_row, failed, principal_of};
 use crate::bucket::BucketGateway;
 use crate::bucket::website::checked_website;
 use crate::object::attributes::is_tag_char;
@@ -34,6 +34,8 @@ const TAG_NAME_LENGTH_MAX: usize = 128;
 const TAG_VALUE_LENGTH_MAX: usize = 256;
 /// The maximum number of tags on a bucket, as in S3.
 const BUCKET_TAGS_MAX: usize = 50;
+/// In bytes. It is checked first, so that no backup begins for a document that is then refused.
+const REPLICATION_SIZE_MAX: usize = 16 << 10;
 
 macro_rules! documents {
     ($($method:ident, $input:ident, $output:ident, $kind:ident, |$document:ident, $row:ident| $take:expr;)*) => {
@@ -68,8 +70,6 @@ documents! {
     on_delete_bucket_encryption, DeleteBucketEncryptionInput, DeleteBucketEncryptionOutput, Encryption,
         |input, row| None;
     on_delete_bucket_lifecycle, DeleteBucketLifecycleInput, DeleteBucketLifecycleOutput, Lifecycle, |input, row| None;
-    on_delete_bucket_replication, DeleteBucketReplicationInput, DeleteBucketReplicationOutput, Replication,
-        |input, row| None;
     on_put_bucket_website, PutBucketWebsiteInput, PutBucketWebsiteOutput, Website,
         |input, row| Some(to_text(&checked_website(input.website_configuration)?)?);
     on_delete_bucket_website, DeleteBucketWebsiteInput, DeleteBucketWebsiteOutput, Website, |input, row| None;
@@ -89,14 +89,42 @@ impl BucketGateway {
         let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let replication = checked_replication(&row, input.replication_configuration)?;
         replication.rules.iter().try_for_each(|rule| check_effect(&row, rule))?;
-        if !self.objects.buckets().keeps_copies_elsewhere(&row) {
+        let (own, remote): (Vec<_>, Vec<_>) =
+            replication.rules.iter().partition(|it| names_own_bucket(it, row.name.as_str()));
+        if !own.is_empty() && !self.objects.buckets().keeps_copies_elsewhere(&row) {
             return Err(invalid_request(
                 "The replica code of this bucket keeps no copy in another datacenter. Change it with `meridian bucket \
                  set` first.",
             ));
         }
-        self.set_document(&extensions, &row.name, DocumentKind::Replication, Some(to_text(&replication)?)).await?;
+        let backups = remote.into_iter().filter(|rule| rule.status.as_str() == "Enabled").map(backup_of);
+        let (backups, text) = (backups.collect::<S3Result<_>>()?, to_text(&replication)?);
+        if text.len() > REPLICATION_SIZE_MAX && own.len() < replication.rules.len() {
+            return Err(invalid_request("A replication configuration that names a remote is limited to 16 KiB."));
+        }
+        let is_admin = principal_of(&extensions).is_ok_and(|sender| sender.is_unlimited());
+        self.objects.buckets().set_backup_rules(&row.name, backups, is_admin).await.map_err(
+            |failure| match failure {
+                meridian_object::ObjectError::InvalidArgument { reason, .. } => invalid_request(format!(
+                    "The destination must be this bucket (arn:aws:s3:::{}) or a registered remote: {reason}",
+                    row.name
+                )),
+                failure => failed(&extensions)(failure),
+            },
+        )?;
+        self.set_document(&extensions, &row.name, DocumentKind::Replication, Some(text)).await?;
         Ok(S3Response::new(dto::PutBucketReplicationOutput::default()))
+    }
+
+    pub(crate) async fn on_delete_bucket_replication(
+        &self,
+        request: S3Request<dto::DeleteBucketReplicationInput>,
+    ) -> S3Result<S3Response<dto::DeleteBucketReplicationOutput>> {
+        let S3Request { input, extensions, .. } = request;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        self.objects.buckets().set_backup_rules(&row.name, Vec::new(), false).await.map_err(failed(&extensions))?;
+        self.set_document(&extensions, &row.name, DocumentKind::Replication, None).await?;
+        Ok(S3Response::new(dto::DeleteBucketReplicationOutput::default()))
     }
 }
 
@@ -299,12 +327,28 @@ fn checked_replication(
     Ok(replication)
 }
 
+/// The backup for a rule whose destination is `arn:aws:s3:::REMOTE[/BUCKET[/PREFIX]]`.
+fn backup_of(rule: &dto::ReplicationRule) -> S3Result<BackupRequest> {
+    let (filter, and) = (rule.filter.as_ref(), rule.filter.as_ref().and_then(|it| it.and.as_ref()));
+    if filter.is_some_and(|it| it.tag.is_some()) || and.is_some_and(|it| it.tags.iter().flatten().next().is_some()) {
+        return Err(not_implemented("A filter by tags in a replication rule to a remote"));
+    }
+    let prefix = and.map(|it| &it.prefix).or(filter.map(|it| &it.prefix)).unwrap_or(&rule.prefix);
+    let markers = rule.delete_marker_replication.as_ref().and_then(|it| it.status.as_ref());
+    Ok(BackupRequest {
+        to: rule.destination.bucket.trim_start_matches("arn:aws:s3:::").to_owned(),
+        prefix: prefix.clone().unwrap_or_default(),
+        deletes: markers.is_some_and(|status| status.as_str() == "Enabled"),
+        overwrites: false,
+    })
+}
+
 /// Refuses a rule that asks for something that Meridian's replication does not do (rule `accepted-has-effect`). That
-/// replication copies every change of a bucket, unchanged, to the same bucket in the other datacenters.
+/// replication copies every change of a bucket, unchanged, to the other datacenters. Only a backup can omit deletes.
 fn check_effect(row: &BucketRow, rule: &dto::ReplicationRule) -> S3Result<()> {
     // No `..`, so that a field which s3s adds later has to be judged here.
     let dto::Destination {
-        bucket,
+        bucket: _,
         access_control_translation,
         account,
         encryption_configuration,
@@ -312,19 +356,10 @@ fn check_effect(row: &BucketRow, rule: &dto::ReplicationRule) -> S3Result<()> {
         replication_time,
         storage_class,
     } = &rule.destination;
-    if !names_own_bucket(rule, row.name.as_str()) {
-        return Err(invalid_request(format!(
-            "Objects are not replicated to another bucket, such as {bucket}. A bucket is replicated to the bucket of \
-             the same name in the other datacenters: name arn:aws:s3:::{} as the destination.",
-            row.name
-        )));
-    }
+    let markers = rule.delete_marker_replication.as_ref().filter(|_| names_own_bucket(rule, row.name.as_str()));
     let sources = rule.source_selection_criteria.as_ref();
     let always_on = [
-        (
-            "DeleteMarkerReplication",
-            rule.delete_marker_replication.as_ref().and_then(|it| Some(it.status.as_ref()?.as_str())),
-        ),
+        ("DeleteMarkerReplication", markers.and_then(|it| Some(it.status.as_ref()?.as_str()))),
         ("ExistingObjectReplication", rule.existing_object_replication.as_ref().map(|it| it.status.as_str())),
         ("ReplicaModifications", sources.and_then(|it| it.replica_modifications.as_ref()).map(|it| it.status.as_str())),
         (

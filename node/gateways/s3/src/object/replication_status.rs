@@ -34,8 +34,7 @@ pub(crate) fn replication_status(
     Some(dto::ReplicationStatus::from_static(status))
 }
 
-/// Whether the destination of a rule is the bucket `own` itself. Nothing is replicated to other buckets, but an older
-/// release may have stored a rule that names one.
+/// Whether the destination of a rule is the bucket `own` itself. Any other destination is that of a backup.
 pub(crate) fn names_own_bucket(rule: &dto::ReplicationRule, own: &str) -> bool {
     rule.destination.bucket.strip_prefix("arn:aws:s3:::") == Some(own)
 }

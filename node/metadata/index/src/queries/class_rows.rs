@@ -57,6 +57,8 @@ enum Setting {
     DiskType(String),
     Compression(Compression),
     Layout(LayoutRule),
+    /// The age in milliseconds, and the remote. From feature level 8 on.
+    Tier(u64, String),
 }
 
 impl From<Vec<Setting>> for ClassSettings {
@@ -69,6 +71,9 @@ impl From<Vec<Setting>> for ClassSettings {
                 Setting::DiskType(tag) => settings.disk_type = Some(tag),
                 Setting::Compression(compression) => settings.compression = compression,
                 Setting::Layout(rule) => settings.layouts.push(rule),
+                Setting::Tier(after_ms, name) => {
+                    settings.layouts.push(LayoutRule { after_ms, remote: Some(name), ..LayoutRule::default() })
+                }
             }
         }
         settings
@@ -79,7 +84,11 @@ impl From<ClassSettings> for Vec<Setting> {
     fn from(ClassSettings { code, datacenters, disk_type, compression, layouts }: ClassSettings) -> Self {
         let places = code.map(Setting::Code).into_iter().chain(datacenters.into_iter().map(Setting::Datacenter));
         let storage = disk_type.map(Setting::DiskType).into_iter().chain([Setting::Compression(compression)]);
-        places.chain(storage).chain(layouts.into_iter().map(Setting::Layout)).collect()
+        let layout = |rule: LayoutRule| match rule.remote {
+            Some(name) => Setting::Tier(rule.after_ms, name),
+            None => Setting::Layout(rule),
+        };
+        places.chain(storage).chain(layouts.into_iter().map(layout)).collect()
     }
 }
 

@@ -1,4 +1,6 @@
-//! The delivery progress of each webhook in a partition, and the log entries that are kept for the webhooks.
+//! The delivery progress of each webhook and backup in a partition, and the log entries that are kept for webhooks.
+
+use std::collections::BTreeMap;
 
 use meridian_replicator::{DeliveryProgress, OriginCursor};
 use meridian_types::limits::EVENT_LOG_ENTRIES_MAX;
@@ -9,6 +11,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
 use crate::queries::{collect, decode};
+use crate::rows::backup_rows::BackupProgress;
 use crate::rows::row;
 
 row!(DeliveryProgress, EventCursorRow, 1);
@@ -38,6 +41,18 @@ pub fn event_progress(kv: &dyn KvRead) -> Result<Vec<(EventTarget, DeliveryProgr
         let (bucket, id) = keys::parse_event_progress(key).ok_or_else(|| IndexError::key(key))?;
         Ok(Some((EventTarget { bucket, id }, decode(key, value)?)))
     })
+}
+
+/// The progress of each backup in this partition, by its id.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn all_backup_progress(kv: &dyn KvRead) -> Result<BTreeMap<u64, BackupProgress>, IndexError> {
+    let end = keys::successor(keys::BACKUP_PROGRESS.to_vec());
+    let found = collect(kv, keys::BACKUP_PROGRESS, &end, usize::MAX, |key, value| {
+        Ok(Some((keys::parse_backup_progress(key).ok_or_else(|| IndexError::key(key))?, decode(key, value)?)))
+    });
+    found.map(BTreeMap::from_iter)
 }
 
 /// The entries of this datacenter's log that webhooks still need.

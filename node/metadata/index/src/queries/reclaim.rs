@@ -22,7 +22,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::queries::derived::directly_after;
-use crate::queries::event_rows::EventHold;
+use crate::queries::event_rows::{EventHold, all_backup_progress};
 use crate::queries::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
 use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
 use crate::rows::chunks::ChunkRef;
@@ -317,8 +317,14 @@ pub fn trimmable(
     let mut found = released(kv, own)?;
     let last = Sequence(state(kv)?.next.0 - 1);
     let hold = EventHold::read(kv, last)?;
+    let backups = all_backup_progress(kv)?;
     for (origin, through) in &mut found {
         through.sequence = Sequence(through.sequence.0.saturating_sub(kept));
+        // A gap would cost a backup a comparison.
+        if let Some(read) = backups.values().map(|backup| backup.cursors.get(*origin).sequence).min() {
+            let limit = through.sequence.0.saturating_sub(meridian_types::limits::EVENT_LOG_ENTRIES_MAX);
+            through.sequence = read.clamp(Sequence(limit), through.sequence);
+        }
         if let Some(hold) = hold.filter(|_| *origin == own) {
             through.sequence = through.sequence.min(hold.removable());
         }

@@ -207,6 +207,15 @@ queries! { kv;
         let wanted = |it: &ObjectEvent| it.bucket == *bucket && has_key(it.key.as_str());
         crate::log::events::changes_behind(kv, *own, after.as_ref(), &wanted)
     };
+    /// From feature level 8 on, like the next two queries.
+    90 Range BacklogOfBackup { scope: crate::BackupScope } -> crate::BackupBacklog =
+        crate::log::backup::backlog(kv, scope);
+    91 Range BackupEntries { backup: u64, state: crate::BackupState, after: Option<(u64, ObjectKey)>, limit: usize }
+        -> Vec<(ObjectKey, crate::BackupEntry)> =
+        crate::log::backup::entries(kv, (*backup, *state), after.as_ref(), *limit);
+    /// The current row of a key, if the remote has confirmed it or the backup does not cover it.
+    92 Range BackedUp { own: DatacenterId, backup: u64, bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> =
+        crate::log::backup::backed_up(kv, (*own, *backup), *bucket, key);
 
     60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = queries::bucket(kv, name);
     61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = queries::bucket_by_id(kv, *id);

@@ -59,6 +59,8 @@ pub enum DocumentKind {
     /// The account that owns the bucket instead of its creator, and the earlier owners, one on each line. It is never
     /// removed. From feature level 7 on.
     Owner,
+    /// The backups of the bucket. From feature level 8 on.
+    Backups,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -96,6 +98,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::RequestPayment => "request-payment",
                 DocumentKind::Replication => "replication",
                 DocumentKind::Quota => "quota",
+                DocumentKind::Backups => "backups",
                 DocumentKind::ExpiringObjects => "expiring-objects",
                 DocumentKind::LossBudget => "loss-budget",
                 DocumentKind::Import => "import",

@@ -9,7 +9,7 @@
 //! Invariants: a key enters the path of a request only as an `Address`. The prefix and the marker of a listing follow
 //! the same rule as keys.
 
-use super::{PAGE_MAX, Source, SourceError, decoded, encode};
+use super::{PAGE_MAX, Source, SourceError, encode};
 
 /// A form of key that a store may resolve to another key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,8 +65,8 @@ impl Address<'_> {
     pub(super) const BUCKET: Address<'static> = Address("");
 
     /// The part of a request's path that follows the bucket.
-    pub(super) fn path(self) -> String {
-        if self.0.is_empty() { String::new() } else { format!("/{}", encode(self.0, false)) }
+    pub(super) fn path(self, folder: &str) -> String {
+        if self.0.is_empty() { String::new() } else { format!("/{}{}", encode(folder, false), encode(self.0, false)) }
     }
 }
 
@@ -113,11 +113,12 @@ impl Source {
             }
             let (prefix, kind) = (&text[..doubt.start], if traits.has_versions { "versions" } else { "list-type=2" });
             let query =
-                format!("delimiter=%2F&encoding-type=url&max-keys={PAGE_MAX}&prefix={}&{kind}", encode(prefix, true));
+                format!("delimiter=%2F&encoding-type=url&max-keys={PAGE_MAX}&prefix={}&{kind}", self.sent_key(prefix));
             let document = self.document(Address::BUCKET, &query).await?;
             let is_encoded = document.text_of("EncodingType") == "url";
             let names = document.children.iter().filter_map(|entry| entry.child("Key").or(entry.child("Prefix")));
-            let names: Vec<String> = names.map(|name| decoded(&name.text, is_encoded)).collect::<Result<_, _>>()?;
+            let names: Vec<String> =
+                names.map(|name| self.listed_key(&name.text, is_encoded)).collect::<Result<_, _>>()?;
             self.literal.lock().learn(prefix, names.iter());
             if first_doubt() != Some(doubt) {
                 continue;

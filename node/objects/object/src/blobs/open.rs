@@ -108,6 +108,13 @@ impl Blobs {
         let may_exist = error.is_of_existing_needle() || (is_own && self.replicas.layouts().wants_stub(fid.volume));
         match self.remote.fetch_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => Ok(found),
+            Err(failure)
+                if (may_exist || matches!(failure, RemoteError::Unreachable { .. }))
+                    && let Some(remote) = self.replicas.layouts().remote_of(fid.volume) =>
+            {
+                tracing::warn!(?fid, %error, "a blob can't be read");
+                Err(BlobError::Unavailable(format!("the blob can't be read from the remote {remote}")))
+            }
             Err(RemoteError::NotFound { .. }) if may_exist => {
                 tracing::warn!(?fid, %error, "a blob can't be read");
                 Err(BlobError::Unavailable("the blob's bytes are missing or damaged; see `meridian status`".to_owned()))

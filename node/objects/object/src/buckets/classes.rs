@@ -63,7 +63,7 @@ impl Buckets {
     }
 
     /// Creates a class if `is_new`, or else changes one. `change` gets the present or the default settings. Creating a
-    /// class again with the same settings succeeds.
+    /// class again with the same settings succeeds. A `dry_run` only checks the change.
     ///
     /// # Errors
     /// `Refused` or `InvalidArgument` says what is wrong; `Busy` after a concurrent change; `Unavailable`, also below
@@ -71,7 +71,7 @@ impl Buckets {
     pub async fn put_class(
         &self,
         name: &str,
-        is_new: bool,
+        (is_new, dry_run): (bool, bool),
         change: impl FnOnce(&mut ClassSettings),
     ) -> Result<ClassSettings, ObjectError> {
         let classes = self.classes().await?;
@@ -92,6 +92,16 @@ impl Buckets {
         if !settings.layouts.is_empty() {
             self.check_layouts(&settings)?;
             self.rows.require_level(LAYOUTS_LEVEL, "have erasure codes").await?;
+        }
+        for rule in &settings.layouts {
+            if let Some(remote) = &rule.remote
+                && known.is_none_or(|row| !row.settings.layouts.contains(rule))
+            {
+                self.usable_remote(remote).await?;
+            }
+        }
+        if dry_run {
+            return Ok(settings);
         }
         let (name, seen) = (name.to_owned(), known.map(|row| row.updated));
         let operation = Operation::PutClass { name, settings: settings.clone(), seen };
@@ -115,6 +125,15 @@ impl Buckets {
             }
             None => return settings.code.map_or(Ok(()), |code| self.check_code(code)),
         }))
+    }
+
+    /// The classes and volumes that use a remote, in words. Its retired layouts are deleted also after its removal.
+    pub(super) async fn tiers_in(&self, remote: &str) -> Result<Vec<String>, ObjectError> {
+        let names = |row: &ClassRow| row.settings.layouts.iter().any(|rule| rule.remote.as_deref() == Some(remote));
+        let classes = self.classes().await?.0.into_iter().filter(names).map(|row| format!("class {}", row.name));
+        let records = self.node.control.all_layouts().into_values();
+        let count = records.filter(|record| record.remote_places().any(|(_, place)| place.name == remote)).count();
+        Ok(classes.chain((count > 0).then(|| format!("{count} volumes"))).collect())
     }
 
     /// The number of datacenters that store a class, unless its buckets have other replica codes.

@@ -135,12 +135,15 @@ impl Buckets {
     /// Whether this datacenter runs a job on `bucket` that was given to the datacenter `given`. If that datacenter has
     /// left the cluster, the job passes to the bucket's home, or to the member with the lowest id.
     pub fn runs_job_of(&self, given: DatacenterId, bucket: &BucketRow) -> bool {
-        let (own, others) = (self.rows.datacenter(), self.rows.others().members());
-        if given == own || others.iter().any(|(other, _)| *other == given) {
-            return given == own;
-        }
-        bucket.settings.home.map_or_else(|| others.iter().all(|(other, _)| own < *other), |home| home == own)
+        let others: Vec<_> = self.rows.others().members().into_iter().map(|(id, _)| id).collect();
+        job_runner(given, bucket, self.rows.datacenter(), &others) == self.rows.datacenter()
     }
+}
+
+/// The member for which `Buckets::runs_job_of` is true.
+pub fn job_runner(given: DatacenterId, bucket: &BucketRow, own: DatacenterId, others: &[DatacenterId]) -> DatacenterId {
+    let preferred = [given].into_iter().chain(bucket.settings.home).find(|it| *it == own || others.contains(it));
+    preferred.unwrap_or_else(|| others.iter().copied().fold(own, Ord::min))
 }
 
 /// Whether the secret key of a bucket's source is sealed under this version of the cluster key.

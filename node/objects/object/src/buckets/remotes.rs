@@ -38,8 +38,13 @@ impl Buckets {
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn uses_of_remote(&self, name: &str) -> Result<Vec<String>, ObjectError> {
-        let _ = name;
-        Ok(Vec::new())
+        let mut uses = self.tiers_in(name).await?;
+        for bucket in self.list_buckets().await? {
+            if super::backups::backups(&bucket).iter().any(|backup| backup.to.remote == name) {
+                uses.push(format!("backup of {}", bucket.name));
+            }
+        }
+        Ok(uses)
     }
 
     /// The clients of all remotes, also of removed ones.

@@ -8,7 +8,7 @@ use meridian_accounts::keys_under;
 use meridian_boxed::boxed;
 use meridian_index::{SealedObjects, queries, query};
 use meridian_rows::{ObjectError, index_error};
-use meridian_types::PartitionId;
+use meridian_types::{PartitionId, Planted};
 
 use super::Objects;
 use crate::buckets::import_document::is_sealed_under;
@@ -49,6 +49,11 @@ impl Objects {
         let remotes = meridian_index::remote_rows(&view).map_err(index_error)?;
         let remotes =
             remotes.iter().filter(|row| meridian_sigv4::key_version(&row.sealed) == Ok(version)).count() as u64;
-        Ok(imports + remotes + users.iter().map(|user| keys_under(user, version).len() as u64).sum::<u64>())
+        // Each datacenter reseals these by itself, soon after a rotation.
+        let layouts = self.parts.control.all_layouts();
+        let places = layouts.values().flat_map(|record| record.remote_places());
+        let tiered = places.filter(|(_, place)| meridian_sigv4::key_version(&place.sealed_key) == Ok(version));
+        let tiered = if Planted::LayoutKeyNotResealed.is_enabled() { 0 } else { tiered.count() as u64 };
+        Ok(imports + remotes + tiered + users.iter().map(|user| keys_under(user, version).len() as u64).sum::<u64>())
     }
 }

@@ -1,6 +1,6 @@
 //! The steps of layouts, and their golden bytes.
 
-use meridian_types::{Coding, FileGeneration, NeedleKey, Ratio, ReplicaCode, Segment};
+use meridian_types::{Coding, FileGeneration, NeedleKey, Ratio, RemotePlace, ReplicaCode, Segment};
 
 use super::super::command::Command;
 use super::*;
@@ -22,6 +22,7 @@ fn layout(local: u32) -> Layout {
         newest: Timestamp::ZERO,
         built: Timestamp::ZERO,
         segments: vec![segment; 3],
+        remote: None,
     };
     let id = LayoutId { shared: 0, local, random: 9 };
     Layout { volume: volume(), id, datacenters: vec![datacenter], coding: Some(coding) }
@@ -107,4 +108,42 @@ fn golden_bytes() {
         "0e011400703868ae",
     ];
     assert_eq!(found, expected);
+}
+
+fn tiered(shared: u32) -> Layout {
+    let (coded, remote) = (layout(0), Some(RemotePlace { name: "r".to_owned(), sealed_key: vec![8] }));
+    let single =
+        |it: Coding| Coding { ratio: Ratio::without_parity(1), segments: it.segments[..1].into(), remote, ..it };
+    Layout { id: LayoutId { shared, ..coded.id }, coding: coded.coding.map(single), ..coded }
+}
+
+#[test]
+fn a_key_that_is_resealed_during_an_upload_stays() {
+    let begin = LayoutChange::Begin { layout: tiered(1), nodes: Vec::new(), converter: Some(NODES[0]) };
+    let reseal = LayoutChange::Reseal { id: tiered(1).id, sealed_key: vec![9] };
+    let record = after(vec![begin, reseal, LayoutChange::Finish { layout: tiered(1) }]);
+    assert_eq!(record.tiered().next().unwrap().2.sealed_key, [9]);
+}
+
+#[test]
+fn a_replaced_remote_layout_is_retired_and_has_golden_bytes() {
+    let (adopt, id) = (|shared| LayoutChange::Adopt { layout: tiered(shared), nodes: Vec::new() }, tiered(2).id);
+    let damaged = LayoutChange::Damaged { id, index: 0, position: Some(6) };
+    let record = after(vec![adopt(1), adopt(2), LayoutChange::Release { id }, damaged.clone()]);
+    let row = row(&after(vec![adopt(1), adopt(2)]), record);
+    assert_eq!(Row::decode_any(&row.encode()), Ok(row.clone()));
+    let hex = |bytes: &[u8]| bytes[..bytes.len() - 4].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let expected = "0e01158106018106020009010102017201080100010330303080200000010105014063HASH000000020009000000000101\
+                    000901720163000001020009000600";
+    assert_eq!(hex(&row.encode()).replace(&"07".repeat(32), "HASH"), expected);
+    let changes = [
+        LayoutChange::Recalled { seen: id },
+        LayoutChange::Reseal { id, sealed_key: vec![8] },
+        damaged,
+        LayoutChange::Unused { id, since: Some(Timestamp::ZERO) },
+        LayoutChange::Deleted { id },
+        LayoutChange::ConfirmDeletes { through: Timestamp::ZERO },
+    ];
+    let expected = "0d01230681060c02000981060d020009010881060e02000900010681060f020009010081061002000981061100";
+    assert_eq!(hex(&Command::Layouts(changes.map(|it| (volume(), it)).into()).encode()), expected);
 }

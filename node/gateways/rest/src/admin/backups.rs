@@ -1,0 +1,100 @@
+//! Backups of buckets, for `meridian backup`. Their state is a part of the replication status.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use meridian_object::{BackupKeyPage, BackupRequest, allowed_destinations, backups};
+use meridian_types::BucketName;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::AdminState;
+use super::buckets::bucket_named;
+use super::handlers::{AdminRoutes, Reply, Sent};
+use crate::openapi::QueryResult;
+
+/// Where a bucket is backed up to, as `REMOTE/BUCKET/PREFIX`.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct BackupDestinations {
+    pub backups: Vec<String>,
+    /// The destinations that the bucket's replication configuration may name.
+    pub allowed: Vec<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+struct To {
+    /// `REMOTE[/BUCKET[/PREFIX]]`.
+    to: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+struct After {
+    /// `next` of the previous page.
+    after: Option<String>,
+}
+
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("buckets/{bucket}/backups", list, "listBackups", "List the destinations of a bucket's backups")
+        .post("buckets/{bucket}/backups", add, "addBackup", "Add or change a backup")
+        .delete("buckets/{bucket}/backups", remove, "removeBackup", "End a backup; the remote keeps its objects")
+        .post("buckets/{bucket}/backups/allow", allow, "allowBackup", "Let the owner replicate to a destination")
+        .post("buckets/{bucket}/backups/verify", verify, "verifyBackups", "Compare every key with the remote")
+        .get("buckets/{bucket}/backups/keys", keys, "backupKeys", "List failed and skipped keys of backups run here")
+}
+
+async fn destinations(state: &AdminState, name: &BucketName) -> Reply<BackupDestinations> {
+    let row = state.objects.buckets().head_bucket(name).await?;
+    let allowed = allowed_destinations(&row).iter().map(ToString::to_string).collect();
+    Ok(Json(BackupDestinations { backups: backups(&row).iter().map(|it| it.to.to_string()).collect(), allowed }))
+}
+
+async fn list(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
+    destinations(&state, &bucket_named(&bucket)?).await
+}
+
+async fn add(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BackupRequest>,
+) -> Reply<BackupDestinations> {
+    let name = bucket_named(&bucket)?;
+    state.objects.buckets().add_backup(&name, request.read_as("request")?).await?;
+    destinations(&state, &name).await
+}
+
+async fn remove(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    query: QueryResult<To>,
+) -> Reply<BackupDestinations> {
+    let (name, Query(To { to })) = (bucket_named(&bucket)?, query?);
+    state.objects.buckets().remove_backup(&name, &to).await?;
+    destinations(&state, &name).await
+}
+
+async fn allow(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    query: QueryResult<To>,
+) -> Reply<BackupDestinations> {
+    let (name, Query(To { to })) = (bucket_named(&bucket)?, query?);
+    state.objects.buckets().allow_backup(&name, to).await?;
+    destinations(&state, &name).await
+}
+
+async fn verify(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
+    let name = bucket_named(&bucket)?;
+    state.objects.buckets().verify_backups(&name).await?;
+    destinations(&state, &name).await
+}
+
+async fn keys(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    query: QueryResult<After>,
+) -> Reply<BackupKeyPage> {
+    let (name, Query(After { after })) = (bucket_named(&bucket)?, query?);
+    Ok(Json(state.objects.buckets().backup_keys(&name, after).await?))
+}

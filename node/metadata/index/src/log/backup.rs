@@ -1,0 +1,221 @@
+//! Turns the logs of all datacenters into the list of keys that a backup has to store (docs/design/backups.md).
+//! `planning` decides; this file reads and writes the rows.
+//!
+//! Invariant: a cursor passes a change in the same write set that lists its key. The key leaves the list only after
+//! an attempt that began later has succeeded (cursor-follows-upload).
+
+pub(crate) mod planning;
+#[cfg(test)]
+mod tests;
+
+use meridian_replicator::{CursorVector, OriginCursor};
+use meridian_types::{BucketId, DatacenterId, ObjectKey};
+use serde::{Deserialize, Serialize};
+
+use crate::command::Mutation;
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::{KvRead, Overlay, Step};
+use crate::log::logged::{entry, version_of};
+use crate::queries::{self, collect, read, scan};
+use crate::rows::backup_rows::{BackupEntry, BackupProgress, BackupState, BackupStep};
+use crate::rows::{ObjectVersion, Row, is_derived};
+
+/// The most entries of one log, and the most keys of a comparison, in one step.
+const PAGE_MAX: usize = 512;
+
+/// What a backup has yet to do in a partition, or in several.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupBacklog {
+    /// The number of keys in each `BackupState`.
+    pub counts: [u64; 5],
+    pub bytes: u64,
+    /// The time of the oldest waiting change, in milliseconds since the Unix epoch. 0 if it is unknown.
+    pub oldest_ms: Option<u64>,
+    pub problem: Option<String>,
+}
+
+impl BackupBacklog {
+    pub fn join(mut self, other: Self) -> Self {
+        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
+        let oldest_ms = self.oldest_ms.into_iter().chain(other.oldest_ms).min();
+        Self { bytes: self.bytes + other.bytes, oldest_ms, problem: self.problem.or(other.problem), ..self }
+    }
+}
+
+/// The changes of a bucket after some log positions.
+#[derive(Default)]
+struct Unread {
+    changes: Vec<LoggedChange>,
+    through: CursorVector,
+    /// If entries follow `through`, the time of the first.
+    more_from_ms: Option<u64>,
+    has_gap: bool,
+}
+
+struct LoggedChange {
+    key: ObjectKey,
+    row: ObjectVersion,
+    at_ms: u64,
+    /// It reverts a write that was lost with a datacenter.
+    follows_loss: bool,
+}
+
+fn unread(kv: &dyn KvRead, own: DatacenterId, bucket: BucketId, after: &CursorVector) -> Result<Unread, IndexError> {
+    let mut found = Unread { through: after.clone(), ..Unread::default() };
+    for origin in queries::state(kv)?.cursors.iter().map(|(origin, _)| origin).chain([own]) {
+        let trimmed = queries::trimmed(kv, origin)?.map(|last| OriginCursor::from(last.position));
+        if let Some(trimmed) = trimmed.filter(|trimmed| *trimmed > after.get(origin)) {
+            found.has_gap = true;
+            found.through.advance(origin, trimmed);
+        }
+        let (from, mut count) = (found.through.get(origin), 0);
+        scan(kv, &keys::log(origin, from.incarnation, from.sequence.next()), &keys::log_of(origin).1, |row, value| {
+            let entry = entry(row, value)?;
+            let at_ms = entry.stamp.timestamp.unix_ms();
+            if count == PAGE_MAX {
+                found.more_from_ms = Some(found.more_from_ms.unwrap_or(at_ms).min(at_ms));
+                return Ok(Step::Stop);
+            }
+            count += 1;
+            found.through.advance(origin, entry.cursor());
+            let Ok(mutation) = Mutation::decode(&entry.mutation) else {
+                found.has_gap = true;
+                return Ok(Step::Next);
+            };
+            let follows_loss = match &mutation {
+                Mutation::Annotated { row, .. } => is_derived(row.stamp),
+                Mutation::Removed { key, version, .. } => {
+                    kv.get(&keys::lost_write(version.datacenter, *version, bucket, key))?.is_some()
+                }
+                _ => false,
+            };
+            if let Some((_, key, row)) = version_of(entry, mutation).filter(|(of, ..)| *of == bucket) {
+                found.changes.push(LoggedChange { key, row, at_ms, follows_loss });
+            }
+            Ok(Step::Next)
+        })?;
+    }
+    Ok(found)
+}
+
+/// The progress of a backup, if it has begun.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn progress(kv: &dyn KvRead, backup: u64) -> Result<Option<BackupProgress>, IndexError> {
+    read(kv, &keys::backup_progress(backup))
+}
+
+fn size_of(row: &ObjectVersion) -> u64 {
+    row.body().map_or(0, |body| body.size)
+}
+
+/// Up to `limit` entries in one state, ordered by `at_ms` and key.
+pub(crate) fn entries(
+    kv: &dyn KvRead,
+    (backup, state): (u64, BackupState),
+    after: Option<&(u64, ObjectKey)>,
+    limit: usize,
+) -> Result<Vec<(ObjectKey, BackupEntry)>, IndexError> {
+    let (at_ms, key) = after.map_or((0, String::new()), |(at_ms, key)| (*at_ms, format!("{}\0", key.as_str())));
+    let start = keys::backup_order(backup, state as u8, at_ms, &key);
+    collect(kv, &start, &keys::backup_order(backup, state as u8 + 1, 0, ""), limit, |row, _| {
+        let key = keys::parse_backup_order(row).ok_or_else(|| IndexError::key(row))?;
+        Ok(read(kv, &keys::backup_entry(backup, key.as_str()))?.map(|entry| (key, entry)))
+    })
+}
+
+/// Counts from the rows and the logs, so the result is also true if no worker runs.
+pub(crate) fn backlog(kv: &dyn KvRead, scope: &planning::BackupScope) -> Result<BackupBacklog, IndexError> {
+    let objects = queries::bucket_usage(kv, scope.bucket)?.objects;
+    let unknown = |(count, bytes): (u64, u64)| BackupBacklog {
+        counts: [objects.count.saturating_sub(count), 0, 0, 0, 0],
+        bytes: objects.bytes.saturating_sub(bytes),
+        oldest_ms: Some(0),
+        problem: None,
+    };
+    let progress = progress(kv, scope.id)?.filter(|it| it.revision != BackupProgress::DROPPED);
+    let Some(progress) = progress else { return Ok(unknown((0, 0))) };
+    let mut log = unread(kv, scope.own, scope.bucket, &progress.cursors)?;
+    log.changes.retain(|change| scope.covers(&change.key, &change.row));
+    let first = entries(kv, (scope.id, BackupState::Waiting), None, 1)?.pop().map(|(_, entry)| entry.at_ms);
+    let failure = entries(kv, (scope.id, BackupState::Failed), None, 1)?.pop();
+    let mut known = BackupBacklog {
+        counts: progress.counts,
+        bytes: progress.backlog_bytes + log.changes.iter().map(|change| size_of(&change.row)).sum::<u64>(),
+        oldest_ms: log.changes.iter().map(|change| change.at_ms).chain(first).chain(log.more_from_ms).min(),
+        problem: progress.problem.or(failure.map(|(key, entry)| format!("{:?}: {}", key.as_str(), entry.reason))),
+    };
+    known.counts[BackupState::Waiting as usize] += log.changes.len() as u64;
+    let is_due = log.has_gap || progress.requests != scope.requests;
+    let is_due = is_due || progress.incarnation != queries::state(kv)?.incarnation;
+    Ok(match progress.comparison.filter(|it| !it.is_routine) {
+        _ if is_due => known.join(unknown((0, 0))),
+        Some(comparison) => known.join(unknown(comparison.passed)),
+        None => known,
+    })
+}
+
+/// The current row of a key, if the backup has nothing left to do for it.
+pub(crate) fn backed_up(
+    kv: &dyn KvRead,
+    (own, backup): (DatacenterId, u64),
+    bucket: BucketId,
+    key: &ObjectKey,
+) -> Result<Option<ObjectVersion>, IndexError> {
+    let Some(progress) = progress(kv, backup)? else { return Ok(None) };
+    let log = unread(kv, own, bucket, &progress.cursors)?;
+    let is_open = progress.revision == BackupProgress::DROPPED
+        || progress.incarnation != queries::state(kv)?.incarnation
+        || queries::copy_row(kv)?.is_some_and(|copy| !copy.is_done())
+        || progress.comparison.is_some_and(|it| it.after.as_ref() < Some(key))
+        || log.has_gap
+        || log.more_from_ms.is_some()
+        || log.changes.iter().any(|change| change.key == *key)
+        || kv.get(&keys::backup_entry(backup, key.as_str()))?.is_some();
+    if is_open { Ok(None) } else { queries::object_row(kv, bucket, key) }
+}
+
+/// Applies a step, or without one removes some rows of the backup. Returns true if the step is refused, or rows remain.
+pub(crate) fn apply_step(view: &mut Overlay<'_>, backup: u64, step: Option<BackupStep>) -> Result<bool, IndexError> {
+    let Some(BackupStep { progress: mut new, entries }) = step else { return drop_rows(view, backup) };
+    if progress(view, backup)?.map_or(0, |known| known.revision).checked_add(1) != Some(new.revision) {
+        return Ok(true);
+    }
+    for (key, entry) in entries {
+        let row = keys::backup_entry(backup, key.as_str());
+        let order = |entry: &BackupEntry| keys::backup_order(backup, entry.state as u8, entry.at_ms, key.as_str());
+        let bytes =
+            |it: &BackupEntry| it.size * u64::from(matches!(it.state, BackupState::Waiting | BackupState::Failed));
+        if let Some(old) = read::<BackupEntry>(view, &row)? {
+            new.counts[old.state as usize] = new.counts[old.state as usize].saturating_sub(1);
+            new.backlog_bytes = new.backlog_bytes.saturating_sub(bytes(&old));
+            view.delete(order(&old));
+            view.delete(row.clone());
+        }
+        if let Some(entry) = entry {
+            new.counts[entry.state as usize] += 1;
+            new.backlog_bytes += bytes(&entry);
+            view.put(order(&entry), Vec::new());
+            view.put(row, entry.to_record());
+        }
+    }
+    view.put(keys::backup_progress(backup), new.to_record());
+    Ok(false)
+}
+
+fn drop_rows(view: &mut Overlay<'_>, backup: u64) -> Result<bool, IndexError> {
+    let progress = keys::backup_progress(backup);
+    let start = keys::backup_rows(backup);
+    let rows = collect(view, &start, &keys::successor(start.clone()), PAGE_MAX, |row, _| Ok(Some(row.to_vec())))?;
+    let has_more = rows.len() == PAGE_MAX;
+    rows.into_iter().for_each(|row| view.delete(row));
+    let dropped = BackupProgress { revision: BackupProgress::DROPPED, ..BackupProgress::default() };
+    if has_more {
+        view.put(progress, dropped.to_record())
+    } else {
+        view.delete(progress)
+    }
+    Ok(has_more)
+}

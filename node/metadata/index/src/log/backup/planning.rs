@@ -1,0 +1,246 @@
+//! Decides the next step of a backup in one partition, from its rows and from the attempts that have ended.
+
+use std::collections::BTreeMap;
+
+use meridian_replicator::OriginCursor;
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted};
+use serde::{Deserialize, Serialize};
+
+use super::{PAGE_MAX, entries, progress, size_of, unread};
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::KvRead;
+use crate::queries::{self, collect, read};
+use crate::rows::ObjectVersion;
+use crate::rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupState, BackupStep};
+
+/// With this many waiting or failed keys in a partition, the cursors stop.
+const BACKLOG_MAX: u64 = 1 << 20;
+/// A request that was given up is assumed to take effect within this time, or never.
+const LATE_MS_MAX: u64 = 60_000;
+const RETRY_MS_MAX: u64 = 600_000;
+const COMPARISON_INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
+
+/// What a partition needs to know about a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupScope {
+    pub id: u64,
+    pub own: DatacenterId,
+    pub bucket: BucketId,
+    /// Only keys that begin with this.
+    pub prefix: String,
+    pub deletes: bool,
+    pub is_write_back: bool,
+    /// Another datacenter has run the backup before.
+    pub is_inherited: bool,
+    /// How many comparisons operators have requested.
+    pub requests: u32,
+}
+
+/// An attempt to make the remote equal to the current row of a key.
+#[derive(Debug, Clone)]
+pub struct BackupAttempt {
+    pub key: ObjectKey,
+    /// The entry at the time `began_ms`.
+    pub entry: BackupEntry,
+    pub began_ms: u64,
+    /// The state and the reason with which the key stays listed. `None`: it is confirmed.
+    pub left: Option<(BackupState, String)>,
+}
+
+/// What has happened since the last step.
+#[derive(Debug, Clone, Default)]
+pub struct BackupNews {
+    /// Since the Unix epoch.
+    pub now_ms: u64,
+    /// The revision at which this worker began. Its predecessor may have sent requests for the entries up to it.
+    pub first_revision: u64,
+    pub attempts: Vec<BackupAttempt>,
+    /// Keys that the remote has, and whether its listing has ended.
+    pub listed: (Vec<ObjectKey>, bool),
+    pub problem: Option<String>,
+    /// Whether to take a step that only moves the cursors a little.
+    pub saves_cursors: bool,
+}
+
+impl BackupScope {
+    /// Whether the backup is responsible for this row.
+    pub fn covers(&self, key: &ObjectKey, row: &ObjectVersion) -> bool {
+        key.as_str().starts_with(&self.prefix) && !(self.is_write_back && row.is_imported())
+    }
+
+    /// The keys to attempt now: up to `limit` of each state.
+    ///
+    /// # Errors
+    /// `IndexError` when the store fails or a row is damaged.
+    pub fn due(&self, kv: &dyn KvRead, now_ms: u64, limit: usize) -> Result<Vec<(ObjectKey, BackupEntry)>, IndexError> {
+        let mut due = Vec::new();
+        for state in [BackupState::Doubtful, BackupState::Failed] {
+            // Retries leave room for new changes.
+            due.extend(entries(kv, (self.id, state), None, limit.div_ceil(4))?);
+        }
+        // A later time than any retry can have comes from a wrong clock.
+        due.retain(|(_, entry)| !(now_ms + 1..=now_ms + RETRY_MS_MAX).contains(&entry.at_ms));
+        due.extend(entries(kv, (self.id, BackupState::Waiting), None, limit)?);
+        Ok(due)
+    }
+
+    /// The next step; `None` if nothing has to change.
+    ///
+    /// # Errors
+    /// `IndexError` when the store fails or a row is damaged.
+    pub fn plan(&self, kv: &dyn KvRead, news: BackupNews) -> Result<Option<BackupStep>, IndexError> {
+        let known = progress(kv, self.id)?.unwrap_or_default();
+        let revision = known.revision.saturating_add(1);
+        let progress = BackupProgress { revision, problem: news.problem.clone(), ..known.clone() };
+        let mut plan = Plan { kv, scope: self, news: &news, progress, entries: BTreeMap::new() };
+        news.attempts.iter().try_for_each(|attempt| plan.end_attempt(attempt))?;
+        plan.continue_comparison()?;
+        plan.begin_due_comparison()?;
+        let has_more = plan.has_room() && plan.follow_logs()?;
+        let Plan { progress, entries, .. } = plan;
+        let cursors = if has_more || news.saves_cursors { &known.cursors } else { &progress.cursors }.clone();
+        let is_same = entries.is_empty() && progress == BackupProgress { revision, cursors, ..known };
+        Ok((!is_same).then(|| BackupStep { progress, entries: entries.into_iter().collect() }))
+    }
+}
+
+struct Plan<'p> {
+    kv: &'p dyn KvRead,
+    scope: &'p BackupScope,
+    news: &'p BackupNews,
+    progress: BackupProgress,
+    entries: BTreeMap<ObjectKey, Option<BackupEntry>>,
+}
+
+impl Plan<'_> {
+    fn has_room(&self) -> bool {
+        let counts = self.progress.counts;
+        counts[BackupState::Waiting as usize] + counts[BackupState::Failed as usize] < BACKLOG_MAX
+    }
+
+    fn entry(&self, key: &ObjectKey) -> Result<Option<BackupEntry>, IndexError> {
+        if let Some(planned) = self.entries.get(key) {
+            return Ok(planned.clone());
+        }
+        let mut stored: Option<BackupEntry> = read(self.kv, &keys::backup_entry(self.scope.id, key.as_str()))?;
+        stored.iter_mut().for_each(|it| it.has_open_request |= it.revision <= self.news.first_revision);
+        Ok(stored)
+    }
+
+    fn enqueue(&mut self, key: ObjectKey, at_ms: u64, size: u64, follows_loss: bool) -> Result<(), IndexError> {
+        let mut entry = self.entry(&key)?.unwrap_or(BackupEntry { at_ms, ..BackupEntry::default() });
+        match entry.state {
+            BackupState::Waiting => entry.at_ms = entry.at_ms.min(at_ms),
+            BackupState::Failed => entry.at_ms = entry.at_ms.min(self.news.now_ms),
+            _ => (entry.state, entry.at_ms) = (BackupState::Waiting, at_ms),
+        }
+        entry.follows_loss |= follows_loss;
+        self.entries.insert(key, Some(BackupEntry { revision: self.progress.revision, size, ..entry }));
+        Ok(())
+    }
+
+    fn end_attempt(&mut self, attempt: &BackupAttempt) -> Result<(), IndexError> {
+        let Some(mut entry) = self.entry(&attempt.key)? else { return Ok(()) };
+        let was_slow = matches!(attempt.left, Some((BackupState::Doubtful, _)));
+        entry.has_open_request |= was_slow;
+        let is_changed = entry.revision != attempt.entry.revision && !Planted::BackupMissesOverwrite.is_enabled();
+        let is_doubtful = was_slow || (entry.has_open_request && entry.state != BackupState::Doubtful);
+        let next = match attempt.left.clone().filter(|_| !was_slow) {
+            Some((BackupState::Waiting | BackupState::Failed, _)) if Planted::BackupPassesFailure.is_enabled() => None,
+            Some((BackupState::Waiting, _)) if entry.state == BackupState::Doubtful => {
+                Some(BackupEntry { at_ms: self.news.now_ms + LATE_MS_MAX, ..entry })
+            }
+            Some((BackupState::Waiting, _)) => Some(BackupEntry { has_open_request: true, ..entry }),
+            Some((state @ BackupState::Failed, reason)) => {
+                let at_ms = self.news.now_ms + (1000 << entry.failures.min(16)).min(RETRY_MS_MAX);
+                let failures = entry.failures.saturating_add(1);
+                Some(BackupEntry { state, at_ms, failures, has_open_request: true, reason, ..entry })
+            }
+            _ if is_changed => Some(BackupEntry { state: BackupState::Waiting, at_ms: attempt.began_ms, ..entry }),
+            None | Some((BackupState::Escaped, _)) if is_doubtful && !Planted::BackupTrustsTimeouts.is_enabled() => {
+                let at_ms = self.news.now_ms + LATE_MS_MAX;
+                Some(BackupEntry { state: BackupState::Doubtful, at_ms, failures: 0, follows_loss: false, ..entry })
+            }
+            left => left.map(|(state, reason)| BackupEntry { state, reason, at_ms: 0, follows_loss: false, ..entry }),
+        };
+        self.entries.insert(attempt.key.clone(), next);
+        Ok(())
+    }
+
+    /// Returns whether more entries follow.
+    fn follow_logs(&mut self) -> Result<bool, IndexError> {
+        let log = unread(self.kv, self.scope.own, self.scope.bucket, &self.progress.cursors)?;
+        if log.has_gap && !Planted::BackupIgnoresGap.is_enabled() {
+            self.compare(false, false);
+        }
+        for change in log.changes.into_iter().filter(|change| self.scope.covers(&change.key, &change.row)) {
+            self.enqueue(change.key, change.at_ms, size_of(&change.row), change.follows_loss)?;
+        }
+        self.progress.cursors = log.through;
+        Ok(log.more_from_ms.is_some())
+    }
+
+    fn compare(&mut self, is_routine: bool, follows_loss: bool) {
+        let follows_loss = follows_loss || self.progress.comparison.as_ref().is_some_and(|it| it.follows_loss);
+        self.progress.comparison = Some(BackupComparison { is_routine, follows_loss, ..BackupComparison::default() });
+    }
+
+    fn begin_due_comparison(&mut self) -> Result<(), IndexError> {
+        let (state, is_first) = (queries::state(self.kv)?, self.progress.revision == 1);
+        if is_first {
+            self.progress.cursors = state.cursors;
+            let head = queries::log_head(self.kv, self.scope.own)?.position;
+            self.progress.cursors.advance(self.scope.own, OriginCursor::from(head));
+        }
+        let is_routine_due = self.progress.comparison.is_none() && self.progress.next_comparison_ms <= self.news.now_ms;
+        if is_first || self.progress.incarnation != state.incarnation {
+            // The list of an earlier worker is gone, and some of its requests may still arrive.
+            let has_predecessor = self.scope.is_inherited || state.incarnation.0 > 0;
+            let pause_ms = if has_predecessor { LATE_MS_MAX } else { COMPARISON_INTERVAL_MS };
+            self.progress.next_comparison_ms = self.news.now_ms + pause_ms;
+            self.compare(false, has_predecessor);
+        } else if self.progress.requests != self.scope.requests {
+            self.compare(false, false);
+        } else if is_routine_due && !self.scope.is_write_back {
+            self.progress.next_comparison_ms = self.news.now_ms + COMPARISON_INTERVAL_MS;
+            self.compare(true, false);
+        }
+        (self.progress.incarnation, self.progress.requests) = (state.incarnation, self.scope.requests);
+        Ok(())
+    }
+
+    fn continue_comparison(&mut self) -> Result<(), IndexError> {
+        let Some(mut pass) = self.progress.comparison.clone() else { return Ok(()) };
+        let (BackupScope { bucket, prefix, .. }, news) = (self.scope, self.news);
+        let at_ms = if pass.is_routine { news.now_ms } else { 0 };
+        let mut has_ended = false;
+        if pass.lists_remote {
+            for key in news.listed.0.iter().filter(|key| key.as_str().starts_with(prefix)) {
+                if queries::object(self.kv, *bucket, key)?.is_none() && self.entry(key)?.is_none() {
+                    self.enqueue(key.clone(), at_ms, 0, pass.follows_loss)?;
+                }
+            }
+            has_ended = news.listed.1;
+        } else if self.has_room() && self.progress.counts[BackupState::Waiting as usize] < PAGE_MAX as u64 {
+            let first = keys::objects_from(*bucket, prefix);
+            let start = pass.after.as_ref().map_or(first.clone(), |key| keys::objects_after(*bucket, key.as_str()));
+            let mut names = collect(self.kv, &start, &keys::successor(first), PAGE_MAX, |row, _| {
+                keys::parse_object_name(row).map(|(_, key)| Some(key)).ok_or_else(|| IndexError::key(row))
+            })?;
+            pass.lists_remote = names.len() < PAGE_MAX;
+            has_ended = pass.lists_remote && (!self.scope.deletes || self.scope.is_write_back);
+            names.dedup();
+            for key in names {
+                let row = queries::object_row(self.kv, *bucket, &key)?;
+                if let Some(row) = row.filter(|row| self.scope.covers(&key, row)) {
+                    pass.passed = (pass.passed.0 + u64::from(row.kind.is_visible()), pass.passed.1 + size_of(&row));
+                    self.enqueue(key.clone(), at_ms, size_of(&row), pass.follows_loss)?;
+                }
+                pass.after = Some(key);
+            }
+        }
+        self.progress.comparison = (!has_ended).then_some(pass);
+        Ok(())
+    }
+}

@@ -1,0 +1,340 @@
+//! The backups of a bucket, and the destinations that its owner may use. `meridian-backup` runs them.
+//!
+//! Invariants: only an administrator chooses a destination, because backups use the operator's credentials. S3
+//! requests never change a backup that was added with `meridian backup add`.
+
+use std::fmt;
+
+use meridian_boxed::boxed;
+use meridian_env::entropy;
+use meridian_index::{BackupScope, BucketRow, DocumentKind, SettingChange};
+use meridian_remote::object_store::path::Path;
+use meridian_rows::ObjectError;
+use meridian_types::{BucketName, DatacenterId};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Buckets;
+
+/// The most backups of a bucket, and the most allowed destinations.
+const BACKUPS_MAX: usize = 8;
+/// In bytes.
+const DESTINATION_LENGTH_MAX: usize = 512;
+const PREFIX_LENGTH_MAX: usize = 1024;
+const VERSION: u32 = 1;
+
+/// A continuous copy of the current objects of a bucket in a remote store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    /// Random. The progress is stored under it.
+    pub id: u64,
+    pub to: Destination,
+    /// The datacenter that runs the backup while it is a member.
+    pub datacenter: DatacenterId,
+    /// As in `BackupRequest`, like the next two fields.
+    pub prefix: String,
+    pub deletes: bool,
+    pub overwrites: bool,
+    /// It comes from S3's replication configuration.
+    pub is_rule: bool,
+    /// How many comparisons were requested.
+    pub requests: u32,
+    /// It writes the changes of a cloud drive back.
+    #[serde(skip)]
+    pub is_write_back: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Destination {
+    pub remote: String,
+    /// `None`: below the bucket and the prefix that the remote was registered with.
+    pub bucket: Option<String>,
+    /// Without a slash at either end.
+    pub prefix: String,
+}
+
+/// A new or changed backup. Field names are part of the interface.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupRequest {
+    /// `REMOTE[/BUCKET[/PREFIX]]`.
+    pub to: String,
+    /// Only keys that begin with this.
+    pub prefix: String,
+    /// Whether deletes are forwarded.
+    pub deletes: bool,
+    /// Whether to replace remote objects that no backup of this bucket has written.
+    pub overwrites: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Document {
+    version: u32,
+    backups: Vec<Backup>,
+    allowed: Vec<Destination>,
+}
+
+impl Backup {
+    pub fn write_back(id: u64, to: Destination, datacenter: DatacenterId) -> Self {
+        let (prefix, deletes, overwrites) = (String::new(), true, true);
+        Self { id, to, datacenter, prefix, deletes, overwrites, is_rule: false, requests: 0, is_write_back: true }
+    }
+
+    pub fn scope(&self, bucket: &BucketRow, own: DatacenterId) -> BackupScope {
+        let Self { id, prefix, deletes, is_write_back, requests, datacenter, .. } = self.clone();
+        let is_inherited = datacenter != own;
+        BackupScope { id, own, bucket: bucket.id, prefix, deletes, is_write_back, is_inherited, requests }
+    }
+}
+
+impl Destination {
+    fn contains(&self, other: &Self) -> bool {
+        let is_below = self.prefix.is_empty() || format!("{}/", other.prefix).starts_with(&format!("{}/", self.prefix));
+        (&self.remote, &self.bucket) == (&other.remote, &other.bucket) && is_below
+    }
+
+    fn overlaps(&self, other: &Self) -> bool {
+        self.contains(other) || other.contains(self)
+    }
+
+    /// Whether `text` is this destination, or its remote.
+    fn is_named(&self, text: &str) -> bool {
+        self.remote == text || self.to_string() == text.trim_end_matches('/')
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.remote)?;
+        let mut parts = self.bucket.iter().chain([&self.prefix]).filter(|part| !part.is_empty());
+        parts.try_for_each(|part| write!(out, "/{part}"))
+    }
+}
+
+impl Document {
+    fn parse(text: Option<&str>) -> Result<Self, ObjectError> {
+        match text.map(serde_json::from_str::<Self>) {
+            None => Ok(Self { version: VERSION, ..Self::default() }),
+            Some(Ok(document)) if document.version == VERSION => Ok(document),
+            Some(_) => Err(ObjectError::Storage("the backups of the bucket are of a newer release".to_owned())),
+        }
+    }
+
+    fn of(bucket: &BucketRow) -> Self {
+        Self::parse(bucket.settings.document(DocumentKind::Backups)).unwrap_or_else(|error| {
+            tracing::error!(bucket = %bucket.name, %error, "backups do not run on this node");
+            Self::default()
+        })
+    }
+
+    /// Replaces the backups that `is_replaced` selects. One that keeps its destination and prefix keeps its progress.
+    fn replace(&mut self, is_replaced: impl Fn(&Backup) -> bool, new: &[Backup]) -> Result<(), ObjectError> {
+        let old: Vec<Backup> = self.backups.extract_if(.., |it| is_replaced(it)).collect();
+        for mut backup in new.iter().cloned() {
+            if let Some(old) = old.iter().find(|old| (&old.to, &old.prefix) == (&backup.to, &backup.prefix)) {
+                (backup.id, backup.datacenter, backup.requests) = (old.id, old.datacenter, old.requests);
+                backup.requests = backup.requests.wrapping_add(u32::from(backup != *old));
+            }
+            let collides = |it: &&Backup| match it.to == backup.to {
+                true => it.prefix.starts_with(&backup.prefix) || backup.prefix.starts_with(&it.prefix),
+                false => it.to.overlaps(&backup.to),
+            };
+            if let Some(other) = self.backups.iter().find(collides) {
+                return Err(invalid(format!("another backup of this bucket writes the same keys to {}", other.to)));
+            }
+            self.backups.push(backup);
+        }
+        Ok(())
+    }
+}
+
+/// The backups of a bucket.
+pub fn backups(bucket: &BucketRow) -> Vec<Backup> {
+    Document::of(bucket).backups
+}
+
+/// The destinations that the replication configuration of a bucket may name.
+pub fn allowed_destinations(bucket: &BucketRow) -> Vec<Destination> {
+    Document::of(bucket).allowed
+}
+
+fn invalid(reason: String) -> ObjectError {
+    ObjectError::InvalidArgument { argument: "backup", reason }
+}
+
+impl Buckets {
+    /// Adds a backup that this datacenter runs, or changes the one with the same destination and prefix.
+    ///
+    /// # Errors
+    /// `InvalidArgument` that says what is wrong; `NoSuchBucket`, `Busy`, `Unavailable`.
+    #[boxed]
+    pub async fn add_backup(&self, name: &BucketName, request: BackupRequest) -> Result<(), ObjectError> {
+        let new = [self.new_backup(name, request, false).await?];
+        let is_same = |it: &Backup| !it.is_rule && (&it.to, &it.prefix) == (&new[0].to, &new[0].prefix);
+        self.revise_backups(name, |document| document.replace(is_same, &new)).await
+    }
+
+    /// Lets the replication configuration of a bucket name the destination `to`.
+    ///
+    /// # Errors
+    /// As `add_backup`.
+    #[boxed]
+    pub async fn allow_backup(&self, name: &BucketName, to: String) -> Result<(), ObjectError> {
+        let to = self.new_backup(name, BackupRequest { to, ..BackupRequest::default() }, true).await?.to;
+        let allow = |document: &mut Document| {
+            document.allowed.retain(|known| *known != to);
+            document.allowed.push(to.clone());
+            Ok(())
+        };
+        self.revise_backups(name, allow).await
+    }
+
+    /// Replaces the backups that come from the replication configuration.
+    ///
+    /// # Errors
+    /// As `add_backup`; also if a destination is not allowed, unless the sender `is_admin`.
+    #[boxed]
+    pub async fn set_backup_rules(
+        &self,
+        name: &BucketName,
+        rules: Vec<BackupRequest>,
+        is_admin: bool,
+    ) -> Result<(), ObjectError> {
+        let known = Document::of(&*self.bucket_row_linearizable(name).await?);
+        if rules.is_empty() && !known.backups.iter().any(|it| it.is_rule) {
+            return Ok(());
+        }
+        let refusal =
+            || invalid(format!("an administrator must allow the destination with `meridian backup allow {name} --to`"));
+        let mut new = Vec::new();
+        for rule in rules.into_iter().take(BACKUPS_MAX + 1) {
+            // Checked first, so that other errors reveal nothing about remotes and other buckets.
+            if !is_admin && !known.allowed.iter().any(|it| it.is_named(&rule.to)) {
+                return Err(refusal());
+            }
+            new.push(self.new_backup(name, rule, true).await?);
+        }
+        let replace = |document: &mut Document| match new.iter().all(|it| is_admin || document.allowed.contains(&it.to))
+        {
+            true => document.replace(|it| it.is_rule, &new),
+            false => Err(refusal()),
+        };
+        self.revise_backups(name, replace).await
+    }
+
+    /// Ends the backups to a destination or a remote, and the permission for it. The remote keeps its objects. If a
+    /// backup comes from the replication configuration, that whole configuration is removed.
+    ///
+    /// # Errors
+    /// As `add_backup`.
+    #[boxed]
+    pub async fn remove_backup(&self, name: &BucketName, to: &str) -> Result<(), ObjectError> {
+        let ends_rules = |document: &Document| document.backups.iter().any(|it| it.is_rule && it.to.is_named(to));
+        if ends_rules(&Document::of(&*self.bucket_row_linearizable(name).await?)) {
+            self.change_bucket(name, SettingChange::Document(DocumentKind::Replication, None)).await?;
+        }
+        let remove = |document: &mut Document| {
+            if !document.backups.iter().map(|it| &it.to).chain(&document.allowed).any(|it| it.is_named(to)) {
+                return Err(invalid(format!("{name} has no backup to {to}: see `meridian backup list`")));
+            }
+            let ends_rules = ends_rules(document);
+            document.allowed.retain(|it| !it.is_named(to));
+            document.replace(|it| it.to.is_named(to) || (it.is_rule && ends_rules), &[])
+        };
+        self.revise_backups(name, remove).await
+    }
+
+    /// Makes the backups of a bucket compare every key with the remote.
+    ///
+    /// # Errors
+    /// As `add_backup`.
+    #[boxed]
+    pub async fn verify_backups(&self, name: &BucketName) -> Result<(), ObjectError> {
+        let request = |document: &mut Document| {
+            document.backups.iter_mut().for_each(|it| it.requests = it.requests.wrapping_add(1));
+            document.backups.first().map(drop).ok_or_else(|| invalid(format!("{name} has no backup")))
+        };
+        self.revise_backups(name, request).await
+    }
+
+    async fn new_backup(
+        &self,
+        name: &BucketName,
+        request: BackupRequest,
+        is_rule: bool,
+    ) -> Result<Backup, ObjectError> {
+        let BackupRequest { to: text, prefix, deletes, overwrites } = request;
+        let mut parts = text.trim_end_matches('/').splitn(3, '/').map(str::to_owned);
+        let (remote, bucket) = (parts.next().unwrap_or_default(), parts.next());
+        let is_plain =
+            bucket.iter().flat_map(|it| it.bytes()).all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it));
+        if !is_plain || text.len() > DESTINATION_LENGTH_MAX || Path::parse(&text).is_err() {
+            return Err(invalid(format!(
+                "a destination is REMOTE[/BUCKET[/PREFIX]], in {DESTINATION_LENGTH_MAX} bytes"
+            )));
+        }
+        if prefix.len() > PREFIX_LENGTH_MAX || prefix.contains('\0') {
+            return Err(invalid("no key can begin with this prefix".to_owned()));
+        }
+        let location = self.usable_remote(&remote).await?.location;
+        let own =
+            Destination { remote, bucket: Some(location.bucket().to_owned()), prefix: location.prefix().to_owned() };
+        let to = match bucket {
+            Some(_) => Destination { bucket, prefix: parts.next().unwrap_or_default(), ..own.clone() },
+            None => {
+                Destination { prefix: format!("{}/backups/{name}", own.prefix).trim_matches('/').into(), ..own.clone() }
+            }
+        };
+        if to.contains(&own) {
+            return Err(invalid(format!("tiers store their data in {own}: name only the remote, or another prefix")));
+        }
+        for other in self.list_buckets().await?.iter().filter(|other| other.name != *name) {
+            let mut used = backups(other).into_iter().map(|it| it.to).chain(allowed_destinations(other));
+            if let Some(used) = used.find(|used| used.overlaps(&to)) {
+                return Err(invalid(format!("the bucket {} uses {used}: choose another prefix", other.name)));
+            }
+        }
+        let (id, datacenter) = (entropy::below(u64::MAX), self.rows.datacenter());
+        Ok(Backup { id, to, datacenter, prefix, deletes, overwrites, is_rule, requests: 0, is_write_back: false })
+    }
+
+    async fn revise_backups(
+        &self,
+        name: &BucketName,
+        revise: impl Fn(&mut Document) -> Result<(), ObjectError>,
+    ) -> Result<(), ObjectError> {
+        let revised = self.revise_document(name, DocumentKind::Backups, |text| {
+            let mut document = Document::parse(text)?;
+            revise(&mut document)?;
+            match document.backups.len().max(document.allowed.len()) {
+                0 => Ok(None),
+                1..=BACKUPS_MAX => serde_json::to_string(&document).map(Some).map_err(|it| invalid(it.to_string())),
+                _ => Err(invalid(format!("a bucket has at most {BACKUPS_MAX} backups"))),
+            }
+        });
+        revised.await??;
+        self.bucket_row_linearizable(name).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_fixed_and_a_changed_backup_keeps_its_progress() {
+        let text = concat!(
+            r#"{"version":1,"backups":[{"id":7,"to":{"remote":"r","bucket":"b","prefix":"p"},"datacenter":1,"#,
+            r#""prefix":"","deletes":false,"overwrites":false,"is_rule":false,"requests":0}],"allowed":[]}"#
+        );
+        let mut document = Document::parse(Some(text)).unwrap();
+        assert_eq!(serde_json::to_string(&document).unwrap(), text);
+        let changed = Backup { id: 8, deletes: true, ..document.backups[0].clone() };
+        document.replace(|_| true, std::slice::from_ref(&changed)).unwrap();
+        assert_eq!((document.backups[0].id, document.backups[0].requests), (7, 1));
+        for (prefix, is_free) in [("p", false), ("p/q", false), ("", false), ("pq", true)] {
+            let other = Backup { to: Destination { prefix: prefix.into(), ..changed.to.clone() }, ..changed.clone() };
+            assert_eq!(document.replace(|_| false, &[other]).is_ok(), is_free, "{prefix}");
+        }
+    }
+}

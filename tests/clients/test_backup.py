@@ -1,0 +1,158 @@
+"""Backups to a real MinIO and to Azurite, and their restore with `meridian import`. FULL=1 uses more data."""
+
+import hashlib
+import io
+import json
+import os
+import random
+
+import pytest
+from botocore.exceptions import ClientError
+from nodes import Nodes, eventually
+from remotes import Azurite, Minio
+
+FULL = bool(os.environ.get("FULL"))
+HEADERS = {
+    "ContentType": "text/x-note",
+    "CacheControl": "max-age=5",
+    "ContentDisposition": 'attachment; filename="a b"',
+    "ContentEncoding": "gzip",
+    "ContentLanguage": "de",
+    "Expires": "2040-01-01T00:00:00Z",
+    "WebsiteRedirectLocation": "/other",
+    "Metadata": {"plain": "1", "with-hyphen": "a b", "meridianbackup": "forged"},
+}
+
+
+def contents(s3, bucket):
+    found = {}
+    for page in s3.get_paginator("list_objects_v2").paginate(Bucket=bucket):
+        for key in (entry["Key"] for entry in page.get("Contents", [])):
+            got = s3.get_object(Bucket=bucket, Key=key)
+            tags = got.get("TagCount") and s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"]
+            headers = {name: got.get(name) for name in [*HEADERS, "ETag"]}
+            found[key] = (hashlib.sha256(got["Body"].read()).hexdigest(), headers, tags)
+    return found
+
+
+def backups(nodes):
+    return nodes.admin("GET", "replication/status").json()["backups"]
+
+
+def wait(nodes, bucket):
+    nodes.cli("backup", "wait", bucket, "--timeout", "10m" if FULL else "90s")
+
+
+def test_a_backup_that_was_interrupted_by_an_outage_and_kills_restores_to_an_equal_bucket(tmp_path):
+    count, large = (1000, 512 << 20) if FULL else (20, 17 << 20)
+    with Minio(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes:
+        nodes.start()
+        s3, names = nodes.client(), list(nodes.nodes)
+        store.register(nodes.cli)
+        s3.create_bucket(Bucket="photos")
+        for key in ["a b/ä%2F+#?", *(f"old/{number}" for number in range(count))]:
+            s3.put_object(Bucket="photos", Key=key, Body=random.randbytes(5000), Tagging="a=b%20c", **HEADERS)
+        s3.put_object(Bucket="photos", Key="folder/", ContentType="application/x-directory")
+        nodes.cli("backup", "add", "photos", "--to", "cloud", "--deletes")
+        wait(nodes, "photos")
+
+        store.proxy.mode = "down"
+        s3.upload_fileobj(io.BytesIO(os.urandom(large)), "photos", "large")
+        for number in range(count):
+            s3.put_object(Bucket="photos", Key=f"new/{number}", Body=random.randbytes(number * 500))
+        s3.put_object(Bucket="photos", Key="old/0", Body=b"changed")
+        s3.delete_object(Bucket="photos", Key="old/1")
+        s3.put_object_tagging(Bucket="photos", Key="old/2", Tagging={"TagSet": [{"Key": "new", "Value": "tag"}]})
+        s3.rename_object(Bucket="photos", Key="renamed", RenameSource="photos/old/3")
+        eventually(lambda: [(it["state"], it["backlog_keys"]) for it in backups(nodes)] == [("failing", count + 6)])
+        assert "WARN: the backup of photos: the remote cloud" in nodes.cli("replication", "status", codes=(1,))
+        assert "keys" in nodes.cli("backup", "wait", "photos", "--timeout", "1s", codes=(2,))
+        for _ in range(3 if FULL else 1):
+            store.proxy.requests.clear()
+            store.proxy.mode = "up"
+            eventually(lambda: any("partNumber" in path for _, path in store.proxy.requests))
+            for name in names:
+                nodes.kill(name)
+            nodes.start()
+        wait(nodes, "photos")
+        assert store.get("backups/photos/old/0") == b"changed"
+
+        store.put("backups/photos-2/other", b"not of this backup")
+        source = ["--from", store.url, "--access-key", store.keys[0], "--secret-key", store.keys[1]]
+        nodes.cli("import", "start", "restore", *source, "--bucket", "restored=cloud/backups/photos")
+        nodes.cli("import", "cut-over", "restore")
+        expected = contents(s3, "photos")
+        assert len(expected) == 2 * count + 2 and contents(s3, "restored") == expected
+
+
+@pytest.mark.parametrize("kind", [Minio, Azurite])
+def test_a_backup_keeps_deleted_objects_and_names_what_it_has_not_stored(tmp_path, kind):
+    with kind(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        s3, large = nodes.client(), os.urandom(33 << 20)
+        store.register(nodes.cli)
+        s3.create_bucket(Bucket="photos")
+        store.put("p/foreign", b"theirs")
+        assert "tiers" in nodes.cli("backup", "add", "photos", "--to", "cloud/cloud", codes=(1, 2))
+        nodes.cli("backup", "add", "photos", "--to", "cloud/cloud/p")
+        assert "backup of photos" in nodes.cli("remote", "remove", "cloud", codes=(1, 2))
+        s3.put_object(Bucket="photos", Key="headers", Body=b"ours", Tagging="a=b", **HEADERS)
+        for key in ["deleted", "foreign", "a//b"]:
+            s3.put_object(Bucket="photos", Key=key, Body=b"ours", ServerSideEncryption="AES256")
+        s3.put_object(Bucket="photos", Key="secret", Body=b"x", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
+        s3.put_object(Bucket="photos", Key="large", Body=large)
+        eventually(lambda: [(it["backlog_keys"], it["failed"]) for it in backups(nodes)] == [(1, 1)])
+        listed = {it["key"]: it["state"] for it in json.loads(nodes.cli("backup", "keys", "photos", "--json"))}
+        assert listed == {"foreign": "failed", "secret": "skipped", "a//b": "escaped"}
+        assert store.get("p/foreign") == b"theirs" and store.get("p/large") == large
+
+        s3.delete_object(Bucket="photos", Key="deleted")
+        nodes.cli("backup", "add", "photos", "--to", "cloud/cloud/p", "--overwrite")
+        wait(nodes, "photos")
+        assert store.get("p/deleted") == store.get("p/foreign") == b"ours"
+        store.delete("p/headers")
+        store.proxy.requests.clear()
+        nodes.cli("backup", "verify", "photos")
+        wait(nodes, "photos")
+        assert [path.split("/")[-1] for method, path in store.proxy.requests if method == "PUT"] == ["headers"]
+        nodes.cli("backup", "remove", "photos", "--to", "cloud")
+        assert backups(nodes) == [] and len(store.objects()) == 5
+
+
+def test_an_owner_replicates_only_to_a_destination_that_an_administrator_has_allowed(tmp_path):
+    with Minio(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        store.register(nodes.cli)
+        s3 = nodes.client(keys=nodes.user("ann")[1])
+        s3.create_bucket(Bucket="anns")
+        s3.put_bucket_versioning(Bucket="anns", VersioningConfiguration={"Status": "Enabled"})
+
+        def replicate(to):
+            rule = {"Status": "Enabled", "Priority": 1, "Filter": {"Prefix": "in/"}}
+            rule |= {"DeleteMarkerReplication": {"Status": "Enabled"}, "Destination": {"Bucket": f"arn:aws:s3:::{to}"}}
+            s3.put_bucket_replication(Bucket="anns", ReplicationConfiguration={"Role": "r", "Rules": [rule]})
+            return rule
+
+        nodes.cli("backup", "add", "anns", "--to", "cloud")
+        nodes.cli("backup", "allow", "anns", "--to", "cloud/cloud/ann")
+        for to in ["cloud", "cloud/cloud/bob", "cloud/cloud/ann/../bob", "cloud/other", "unknown"]:
+            with pytest.raises(ClientError, match="backup allow"):
+                replicate(to)
+        rule = replicate("cloud/cloud/ann")
+        assert s3.get_bucket_replication(Bucket="anns")["ReplicationConfiguration"]["Rules"] == [rule]
+        for key in ["in/1", "in/2", "out"]:
+            s3.put_object(Bucket="anns", Key=key, Body=b"first")
+        second = s3.put_object(Bucket="anns", Key="in/1", Body=b"second")["VersionId"]
+        wait(nodes, "anns")
+        s3.delete_object(Bucket="anns", Key="in/1", VersionId=second)
+        s3.delete_object(Bucket="anns", Key="in/2")
+        wait(nodes, "anns")
+        assert store.objects() == {"ann/in/1": 5} | {f"backups/anns/{key}": 5 for key in ["in/1", "in/2", "out"]}
+        s3.delete_bucket_replication(Bucket="anns")
+        assert [it["to"] for it in backups(nodes)] == ["cloud/cloud/backups/anns"]
+        replicate("cloud/cloud/ann")
+        nodes.cli("backup", "remove", "anns", "--to", "cloud/cloud/ann")
+        with pytest.raises(ClientError, match="NotFound"):
+            s3.get_bucket_replication(Bucket="anns")
+        with pytest.raises(ClientError, match="backup allow"):
+            replicate("cloud/cloud/ann")
