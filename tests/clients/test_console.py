@@ -619,3 +619,26 @@ def test_a_saved_form_widens_no_policy_and_a_refused_deletion_keeps_the_objects(
     expect(one.dialog().get_by_role("alert")).to_contain_text("Access Denied")
     s3.head_object(Bucket=bucket, Key="kept")
     s3.delete_bucket_policy(Bucket=bucket)
+
+
+def test_a_cloud_drive_is_created_and_shows_its_cache(console, cluster, clients, tmp_path):
+    with Minio(tmp_path) as store:
+        store.register(cluster.cli, "shown")
+        store.create_bucket("far")
+        store.put("key", bytes(2048), "far")
+        tab = console()
+        tab.open("Objects")
+        tab.press("New cloud drive")
+        tab.dialog().get_by_label("Name").fill("shown-drive")
+        tab.dialog().get_by_label("Remote bucket").fill("shown/far")
+        tab.press("Create")
+        tab.open("shown-drive")
+        expect(tab.row("key")).to_be_visible()
+        clients("admin").get_object(Bucket="shown-drive", Key="key")["Body"].read()
+        tab.open("Settings")
+        tab.press("Cache size")
+        tab.dialog().get_by_label("Cache size").fill("3 GiB")
+        tab.press("Save")
+        expect(tab.page.get_by_text(re.compile(r"2\S* KiB of 3\S* GiB cached"))).to_be_visible()
+        cluster.cli("bucket", "delete", "shown-drive")
+        cluster.cli("remote", "remove", "shown")

@@ -35,6 +35,7 @@ pub enum Workload {
     HomeRegisters,
     ExpiringRegisters,
     LimitedRegisters,
+    DriveRegisters,
     Versions,
     Renames,
     Conflicts,

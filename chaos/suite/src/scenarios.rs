@@ -7,6 +7,7 @@ mod classes;
 mod clocks;
 mod datacenters;
 mod disks;
+mod drives;
 mod imports;
 mod large;
 mod layouts;
@@ -58,6 +59,7 @@ pub fn all() -> Vec<Scenario> {
         audit::all,
         backups::all,
         classes::all,
+        drives::all,
         imports::all,
         layouts::all,
         objects::all,

@@ -4,6 +4,7 @@ import { RequestError, all, signInFacts, textAt, toXml, xml } from "./api.js";
 import { bucketBackups } from "./backups.js";
 import { eventRules, lifecycleRules } from "./bucket-rules.js";
 import { badge, button, checkbox, choice, command, confirmation, edit, field, h, openDialog, section } from "./dom.js";
+import { cacheButton, driveState } from "./drive.js";
 import { date, span } from "./format.js";
 import { breadcrumbs, deleteBelow, editQuota, usageOf } from "./objects.js";
 
@@ -263,6 +264,7 @@ async function placement(settings) {
     set("--class NAME"),
   ];
   return [
+    info.drive && line("Cloud drive", driveState(info.drive), cacheButton(context, info)),
     line(
       "Owner",
       info.owner_name ?? info.owner,

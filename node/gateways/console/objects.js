@@ -4,6 +4,7 @@ import { all, textOf } from "./api.js";
 import { address } from "./app.js";
 import { Settings, isPublic } from "./bucket.js";
 import { badge, button, command, edit, field, form, h, meter, openDialog, table } from "./dom.js";
+import { createDrive } from "./drive.js";
 import { count, counted, date, parseSize, size } from "./format.js";
 import { chooseFiles, dropZone } from "./upload.js";
 
@@ -99,7 +100,8 @@ function createBucket(context) {
 async function buckets(context) {
   const { api } = context;
   const create = h("button.primary", { type: "button", onclick: () => createBucket(context) }, "New bucket");
-  const head = h("div.row.title", {}, h("h1", {}, "Buckets"), create);
+  const drive = api.isAdmin && button("New cloud drive", () => createDrive(context));
+  const head = h("div.row.title", {}, h("h1", {}, "Buckets"), h("div.row", {}, drive, create));
   if (!api.isAdmin) {
     const listing = await api.s3("GET", "").catch(nullIfDenied);
     const found = listing ? all(listing.document, "Buckets").flatMap((list) => all(list, "Bucket")) : [];

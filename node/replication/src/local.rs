@@ -151,7 +151,7 @@ impl Local {
             .min_by_key(|(_, cursor)| cursor.applied_through)
     }
 
-    /// Whether this datacenter owns or mirrors a volume. Every member has the row of a remote layout, also without that.
+    /// Whether this datacenter owns or mirrors a volume. The row of a remote layout does not imply that.
     pub fn has_copy(&self, volume: VolumeId) -> bool {
         let is_named =
             |record: Arc<LayoutRecord>| record.layouts.iter().any(|it| it.layout.datacenters.contains(&self.own()));

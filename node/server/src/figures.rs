@@ -4,6 +4,7 @@
 
 pub mod backups;
 mod disks;
+mod drives;
 pub mod events;
 mod layouts;
 pub mod lifecycle;
@@ -59,6 +60,7 @@ impl Figures {
         lifecycle::show(&self.lifecycle, &self.metrics);
         self.ports.show(&self.metrics);
         remotes::show(&self.objects, &self.metrics);
+        drives::show(self.objects.drives(), &self.metrics);
         if let Some(cache) = self.objects.cache_figures() {
             for (outcome, bytes) in [("hit", cache.hit_bytes), ("miss", cache.missed_bytes)] {
                 let labels = vec![Label::new("outcome", outcome)];

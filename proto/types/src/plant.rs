@@ -248,6 +248,12 @@ pub enum Planted {
     LateCopyKeepsList,
     /// A running download goes on reading the old chunks (transition-is-a-write).
     DownloadKeepsList,
+    /// A cloud drive evicts writes that its remote has not confirmed (cursor-follows-upload).
+    UnconfirmedWriteEvicted,
+    /// A cloud drive drops a delete marker while the remote still has the object (cursor-follows-upload).
+    UnconfirmedDeleteForgotten,
+    /// Caching or evicting an object gets a new stamp, and wins against writes in transit (cache-yields).
+    CacheChangeIsNewWrite,
     /// A new home does not record the late writes of the old one (late-writes-are-listed).
     LateWriteNotListed,
     /// The partitions of a home that was taken over go on accepting writes (old-home-steps-down).
@@ -359,6 +365,9 @@ impl Planted {
         Planted::QueuedRowKeepsList,
         Planted::LateCopyKeepsList,
         Planted::DownloadKeepsList,
+        Planted::UnconfirmedWriteEvicted,
+        Planted::UnconfirmedDeleteForgotten,
+        Planted::CacheChangeIsNewWrite,
         Planted::LateWriteNotListed,
         Planted::OldHomeStays,
     ];

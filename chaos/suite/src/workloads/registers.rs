@@ -1,5 +1,5 @@
 //! Keys without versions that are written, copied to, uploaded in parts, deleted, read and listed. The module `order`
-//! checks their histories. Variants have a home, a lifecycle rule, or a quota and a loss budget.
+//! checks their histories. Variants have a home, a lifecycle rule, or a quota and a loss budget. One is a cloud drive.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,6 +31,7 @@ pub const EXPIRY_RULE: &str = "<LifecycleConfiguration><Rule><ID>a</ID><Status>E
 
 pub struct Registers {
     kind: Workload,
+    is_drive: bool,
     bucket: &'static str,
     /// The history of each key.
     keys: RefCell<Vec<Vec<Event>>>,
@@ -47,9 +48,18 @@ impl Registers {
             }
             Workload::LimitedRegisters => ("limited", Some("--quota 1MiB")),
             Workload::ExpiringRegisters => ("expiring", None),
+            Workload::DriveRegisters => ("drive", None),
             _ => ("registers", None),
         };
-        create_bucket(cluster, bucket).await?;
+        // The previous release has no cloud drives.
+        let is_drive = kind == Workload::DriveRegisters && !cluster.settings.begins_with_previous_release();
+        if is_drive {
+            cluster.add_remote().await?;
+            let line = "bucket create drive --remote cloud/drive --cache-size 16KiB";
+            cluster.eventually("C17", "", async || cluster.command(None, line).await).await?;
+        } else {
+            create_bucket(cluster, bucket).await?;
+        }
         if let Some(line) = settings.map(|settings| format!("bucket set {bucket} {settings}")) {
             cluster.eventually("C17", "", async || cluster.command(None, &line).await).await?;
         }
@@ -59,7 +69,7 @@ impl Registers {
                 .insist(cluster, &cluster.nodes()[0])
                 .await?;
         }
-        Ok(Self { kind, bucket, keys: RefCell::new(vec![Vec::new()]), swaps: RefCell::default() })
+        Ok(Self { kind, is_drive, bucket, keys: RefCell::new(vec![Vec::new()]), swaps: RefCell::default() })
     }
 
     fn path(&self, key: usize) -> String {
@@ -122,7 +132,8 @@ impl Registers {
 
     /// Adds the attributes that `value` is written with.
     fn with_attributes(&self, request: Request, value: Value) -> Request {
-        let request = request.header_if(value.0.is_multiple_of(7), "x-amz-server-side-encryption", "AES256");
+        let request =
+            request.header_if(value.0.is_multiple_of(7) && !self.is_drive, "x-amz-server-side-encryption", "AES256");
         request.header_if(self.expires(value), "x-amz-tagging", "expires=yes")
     }
 
@@ -245,6 +256,14 @@ impl Model for Registers {
 
     fn verify<'m>(&'m self, cluster: &'m Cluster, node: &'m Node) -> LocalBoxFuture<'m, Result<Contents>> {
         Box::pin(async move {
+            if self.is_drive {
+                let written_back = async || {
+                    let usage = &cluster.command_json(node, "bucket show drive").await["drive"]["usage"];
+                    let is_done = usage["unconfirmed_changes"] == 0 && usage["cached_bytes"].as_u64() <= Some(16 << 10);
+                    is_done.then_some(()).ok_or_else(|| format!("the cloud drive has {usage}"))
+                };
+                cluster.eventually("C8", "", written_back).await?;
+            }
             let list = Request::s3("GET", format!("/{}?list-type=2&prefix=key", self.bucket));
             let expired = async || {
                 let response = list.send(cluster, node).await;
@@ -260,6 +279,9 @@ impl Model for Registers {
             let keys = self.keys.borrow().clone();
             for (key, mut events) in keys.into_iter().enumerate() {
                 let (path, is_excused) = (self.path(key), |write: &Call| self.is_excused(cluster, write));
+                if self.is_drive {
+                    loosen_early_reads(&mut events);
+                }
                 let wrong = unexplained(&events, cluster.clock_error.get(), is_excused);
                 check!(cluster, "C1", &path, wrong.is_none(), "no order of the writes explains {wrong:?}");
                 let response = Request::s3("GET", &path).insist(cluster, node).await?;
@@ -268,6 +290,16 @@ impl Model for Registers {
                 events.push(Event { call: response.call, access: Access::FinalRead(value), session: None });
                 let is_last = unexplained(&events, cluster.clock_error.get(), is_excused).is_none();
                 check!(cluster, "C2", &path, is_last, "it ends as {value:?}, so a later write or delete is lost");
+                if self.is_drive {
+                    let there = cluster.cloud.objects(self.bucket).remove(&name(key));
+                    check!(
+                        cluster,
+                        "C2",
+                        &path,
+                        there == value.map(Value::bytes),
+                        "the remote does not have {value:?}"
+                    );
+                }
                 contents.insert(path, format!("{value:?} {}", response.header("etag")));
             }
             for (value, swaps) in self.swaps.borrow().iter() {
@@ -284,6 +316,22 @@ impl Model for Registers {
             }
             Ok(contents)
         })
+    }
+}
+
+/// A cloud drive may show the change of another site before replication brings it, and then an earlier one again. So
+/// such a read must follow what has come before it, but binds no later request.
+fn loosen_early_reads(events: &mut [Event]) {
+    for index in 0..events.len() {
+        let Event { access: Access::Read(read), call, .. } = events[index] else { continue };
+        let is_source = |event: &&Event| match event.access {
+            Access::Put { value, .. } => read == Some(value),
+            access => access == Access::Delete && read.is_none(),
+        };
+        let begun = events.iter().filter(|event| event.call.began <= call.ended);
+        if begun.filter(is_source).any(|source| source.call.site != call.site || call.site.is_none()) {
+            events[index].call.ended += crate::cluster::EVENTUALLY;
+        }
     }
 }
 

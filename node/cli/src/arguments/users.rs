@@ -183,12 +183,22 @@ pub enum BucketCommand {
         /// The home: the datacenter that accepts all writes, so that conditional writes hold across the whole cluster.
         #[arg(long, value_name = "DATACENTER")]
         home: Option<String>,
+        /// Make it a cloud drive, which shows this existing bucket of a remote. Writes and deletes go back to it. All
+        /// datacenters must be reachable.
+        #[arg(long, value_name = "REMOTE/BUCKET")]
+        remote: Option<String>,
+        /// How much of a cloud drive is kept here, not counting unconfirmed writes. Default: 10GiB.
+        #[arg(long, value_name = "SIZE", requires = "remote", value_parser = parse_size)]
+        cache_size: Option<u64>,
+        /// Do not take the ETags of the remote for MD5 sums. A remote bucket with SSE-KMS needs this.
+        #[arg(long, value_name = "BOOL", requires = "remote")]
+        opaque_etags: Option<bool>,
     },
     /// List all buckets.
     List,
     /// Show a bucket, and how many of its bytes are duplicates.
     Show { name: String },
-    /// Delete an empty bucket. All datacenters must be reachable.
+    /// Delete an empty bucket, or a cloud drive, whose remote keeps its objects. All datacenters must be reachable.
     Delete { name: String },
     /// Send changes of objects to webhooks.
     Events {
@@ -220,8 +230,15 @@ pub enum BucketCommand {
         /// it may accept more. Stop its clients first.
         #[arg(long, requires = "home", conflicts_with_all = [
             "owner", "replication", "default_replication", "class", "quota", "quota_objects", "max_loss",
+            "cache_size", "opaque_etags",
         ])]
         force: bool,
+        /// How much of a cloud drive is kept here, not counting unconfirmed writes.
+        #[arg(long, value_name = "SIZE", group = "change", value_parser = parse_size)]
+        cache_size: Option<u64>,
+        /// Do not take the ETags of a cloud drive's remote for MD5 sums. A remote bucket with SSE-KMS needs this.
+        #[arg(long, value_name = "BOOL", group = "change")]
+        opaque_etags: Option<bool>,
         /// Maximum bytes that the bucket may store, such as 100GiB, or `none`. Old versions and unfinished uploads
         /// count too.
         #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]

@@ -11,8 +11,9 @@ use meridian_object::Duplicates;
 use meridian_replication::short_duration;
 use meridian_rest::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
-    LossBudgetInfo, TakenOver, WritesAtRisk,
+    DriveInfo, DriveSettings, LossBudgetInfo, TakenOver, WritesAtRisk,
 };
+use meridian_types::short_bytes;
 
 use self::events::events;
 use super::inspect::{encode, time_of};
@@ -30,9 +31,10 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             let buckets: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
             return show(connection, &buckets, || rows_of(&buckets));
         }
-        BucketCommand::Create { name, owner, replication, class, home } => {
+        BucketCommand::Create { name, owner, replication, class, home, remote, cache_size, opaque_etags } => {
+            let drive = remote.is_some().then_some(DriveSettings { cache_size_bytes: cache_size, opaque_etags });
             let replication = replication.map(|code| code.to_string());
-            let request = BucketRequest { name, owner, replication, class, home };
+            let request = BucketRequest { name, owner, replication, class, home, remote, drive };
             client.send(Method::POST, "/admin/v1/buckets", Some(&request)).await?
         }
         BucketCommand::Show { name } => return show_one(connection, &client, &name).await,
@@ -52,6 +54,8 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             default_replication,
             class,
             home,
+            cache_size,
+            opaque_etags,
             quota,
             quota_objects,
             max_loss,
@@ -59,6 +63,10 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         } => {
             let path = format!("/admin/v1/buckets/{}", encode(&name));
             let mut changed: Option<BucketInfo> = None;
+            if cache_size.is_some() || opaque_etags.is_some() {
+                let request = DriveSettings { cache_size_bytes: cache_size, opaque_etags };
+                changed = Some(client.send(Method::PUT, &format!("{path}/drive"), Some(&request)).await?);
+            }
             if let Some(owner) = owner {
                 let request = BucketOwnerRequest { owner };
                 changed = Some(client.send(Method::PUT, &format!("{path}/owner"), Some(&request)).await?);
@@ -89,7 +97,17 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             changed.expect("the command line requires at least one change")
         }
     };
-    show(connection, &one, || rows_of(std::slice::from_ref(&one)))
+    let drive = one.drive.as_ref().map(|drive| format!("\n\n{}", drive_table(drive))).unwrap_or_default();
+    show(connection, &one, || format!("{}{drive}", rows_of(std::slice::from_ref(&one))))
+}
+
+fn drive_table(drive: &DriveInfo) -> Table {
+    let mut rows = table(&["REMOTE", "CACHE SIZE", "CACHED", "UNCONFIRMED", "UNCONFIRMED CHANGES"]);
+    let usage = drive.usage.map_or(["unknown"; 3].map(str::to_owned), |usage| {
+        [short_bytes(usage.cached_bytes), short_bytes(usage.unconfirmed_bytes), usage.unconfirmed_changes.to_string()]
+    });
+    rows.add_row([&[drive.remote.clone(), short_bytes(drive.cache_size_bytes)], &usage[..]].concat());
+    rows
 }
 
 async fn show_one(connection: &ConnectionArgs, client: &AdminClient, name: &str) -> Result<ExitCode> {

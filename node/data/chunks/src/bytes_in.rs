@@ -7,8 +7,6 @@
 //! append. Each chunk keeps its memory reservation until it is stored. A body fails if it is shorter or longer than
 //! announced.
 
-mod copying;
-
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +25,6 @@ use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
-pub use self::copying::CopyError;
 use crate::body::ByteStream;
 use crate::compression;
 use crate::error::ChunkError;
@@ -60,10 +57,10 @@ pub struct StoredBody {
 /// Chunks without a row. When dropped, they are deleted in the background.
 pub struct UncommittedChunks {
     store: Arc<ChunkStore>,
-    chunks: Vec<ChunkRef>,
+    pub(crate) chunks: Vec<ChunkRef>,
     appends: VecDeque<Append>,
     /// The stored size of a full chunk.
-    whole_length: u32,
+    pub(crate) whole_length: u32,
 }
 
 /// An append that is not completed.
@@ -95,7 +92,7 @@ impl Append {
 }
 
 impl UncommittedChunks {
-    fn new(store: &Arc<ChunkStore>, is_sealed: bool) -> Self {
+    pub(crate) fn new(store: &Arc<ChunkStore>, is_sealed: bool) -> Self {
         let sealed = stored_length(CHUNK_SIZE_MAX as u32).filter(|_| is_sealed);
         let whole_length = sealed.unwrap_or(CHUNK_SIZE_MAX as u32);
         Self { store: store.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
@@ -186,12 +183,12 @@ pub struct BodyStorage {
 }
 
 /// The plaintext of a chunk.
-struct NewChunk {
-    data: Bytes,
+pub(crate) struct NewChunk {
+    pub(crate) data: Bytes,
     /// The same for all chunks of a body, so that they form runs.
-    compresses: bool,
+    pub(crate) compresses: bool,
     /// The result of `compression::probe`, for the first chunk.
-    probed: Option<Vec<u8>>,
+    pub(crate) probed: Option<Vec<u8>>,
 }
 
 impl NewChunk {
@@ -232,7 +229,7 @@ impl BodyCipher {
 /// The needle ids (fids) that are reserved for a body's next chunks. They have consecutive needle keys in one volume,
 /// so that a single `ChunkRef` can refer to all these chunks.
 #[derive(Default)]
-struct Names {
+pub(crate) struct Names {
     next: Option<Fid>,
     /// The number of unused fids, including `next`.
     left: usize,
@@ -243,7 +240,7 @@ impl Names {
     /// result of `None` means that the append chooses the fid itself. This happens if no fid is reserved and no further
     /// chunk is expected. It also happens if allocating fids fails, in which case the append retries the allocation and
     /// reports any error.
-    async fn take(&mut self, store: &Arc<ChunkStore>, code: ReplicaCode, more: usize) -> Option<Fid> {
+    pub(crate) async fn take(&mut self, store: &Arc<ChunkStore>, code: ReplicaCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
         }
@@ -263,7 +260,7 @@ impl Names {
 /// Appends one chunk. If the append fails, another volume is tried, up to `APPEND_ATTEMPTS_MAX` attempts in total. The
 /// chunk is encrypted again for each attempt, because its encryption key depends on the needle's fid. `name` is the fid
 /// for the first attempt.
-async fn append_chunk(
+pub(crate) async fn append_chunk(
     store: Arc<ChunkStore>,
     code: ReplicaCode,
     mut name: Option<Fid>,

@@ -11,6 +11,7 @@ pub(crate) mod classes;
 mod datacenters;
 mod disks;
 mod drill;
+pub(crate) mod drives;
 mod events;
 pub(crate) mod handlers;
 pub(crate) mod history;

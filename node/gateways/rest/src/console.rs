@@ -60,7 +60,7 @@ macro_rules! assets {
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The first asset is the page itself.
-static ASSETS: [Asset; 24] = assets! {
+static ASSETS: [Asset; 25] = assets! {
     "index.html": "text/html; charset=utf-8",
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
@@ -73,6 +73,7 @@ static ASSETS: [Asset; 24] = assets! {
     "chart.js": SCRIPT,
     "cluster.js": SCRIPT,
     "dom.js": SCRIPT,
+    "drive.js": SCRIPT,
     "format.js": SCRIPT,
     "object.js": SCRIPT,
     "objects.js": SCRIPT,

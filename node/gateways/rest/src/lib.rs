@@ -31,6 +31,7 @@ pub use admin::buckets::{
     LossBudgetInfo, TakenOver, WritesAtRisk,
 };
 pub use admin::classes::{ClassInfo, ClassRequest};
+pub use admin::drives::{DriveInfo, DriveSettings};
 pub use admin::handlers::Done;
 pub use admin::kms::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 pub use admin::nodes::{DrainRequest, Removal, RemoveRequest};

@@ -23,7 +23,6 @@ mod moves;
 mod objects;
 mod reclaim;
 mod remote;
-mod remote_stores;
 mod stable;
 mod supersede;
 mod uploads;

@@ -460,6 +460,13 @@ pub enum Operation {
     },
     /// The outcome is `Stored`, or `NoSuchVersion` if the condition fails. From feature level 8 on.
     Transition(Box<crate::rows::transition::ListChange>),
+    /// Changes the row of a cloud drive that has the stamp `read`. From feature level 8 on.
+    Drive {
+        bucket: BucketId,
+        key: ObjectKey,
+        read: Option<Stamp>,
+        step: crate::DriveStep,
+    },
 }
 
 impl Operation {

@@ -51,6 +51,7 @@ pub use log::events::{
 pub use queries::class_rows::{ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name};
 pub use queries::compared_rows::ComparedRow;
 pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
+pub use queries::derived::drive::{DriveRow, drives};
 pub use queries::derived::{copy_of_renamed, directly_after};
 pub use queries::event_rows::{EventMove, EventTarget, all_backup_progress};
 pub use queries::kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
@@ -82,6 +83,7 @@ pub use rows::datacenter_rows::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt,
     merge_datacenter,
 };
+pub use rows::drive::{DriveStep, RemoteCopy};
 pub use rows::encryption::{Encryption, EncryptionMethod};
 pub use rows::is_derived;
 pub use rows::listed::{ListedChecksum, ListedObject};

@@ -331,7 +331,7 @@ pub fn bucket_is_empty(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexE
     let start = keys::objects_from(bucket, "");
     let found = collect(kv, &start, &keys::successor(start.clone()), 1, |row, value| {
         let version: ObjectVersion = decode(row, value)?;
-        Ok((version.kind != VersionKind::Tombstone).then_some(()))
+        Ok((version.kind != VersionKind::Tombstone && version.remote_copy().is_none()).then_some(()))
     })?;
     Ok(found.is_empty())
 }

@@ -19,12 +19,12 @@ use crate::error::IndexError;
 use crate::kv::KvRead;
 pub use kinds::{
     AllApplied, AllMembers, AllUsage, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets,
-    Changes, Classes, Conflicts, Contents, Datacenters, Entries, FreezeOutcome, FullCopy, Group, Groups, GuardsLocks,
-    HasReached, Head, ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListVersions,
-    LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read, Remotes,
-    RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed,
-    UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which, WholeThrough,
-    WriteFreeze,
+    Changes, Classes, Conflicts, Contents, Datacenters, DriveRows, Entries, FreezeOutcome, FullCopy, Group, Groups,
+    GuardsLocks, HasReached, Head, ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List,
+    ListVersions, LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read,
+    Remotes, RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed,
+    StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which,
+    WholeThrough, WriteFreeze,
 };
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries};
 

@@ -132,7 +132,7 @@ impl Transfers {
             if follows_loss && is_newer && !Planted::BackupDropsLostWrite.is_enabled() {
                 let kept = remote.path(&lost_name(&name, mark))?;
                 remote.store.copy(&path, &kept).await?;
-                tracing::warn!(bucket = %self.bucket.name, %kept, "a backup keeps a write that the cluster does not have");
+                tracing::warn!(bucket = %self.bucket.name, %kept, "a backup keeps a write that the cluster has lost");
             }
         }
         match body {

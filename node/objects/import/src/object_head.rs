@@ -10,9 +10,9 @@ use http::header::{
     EXPIRES, LAST_MODIFIED,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
+use meridian_object::backup_format::decode_words;
 use meridian_object::restore_backup_headers;
 use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, DefaultMethod, Retention, RetentionMode};
-use meridian_sigv4::percent_decoded;
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
 /// The name of a user metadata field. An import sets this field when it writes an object back, that is, when it copies
@@ -143,24 +143,6 @@ fn checksum(algorithm: ChecksumAlgorithm, text: &str) -> Option<Checksum> {
         None => (text, false),
     };
     Some(Checksum { algorithm, value: BASE64.decode(value).ok()?, composite })
-}
-
-/// Decodes `=?UTF-8?B?…?=` and `=?UTF-8?Q?…?=` (RFC 2047). S3 returns non-ASCII metadata in these forms.
-fn decode_words(value: &str) -> String {
-    let decoded = || {
-        let word = value.strip_prefix("=?")?.strip_suffix("?=")?;
-        let (charset, word) = word.split_once('?')?;
-        let (encoding, word) = word.split_once('?')?;
-        if !charset.eq_ignore_ascii_case("utf-8") || word.contains('?') {
-            return None;
-        }
-        match encoding {
-            "B" | "b" => String::from_utf8(BASE64.decode(word).ok()?).ok(),
-            "Q" | "q" => percent_decoded(&word.replace('%', "=25").replace('_', " ").replace('=', "%")),
-            _ => None,
-        }
-    };
-    decoded().unwrap_or_else(|| value.to_owned())
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ impl Lifecycle {
     async fn buckets(&self) -> Result<Vec<(BucketRow, Vec<LifecycleRule>)>, ObjectError> {
         let rows = self.rows.query(PartitionId::CATALOG, query::Buckets {}).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
-            if is_importing(&row) {
+            if is_importing(&row) || row.settings.is_drive() {
                 // Skip the bucket during an import. The source of the import applies its own rules. If objects were
                 // removed here, the import would restore them.
                 return None;

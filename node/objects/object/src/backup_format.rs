@@ -6,13 +6,14 @@ use http::{HeaderName, HeaderValue};
 use meridian_index::{Attributes, BucketRow, ObjectVersion, PartSize};
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, Attribute, TagSet};
+use meridian_sigv4::percent_decoded;
 use meridian_types::{ObjectKey, Stamp};
 
 /// The user metadata that a backup adds (docs/formats/backup.md).
 const BACKUP_MARK: &str = "meridianbackup";
 const BACKUP_HEADERS: &str = "meridianheaders";
 /// Names below this folder belong to the backup itself.
-const RESERVED: &str = ".meridian/";
+pub(crate) const RESERVED: &str = ".meridian/";
 const ESCAPED: &str = ".meridian/escaped/";
 /// Stores that keep objects in files limit a name between two slashes to 255 bytes.
 const SEGMENT_LENGTH_MAX: usize = 200;
@@ -165,6 +166,24 @@ pub fn encode_words(value: &str) -> String {
         true => value.to_owned(),
         false => format!("=?UTF-8?B?{}?=", BASE64.encode(value)),
     }
+}
+
+/// Decodes `=?UTF-8?B?…?=` and `=?UTF-8?Q?…?=` (RFC 2047). S3 returns non-ASCII metadata in these forms.
+pub fn decode_words(value: &str) -> String {
+    let decoded = || {
+        let word = value.strip_prefix("=?")?.strip_suffix("?=")?;
+        let (charset, word) = word.split_once('?')?;
+        let (encoding, word) = word.split_once('?')?;
+        if !charset.eq_ignore_ascii_case("utf-8") || word.contains('?') {
+            return None;
+        }
+        match encoding {
+            "B" | "b" => String::from_utf8(BASE64.decode(word).ok()?).ok(),
+            "Q" | "q" => percent_decoded(&word.replace('%', "=25").replace('_', " ").replace('=', "%")),
+            _ => None,
+        }
+    };
+    decoded().unwrap_or_else(|| value.to_owned())
 }
 
 /// The sizes of the parts of an upload, in bytes. Empty for a single PUT.

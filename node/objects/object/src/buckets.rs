@@ -9,6 +9,7 @@ pub(crate) mod backups;
 mod cache;
 pub(crate) mod classes;
 mod delete;
+pub(crate) mod drives;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;
 mod home;
@@ -109,7 +110,8 @@ impl Buckets {
         settings: BucketSettings,
         owner: &str,
     ) -> Result<CreateBucketOutcome, ObjectError> {
-        if settings.home.is_some() {
+        // A drive must not merge with a bucket that an unreachable datacenter has created under the same name.
+        if settings.home.is_some() || settings.is_drive() {
             let outcome = self.create_bucket_at_home(name, settings, owner).await?;
             return owned(outcome, name, owner);
         }
@@ -147,8 +149,9 @@ impl Buckets {
     /// `NoSuchBucket`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn change_bucket(&self, name: &BucketName, change: SettingChange) -> Result<(), ObjectError> {
-        let bucket = self.bucket_row(name).await?.id;
-        let operation = Operation::ChangeBucket { bucket, change };
+        let bucket = self.bucket_row(name).await?;
+        drives::check_change(&bucket, &change)?;
+        let operation = Operation::ChangeBucket { bucket: bucket.id, change };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::BucketUpdated => Ok(()),
             outcome => Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a change", &outcome))),

@@ -32,6 +32,7 @@ pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
 pub use buckets::backup_keys::{BackupKey, BackupKeyPage};
 pub use buckets::backups::{Backup, BackupRequest, Destination, allowed_destinations, backups};
 pub use buckets::classes::{CLASSES_MAX, TransitionTarget};
+pub use buckets::drives::Drive;
 pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
 pub use buckets::import_document::job_runner;
@@ -46,6 +47,8 @@ pub use encryption::{CustomerKey, MANAGED_KEY_ID, RequestedEncryption, key_name}
 pub use objects::change::{ChangeOutcome, ChangeRequest};
 pub use objects::copy::{CopyDigest, CopyRequest, CopySource, Directive};
 pub use objects::delete::{DELETES_IN_REQUEST_MAX, DeleteItem, DeleteOutcome};
+pub use objects::drive::Drives;
+pub use objects::drive_upkeep::DriveUsage;
 pub use objects::get::{GetOutcome, GetRequest};
 pub use objects::head::{HeadOutcome, ObjectInfo};
 pub use objects::import::{ImportOutcome, ImportedBody, ImportedRow, ImportedSlot, ImportedVersion};

@@ -5,6 +5,9 @@ mod assembled;
 pub(crate) mod change;
 pub(crate) mod copy;
 pub(crate) mod delete;
+pub(crate) mod drive;
+mod drive_list;
+pub(crate) mod drive_upkeep;
 mod expiring;
 pub(crate) mod get;
 pub(crate) mod head;
@@ -97,6 +100,7 @@ struct Parts {
     acks: Acks,
     blobs: Blobs,
     data_keys: DataKeys,
+    drives: drive::Drives,
     kms: Kms,
     quotas: Quotas,
     old_store: OnceLock<Arc<dyn OldStore>>,
@@ -136,6 +140,7 @@ impl Objects {
             blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone(), code),
             data_keys: DataKeys::new(rows.clone(), kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone()),
+            drives: drive::Drives::default(),
             old_store: OnceLock::new(),
             read_grace: config.read_grace,
             chunks,
@@ -150,6 +155,7 @@ impl Objects {
     pub fn start_workers(&self, workers: &Workers) {
         workers.spawn(LeftWriteFreezes::new(self.buckets.clone()));
         workers.spawn(FormerHomes::new(self.buckets.clone()));
+        drive_upkeep::start(self, workers);
         finish_left_renames(self.rows.clone(), workers);
         workers.spawn(ListedKeys::new(self.kms()));
     }

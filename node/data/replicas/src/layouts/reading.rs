@@ -137,7 +137,7 @@ impl Layouts {
         Ok(self.find(volume, key, Wanted::Head(size_max)).await?.and_then(|(head, bytes)| Some((head?, bytes))))
     }
 
-    /// Tries the newest layout first, and remote ones last. After a failure, it checks whether the layouts have changed.
+    /// Tries the newest layout first, and remote ones last. After a failure, it looks for new layouts.
     async fn find(&self, volume: VolumeId, key: NeedleKey, wanted: Wanted) -> Result<Found, VolumeError> {
         let (mut record, mut reason) = (self.record(volume), "it has none".to_owned());
         for is_last in [false, true] {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
+use super::drives::{CACHE_SIZE_BYTES_DEFAULT, DriveInfo, DriveSettings};
 use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
@@ -33,6 +34,9 @@ pub struct BucketInfo {
     pub class: Option<String>,
     /// The only datacenter that accepts writes to the bucket; `None`: all accept them.
     pub home: Option<String>,
+    /// `None` unless the bucket is a cloud drive.
+    #[serde(default)]
+    pub drive: Option<DriveInfo>,
     /// The names of the bucket configurations that are set, such as `policy`.
     pub configurations: Vec<String>,
     /// `None` if the usage can't be read now.
@@ -71,6 +75,12 @@ pub struct BucketRequest {
     pub class: Option<String>,
     /// The only datacenter that accepts writes, or `none`.
     pub home: Option<String>,
+    /// `REMOTE/BUCKET`: the bucket is a cloud drive that shows this bucket of a registered remote.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
+    /// Only with `remote`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drive: Option<DriveSettings>,
 }
 
 /// A request to change a bucket.
@@ -133,6 +143,7 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .delete("buckets/{bucket}", delete, "deleteBucket", "Delete an empty bucket")
         .put("buckets/{bucket}/owner", change_owner, "setBucketOwner", "Give a bucket to another account")
         .put("buckets/{bucket}/class", change_class, "setBucketClass", "Set the default storage class of a bucket")
+        .put("buckets/{bucket}/drive", change_drive, "setBucketDrive", "Change the settings of a cloud drive")
         .put("buckets/{bucket}/home", change_home, "moveBucketHome", "Set, move or remove the home of a bucket")
         .post("buckets/{bucket}/takeover", take_over, "takeOverBucket", "Take over from an unreachable home")
         .put("buckets/{bucket}/quota", change_quota, "setBucketQuota", "Limit what a bucket stores")
@@ -159,7 +170,16 @@ async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -
     let owner = account_named(objects, request.owner.as_deref().unwrap_or(ADMINISTRATOR)).await?;
     let home = request.home.as_deref().map(|name| objects.buckets().home_named(name)).transpose()?.flatten();
     let class = objects.buckets().class_document(request.class.as_deref().unwrap_or(STANDARD_CLASS)).await?;
-    let documents = class.map(|name| (DocumentKind::StorageClass, name)).into_iter().collect();
+    let drive = match (request.remote, request.drive) {
+        (None, None) => None,
+        (None, Some(_)) => return Err(Refusal::bad_request("the settings of a drive need a remote")),
+        (Some(remote), settings) => {
+            let DriveSettings { cache_size_bytes, opaque_etags } = settings.unwrap_or_default();
+            let size = cache_size_bytes.unwrap_or(CACHE_SIZE_BYTES_DEFAULT);
+            Some(objects.drive_document(&remote, size, opaque_etags.unwrap_or(false)).await?)
+        }
+    };
+    let documents = class.map(|name| (DocumentKind::StorageClass, name)).into_iter().chain(drive).collect();
     let settings = BucketSettings { code, home, documents, ..BucketSettings::default() };
     let outcome = objects.buckets().create_bucket(&name, settings, &owner).await?;
     if outcome.existed {
@@ -196,6 +216,16 @@ async fn change_class(
 ) -> Reply<BucketInfo> {
     let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_default_class(&name, &request.class).await?;
+    reply(&state.objects, &row).await
+}
+
+async fn change_drive(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<DriveSettings>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let row = state.objects.buckets().change_drive(&name, request.cache_size_bytes, request.opaque_etags).await?;
     reply(&state.objects, &row).await
 }
 
@@ -293,7 +323,11 @@ async fn change_max_loss(
 }
 
 async fn reply(objects: &Objects, row: &BucketRow) -> Reply<BucketInfo> {
-    Ok(Json(BucketInfo::new(objects, row, known_usage(objects).await.as_ref())))
+    let mut info = BucketInfo::new(objects, row, known_usage(objects).await.as_ref());
+    if let Some(drive) = &mut info.drive {
+        drive.usage = objects.drive_usage(row).await.ok();
+    }
+    Ok(Json(info))
 }
 
 fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaCode>, ObjectError> {
@@ -318,6 +352,7 @@ impl BucketInfo {
             }),
             class: meridian_object::Buckets::default_class(row).map(str::to_owned),
             home: objects.buckets().home_of(row),
+            drive: DriveInfo::of(row),
             name: row.name.to_string(),
             id: row.id.to_string(),
             owner: row.owner.clone(),

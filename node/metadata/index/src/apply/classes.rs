@@ -1,5 +1,7 @@
 //! Creates and changes the rows of storage classes in the catalog. The outcomes are those of changes of users.
 
+mod remote_stores;
+
 use meridian_types::Stamp;
 
 use crate::apply::Apply;

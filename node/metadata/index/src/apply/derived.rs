@@ -5,6 +5,8 @@
 //! no longer has that version. The replaced version stays in the reclaim queue until every datacenter has the change
 //! and its bytes, although the row of the change has an old stamp.
 
+mod drive;
+
 use meridian_replicator::OriginCursor;
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp};

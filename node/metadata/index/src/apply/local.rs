@@ -99,6 +99,7 @@ impl Apply<'_, '_> {
             Operation::RemoveImported { bucket, key, version, condition, bypass_governance } => {
                 self.remove_imported(stamp, (bucket, key), version, &condition, bypass_governance)?
             }
+            Operation::Drive { bucket, key, read, step } => self.drive_step(stamp, (bucket, key), read, step)?,
             Operation::Withdraw { bucket, key, version, stamp: removed } => {
                 self.withdraw(stamp, (bucket, key), version, removed)?
             }
@@ -267,6 +268,7 @@ impl Operation {
             | Operation::FallBack { .. }
             | Operation::RevertLost { .. }
             | Operation::RemoveImported { .. }
+            | Operation::Drive { .. }
             | Operation::Withdraw { .. }
             | Operation::LendChunks { .. }
             | Operation::TakeChunksV1 { .. }

@@ -4,6 +4,7 @@ mod adopt;
 mod catalog;
 mod datacenters;
 mod derived;
+mod drive;
 mod homes;
 mod imports;
 mod kms_keys;

@@ -250,6 +250,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let written = event(EventKind::Written, bucket, key, mode.version_id(stamp))?;
             Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
         }
+        Mutation::Derived { row, .. } if row.is_cache_change() => None,
         Mutation::Derived { bucket, key, row, .. } => match row.kind {
             VersionKind::Object(body) => {
                 let written = event(EventKind::Written, bucket, key, row.version)?;

@@ -19,6 +19,8 @@
 //! Invariant: a derived change loses against every write whose timestamp is later than that of the version that was
 //! read, and against every write of a client if that version was imported.
 
+pub(crate) mod drive;
+
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp, Timestamp};
 
 use crate::error::IndexError;
@@ -45,7 +47,7 @@ pub fn directly_after(version: &ObjectVersion) -> Stamp {
     derived_at(timestamp)
 }
 
-fn derived_at(timestamp: Timestamp) -> Stamp {
+pub(crate) fn derived_at(timestamp: Timestamp) -> Stamp {
     Stamp::new(timestamp, DatacenterId::new(FALL_BACK_DATACENTER).expect("it is in range"))
 }
 

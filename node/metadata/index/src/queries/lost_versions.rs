@@ -122,7 +122,7 @@ pub(crate) fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -
 /// Whether a version in the reclaim queue was stored without its chunks. This happens when a request is applied twice:
 /// both versions have the same chunks, and only the newer version keeps them.
 fn is_without_chunks(version: &ObjectVersion) -> bool {
-    version.body().is_some_and(|body| body.size > 0 && body.chunks.is_empty())
+    version.body().is_some_and(|body| body.size > 0 && body.chunks.is_empty()) && version.remote_copy().is_none()
 }
 
 /// Finds the version that a key falls back to. `lost` is the stamp of the key's lost null version (the version that a

@@ -87,6 +87,11 @@ queries! { kv;
     7 Range ListVersions { bucket: BucketId, query: VersionListQuery } -> VersionListPage =
         queries::list_versions(kv, *bucket, query);
     8 Range BucketIsEmpty { bucket: BucketId } -> bool = queries::bucket_is_empty(kv, *bucket);
+    /// From feature level 8 on, like the next query.
+    100 Range DriveRows { bucket: BucketId, from: Option<Vec<u8>>, with_evicted: bool }
+        -> (Vec<crate::DriveRow>, Option<Vec<u8>>) =
+        queries::derived::drive::drive_rows(kv, *bucket, from.as_deref(), *with_evicted);
+    101 Lookup StableMeta {} -> Timestamp = Ok(queries::stable(kv)?.meta);
     9 Lookup Upload { bucket: BucketId, key: ObjectKey, upload: UploadId } -> Option<UploadRow> =
         queries::upload(kv, *bucket, key, *upload);
     10 Lookup Parts { bucket: BucketId, key: ObjectKey, upload: UploadId, after: u16, limit: usize }

@@ -92,6 +92,9 @@ pub struct Annotations {
     /// chunks (`ObjectVersion::adopt_list`).
     #[serde(skip)]
     pub transition: Option<Transition>,
+    /// Set in a cloud drive, if the remote has this version. It is then the only annotation.
+    #[serde(skip)]
+    pub remote: Option<Stamped<super::drive::RemoteCopy>>,
 }
 
 /// Names and values.
@@ -117,7 +120,10 @@ impl Annotations {
         let legal_hold = self.legal_hold.as_ref().map(|change| change.stamp);
         let acl = self.acl.as_ref().map(|change| change.stamp);
         let metadata = self.metadata.as_ref().map(|change| change.stamp);
-        [tags, retention, legal_hold, acl, metadata].into_iter().flatten()
+        [tags, retention, legal_hold, acl, metadata]
+            .into_iter()
+            .flatten()
+            .chain(self.remote.as_ref().map(|it| it.stamp))
     }
 
     /// Merges `other` into these annotations. For each annotation, the change with the later stamp wins.
@@ -132,6 +138,7 @@ impl Annotations {
         later(&mut self.tags, other.tags.as_ref());
         later(&mut self.retention, other.retention.as_ref());
         later(&mut self.legal_hold, other.legal_hold.as_ref());
+        later(&mut self.remote, other.remote.as_ref());
         later(&mut self.acl, other.acl.as_ref());
         later(&mut self.metadata, other.metadata.as_ref());
         if let Some(theirs) = &other.locked_metadata

@@ -61,6 +61,8 @@ pub enum DocumentKind {
     Owner,
     /// The backups of the bucket. From feature level 8 on.
     Backups,
+    /// The remote bucket that a cloud drive shows. It is set when the bucket is created. From feature level 8 on.
+    Drive,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -105,6 +107,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::ImportProgress => "import-progress",
                 DocumentKind::StorageClass => "storage-class",
                 DocumentKind::Owner => "owner",
+                DocumentKind::Drive => "drive",
             },
         })
     }
@@ -178,6 +181,8 @@ impl BucketSettings {
     /// How a write to this bucket determines its version.
     pub fn version_mode(&self) -> VersionMode {
         match self.versioning {
+            // A delete marker hides the remote's object until that is deleted too.
+            _ if self.is_drive() => VersionMode::Suspended,
             // A bucket can have both object lock and suspended versioning if the two settings were changed
             // concurrently, here or in another datacenter. No locked version may be overwritten, so object lock
             // overrides the suspension.
@@ -189,6 +194,11 @@ impl BucketSettings {
             Versioning::Enabled => VersionMode::Versioned,
             Versioning::Suspended => VersionMode::Suspended,
         }
+    }
+
+    /// Whether the bucket is a cloud drive.
+    pub fn is_drive(&self) -> bool {
+        self.documents.contains_key(&DocumentKind::Drive)
     }
 
     pub fn document(&self, kind: DocumentKind) -> Option<&str> {

@@ -20,6 +20,8 @@ enum Stored<A, M, G, L, T> {
     WithMetadata(A, M),
     WithGuards(A, Option<M>, G, Option<L>),
     WithTransition(A, Option<M>, G, Option<L>, T),
+    /// A row of a cloud drive, which has no other annotations. From feature level 8 on.
+    OnRemote(Stamped<super::drive::RemoteCopy>),
 }
 
 type Metadata = Stamped<UserMetadata>;
@@ -34,6 +36,7 @@ pub(crate) fn serialize<S: Serializer>(
         Some(all @ Annotations { metadata, guards, locked_metadata, transition: Some(moved), .. }) => {
             Stored::WithTransition(all, metadata.as_ref(), guards, locked_metadata.as_ref(), moved)
         }
+        Some(Annotations { remote: Some(copy), .. }) => Stored::OnRemote(copy.clone()),
         Some(annotations) if !annotations.guards.is_empty() => {
             let Annotations { metadata, guards, locked_metadata, .. } = annotations;
             Stored::WithGuards(annotations, metadata.as_ref(), guards, locked_metadata.as_ref())
@@ -49,6 +52,7 @@ pub(crate) fn serialize<S: Serializer>(
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Annotations>>, D::Error> {
     Ok(match Stored::<Annotations, Metadata, Guards, LockedMetadata, Transition>::deserialize(deserializer)? {
         Stored::Nothing => None,
+        Stored::OnRemote(copy) => Some(Box::new(Annotations { remote: Some(copy), ..Annotations::default() })),
         Stored::Plain(annotations) => Some(Box::new(annotations)),
         Stored::WithMetadata(annotations, metadata) => {
             Some(Box::new(Annotations { metadata: Some(metadata), ..annotations }))

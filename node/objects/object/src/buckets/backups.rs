@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Buckets;
+use super::drives::Drive;
 
 /// The most backups of a bucket, and the most allowed destinations.
 const BACKUPS_MAX: usize = 8;
@@ -150,7 +151,7 @@ impl Document {
 
 /// The backups of a bucket.
 pub fn backups(bucket: &BucketRow) -> Vec<Backup> {
-    Document::of(bucket).backups
+    Document::of(bucket).backups.into_iter().chain(Drive::of(bucket).map(Drive::write_back)).collect()
 }
 
 /// The destinations that the replication configuration of a bucket may name.

@@ -24,7 +24,15 @@ impl Buckets {
     /// `Unavailable` naming an unreachable datacenter.
     #[boxed]
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<(), ObjectError> {
-        let bucket = self.bucket_row_linearizable(name).await?.id;
+        let row = self.bucket_row_linearizable(name).await?;
+        self.delete_if_empty(name, row.id).await.map_err(|error| match error {
+            ObjectError::BucketNotEmpty(_) if row.settings.is_drive() => super::drives::not_written_back(name),
+            error => error,
+        })
+    }
+
+    /// A cloud drive counts as empty if its remote has confirmed all changes.
+    async fn delete_if_empty(&self, name: &BucketName, bucket: BucketId) -> Result<(), ObjectError> {
         if !is_empty(self.rows.meta(), bucket).await? {
             // Deleting a non-empty bucket is a common mistake, so detect it before blocking writes everywhere.
             return Err(ObjectError::BucketNotEmpty(name.clone()));

@@ -41,7 +41,8 @@ impl Buckets {
         let mut uses = self.tiers_in(name).await?;
         for bucket in self.list_buckets().await? {
             if super::backups::backups(&bucket).iter().any(|backup| backup.to.remote == name) {
-                uses.push(format!("backup of {}", bucket.name));
+                let kind = if bucket.settings.is_drive() { "cloud drive" } else { "backup of" };
+                uses.push(format!("{kind} {}", bucket.name));
             }
         }
         Ok(uses)

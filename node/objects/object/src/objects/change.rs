@@ -65,6 +65,9 @@ impl Objects {
         preconditions: &Preconditions,
     ) -> Result<ChangeOutcome, ObjectError> {
         let bucket = self.bucket_for_write(&request.bucket).await?;
+        if bucket.settings.is_drive() && !matches!(request.change, Change::Metadata(_)) {
+            return Err(crate::buckets::drives::unsupported(&bucket, "changes of the tags, ACL or locks of an object"));
+        }
         self.bring(&bucket, &request.key, request.version.as_ref()).await?;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(outcome) = self.change_once(&bucket, request.clone(), preconditions).await? {
@@ -89,9 +92,10 @@ impl Objects {
         // Reads and the lifecycle worker use the expiry time that was written with the version.
         if let Change::Metadata(metadata) = &change
             && (bucket.settings.object_lock.is_some()
+                || bucket.settings.is_drive()
                 || expiry_in(metadata) != expiry_in(&found.info.attributes.user_metadata))
         {
-            let copied = Box::pin(self.copy_with_metadata(&bucket.name, found.info, metadata.clone())).await?;
+            let copied = Box::pin(self.copy_with_metadata(bucket, found.info, metadata.clone())).await?;
             let last_modified_unix_ms = copied.stamp.timestamp.unix_ms();
             return Ok(Some(ChangeOutcome { version: copied.version, etag: copied.etag, last_modified_unix_ms }));
         }
@@ -117,15 +121,20 @@ impl Objects {
     /// bucket with object lock, no version is changed in place, because another datacenter may have locked it.
     async fn copy_with_metadata(
         &self,
-        bucket: &BucketName,
+        bucket: &BucketRow,
         info: ObjectInfo,
         user_metadata: Vec<(String, String)>,
     ) -> Result<PutOutcome, ObjectError> {
         let encryption = RequestedEncryption::like(info.attributes.encryption.as_deref())?;
+        // In a cloud drive, the stamp also changes when the object is cached.
+        let condition = match bucket.settings.is_drive() {
+            true => Condition::Etag(info.etag),
+            false => Condition::Matches(Wanted::stamped(info.stamp)),
+        };
         let (key, preconditions) = (info.key, Preconditions::default());
         let copy = CopyRequest {
-            source: CopySource { bucket: bucket.clone(), key: key.clone(), version: None, preconditions },
-            bucket: bucket.clone(),
+            source: CopySource { bucket: bucket.name.clone(), key: key.clone(), version: None, preconditions },
+            bucket: bucket.name.clone(),
             key,
             metadata: Directive::Replace,
             tags: Directive::Replace,
@@ -137,7 +146,7 @@ impl Objects {
                 storage_class: info.written_class,
                 ..info.attributes
             },
-            condition: Condition::Matches(Wanted::stamped(info.stamp)),
+            condition,
             changes: true,
             digest: None,
         };

@@ -104,6 +104,10 @@ impl Objects {
 
     async fn delete_object(&self, bucket: &BucketRow, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
         let DeleteItem { key, version, condition, bypass_governance } = item;
+        super::drive::check_key(bucket, &key)?;
+        // In a cloud drive, the removal of the only version must leave a marker too. Clients never see that marker.
+        let is_drive = bucket.settings.is_drive();
+        let version = version.filter(|version| !is_drive || *version != VersionName::Own(VersionId::Null));
         let partition = self.rows.partition(bucket.id, &key);
         if version.is_some() || condition != Condition::None {
             // During an import, the object may still exist only in the source store, so fetch it first.
@@ -141,7 +145,7 @@ impl Objects {
         match outcome {
             Outcome::Deleted { stamp, existed, version, marker } => {
                 let version = version.and_then(|version| shown_version(bucket, version));
-                Ok(DeleteOutcome { stamp, existed, version, marker })
+                Ok(DeleteOutcome { stamp, existed, version, marker: marker && !is_drive })
             }
             Outcome::NoSuchVersion => {
                 let stamp = Stamp::new(Timestamp::ZERO, self.rows.datacenter());

@@ -151,6 +151,9 @@ impl Objects {
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<(), ObjectError> {
+        if bucket.settings.is_drive() {
+            return self.update_drive_row(bucket, key).await;
+        }
         let Some(old_store) = self.old_store_of(bucket) else { return Ok(()) };
         let here = self.what_is_here(bucket, key, version).await?;
         if here == Here::Written {

@@ -110,6 +110,7 @@ impl Objects {
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<Staged, ObjectError> {
+        super::drive::check_write(bucket, &request.key, &request.attributes, &requested)?;
         self.mark_if_expiring(bucket, &request.attributes).await?;
         self.check_condition_early(bucket, &request.key, &request.condition).await?;
         if let Some(size) = request.length {
@@ -172,7 +173,7 @@ impl Objects {
 
     /// Proposes the row of an object whose bytes are already durable. If it is certain that the proposal was not
     /// committed, the object's chunks are discarded.
-    async fn commit_object(
+    pub(super) async fn commit_object(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,

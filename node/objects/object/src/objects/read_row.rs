@@ -10,7 +10,7 @@ use meridian_cipher::DataKey;
 use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionKind, Versioning, query};
 use meridian_rows::{ObjectError, VersionName, expires_unix_ms};
 use meridian_types::limits::PART_NUMBER_MAX;
-use meridian_types::{Fid, ObjectKey};
+use meridian_types::{BucketId, Fid, ObjectKey};
 use tokio::time::Instant;
 
 use super::Objects;
@@ -27,10 +27,10 @@ pub(super) struct ReadRow {
     pub(super) chunks: Vec<ChunkRef>,
     /// See `ChunkList::first_fids`.
     pub(super) first_fids: Vec<Fid>,
-    /// Limits how long a download may use this row. Only `row_here` sets it.
+    /// Limits how long a download may use this row.
     pub(super) lease: Option<RowLease>,
     /// Provides the object's bytes from the store that the bucket is being imported from. This field is set only if the
-    /// object has not been copied yet. `chunks` is then empty.
+    /// object has not been copied yet. `chunks` is then empty. A cloud drive sets it for every object.
     pub(super) there: Option<Arc<dyn OldBytes>>,
 }
 
@@ -70,8 +70,30 @@ impl Objects {
         version: Option<&VersionName>,
     ) -> Result<ReadRow, ObjectError> {
         match self.old_store_of(bucket) {
+            None if bucket.settings.is_drive() && !self.is_here_only => self.drive_row(bucket, key, version).await,
             None => self.row_here(bucket, key, version).await,
             Some(old_store) => self.row_here_or_there(&*old_store, bucket, key, version).await,
+        }
+    }
+
+    /// The lease of a row without a transition that was read just after `found_at`.
+    pub(super) fn lease_of(&self, bucket: BucketId, row: &ReadRow, found_at: Instant) -> RowLease {
+        let (info, first_fid) = (&row.info, row.chunks.first().map(|chunk| chunk.fid));
+        let (rows, grace, partition) =
+            (self.rows.clone(), self.parts.read_grace, self.rows.partition(bucket, &info.key));
+        let (key, version, stamp) = (info.key.clone(), info.version, info.stamp);
+        RowLease {
+            rows,
+            grace,
+            partition,
+            bucket,
+            key,
+            version,
+            stamp,
+            first_fid,
+            transitioned: None,
+            found_at,
+            is_replaced: false,
         }
     }
 
@@ -109,7 +131,7 @@ impl Objects {
                 None => ObjectError::NoSuchKey { bucket: bucket.name.clone(), key },
             });
         };
-        let (id, name, last_modified_unix_ms) = (found.version, VersionName::of(&found), found.modified_ms());
+        let (name, last_modified_unix_ms) = (VersionName::of(&found), found.modified_ms());
         let retention = found.body().and_then(|body| body.retention_at(now_unix_ms));
         let (first_fid, transitioned) = (found.body().and_then(ObjectBody::first_fid), found.transitioned());
         match read_row(key.clone(), found) {
@@ -117,20 +139,7 @@ impl Objects {
                 self.rows.trace().check_authorized((&bucket.name, key, version), &row.info.attributes)?;
                 row.info.attributes.retention = retention;
                 row.info.shown_version = shown_version(bucket, name);
-                let (bucket, key, version, stamp) = (bucket.id, key.clone(), id, row.info.stamp);
-                row.lease = Some(RowLease {
-                    rows: self.rows.clone(),
-                    grace: self.parts.read_grace,
-                    partition,
-                    bucket,
-                    key,
-                    version,
-                    stamp,
-                    first_fid,
-                    transitioned,
-                    found_at,
-                    is_replaced: false,
-                });
+                row.lease = Some(RowLease { first_fid, transitioned, ..self.lease_of(bucket.id, &row, found_at) });
                 Ok(row)
             }
             None => {

@@ -23,6 +23,7 @@ use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, is_importing, r
 use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
 
 use super::Objects;
+use super::delete::DeleteItem;
 use super::loans::Loan;
 use crate::precondition::Preconditions;
 
@@ -98,11 +99,34 @@ impl Objects {
             return Err(ObjectError::CopyOntoItself);
         }
         let (rename, mut copy) = (Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket }, None);
+        if from_bucket.settings.is_drive() {
+            return self.rename_in_drive(&rename).await;
+        }
         let outcome = self.rename_with_retries(&rename, &mut copy).await;
         if let Some(unused) = copy {
             unused.chunks.discard();
         }
         outcome
+    }
+
+    /// Copies the object, and deletes it unless it has changed. A derived removal of the old name could lose against an
+    /// eviction in another datacenter.
+    #[boxed]
+    async fn rename_in_drive(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
+        let Rename { request, from_bucket, to_bucket } = rename;
+        let row = self.row_in(from_bucket, &request.from, None).await?;
+        request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
+        let (to, attributes) =
+            ((*to_bucket, request.to.clone()), rename.copied_attributes(row.info.attributes.clone()));
+        let body = self.stage_again((from_bucket.id, &row), to, attributes, request.condition.clone()).await?.body;
+        let etag = body.etag.clone();
+        let (stamp, ..) = self.commit_object(to_bucket, &request.to, body, &request.condition).await?;
+        let (key, condition) = (request.from.clone(), Condition::Etag(row.info.etag));
+        let old_name = DeleteItem { key, version: None, condition, bypass_governance: false };
+        match self.delete(&from_bucket.name, old_name).await {
+            Ok(_) | Err(ObjectError::PreconditionFailed(_)) => Ok(RenameOutcome { etag, stamp, is_copied: true }),
+            Err(error) => Err(ObjectError::unavailable(format!("the object may have both names now: {error}"))),
+        }
     }
 
     /// Leaves in `copy` the bytes that were copied and never offered to the new key.

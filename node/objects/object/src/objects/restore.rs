@@ -49,7 +49,13 @@ impl Objects {
         let (encryption, seen) = (body.attributes.encryption.clone(), greatest_stamp(&body.chunks));
         let (chunks, mode) =
             (ProposedChunks::new(&self.parts.chunks, body.chunks.clone()), bucket.settings.version_mode());
-        let operation = Operation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read };
+        let operation = if bucket.settings.is_drive() {
+            // A derived write could lose against an eviction in another datacenter.
+            let condition = Condition::Matches(meridian_index::Wanted::stamped(read));
+            Operation::Put { bucket: bucket.id, key, mode, body, condition }
+        } else {
+            Operation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read }
+        };
         let proposed = self.rows.propose(partition, operation, seen).await;
         let error = match proposed.outcome {
             Ok(Outcome::Stored { stamp, version, replaced }) => {

@@ -146,6 +146,7 @@ impl Objects {
         let CreateUploadRequest { bucket, key, attributes, checksum } = request;
         check_attributes(&attributes)?;
         let bucket = self.bucket_for_write(&bucket).await?;
+        super::drive::check_write(&bucket, &key, &attributes, &requested)?;
         self.mark_if_expiring(&bucket, &attributes).await?;
         // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
         // of the key's last change. So the start time must not precede an earlier change, even if a node with a faster

@@ -119,6 +119,9 @@ impl Objects {
         }
         let request = ListVersionsRequest { limit, ..request };
         match self.old_store_of(&bucket) {
+            None if bucket.settings.is_drive() && !self.is_here_only => {
+                self.list_drive_versions(&bucket, request).await
+            }
             None => self.list_versions_here(bucket.id, request).await,
             Some(old_store) => self.list_versions_with_old(&*old_store, &bucket, request).await,
         }

@@ -66,7 +66,9 @@ pub struct BackupNews {
 impl BackupScope {
     /// Whether the backup is responsible for this row.
     pub fn covers(&self, key: &ObjectKey, row: &ObjectVersion) -> bool {
-        key.as_str().starts_with(&self.prefix) && !(self.is_write_back && row.is_imported())
+        // In a cloud drive, the delete of a client is a marker.
+        let is_cache = row.remote_copy().is_some() || row.kind == crate::VersionKind::Tombstone;
+        key.as_str().starts_with(&self.prefix) && !(self.is_write_back && is_cache)
     }
 
     /// The keys to attempt now: up to `limit` of each state.

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_index::{ChunkList, ChunkRef, ObjectBody};
+use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, ReplicaCode};
 
-use super::{Names, NewChunk, UncommittedChunks, append_chunk};
+use crate::bytes_in::{Names, NewChunk, UncommittedChunks, append_chunk};
 use crate::error::ChunkError;
 use crate::memory::MEMORY_WAIT;
 use crate::store::ChunkStore;
@@ -65,7 +66,7 @@ impl ChunkStore {
                 let appended = append_chunk(Arc::clone(self), code, name, chunk, None, permit).await;
                 let mut chunk = appended.map_err(CopyError::Target)?;
                 if run.compressed.is_some() {
-                    let length = if more == 0 { run.length } else { super::CHUNK_SIZE_MAX as u32 };
+                    let length = if more == 0 { run.length } else { CHUNK_SIZE_MAX as u32 };
                     chunk = ChunkRef { length, compressed: Some(size), ..chunk };
                 }
                 match place {

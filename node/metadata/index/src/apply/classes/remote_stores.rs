@@ -12,7 +12,7 @@ use crate::rows::user_rows::UserRefusal;
 
 impl Apply<'_, '_> {
     /// Changes the row if it has the stamp `seen`, or if there is none and `seen` is `None`.
-    pub(super) fn put_remote(
+    pub(in crate::apply) fn put_remote(
         &mut self,
         stamp: Stamp,
         name: String,
@@ -42,7 +42,7 @@ impl Apply<'_, '_> {
     }
 
     /// Merges a row of any datacenter with the stored row of the same name.
-    pub(super) fn place_remote(&mut self, incoming: RemoteRow) -> Result<(), MachineError> {
+    pub(in crate::apply) fn place_remote(&mut self, incoming: RemoteRow) -> Result<(), MachineError> {
         let merged = remote_row(self.view, &incoming.name)?.map(|known| known.merged(&incoming)).unwrap_or(incoming);
         self.view.put(keys::remote(&merged.name), merged.to_record());
         Ok(())

@@ -1,0 +1,271 @@
+//! Cloud drives: buckets that show a bucket of a remote store (docs/design/drives.md). This file finds the state of a
+//! key. A backup writes the changes of clients back.
+//!
+//! Invariants: an unconfirmed row decides alone. For every other key the remote decides, and the row is a cache. The
+//! row is always read before the remote is asked, so a write that moves to the remote meanwhile is not missed.
+
+pub(super) mod blocks;
+mod bytes;
+pub(super) mod store;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use meridian_boxed::boxed;
+use meridian_index::query::{self, Which};
+use meridian_index::{
+    Attributes, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, VersionId, VersionKind,
+};
+use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
+use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
+use meridian_workers::Workers;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::bytes::{DriveBytes, Fill};
+use self::store::{DriveStore, Found};
+use super::Objects;
+use super::drive_upkeep::DriveUsage;
+use super::read_row::{ReadRow, read_row};
+use crate::buckets::drives::{Drive, unsupported};
+use crate::encryption::RequestedEncryption;
+
+/// For this long after a comparison with the remote, a node trusts a row.
+const TRUST: Duration = Duration::from_secs(10);
+/// The most comparisons that a node remembers. Beyond it, it forgets all.
+const TRUSTED_MAX: usize = 16_384;
+/// How long the read of a cached object waits for the comparison.
+const CACHED_WAIT: Duration = Duration::from_secs(1);
+/// How often a request tries to record what the remote has.
+const ATTEMPTS_MAX: usize = 3;
+
+/// What a node keeps in memory for all cloud drives.
+#[derive(Default)]
+pub struct Drives {
+    /// Reads of confirmed objects whose bytes were cached, and reads that needed the remote.
+    pub hits: AtomicU64,
+    pub misses: AtomicU64,
+    pub evicted_bytes: AtomicU64,
+    /// The remote's ETag of a key, and when it was seen.
+    pub(super) trusted: Mutex<HashMap<(BucketId, ObjectKey), (String, Instant)>>,
+    fills: Mutex<HashMap<(BucketId, ObjectKey), Fill>>,
+    pub(super) usage: Mutex<BTreeMap<BucketId, DriveUsage>>,
+    pub(super) workers: OnceLock<Workers>,
+}
+
+impl Drives {
+    /// The sum over all drives. It is zero unless this node leads the catalog.
+    pub fn usage(&self) -> DriveUsage {
+        self.usage.lock().values().fold(DriveUsage::default(), |sum, usage| sum.plus(*usage))
+    }
+
+    fn trusts(&self, name: &(BucketId, ObjectKey), etag: &str) -> bool {
+        self.trusted.lock().get(name).is_some_and(|(seen, at)| seen == etag && at.elapsed() < TRUST)
+    }
+
+    fn trust(&self, name: (BucketId, ObjectKey), etag: &str) {
+        let mut trusted = self.trusted.lock();
+        if trusted.len() >= TRUSTED_MAX {
+            trusted.clear();
+        }
+        trusted.insert(name, (etag.to_owned(), Instant::now()));
+    }
+}
+
+/// The state of a key.
+enum State {
+    /// The key's row, which is up to date.
+    Recorded(Option<Box<ObjectVersion>>),
+    /// What the remote has. The row differs, and can't be changed now.
+    Unrecorded(Option<Box<Found>>),
+}
+
+impl Objects {
+    pub fn drives(&self) -> &Drives {
+        &self.parts.drives
+    }
+
+    /// The setting for a new bucket that shows `location`, which is `REMOTE/BUCKET`.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the location is malformed, or Meridian uses that bucket already; `Unavailable` if it can't
+    /// be listed; those of `usable_remote`.
+    #[boxed]
+    pub async fn drive_document(
+        &self,
+        location: &str,
+        cache_size_bytes: u64,
+        opaque_etags: bool,
+    ) -> Result<(DocumentKind, String), ObjectError> {
+        let invalid = |reason| ObjectError::InvalidArgument { argument: "remote", reason };
+        let is_name = |name: &str| {
+            name.starts_with(|c: char| c.is_ascii_alphanumeric())
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        };
+        let Some((remote, bucket)) = location.split_once('/').filter(|(_, bucket)| is_name(bucket)) else {
+            return Err(invalid(format!("{location:?} does not have the form REMOTE/BUCKET")));
+        };
+        let place = self.buckets.usable_remote(remote).await?.location;
+        let mut aliases = self.buckets.remote_rows().await?;
+        let scheme = place.url.split(':').next();
+        aliases.retain(|it| it.location.endpoint == place.endpoint && it.location.url.split(':').next() == scheme);
+        if let Some(own) = aliases.iter().find(|it| it.location.bucket() == bucket) {
+            return Err(invalid(format!(
+                "the remote {} keeps tiers and backups in {bucket}, and clients of a drive could delete them: \
+                 register the remote with another bucket",
+                own.name
+            )));
+        }
+        for row in self.buckets.list_buckets().await? {
+            let mut targets = crate::buckets::backups::backups(&row)
+                .into_iter()
+                .map(|backup| backup.to)
+                .chain(crate::buckets::backups::allowed_destinations(&row));
+            if targets.any(|to| to.bucket.as_deref() == Some(bucket) && aliases.iter().any(|it| it.name == to.remote)) {
+                return Err(invalid(format!("the bucket {} writes to {location} already", row.name)));
+            }
+        }
+        let (remote, bucket, backup) = (remote.to_owned(), bucket.to_owned(), meridian_env::entropy::below(u64::MAX));
+        let drive = Drive { remote, bucket, cache_size_bytes, opaque_etags, backup, datacenter: self.datacenter() };
+        DriveStore::new(self.buckets.remotes(), drive.clone()).list("", false, "", 1).await?;
+        Ok((DocumentKind::Drive, drive.document()))
+    }
+
+    pub(super) fn drive_store(&self, bucket: &BucketRow) -> Result<DriveStore, ObjectError> {
+        let damaged = || ObjectError::Storage(format!("the settings of the cloud drive {} can't be read", bucket.name));
+        Ok(DriveStore::new(self.buckets.remotes(), Drive::of(bucket).ok_or_else(damaged)?))
+    }
+
+    /// `row_in` for a cloud drive.
+    #[boxed]
+    pub(super) async fn drive_row(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        version: Option<&VersionName>,
+    ) -> Result<ReadRow, ObjectError> {
+        if let Some(version) = version.filter(|version| **version != VersionName::Own(VersionId::Null)) {
+            return Err(ObjectError::NoSuchVersion { key: key.clone(), version: version.clone() });
+        }
+        let (store, found_at) = (self.drive_store(bucket)?, Instant::now());
+        let (row, is_recorded) = match self.drive_state(&store, bucket, key).await? {
+            State::Recorded(row) => (row.map(|row| *row), true),
+            State::Unrecorded(found) => (found.map(|found| found.into_row()), false),
+        };
+        let copy = row.as_ref().and_then(|row| row.remote_copy().cloned());
+        let missing = || ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: key.clone() };
+        let mut row = row.and_then(|row| read_row(key.clone(), row)).ok_or_else(missing)?;
+        self.rows.trace().check_authorized((&bucket.name, key, version), &row.info.attributes)?;
+        row.lease = Some(self.lease_of(bucket.id, &row, found_at));
+        let (objects, info) = (self.traced(&RequestTrace::default()), row.info.clone());
+        let bytes = DriveBytes { objects, bucket: bucket.clone(), store, row, copy, is_recorded };
+        Ok(ReadRow {
+            info,
+            chunks: Vec::new(),
+            first_fids: Vec::new(),
+            lease: None,
+            there: Some(Arc::new(Arc::new(bytes))),
+        })
+    }
+
+    /// Brings the row of a key up to date, so that the partition can evaluate a condition.
+    #[boxed]
+    pub(super) async fn update_drive_row(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
+        let store = self.drive_store(bucket)?;
+        match self.drive_state(&store, bucket, key).await? {
+            State::Recorded(_) => Ok(()),
+            State::Unrecorded(_) => Err(store.failure("has a change of this key that can't be recorded yet")),
+        }
+    }
+
+    async fn drive_state(&self, store: &DriveStore, bucket: &BucketRow, key: &ObjectKey) -> Result<State, ObjectError> {
+        let (partition, name) = (self.rows.partition(bucket.id, key), (bucket.id, key.clone()));
+        let mut last = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let read = query::Row { bucket: bucket.id, key: key.clone(), which: Which::Version(VersionId::Null) };
+            let (row, stable) = self.rows.query_noted(partition, (read, query::StableMeta {})).await?;
+            let (copy, read) = (row.as_ref().and_then(|it| it.remote_copy().cloned()), row.as_ref().map(|it| it.stamp));
+            let is_current = match &copy {
+                Some(copy) => self.drives().trusts(&name, &copy.etag),
+                None => row.as_ref().is_some_and(|row| row.kind != VersionKind::Tombstone),
+            };
+            let is_cached =
+                row.as_ref().and_then(|row| row.body()).is_some_and(|it| !it.chunks.is_empty() || it.size == 0);
+            let recorded = State::Recorded(row.map(Box::new));
+            if is_current {
+                return Ok(recorded);
+            }
+            let finding = store.find(key, copy.as_ref());
+            let found = match copy.as_ref().filter(|_| is_cached) {
+                None => finding.await?,
+                Some(copy) => {
+                    let Ok(Ok(found)) = tokio::time::timeout(CACHED_WAIT, finding).await else {
+                        self.drives().trust(name, &copy.etag);
+                        return Ok(recorded);
+                    };
+                    found
+                }
+            };
+            found.iter().for_each(|found| self.drives().trust(name.clone(), &found.body.etag));
+            if found.as_ref().map(|found| &found.body.etag) == copy.as_ref().map(|copy| &copy.etag) {
+                return Ok(recorded);
+            }
+            let step = found.as_ref().map_or(DriveStep::Forget, |Found { body, modified_ms, .. }| {
+                DriveStep::Discover { body: Box::new(body.clone()), modified_ms: *modified_ms, stable }
+            });
+            last = found.map(Box::new);
+            if self.drive_step(bucket, key, read, step).await.is_err() {
+                break;
+            }
+        }
+        Ok(State::Unrecorded(last))
+    }
+
+    /// Returns false if the row no longer has the stamp `read`, or if the step is not allowed yet.
+    pub(super) async fn drive_step(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        read: Option<Stamp>,
+        step: DriveStep,
+    ) -> Result<bool, ObjectError> {
+        // The step is no write of the client, whose response must not wait for its replication.
+        let rows = self.rows.traced(&RequestTrace::default());
+        let operation = Operation::Drive { bucket: bucket.id, key: key.clone(), read, step };
+        match rows.propose(rows.partition(bucket.id, key), operation, Timestamp::ZERO).await.outcome? {
+            Outcome::Annotated { .. } => Ok(true),
+            Outcome::PreconditionFailed => Ok(false),
+            outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a cloud drive", &outcome))),
+        }
+    }
+}
+
+/// Refuses a write to a cloud drive that could not be written back as it is.
+pub(super) fn check_write(
+    bucket: &BucketRow,
+    key: &ObjectKey,
+    attributes: &Attributes,
+    encryption: &RequestedEncryption,
+) -> Result<(), ObjectError> {
+    if !bucket.settings.is_drive() {
+        return Ok(());
+    }
+    if !matches!(encryption, RequestedEncryption::BucketDefault) {
+        return Err(unsupported(bucket, "server-side encryption: enable it for the remote bucket instead"));
+    }
+    if !attributes.tags.is_empty() {
+        return Err(unsupported(bucket, "tags of objects"));
+    }
+    check_key(bucket, key)
+}
+
+pub(super) fn check_key(bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
+    match bucket.settings.is_drive() && store::path_of(key.as_str()).is_none() {
+        true => {
+            Err(unsupported(bucket, "keys with control characters, empty segments, `.` or `..`, or in `.meridian/`"))
+        }
+        false => Ok(()),
+    }
+}

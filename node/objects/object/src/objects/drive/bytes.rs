@@ -1,0 +1,172 @@
+//! Reads the bytes of an object of a cloud drive, from the cache or from the remote, and fills the cache.
+//!
+//! Invariant: a download continues from the remote if its object is evicted, or if the cached bytes can't be reached.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use async_trait::async_trait;
+use futures::future::Shared;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use meridian_chunks::{ByteStream, ProposedChunks, StreamError, greatest_stamp};
+use meridian_index::query::Which;
+use meridian_index::{BucketRow, DriveStep, ObjectVersion, Operation, Outcome, PartSize, RemoteCopy};
+use meridian_rows::ObjectError;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::blocks::{BLOCK_BYTES, Check, SUMMED_BYTES_MAX, Sums};
+use super::store::DriveStore;
+use crate::objects::Objects;
+use crate::objects::old_store::OldBytes;
+use crate::objects::read_row::{ReadRow, read_row};
+
+/// A read waits until an object of up to this size is cached. A larger one is cached in the background.
+const AWAITED_BYTES_MAX: u64 = 16 << 20;
+/// An object is cached only if this many of its size fit into the cache.
+const OBJECTS_IN_CACHE_MIN: u64 = 4;
+/// The most objects that a node caches at once. Further reads bypass the cache.
+const FILLS_MAX: usize = 32;
+
+/// Completes when an attempt to cache an object has ended. Only a failure of the remote is an error.
+pub(super) type Fill = Shared<oneshot::Receiver<Result<(), String>>>;
+
+pub(super) struct DriveBytes {
+    pub(super) objects: Objects,
+    pub(super) bucket: BucketRow,
+    pub(super) store: DriveStore,
+    pub(super) row: ReadRow,
+    /// `None` for an unconfirmed write.
+    pub(super) copy: Option<RemoteCopy>,
+    /// Whether `row` is stored.
+    pub(super) is_recorded: bool,
+}
+
+#[async_trait]
+impl OldBytes for Arc<DriveBytes> {
+    async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
+        Ok(self.row.info.parts.clone())
+    }
+
+    async fn open(&self, range: Range<u64>) -> Result<ByteStream, ObjectError> {
+        if range.is_empty() {
+            return Ok(Box::pin(stream::empty()));
+        }
+        let (drives, info) = (self.objects.drives(), &self.row.info);
+        let Some(copy) = self.copy.as_ref().filter(|_| self.row.chunks.is_empty()) else {
+            drives.hits.fetch_add(u64::from(self.copy.is_some()), Ordering::Relaxed);
+            return self.read_here(&self.row, range).await;
+        };
+        drives.misses.fetch_add(1, Ordering::Relaxed);
+        if let Some(fill) = self.start_fill(copy).filter(|_| info.size <= AWAITED_BYTES_MAX) {
+            fill.await.unwrap_or(Ok(())).map_err(ObjectError::unavailable)?;
+            let found_at = Instant::now();
+            let row = self.row_now().await.and_then(|row| read_row(info.key.clone(), row));
+            if let Some(mut row) = row.filter(|row| !row.chunks.is_empty()) {
+                row.lease = Some(self.objects.lease_of(self.bucket.id, &row, found_at));
+                return self.read_here(&row, range).await;
+            }
+        }
+        Ok(self.read_there(copy, range).await.map_err(ObjectError::unavailable)?.0)
+    }
+}
+
+impl DriveBytes {
+    /// The key's row, if it still has the same content.
+    async fn row_now(&self) -> Option<ObjectVersion> {
+        let info = &self.row.info;
+        let row = self.objects.rows.row(self.bucket.id, &info.key, Which::Current).await.ok()?;
+        row.filter(|row| row.body().is_some_and(|body| body.etag == info.etag && body.size == info.size))
+    }
+
+    async fn read_here(self: &Arc<Self>, row: &ReadRow, range: Range<u64>) -> Result<ByteStream, ObjectError> {
+        let local = match row.open(&self.objects.parts.chunks, None, range.clone()).await {
+            Ok(local) => local,
+            Err(error) => return self.resume(range).await.ok_or(error),
+        };
+        let state = (local, range, Some(Arc::clone(self)));
+        Ok(Box::pin(stream::try_unfold(state, |(mut source, mut rest, mut this)| async move {
+            loop {
+                match source.try_next().await {
+                    Ok(piece) => {
+                        rest.start += piece.as_ref().map_or(0, |piece| piece.len() as u64);
+                        return Ok(piece.map(|piece| (piece, (source, rest, this))));
+                    }
+                    Err(error) => match this.take() {
+                        Some(this) => source = this.resume(rest.clone()).await.ok_or(error)?,
+                        None => return Err(error),
+                    },
+                }
+            }
+        })))
+    }
+
+    /// The rest of a download from the remote, if that has the object by now.
+    async fn resume(&self, range: Range<u64>) -> Option<ByteStream> {
+        let row = self.row_now().await?;
+        Some(self.read_there(row.remote_copy()?, range).await.ok()?.0)
+    }
+
+    /// Returns when the first block is verified, so that the client gets an error response instead of a broken body.
+    async fn read_there(&self, copy: &RemoteCopy, wanted: Range<u64>) -> Result<(ByteStream, Sums), String> {
+        let (key, size) = (&self.row.info.key, self.row.info.size);
+        let range = wanted.start / BLOCK_BYTES * BLOCK_BYTES..wanted.end.next_multiple_of(BLOCK_BYTES).min(size);
+        let source = self.store.read(key, &copy.etag, range.clone()).await.map_err(|error| {
+            // The object may have changed, which the client's retry must notice.
+            self.objects.drives().trusted.lock().remove(&(self.bucket.id, key.clone()));
+            if let ObjectError::Unavailable { reason, .. } = error { reason } else { error.to_string() }
+        })?;
+        let md5 = self.store.md5_in(&copy.etag).filter(|_| copy.sums.is_empty() && range == (0..size));
+        let check = Check { remote: self.store.drive.remote.clone(), range, sums: copy.sums.clone(), md5 };
+        let (mut blocks, sums) = check.apply(source, wanted);
+        let first = blocks.try_next().await.map_err(|(StreamError::Storage(it) | StreamError::Client(it))| it)?;
+        Ok((Box::pin(stream::iter(first.map(Ok)).chain(blocks)), sums))
+    }
+
+    /// Begins to cache the object, or joins a running attempt. `None` if the object is not to be cached.
+    fn start_fill(self: &Arc<Self>, copy: &RemoteCopy) -> Option<Fill> {
+        let (drives, name) = (self.objects.drives(), (self.bucket.id, self.row.info.key.clone()));
+        let size_max = (self.store.drive.cache_size_bytes / OBJECTS_IN_CACHE_MIN).min(SUMMED_BYTES_MAX);
+        if !self.is_recorded || self.row.info.size > size_max {
+            return None;
+        }
+        let (workers, mut fills) = (drives.workers.get()?, drives.fills.lock());
+        if fills.contains_key(&name) || fills.len() >= FILLS_MAX {
+            return fills.get(&name).cloned();
+        }
+        let (done, fill) = oneshot::channel();
+        let (this, copy, fill) = (Arc::clone(self), copy.clone(), fill.shared());
+        fills.insert(name.clone(), fill.clone());
+        workers.task("cache an object of a cloud drive", async move {
+            let outcome = this.fill(&copy).await;
+            this.objects.drives().fills.lock().remove(&name);
+            done.send(outcome).ok();
+        });
+        Some(fill)
+    }
+
+    async fn fill(&self, copy: &RemoteCopy) -> Result<(), String> {
+        let (Self { objects, bucket, .. }, info) = (self, &self.row.info);
+        let (body, sums) = self.read_there(copy, 0..info.size).await?;
+        let mut attributes = info.attributes.clone();
+        let chunks = match objects.store_body(bucket, &mut attributes, body, Some(info.size), info.size, None).await {
+            Ok(stored) => stored.chunks.release(),
+            Err(ObjectError::Body(StreamError::Storage(reason))) => return Err(reason),
+            Err(error) => {
+                tracing::debug!(%error, "an object of a cloud drive can't be cached");
+                return Ok(());
+            }
+        };
+        let (stored, seen) = (ProposedChunks::new(&objects.parts.chunks, chunks.clone()), greatest_stamp(&chunks));
+        let step = DriveStep::Fill { chunks, sums: sums.lock().clone() };
+        let operation = Operation::Drive { bucket: bucket.id, key: info.key.clone(), read: Some(info.stamp), step };
+        let proposed = objects.rows.propose(objects.rows.partition(bucket.id, &info.key), operation, seen).await;
+        match proposed.outcome {
+            Ok(Outcome::Annotated { .. }) => stored.committed(),
+            _ if proposed.certain => stored.discard(),
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,311 @@
+//! The workers of cloud drives, which run on the catalog's leader. One records what the remote has confirmed. The other
+//! evicts, and removes the rows of deleted drives. Neither changes anything at the remote.
+//!
+//! Invariant (cursor-follows-upload): a row is confirmed only if the backup has finished with it, and a request to the
+//! remote shows the result. The remote is asked once more before a write loses its bytes.
+
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use meridian_boxed::boxed;
+use meridian_index::query::{self, Which};
+use meridian_index::{BucketRow, BucketState, DriveRow, DriveStep, RemoteCopy};
+use meridian_rows::{ObjectError, index_error, meta_error};
+use meridian_types::{BucketId, PartitionId, Planted, Stamp};
+use meridian_workers::{Next, WorkError, Worker, Workers};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::drive::blocks::{Check, SUMMED_BYTES_MAX};
+use super::drive::store::{DriveStore, REQUESTS_MAX};
+use crate::objects::Objects;
+use crate::objects::read_row::read_row;
+
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// A longer round is followed by a pause of its own length, up to this.
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The most objects that one round evicts from a drive.
+const EVICTIONS_MAX: usize = 16_384;
+/// The most writes whose checksums are computed at once.
+const CONFIRMATIONS_MAX: usize = 4;
+/// A round ends at a failure after this time, so that one slow remote does not hold up the other drives.
+const FAILING_ROUND_MAX: Duration = Duration::from_secs(20);
+
+/// What a cloud drive stores here. Field names are part of the interface.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DriveUsage {
+    /// The size of the objects that are both here and at the remote.
+    pub cached_bytes: u64,
+    /// The size of the writes that the remote has not confirmed.
+    pub unconfirmed_bytes: u64,
+    /// The number of such writes and deletes.
+    pub unconfirmed_changes: u64,
+}
+
+impl DriveUsage {
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            cached_bytes: self.cached_bytes + other.cached_bytes,
+            unconfirmed_bytes: self.unconfirmed_bytes + other.unconfirmed_bytes,
+            unconfirmed_changes: self.unconfirmed_changes + other.unconfirmed_changes,
+        }
+    }
+
+    fn of(row: &DriveRow) -> Self {
+        match row.cached_at {
+            Some(_) => Self { cached_bytes: row.local_bytes, ..Self::default() },
+            None => Self { cached_bytes: 0, unconfirmed_bytes: row.local_bytes, unconfirmed_changes: 1 },
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Job {
+    Confirm,
+    Evict,
+}
+
+struct Upkeep {
+    objects: Objects,
+    job: Job,
+    /// The number of applied catalog entries when `drives` was read.
+    applied: Option<u64>,
+    drives: BTreeMap<BucketId, Watched>,
+}
+
+struct Watched {
+    bucket: BucketRow,
+    /// The ends of all logs before a round that has left nothing to do.
+    done_at: Option<Vec<Vec<Stamp>>>,
+}
+
+pub(super) fn start(objects: &Objects, workers: &Workers) {
+    objects.drives().workers.get_or_init(|| workers.clone());
+    for job in [Job::Confirm, Job::Evict] {
+        workers.spawn(Upkeep { objects: objects.clone(), job, applied: None, drives: BTreeMap::new() });
+    }
+}
+
+impl Worker for Upkeep {
+    fn name(&self) -> String {
+        format!("{} of cloud drives", if self.job == Job::Confirm { "confirmations" } else { "caches" })
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        if !self.objects.buckets.leads_catalog() {
+            self.objects.drives().usage.lock().clear();
+            self.applied = None;
+            return Ok(Next::After(ROUND_PAUSE));
+        }
+        self.read_catalog()?;
+        let (objects, job, began) = (&self.objects, self.job, Instant::now());
+        let rounds: Vec<_> = self.drives.values_mut().map(|drive| drive.round(objects, job)).collect();
+        join_all(rounds).await.into_iter().collect::<Result<(), _>>()?;
+        Ok(Next::After(began.elapsed().clamp(ROUND_PAUSE, ROUND_PAUSE_MAX)))
+    }
+}
+
+impl Upkeep {
+    fn read_catalog(&mut self) -> Result<(), ObjectError> {
+        let applied = Some(self.objects.rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?);
+        if applied == self.applied {
+            return Ok(());
+        }
+        let view = self.objects.rows.local_view(PartitionId::CATALOG)?;
+        let mut names = meridian_index::drives(&view).map_err(index_error)?;
+        // An ordinary bucket may have taken the name of a drive.
+        for known in self.drives.values().filter(|known| known.bucket.is_active()) {
+            names.extend(meridian_index::queries::bucket(&view, &known.bucket.name).map_err(index_error)?);
+        }
+        for row in names {
+            let deleted = |count| BucketRow {
+                id: BucketId::derive(&row.name, count),
+                state: BucketState::Deleted,
+                ..row.clone()
+            };
+            for bucket in (0..row.deletions).map(deleted).chain(row.settings.is_drive().then(|| row.clone())) {
+                if self.applied.is_none() || self.drives.get(&bucket.id).is_none_or(|known| known.bucket != bucket) {
+                    self.drives.insert(bucket.id, Watched { bucket, done_at: None });
+                }
+            }
+        }
+        self.applied = applied;
+        Ok(())
+    }
+}
+
+impl Watched {
+    async fn round(&mut self, objects: &Objects, job: Job) -> Result<(), ObjectError> {
+        let bucket = &self.bucket;
+        if !bucket.is_active() {
+            objects.drives().usage.lock().remove(&bucket.id);
+            if job == Job::Evict && self.done_at.is_none() {
+                self.done_at = objects.purge(bucket).await?.then(Vec::new);
+            }
+            return Ok(());
+        }
+        let store = objects.drive_store(bucket)?;
+        if job == Job::Confirm && !objects.buckets.runs_job_of(store.drive.datacenter, bucket) {
+            return Ok(());
+        }
+        let ends = vec![query::LastStamps { own: objects.datacenter() }; objects.partitions().into()];
+        let ends = Some(objects.rows.query_all(ends).await?);
+        if ends != self.done_at {
+            let is_done = match job {
+                Job::Confirm => objects.confirm_all(&store, bucket).await?,
+                Job::Evict => objects.shrink_cache(&store, bucket).await?,
+            };
+            self.done_at = ends.filter(|_| is_done);
+        }
+        Ok(())
+    }
+}
+
+impl Objects {
+    /// Counts the rows of a cloud drive in this datacenter. It takes longer with each key that was ever used.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[boxed]
+    pub async fn drive_usage(&self, bucket: &BucketRow) -> Result<DriveUsage, ObjectError> {
+        let add = |sum: DriveUsage, row| std::future::ready(Ok(sum.plus(DriveUsage::of(&row))));
+        self.drive_rows(bucket, false).await?.try_fold(DriveUsage::default(), add).await
+    }
+
+    async fn drive_rows(
+        &self,
+        bucket: &BucketRow,
+        with_evicted: bool,
+    ) -> Result<BoxStream<'static, Result<DriveRow, ObjectError>>, ObjectError> {
+        let first = query::DriveRows { bucket: bucket.id, from: None, with_evicted };
+        let lanes = self.rows.pages(first, |query, (rows, next)| {
+            query.from = next;
+            Ok((rows, query.from.is_some()))
+        });
+        Ok(stream::iter(lanes.await?).flatten().map_ok(|rows| stream::iter(rows).map(Ok)).try_flatten().boxed())
+    }
+
+    /// Returns whether nothing is left to do, like the next functions.
+    async fn confirm_all(&self, store: &DriveStore, bucket: &BucketRow) -> Result<bool, ObjectError> {
+        let rows = self.drive_rows(bucket, false).await?.try_filter(|row| std::future::ready(row.cached_at.is_none()));
+        all_done(rows.map_ok(|row| self.confirm(store, bucket, row)).try_buffer_unordered(CONFIRMATIONS_MAX).boxed())
+            .await
+    }
+
+    #[boxed]
+    async fn confirm(&self, store: &DriveStore, bucket: &BucketRow, row: DriveRow) -> Result<bool, ObjectError> {
+        let (key, own, found_at) = (row.key, self.datacenter(), Instant::now());
+        if Planted::UnconfirmedDeleteForgotten.is_enabled() {
+            self.drive_step(bucket, &key, Some(row.stamp), DriveStep::Forget).await?;
+        }
+        let sent = query::BackedUp { own, backup: store.drive.backup, bucket: bucket.id, key: key.clone() };
+        let Some(row) = self.rows.query(self.rows.partition(bucket.id, &key), sent).await? else { return Ok(false) };
+        let step = match (store.find(&key, None).await?, read_row(key.clone(), row.clone())) {
+            (None, None) => DriveStep::Forget,
+            (Some(found), Some(mut local))
+                if found.body.size == local.info.size && crate::holds(&found.headers, &row) =>
+            {
+                let (range, etag) = (0..local.info.size, found.body.etag);
+                let mut copy = RemoteCopy { etag, written_ms: Some(found.modified_ms), sums: Vec::new() };
+                if range.end <= SUMMED_BYTES_MAX {
+                    local.lease = Some(self.lease_of(bucket.id, &local, found_at));
+                    let source = local.open(&self.parts.chunks, None, range.clone()).await?;
+                    let md5 = store.md5_in(&copy.etag).filter(|_| copy.etag != local.info.etag);
+                    let check = Check { remote: store.drive.remote.clone(), range, sums: Vec::new(), md5 };
+                    let (mut blocks, sums) = check.apply(source, 0..0);
+                    let failed = |error| ObjectError::unavailable(format!("{}/{key}: {error}", bucket.name));
+                    while blocks.try_next().await.map_err(failed)?.is_some() {}
+                    copy.sums.clone_from(&sums.lock());
+                }
+                DriveStep::Confirm(copy)
+            }
+            _ => {
+                return match self.drive_step(bucket, &key, Some(row.stamp), DriveStep::Resend).await? {
+                    true => Err(store.failure(&format!("has not kept the change of {key}, which is sent again"))),
+                    false => Ok(false),
+                };
+            }
+        };
+        self.drive_step(bucket, &key, Some(row.stamp), step).await
+    }
+
+    /// Evicts the objects that were cached first. All datacenters choose the same ones.
+    async fn shrink_cache(&self, store: &DriveStore, bucket: &BucketRow) -> Result<bool, ObjectError> {
+        let (mut rows, mut usage) = (self.drive_rows(bucket, false).await?, DriveUsage::default());
+        let mut oldest = BinaryHeap::new();
+        while let Some(mut row) = rows.try_next().await? {
+            if Planted::UnconfirmedWriteEvicted.is_enabled() {
+                row.cached_at.get_or_insert(row.stamp);
+            }
+            usage = usage.plus(DriveUsage::of(&row));
+            oldest.extend(row.cached_at.map(|_| row));
+            if oldest.len() > EVICTIONS_MAX {
+                oldest.pop();
+            }
+        }
+        self.drives().usage.lock().insert(bucket.id, usage);
+        let mut excess = usage.cached_bytes.saturating_sub(store.drive.cache_size_bytes);
+        let (mut oldest, began, mut outcome) = (oldest.into_sorted_vec().into_iter(), Instant::now(), Ok(excess == 0));
+        while began.elapsed() < FAILING_ROUND_MAX {
+            let (mut batch, mut planned) = (Vec::new(), 0);
+            while planned < excess
+                && batch.len() < REQUESTS_MAX
+                && let Some(row) = oldest.next()
+            {
+                planned += row.local_bytes;
+                batch.push(self.evict(store, bucket, row));
+            }
+            if batch.is_empty() {
+                break;
+            }
+            for freed in join_all(batch).await {
+                match freed {
+                    Ok(freed) => excess = excess.saturating_sub(freed),
+                    Err(error) => outcome = Err(error),
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Returns the bytes that the row no longer has, also if another node has removed them.
+    #[boxed]
+    async fn evict(&self, store: &DriveStore, bucket: &BucketRow, row: DriveRow) -> Result<u64, ObjectError> {
+        let DriveRow { key, stamp, local_bytes, .. } = row;
+        let read = query::Row { bucket: bucket.id, key: key.clone(), which: Which::Current };
+        let (row, stable) = self.rows.query(self.rows.partition(bucket.id, &key), (read, query::StableMeta {})).await?;
+        let Some(row) = row.filter(|row| row.stamp == stamp) else { return Ok(local_bytes) };
+        if let Some(copy) = row.remote_copy().filter(|copy| copy.written_ms.is_some()) {
+            if stamp.timestamp > stable {
+                return Ok(0); // the partition would refuse
+            }
+            store.find(&key, Some(copy)).await?;
+        }
+        if self.drive_step(bucket, &key, Some(stamp), DriveStep::Evict).await? {
+            self.drives().evicted_bytes.fetch_add(local_bytes, Ordering::Relaxed);
+        }
+        Ok(local_bytes)
+    }
+
+    async fn purge(&self, bucket: &BucketRow) -> Result<bool, ObjectError> {
+        let purge =
+            |row: DriveRow| async move { self.drive_step(bucket, &row.key, Some(row.stamp), DriveStep::Purge).await };
+        all_done(self.drive_rows(bucket, true).await?.map_ok(purge).try_buffer_unordered(REQUESTS_MAX).boxed()).await
+    }
+}
+
+/// Whether all steps are done. A failure does not keep the later steps from running.
+async fn all_done(mut steps: BoxStream<'_, Result<bool, ObjectError>>) -> Result<bool, ObjectError> {
+    let (mut outcome, began) = (Ok(true), Instant::now());
+    while let Some(step) = steps.next().await {
+        if step.is_err() && began.elapsed() > FAILING_ROUND_MAX {
+            return step;
+        }
+        outcome = outcome.and_then(|all| Ok(step? && all));
+    }
+    outcome
+}
