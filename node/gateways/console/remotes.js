@@ -10,13 +10,13 @@ function editRemote(context, old) {
   const secret = { type: "password", autocomplete: "new-password", required: !old };
   const fields = [
     field("Name", "name", { required: true, ...fixed("name") }),
-    field("Location", "location", { required: true, ...fixed("location") }, "s3://, gs:// or az://BUCKET/PREFIX."),
+    field("Location", "location", { required: true, ...fixed("location") }, "The s3, gs or az URL of a bucket."),
     field("Address", "url", { type: "url", ...fixed("url") }, "Default: that of AWS, Google or Azure."),
     field("Region", "region", { value: old?.region }),
     field("Storage class", "storage_class", { value: old?.storage_class }, "Such as STANDARD_IA."),
     field("Access key", "access_key", { value: old?.access_key }, "For Azure, the storage account."),
     field("Secret key", "secret_key", secret, "For Google, the JSON key of a service account."),
-    command(`meridian remote ${old ? `set ${old.name}` : "add NAME s3://BUCKET"} --access-key KEY --secret-file FILE`),
+    command(`meridian remote ${old ? `set ${old.name}` : "add NAME LOCATION"} --access-key KEY --secret-file FILE`),
   ];
   edit(context, "Remote store", fields, "Check and save", ({ secret_key, ...values }) =>
     context.api.admin("POST", old ? "remotes/set" : "remotes", {}, { ...values, secret_key: secret_key || null }),

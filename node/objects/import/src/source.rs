@@ -645,7 +645,7 @@ mod tests {
         let version = version_of(&entry).unwrap();
         assert_eq!((version.size, version.modified_ms % 1000, version.id.unwrap().len()), (5, 885, 36));
         assert_eq!(version.etag.as_deref(), Some("5d41402abc4b2a76b9719d911017c592"));
-        assert_eq!(self.listed_key(entry.exact_text_of("Key"), true).unwrap(), "m e+tä");
+        assert_eq!(decoded(entry.exact_text_of("Key"), true).unwrap(), "m e+tä");
         let seaweedfs = "<Version><Key>d/x</Key><VersionId>null</VersionId><ETag>&#34;5d&#34;</ETag><Size>5</Size>\
                          <LastModified>2026-12-24T05:28:03Z</LastModified></Version>";
         assert_eq!(version_of(&Element::parse(seaweedfs).unwrap()).unwrap().id, None);

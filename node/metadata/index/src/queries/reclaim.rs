@@ -10,6 +10,7 @@
 //! a chunk is not deleted if the successor still refers to it.
 
 pub(crate) mod earlier_lists;
+mod second_copies;
 
 use std::collections::BTreeSet;
 
@@ -24,6 +25,7 @@ use crate::kv::{KvRead, Step};
 use crate::queries::derived::directly_after;
 use crate::queries::event_rows::{EventHold, all_backup_progress};
 use crate::queries::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
+use crate::queries::reclaim::second_copies::SecondCopies;
 use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
 use crate::rows::chunks::ChunkRef;
 use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
@@ -117,7 +119,8 @@ pub fn reclaimable(kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimable>, In
 
 /// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below
 /// `through`. Omits versions whose rename may still be undone: those that are being renamed (their chunks are lent to
-/// the new key), and those that were renamed after `through`. See `moves`, `old_names` and `derived`.
+/// the new key), and those that were renamed after `through`. See `moves`, `old_names` and `derived`. Also omits
+/// versions that are queued again under a later stamp (`second_copies`).
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -128,18 +131,24 @@ pub fn reclaimable_after(
     limit: usize,
 ) -> Result<Vec<Reclaimable>, IndexError> {
     let has_moves = has_moves(kv)?;
-    let may_come_back = |row: &Reclaimable| match &row.row {
-        ReclaimRow::Version(version) if has_moves => {
-            let mut is_recent = false;
+    let due = through.min(stable(kv)?.data);
+    let mut copies = SecondCopies::new(kv, due);
+    superseded(kv, after, due, limit, |row| {
+        if has_moves && let ReclaimRow::Version(version) = &row.row {
+            if loan(kv, row.bucket, &row.key, version.stamp)?.is_some() {
+                return Ok(true);
+            }
+            let mut renamed: Option<Timestamp> = None;
             for marked in [version.stamp, directly_after(version)] {
                 let mark: Option<MovedRow> = read(kv, &keys::moved(row.bucket, &row.key, marked))?;
-                is_recent |= mark.is_some_and(|mark| mark.moved.timestamp > through);
+                renamed = renamed.max(mark.map(|mark| mark.moved.timestamp));
             }
-            Ok(is_recent || loan(kv, row.bucket, &row.key, version.stamp)?.is_some())
+            if let Some(renamed) = renamed {
+                return Ok(renamed > through);
+            }
         }
-        ReclaimRow::Version(_) | ReclaimRow::Part { .. } => Ok(false),
-    };
-    superseded(kv, after, through.min(stable(kv)?.data), limit, &may_come_back)
+        copies.hold(row)
+    })
 }
 
 /// Returns up to `limit` superseded rows, including rows that are not reclaimable yet. The rows are ordered by the
@@ -153,7 +162,7 @@ pub fn superseded_after(
     through: Timestamp,
     limit: usize,
 ) -> Result<Vec<Reclaimable>, IndexError> {
-    superseded(kv, after, through, limit, &|_| Ok(false))
+    superseded(kv, after, through, limit, |_| Ok(false))
 }
 
 fn superseded(
@@ -161,7 +170,7 @@ fn superseded(
     after: Option<&ReclaimName>,
     through: Timestamp,
     limit: usize,
-    is_skipped: &dyn Fn(&Reclaimable) -> Result<bool, IndexError>,
+    mut is_skipped: impl FnMut(&Reclaimable) -> Result<bool, IndexError>,
 ) -> Result<Vec<Reclaimable>, IndexError> {
     let start = after.map_or_else(|| keys::RECLAIM.to_vec(), |after| [after.row_key(), vec![0]].concat());
     collect(kv, &start, &keys::reclaim_behind(through), limit, |row, value| {

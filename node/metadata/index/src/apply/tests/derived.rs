@@ -4,9 +4,9 @@ use meridian_replicator::StableTimes;
 use meridian_types::{PartitionId, Stamp, Timestamp};
 
 use crate::queries;
-use crate::testing::{BUCKET, Group, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
+use crate::testing::{BUCKET, Group, annotate, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
-    ChunkRef, Command, Condition, EventKind, LoanName, OldName, Operation, Original, Outcome, Proposal,
+    Change, ChunkRef, Command, Condition, EventKind, LoanName, OldName, Operation, Original, Outcome, Proposal,
     REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after, lost_versions,
 };
 
@@ -123,6 +123,42 @@ fn the_bytes_of_an_expired_version_stay_until_every_datacenter_has_the_expiry() 
         assert!(group.row("k").is_some(), "the tombstone was released too early");
         assert_eq!((reclaimable(group, expired), group.row("k")), (1, None));
     }
+}
+
+#[test]
+fn a_tag_that_arrives_after_an_expiry_does_not_free_the_bytes_earlier() {
+    let original = Box::new(Original { modified_ms: Some(1_500_000_000_000), version_id: None });
+    let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body(1))), Condition::None);
+    let import = Operation::Import { bucket: BUCKET, key: key("k"), mode, body, original, condition };
+    for write in [put("k", 1), import] {
+        for mode in [VersionMode::Null, VersionMode::Suspended] {
+            let (mut a, mut b) = (group(1, 0), group(2, 0));
+            a.propose(write.clone());
+            b.pull(&a);
+            b.propose(annotate("k", None, Change::Tags(Vec::new())));
+            expire(&mut a, mode);
+            a.pull(&b);
+            let expired = a.greatest();
+            assert_eq!(reclaimable(&mut a, time(expired.raw() - 1)), 0, "{mode:?}");
+            assert_eq!(reclaimable(&mut a, expired), 2, "both copies must leave the queue");
+        }
+    }
+}
+
+#[test]
+fn the_bytes_of_a_version_that_outlived_its_expiry_stay_until_every_datacenter_has_its_delete() {
+    let (mut a, mut b) = pair(VersionMode::Null);
+    a.propose(Operation::GuardLocks);
+    b.propose(Operation::GuardLocks);
+    b.propose(annotate("k", None, Change::LegalHold(true)));
+    expire(&mut a, VersionMode::Null);
+    a.pull(&b);
+    assert_eq!(shown(&a, "k"), Some(1));
+    a.propose(annotate("k", None, Change::LegalHold(false)));
+    a.propose(delete("k"));
+    let deleted = a.greatest();
+    assert_eq!((shown(&a, "k"), reclaimable(&mut a, time(deleted.raw() - 1))), (None, 0));
+    assert_eq!(reclaimable(&mut a, deleted), 2, "both copies must leave the queue");
 }
 
 #[test]
@@ -403,7 +439,7 @@ fn the_retry_of_a_forgotten_part_is_refused() {
 fn a_checked_change_applies_only_to_the_version_that_was_read() {
     let (mut a, _) = pair(VersionMode::Null);
     let annotate = |read| {
-        let change = crate::Change::Acl(Some("public".to_owned()));
+        let change = Change::Acl(Some("public".to_owned()));
         Operation::AnnotateRead { bucket: BUCKET, key: key("k"), version: None, change, bypass_governance: false, read }
     };
     let read = a.row("k").unwrap().stamp;
