@@ -46,6 +46,8 @@ pub enum RequestKind {
     Other,
     Form,
     Copy,
+    /// No client: the mutation reverts a lost write. From feature level 8 on.
+    FallBack,
 }
 
 /// One mutation in the log of its origin.
@@ -66,7 +68,7 @@ pub struct LogEntry {
     /// shows whether this field is present.
     #[serde(skip)]
     pub trace: Option<TraceContext>,
-    /// Present if the bucket had event rules. The version of the record shows that too.
+    /// Present if the bucket had event rules, and for a fall-back. The version of the record shows that too.
     #[serde(skip)]
     pub requester: Option<Box<Requester>>,
 }

@@ -1,5 +1,6 @@
 """Backups to a real MinIO and to Azurite, and their restore with `meridian import`. FULL=1 uses more data."""
 
+import functools
 import hashlib
 import io
 import json
@@ -80,6 +81,8 @@ def test_a_backup_that_was_interrupted_by_an_outage_and_kills_restores_to_an_equ
         store.put("backups/photos-2/other", b"not of this backup")
         source = ["--from", store.url, "--access-key", store.keys[0], "--secret-key", store.keys[1]]
         nodes.cli("import", "start", "restore", *source, "--bucket", "restored=cloud/backups/photos")
+        nodes.cli("backup", "add", "restored", "--to", "cloud", "--prefix", "none")
+        eventually(lambda: ("importing", None) in [(it["state"], it["lag_ms"]) for it in backups(nodes)])
         nodes.cli("import", "cut-over", "restore")
         expected = contents(s3, "photos")
         assert len(expected) == 2 * count + 2 and contents(s3, "restored") == expected
@@ -88,14 +91,21 @@ def test_a_backup_that_was_interrupted_by_an_outage_and_kills_restores_to_an_equ
 @pytest.mark.parametrize("kind", [Minio, Azurite])
 def test_a_backup_keeps_deleted_objects_and_names_what_it_has_not_stored(tmp_path, kind):
     with kind(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.set("encryption", customer_keys_over_http="true")
         nodes.start()
         s3, large = nodes.client(), os.urandom(33 << 20)
         store.register(nodes.cli)
         s3.create_bucket(Bucket="photos")
         store.put("p/foreign", b"theirs")
-        assert "tiers" in nodes.cli("backup", "add", "photos", "--to", "cloud/cloud", codes=(1, 2))
+        refused = functools.partial(nodes.cli, codes=(1, 2))
+        for to in ["cloud/cloud", "cloud/cloud/tier/x"]:
+            assert "tiers" in refused("backup", "add", "photos", "--to", to)
         nodes.cli("backup", "add", "photos", "--to", "cloud/cloud/p")
         assert "backup of photos" in nodes.cli("remote", "remove", "cloud", codes=(1, 2))
+        assert "photos uses" in store.register(refused, "inside", "cloud/p/q")
+        store.register(nodes.cli, "alias", "cloud/q")
+        s3.create_bucket(Bucket="other")
+        assert "photos uses" in refused("backup", "add", "other", "--to", "alias/cloud/p")
         s3.put_object(Bucket="photos", Key="headers", Body=b"ours", Tagging="a=b", **HEADERS)
         for key in ["deleted", "foreign", "a//b"]:
             s3.put_object(Bucket="photos", Key=key, Body=b"ours", ServerSideEncryption="AES256")
@@ -140,14 +150,20 @@ def test_an_owner_replicates_only_to_a_destination_that_an_administrator_has_all
                 replicate(to)
         rule = replicate("cloud/cloud/ann")
         assert s3.get_bucket_replication(Bucket="anns")["ReplicationConfiguration"]["Rules"] == [rule]
-        for key in ["in/1", "in/2", "out"]:
+        for key in ["in/1", "in/2", "out", "in/" + "x" * 1021]:
             s3.put_object(Bucket="anns", Key=key, Body=b"first")
         second = s3.put_object(Bucket="anns", Key="in/1", Body=b"second")["VersionId"]
         wait(nodes, "anns")
         s3.delete_object(Bucket="anns", Key="in/1", VersionId=second)
+        assert "too long" in nodes.cli("backup", "keys", "anns")
+        s3.delete_object(Bucket="anns", Key="in/" + "x" * 1021)
         s3.delete_object(Bucket="anns", Key="in/2")
         wait(nodes, "anns")
         assert store.objects() == {"ann/in/1": 5} | {f"backups/anns/{key}": 5 for key in ["in/1", "in/2", "out"]}
+        assert nodes.cli("backup", "keys", "anns", "--json").strip() == "[]"
+        s3.put_object(Bucket="anns", Key="wordy", Body=b"bytes", Metadata={"a": "x" * 2000})
+        wait(nodes, "anns")
+        assert store.get("backups/anns/wordy") == b"bytes" and "without its" in nodes.cli("backup", "keys", "anns")
         s3.delete_bucket_replication(Bucket="anns")
         assert [it["to"] for it in backups(nodes)] == ["cloud/cloud/backups/anns"]
         replicate("cloud/cloud/ann")

@@ -93,7 +93,7 @@ def test_a_drive_is_eight_times_its_cache_and_keeps_unconfirmed_writes(cluster, 
     eventually(lambda: drive.usage()["cached_bytes"] == 0)
     assert drive.usage()["unconfirmed_bytes"] == 4 * CACHE
     assert all(drive.get(key) == content(key) for key in new)
-    print(cluster.cli("bucket", "set", drive.name, f"--cache-size={CACHE}"))
+    cluster.cli("bucket", "set", drive.name, f"--cache-size={CACHE}")
 
     minio.proxy.mode = "up"
     drive.settle(CACHE)
@@ -101,7 +101,7 @@ def test_a_drive_is_eight_times_its_cache_and_keeps_unconfirmed_writes(cluster, 
     assert drive.names() == new + old
     assert all(drive.get(key) == content(key) for key in new + old)
     drive.settle(CACHE)
-    print(cluster.cli("bucket", "show", drive.name))
+    assert drive.remote in cluster.cli("bucket", "show", drive.name)
     drive.delete()
     assert sorted(minio.objects(drive.name)) == new + old
     assert all(minio.get(key, drive.name) == content(key) for key in new)
@@ -120,6 +120,7 @@ def test_objects_and_listings_are_the_same_before_and_after_eviction(cluster, s3
     drive.put("empty", b"")
     drive.put("folder/", b"")
     s3.delete_object(Bucket=drive.name, Key="gone/1", VersionId="null")
+    s3.delete_object(Bucket=drive.name, Key="a/")
     s3.rename_object(Bucket=drive.name, Key="b/3", RenameSource=f"{drive.name}/moved")
 
     def seen():
@@ -148,12 +149,28 @@ def test_objects_and_listings_are_the_same_before_and_after_eviction(cluster, s3
     drive.delete()
 
 
+def test_unusual_objects_and_the_folder_of_mounts_work(cluster, s3, minio):
+    drive, disposition = Drive(cluster, s3, minio, CACHE), 'attachment; filename="ä"'
+    minio.client.put_object(Bucket=drive.name, Key="named", Body=b"n", ContentDisposition=disposition)
+    assert drive.get("named") == b"n"
+    drive.put("x" * 300, b"MinIO refuses this name")
+    s3.delete_object(Bucket=drive.name, Key="x" * 300)
+    keys = [".meridian/renames/1", "a", "a/b", "named"]
+    for key in keys:
+        drive.put(key, b"new")
+        drive.settle(CACHE)
+    assert drive.names() == keys and minio.get("named", drive.name) == b"new"
+    drive.delete()
+
+
 def test_what_a_drive_cannot_keep_is_refused(cluster, s3, minio):
     drive = Drive(cluster, s3, minio, CACHE)
     name, rule = drive.name, {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
     minio.client.put_object(Bucket=name, Key="k", Body=b"k", ContentType="a/b", Metadata={"c": "d"})
     head = s3.head_object(Bucket=name, Key="k")
     assert (head["ContentType"], head["Metadata"]) == ("a/b", {"c": "d"})
+    minio.client.put_object(Bucket=name, Key="k", Body=b"k", ContentType="a/c")
+    eventually(lambda: s3.head_object(Bucket=name, Key="k")["ContentType"] == "a/c")
     for call in [
         lambda: s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"}),
         lambda: s3.put_bucket_lifecycle_configuration(Bucket=name, LifecycleConfiguration={"Rules": [rule]}),

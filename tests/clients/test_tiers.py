@@ -73,10 +73,15 @@ def test_a_class_moves_to_a_remote_and_back(kind, tmp_path):
             assert "remote cloud" in str(caught.value)
             put(mode)
             assert get(mode) == content(mode)
+        store.proxy.mode = "down"
+        found = nodes.cli("replication", "verify", "--now", codes=(1,))
+        assert "remote cloud" in found and "secret-" not in found, "an outage is no loss"
         store.proxy.mode = "up"
 
         name = segments()[0]
         intact = store.get(name)
+        store.put(name, b"")
+        assert name in nodes.cli("volume", "verify", "--all", codes=(1,))
         store.delete(name)
         for words in [("volume", "verify", "--all"), ("replication", "verify", "--now")]:
             found = nodes.cli(*words, codes=(1,))

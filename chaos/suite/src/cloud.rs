@@ -57,6 +57,7 @@ struct State {
     /// A bit of the next object with this many bytes or more is stored wrongly.
     spoiled_size: Option<usize>,
     revoked: BTreeSet<String>,
+    is_strict: bool,
     buckets: BTreeMap<String, BTreeMap<String, Object>>,
     /// The headers and the parts of each open upload.
     uploads: BTreeMap<String, (HeaderMap, BTreeMap<String, Bytes>)>,
@@ -104,6 +105,11 @@ impl Cloud {
     /// Inverts a bit in the middle of the next object or part of at least `size` bytes, before it is stored.
     pub fn spoil_next_write(&self, size: usize) {
         self.state().spoiled_size = Some(size);
+    }
+
+    /// From now on, keys of more than 255 bytes are refused, and so is metadata with the name `refused`.
+    pub fn become_strict(&self) {
+        self.state().is_strict = true;
     }
 
     pub fn revoke(&self, access_key: &str) {
@@ -167,6 +173,12 @@ impl State {
         }
         let path = percent_decoded(&head.uri.path()[1..]).context("a path")?;
         let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
+        if self.is_strict && key.len() > 255 {
+            return error(400, "KeyTooLongError");
+        }
+        if self.is_strict && header(head, "x-amz-meta-refused").is_some() {
+            return error(400, "MetadataTooLarge");
+        }
         let (objects, method) = (self.buckets.entry(bucket.to_owned()).or_default(), head.method.as_str());
         let etag = objects.get(key).map(|object| object.etag.as_str());
         let matches = |name| header(head, name).map(|it| etag.is_some_and(|etag| it == "*" || etag.contains(it)));

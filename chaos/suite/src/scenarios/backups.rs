@@ -6,6 +6,7 @@ use super::scene::{SIZES, Scene, mentions, pass};
 use super::{Scenario, scenario, shape};
 use crate::backups::{stored, verify};
 use crate::cloud::Mode;
+use crate::requests::Request;
 use crate::testbed::DiskChange;
 
 const TO: &str = "cloud/safe";
@@ -19,6 +20,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(backup_after_a_gap_in_the_log, short_logs, BackupIgnoresGap),
         scenario!(backup_of_a_forgotten_datacenter, shape(2, 1), BackupDropsLostWrite),
         scenario!(backup_of_a_rebuilt_datacenter, shape(2, 1), BackupDropsLostWrite),
+        scenario!(backup_when_another_survivor_forgets, shape(3, 1).code([0, 0, 0]), BackupDropsLostWrite),
+        scenario!(backup_when_another_datacenter_is_rebuilt, shape(3, 1).code([0, 0, 0]), BackupDropsLostWrite),
         scenario!(backup_of_a_removed_datacenter, shape(3, 1).code([1, 0, 0])),
     ]
 }
@@ -100,11 +103,12 @@ async fn backup_after_a_gap_in_the_log(scene: Scene<'_>) -> Result<()> {
 async fn lose_writes(scene: Scene<'_>) -> Result<()> {
     begin(scene).await?;
     let cut = scene.cut_off(&scene.at("dc-a"))?;
+    pass(60).await; // the response to an open poll would arrive after the cut
     for (key, size) in [("old/20001", 100), ("only", 200)] {
         scene.put("dc-a", key, size).await?;
         has(scene, key, size).await?;
     }
-    scene.kill("dc-a").await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
     scene.heal_links(cut)?;
     scene.delete("dc-b", "old/20000").await?;
     scene.put("dc-b", "later", 300).await.map(drop)
@@ -127,9 +131,50 @@ async fn backup_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {
 
 async fn backup_of_a_rebuilt_datacenter(scene: Scene<'_>) -> Result<()> {
     lose_writes(scene).await?;
-    scene.change_disks("dc-a", DiskChange::Wipe).await?;
     scene.start("dc-a");
     expect_lost_writes(scene).await
+}
+
+/// Only dc-c and the backup have the bytes of two versions. A client removes a third one.
+async fn write_versions_in_dc_c(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    scene.insist("dc-a", Request::s3("PUT", "/bucket?versioning").document(versioning)).await?;
+    scene.settle().await?;
+    for (key, size) in [("old/20001", 50_000), ("only", 50_001)] {
+        scene.put("dc-c", key, size).await?;
+        has(scene, key, size).await?;
+    }
+    let written = scene.put("dc-c", "removed", 50_002).await?;
+    has(scene, "removed", 50_002).await?;
+    scene.settle().await?;
+    scene.delete("dc-b", &format!("removed?versionId={}", written.header("x-amz-version-id"))).await?;
+    scene.settle().await
+}
+
+async fn expect_lost_versions(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    has(scene, "old/20001", 20_001).await?;
+    verify(scene.0).await?;
+    let kept = stored(scene.0, TO).into_iter().filter(|(name, _)| name.starts_with(".meridian/lost/"));
+    let sizes: Vec<usize> = kept.map(|(_, bytes)| bytes.len()).collect();
+    ensure!(sizes == [50_000, 50_001], "the backup has kept {sizes:?}");
+    Ok(())
+}
+
+async fn backup_when_another_survivor_forgets(scene: Scene<'_>) -> Result<()> {
+    write_versions_in_dc_c(scene).await?;
+    scene.kill("dc-c").await?;
+    scene.restart("dc-b").await?; // it no longer knows the feature level of dc-c
+    scene.forget("dc-b", "dc-c").await?;
+    expect_lost_versions(scene).await
+}
+
+async fn backup_when_another_datacenter_is_rebuilt(scene: Scene<'_>) -> Result<()> {
+    write_versions_in_dc_c(scene).await?;
+    scene.change_disks("dc-c", DiskChange::Wipe).await?;
+    scene.start("dc-c");
+    expect_lost_versions(scene).await
 }
 
 /// The successor uploads only what is missing.

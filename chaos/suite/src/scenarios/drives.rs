@@ -21,6 +21,7 @@ pub fn all() -> Vec<Scenario> {
         ),
         scenario!(drive_caches_in_a_cut, shape(2, 1), CacheChangeIsNewWrite),
         scenario!(drive_with_a_failing_remote, shape(1, 1)),
+        scenario!(drive_with_writes_that_the_remote_refuses, shape(1, 1)),
         scenario!(drive_follows_its_remote, shape(2, 1)),
         scenario!(drive_of_a_forgotten_datacenter, shape(2, 1).code([0, 0, 0])),
     ]
@@ -126,6 +127,24 @@ async fn drive_with_a_failing_remote(scene: Scene<'_>) -> Result<()> {
     scene.expect_all("dc-a", "old", SIZES).await
 }
 
+async fn drive_with_writes_that_the_remote_refuses(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    scene.cloud.become_strict();
+    let long = "x".repeat(300);
+    scene.put("dc-a", &long, 1).await?;
+    scene.call("dc-a", put("described", 2).header("x-amz-meta-refused", "yes"), 200).await?;
+    pass(30).await;
+    scene.shown("dc-a", "backup list", |it| it[0]["failed"] == 2 && it[0]["skipped"] == 0).await?;
+    let waited = scene.command(Some(&scene.node("dc-a")), "backup wait bucket --timeout 5s").await;
+    ensure!(waited.is_err(), "the wait has succeeded");
+    ensure!(scene.cloud.objects("far").len() == SIZES.len(), "an object is stored without its metadata");
+    scene.delete("dc-a", &long).await?;
+    scene.delete("dc-a", "described").await?;
+    scene.run("dc-a", "backup wait bucket --timeout 20s").await?;
+    pass(60).await; // a failed key is checked once more
+    written_back(scene, "dc-a").await
+}
+
 /// Another program changes the remote bucket.
 async fn drive_follows_its_remote(scene: Scene<'_>) -> Result<()> {
     begin(scene).await?;
@@ -144,6 +163,19 @@ async fn drive_follows_its_remote(scene: Scene<'_>) -> Result<()> {
         }
         scene.expect(place, "old/20002", None).await?;
     }
+    let read = scene.call("dc-a", request("GET", "old/20001"), 200).await?;
+    scene.cloud.put("far", "old/20001", Value(8).bytes());
+    scene.call("dc-a", put("old/20001", 1).header("if-match", read.header("etag")), 412).await?;
+
+    // In a cut, the marker of a delete stays. It must not delete the key a second time.
+    let cut = scene.cut_off(&scene.at("dc-b"))?;
+    scene.delete("dc-a", "old/20003").await?;
+    scene.until(async || scene.cloud.objects("far").contains_key("old/20003"), |is_there| !is_there).await?;
+    scene.cloud.put("far", "old/20003", Value(9).bytes());
+    pass(20).await;
+    scene.heal_links(cut)?;
+    written_back(scene, "dc-a").await?;
+    ensure!(scene.call("dc-a", request("GET", "old/20003"), 200).await?.body == Value(9).bytes(), "it is stale");
     Ok(())
 }
 

@@ -33,7 +33,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(tier_loses_an_object, tiered(2, 1), LostRemoteSegmentCounted),
         scenario!(tier_keeps_what_a_cut_off_datacenter_reads, tiered(2, 1).code([0; 3]), RemoteDeletedAtOnce),
         scenario!(tier_of_a_forgotten_owner, tiered(3, 1), RemoteDeletedAfterForget),
-        scenario!(tier_outlives_its_only_datacenter, tiered(1, 1), ForgetIgnoresRemotes),
+        scenario!(tier_outlives_its_only_datacenter, tiered(2, 1).code([0; 3]), ForgetIgnoresRemotes),
         scenario!(tier_of_rebuilt_and_leaving_datacenters, tiered(3, 1).code([1, 0, 0])),
         scenario!(
             tier_outlives_a_cluster_key,
@@ -227,13 +227,14 @@ async fn tier_of_a_forgotten_owner(scene: Scene<'_>) -> Result<()> {
 /// The volume has no mirror. A datacenter that has joined later has only its row.
 async fn tier_outlives_its_only_datacenter(scene: Scene<'_>) -> Result<()> {
     begin_tiered(scene).await?;
-    scene.eventually("C17", "", async || scene.command(None, "dc add dc-b --nodes 1").await).await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-c --nodes 1").await).await?;
     scene.adopt_new_nodes()?;
     scene.settle().await?;
     rebuild(scene, "dc-a").await?;
-    read_all(scene, "dc-a", SIZES).await?;
-    scene.forget("dc-b", "dc-a").await?;
-    read_all(scene, "dc-b", SIZES).await
+    scene.expect_all("dc-a", "key", SIZES).await?;
+    scene.forget("dc-c", "dc-b").await?;
+    scene.forget("dc-c", "dc-a").await?;
+    read_all(scene, "dc-c", SIZES).await
 }
 
 async fn tier_of_rebuilt_and_leaving_datacenters(scene: Scene<'_>) -> Result<()> {

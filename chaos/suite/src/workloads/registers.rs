@@ -203,11 +203,14 @@ impl Registers {
     }
 
     async fn list_in_pages(&self, cluster: &Cluster, node: &Node) -> Result<BTreeMap<String, Value>> {
+        let delimiter = if self.is_drive { "%2F" } else { "x" };
         let mut all = BTreeMap::new();
         loop {
             let after = all.keys().last().map_or("", String::as_str);
-            let request =
-                Request::s3("GET", format!("/{}?prefix=key&delimiter=x&max-keys=7&marker={after}", self.bucket));
+            let request = Request::s3(
+                "GET",
+                format!("/{}?prefix=key&delimiter={delimiter}&max-keys=7&marker={after}", self.bucket),
+            );
             let page = request.insist(cluster, node).await?;
             all.extend(page.listed());
             if page.xml().text_of("IsTruncated") != "true" {

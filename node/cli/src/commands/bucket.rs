@@ -122,7 +122,8 @@ async fn show_one(connection: &ConnectionArgs, client: &AdminClient, name: &str)
         }
         Err(error) => format!("unknown ({error})"),
     };
-    show(connection, &json, || format!("{}\n\nDuplicates: {duplicates}.", rows_of(&[bucket])))
+    let drive = bucket.drive.as_ref().map(|drive| format!("\n\n{}", drive_table(drive))).unwrap_or_default();
+    show(connection, &json, || format!("{}{drive}\n\nDuplicates: {duplicates}.", rows_of(&[bucket])))
 }
 
 /// A takeover waits for the old home, and then twice for each other datacenter.

@@ -23,6 +23,11 @@ impl RemoteError {
     pub fn new(remote: &str, error: &object_store::Error) -> Self {
         Self { remote: remote.to_owned(), cause: cause(error) }
     }
+
+    /// Whether the store has responded with this HTTP status.
+    pub fn has_status(&self, status: u16) -> bool {
+        self.cause.starts_with(&format!("responded with {status}"))
+    }
 }
 
 fn cause(error: &object_store::Error) -> String {

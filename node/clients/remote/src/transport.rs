@@ -93,7 +93,12 @@ impl HttpService for Transport {
             || (kind == Kind::Write && request.method() == Method::POST && request.body().content_length() > 0);
         let idle_max = if is_completion { COMPLETION_MAX } else { IDLE_MAX };
         self.traffic.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
-        let response = self.send(request, idle_max).await.map_err(|error| self.traffic.failed(error))?;
+        let mut response = self.send(request, idle_max).await.map_err(|error| self.traffic.failed(error))?;
+        // The library refuses an object with a header that is not ASCII. So encode it as in RFC 2047.
+        for value in response.headers_mut().values_mut().filter(|value| !value.as_bytes().is_ascii()) {
+            let bytes: Vec<String> = value.as_bytes().iter().map(|byte| format!("={byte:02X}")).collect();
+            *value = format!("=?UTF-8?Q?{}?=", bytes.concat()).parse().expect("it is ASCII");
+        }
         if matches!(response.status().as_u16(), 401 | 403 | 429 | 500..) {
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
         }

@@ -42,14 +42,13 @@ pub struct UnreadableObject {
     pub reason: String,
 }
 
-/// For each volume in a remote, the keys of the segments that have failed their check. A text says why the remote can't
-/// be asked at all.
-pub(crate) struct CheckedTiers(BTreeMap<VolumeId, Vec<FailedSegment>>);
-type FailedSegment = (Range<NeedleKey>, Option<String>);
+/// For each volume in a remote, the keys of the segments that are missing or damaged.
+pub(crate) struct CheckedTiers(BTreeMap<VolumeId, Vec<Range<NeedleKey>>>);
 
 impl Comparisons {
-    /// Checks all remote segments. A remote that does not respond is asked once.
-    pub(crate) async fn check_tiers(&self) -> Arc<CheckedTiers> {
+    /// Checks all remote segments. Also returns why remotes could not be checked. The objects of these are not
+    /// listed, because the operator is advised to delete what is listed.
+    pub(crate) async fn check_tiers(&self) -> (Arc<CheckedTiers>, Vec<String>) {
         let (control, mut checked, mut silent) =
             (&self.local.control, BTreeMap::new(), BTreeMap::<String, String>::new());
         for (volume, record) in control.all_layouts() {
@@ -61,15 +60,13 @@ impl Comparisons {
             for index in 0..coding.segments.len() {
                 if !silent.contains_key(&place.name) {
                     match check_remote(control, &self.layout, placed, index as u8).await {
-                        Ok(None) => continue,
-                        Ok(Some(_)) => {}
+                        Ok(damage) => failed.extend(damage.map(|_| coding.keys_of(index))),
                         Err(reason) => _ = silent.insert(place.name.clone(), reason),
                     }
                 }
-                failed.push((coding.keys_of(index), silent.get(&place.name).cloned()));
             }
         }
-        Arc::new(CheckedTiers(checked))
+        (Arc::new(CheckedTiers(checked)), silent.into_values().map(|reason| format!("a tier: {reason}")).collect())
     }
 
     /// Returns the unreadable versions in this node's replica of `partition`, at most `found_max`. After each page of
@@ -141,12 +138,8 @@ impl Comparisons {
             && is_live(&self.local.volumes, &self.needles, chunk)
         {
             for fid in chunk.fids() {
-                match failed.iter().find(|(keys, _)| keys.contains(&fid.key)) {
-                    Some((_, Some(reason))) => return Err(reason.clone()),
-                    Some(_) => {
-                        _ = self.layout.read_head(volume, fid.key, u32::MAX).await.map_err(|it| it.to_string())?
-                    }
-                    None => {}
+                if failed.iter().any(|keys| keys.contains(&fid.key)) {
+                    self.layout.read_head(volume, fid.key, u32::MAX).await.map_err(|it| it.to_string())?;
                 }
             }
             return Ok(());

@@ -250,7 +250,8 @@ impl ComparisonWorker {
                 }
                 is_current
             };
-            let tiers = self.comparisons.check_tiers().await;
+            let (tiers, mut unchecked) = self.comparisons.check_tiers().await;
+            update(&mut |run| run.failed.append(&mut unchecked));
             let (mut is_whole, mut room) = (true, UNREADABLE_LISTED_MAX);
             for (done, subject) in subjects.iter().enumerate() {
                 if !update(&mut |run| (run.done, run.total) = (done as u64, subjects.len() as u64)) {

@@ -26,7 +26,7 @@ pub use kinds::{
     StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which,
     WholeThrough, WriteFreeze,
 };
-pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries};
+pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};
 
 const VERSION: u8 = 1;
 /// The number of the step that begins a vector.

@@ -288,7 +288,7 @@ impl ObjectVersion {
     /// tombstone is kept, because the import may reach the key at any later time and would otherwise restore the
     /// version (import-yields).
     pub(crate) fn is_removal_during_import(&self) -> bool {
-        self.kind == VersionKind::Tombstone && self.original.is_some() && !self.is_imported()
+        self.kind == VersionKind::Tombstone && self.original.as_ref().is_some_and(|it| !it.is_withdrawn())
     }
 
     /// The object's body, if this version is an object.

@@ -27,6 +27,10 @@ pub(crate) const MEMORY_KIB_MAX: u32 = 128 << 10;
 const TRANSFERS_MAX: usize = 32;
 /// The client repeats a request after a timeout, so an attempt that took this long may have left a request open.
 const SLOW: Duration = Duration::from_secs(8);
+/// A HEAD of this name shows whether the remote works at all.
+const PROBE: &str = ".meridian/probe";
+/// Every store accepts names of this many bytes.
+const SAFE_NAME_LENGTH: usize = 255;
 /// In bytes.
 const REASON_LENGTH_MAX: usize = 300;
 
@@ -94,7 +98,7 @@ impl Transfers {
             Ok(left) => return left,
             Err(Failure::Other(reason)) => (BackupState::Failed, reason),
             Err(Failure::Remote(error)) => {
-                let is_up = remote.head(".meridian/probe").await.is_ok();
+                let is_up = remote.head(PROBE).await.is_ok();
                 let state = if is_up { BackupState::Failed } else { BackupState::Waiting };
                 (state, RemoteError::new(&self.backup.to.remote, &error).to_string())
             }
@@ -111,7 +115,9 @@ impl Transfers {
         if !row.map_or(!is_write_back, |row| self.scope.covers(key, row)) || (body.is_none() && !self.backup.deletes) {
             return Ok(None);
         }
-        let skipped = |reason: &str| Ok(body.map(|_| (BackupState::Skipped, reason.to_owned())));
+        // A cloud drive must write everything back, so its key fails until the object is replaced or deleted.
+        let state = if is_write_back { BackupState::Failed } else { BackupState::Skipped };
+        let skipped = |reason: &str| Ok(body.map(|_| (state, reason.to_owned())));
         if body
             .and_then(|it| it.attributes.encryption.as_ref())
             .is_some_and(|it| it.method == EncryptionMethod::Customer)
@@ -121,15 +127,23 @@ impl Transfers {
         let name = if is_write_back { key.as_str().to_owned() } else { name_of(key.as_str()) };
         let Ok(path) = remote.path(&name) else { return skipped("its name can't be sent to a remote") };
         let done = body.filter(|_| name != key.as_str()).map(|_| (BackupState::Escaped, format!("stored as {name}")));
-        let there = remote.head(&name).await?;
+        let there = match remote.head(&name).await {
+            Err(Failure::Remote(error)) if is_too_long(&path, &error) => {
+                remote.head(PROBE).await?;
+                return skipped("its name is too long for the remote");
+            }
+            there => there?,
+        };
         let mark = there.as_ref().and_then(|there| Mark::of(&there.attributes));
         let mark = mark.filter(|mark| mark.source == source_of(&self.bucket));
         if let Some((there, mark)) = there.as_ref().zip(mark.as_ref()) {
             if row.zip(body).is_some_and(|(row, body)| holds(&there.attributes, row) && there.meta.size == body.size) {
                 return Ok(done);
             }
-            let is_newer = row.is_none_or(|row| mark.stamp != row.stamp && mark.stamp.timestamp >= row.stamp.timestamp);
-            if follows_loss && is_newer && !Planted::BackupDropsLostWrite.is_enabled() {
+            let is_newer = row.is_none_or(|row| mark.is_reverted_by(row.stamp));
+            let asked = query::MayFollowLoss { scope: self.scope.clone(), key: key.clone() };
+            let is_lost = is_newer && (follows_loss || rows.query(rows.partition(bucket, key), asked).await?);
+            if is_lost && !Planted::BackupDropsLostWrite.is_enabled() {
                 let kept = remote.path(&lost_name(&name, mark))?;
                 remote.store.copy(&path, &kept).await?;
                 tracing::warn!(bucket = %self.bucket.name, %kept, "a backup keeps a write that the cluster has lost");
@@ -141,7 +155,13 @@ impl Transfers {
                     "the remote has another object of this name: remove it, or add the backup with --overwrite";
                 return Err(Failure::Other(reason.to_owned()));
             }
-            Some(body) => self.upload(remote, key, &path, body).await?,
+            Some(body) => match self.upload(remote, key, &path, body, true).await {
+                Err(Failure::Remote(error)) if !is_write_back && refuses_metadata(&error) => {
+                    self.upload(remote, key, &path, body, false).await?;
+                    return skipped("it is stored without its metadata and tags, which the remote refuses");
+                }
+                outcome => outcome?,
+            },
             None if mark.is_some() || (there.is_some() && is_write_back) => remote.store.delete(&path).await?,
             None => {}
         }
@@ -155,6 +175,7 @@ impl Transfers {
         key: &ObjectKey,
         path: &Path,
         expected: &ObjectBody,
+        with_metadata: bool,
     ) -> Result<(), Failure> {
         let kib = |size: u64, parts| {
             let largest = part_sizes(size, parts).into_iter().max().unwrap_or(size);
@@ -165,7 +186,7 @@ impl Transfers {
         let _memory = self.memory.acquire_many(reserved).await;
         let (bucket, key, preconditions) = (self.bucket.name.clone(), key.clone(), Preconditions::default());
         let request = GetRequest { bucket, key, version: None, range: None, part_number: None, preconditions };
-        let GetOutcome { info, body, .. } =
+        let GetOutcome { mut info, body, .. } =
             match self.objects.get_described(&self.bucket, request, None, |_| Some(())).await {
                 Ok(Some((found, ()))) => found,
                 // It has expired, or the log has a later change of it.
@@ -174,6 +195,9 @@ impl Transfers {
             };
         let more = self.memory.try_acquire_many(kib(info.size, &info.parts).saturating_sub(reserved));
         let _more = more.map_err(|_| Failure::Other("it has grown while it waited".to_owned()))?;
+        if !with_metadata {
+            (info.attributes.user_metadata, info.attributes.tags) = (Vec::new(), Vec::new());
+        }
         let mark = Mark::new(&source_of(&self.bucket), info.stamp, &info.etag, &info.attributes);
         let (attributes, tags) = headers(&info.attributes, &mark, remote.is_azure);
         let (sizes, mut reader) = (part_sizes(info.size, &info.parts), Reader { body, rest: Bytes::new() });
@@ -209,9 +233,21 @@ impl Transfers {
     }
 }
 
+/// The response to a HEAD has no error code.
+fn is_too_long(path: &Path, error: &object_store::Error) -> bool {
+    path.as_ref().len() > SAFE_NAME_LENGTH && RemoteError::new("", error).has_status(400)
+}
+
+fn refuses_metadata(error: &object_store::Error) -> bool {
+    let cause = RemoteError::new("", error).cause;
+    cause.starts_with("responded with 400") && (cause.contains("Metadata") || cause.contains("Tag"))
+}
+
 impl Opened {
     fn path(&self, name: &str) -> Result<Path, Failure> {
-        plain_path(&self.prefix, name).ok_or_else(|| Failure::Other(format!("{name:?} is not a valid name")))
+        plain_path(&self.prefix, name)
+            .map(|path| meridian_object::backup_format::request_path(&*self.store, path))
+            .ok_or_else(|| Failure::Other(format!("{name:?} is not a valid name")))
     }
 
     async fn head(&self, name: &str) -> Result<Option<GetResult>, Failure> {

@@ -13,7 +13,8 @@ use meridian_types::{ObjectKey, Stamp};
 const BACKUP_MARK: &str = "meridianbackup";
 const BACKUP_HEADERS: &str = "meridianheaders";
 /// Names below this folder belong to the backup itself.
-pub(crate) const RESERVED: &str = ".meridian/";
+const RESERVED: &str = ".meridian/";
+pub(crate) const LOST: &str = ".meridian/lost/";
 const ESCAPED: &str = ".meridian/escaped/";
 /// Stores that keep objects in files limit a name between two slashes to 255 bytes.
 const SEGMENT_LENGTH_MAX: usize = 200;
@@ -44,6 +45,12 @@ impl Mark {
         let ["1", source, stamp, digest] = parts[..] else { return None };
         let stamp = Stamp::from_bytes(hex::decode(stamp).ok()?.try_into().ok()?).ok()?;
         Some(Self { source: source.to_owned(), stamp, digest: digest.to_owned() })
+    }
+
+    /// Whether a row with this stamp is older than the marked write, or may be its fall-back.
+    pub fn is_reverted_by(&self, row: Stamp) -> bool {
+        let is_second = meridian_index::is_derived(self.stamp);
+        row != self.stamp && row.timestamp <= if is_second { self.stamp.timestamp.next() } else { self.stamp.timestamp }
     }
 
     fn text(&self) -> String {
@@ -78,6 +85,11 @@ pub fn plain_path(prefix: &str, key: &str) -> Option<Path> {
     Some(if text.ends_with('/') { path.join("") } else { path }).filter(|path| path.as_ref() == text)
 }
 
+/// The path for a request. For Azure, the library drops one final slash, so `a/` would name the object `a`.
+pub fn request_path(store: &dyn object_store::ObjectStore, path: Path) -> Path {
+    if path.as_ref().ends_with('/') && store.to_string().contains("MicrosoftAzure") { path.join("") } else { path }
+}
+
 /// The name of a key below the prefix of its backup.
 pub fn name_of(key: &str) -> String {
     if plain_path("", key).is_some() && !key.starts_with(RESERVED) {
@@ -99,7 +111,7 @@ pub fn key_of(name: &str) -> Option<ObjectKey> {
 
 /// Where a write is kept that the cluster has lost.
 pub fn lost_name(name: &str, mark: &Mark) -> String {
-    format!("{RESERVED}lost/{}/{name}", hex::encode(mark.stamp.to_bytes()))
+    format!("{LOST}{}/{name}", hex::encode(mark.stamp.to_bytes()))
 }
 
 /// The headers of an upload. Those that `object_store` or the store can't carry are packed into one metadata value.
@@ -231,6 +243,13 @@ mod tests {
         assert_eq!((Mark::of(&sent), sent.len()), (Some(mark), 2));
         let packed = sent.get(&Attribute::Metadata(BACKUP_HEADERS.into())).unwrap().to_string();
         assert_eq!(packed, "content-type=%C3%A4&x-amz-meta-meridianbackup=x&x-amz-meta-a+b=1&x-amz-meta-a-b=%0A");
+    }
+
+    #[test]
+    fn the_fall_back_of_a_fall_back_reverts_it() {
+        let derived = |raw| Stamp::new(Timestamp::from_raw(raw), DatacenterId::new(DatacenterId::MAX).unwrap());
+        let mark = Mark::new("s", derived(5), "e", &Attributes::default());
+        assert_eq!([4, 5, 6, 7].map(|raw| mark.is_reverted_by(derived(raw))), [true, false, true, false]);
     }
 
     #[test]

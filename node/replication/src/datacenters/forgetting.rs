@@ -22,7 +22,7 @@ use meridian_index::{
     VersionSummary, query,
 };
 use meridian_replicator::{Difference, OriginCursor};
-use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, TIERS_LEVEL, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -342,7 +342,12 @@ impl Datacenters {
         lost_with: DatacenterId,
         found: Vec<(PartitionId, LostVersion)>,
     ) -> Result<u64, ReplicationError> {
-        let proposals = found.into_iter().map(|(partition, lost)| self.replace(partition, lost, lost_with));
+        // Every backup has a remote, whose row proves that all datacenters have its level. Their reports would not do,
+        // because a node that has restarted gets none from the lost datacenter.
+        let has_remotes = self.local.control.feature_level() >= TIERS_LEVEL
+            && !self.local.query(PartitionId::CATALOG, "read a partition", query::Remotes {}).await?.is_empty();
+        let proposals =
+            found.into_iter().map(|(partition, lost)| self.replace(partition, lost, lost_with, has_remotes));
         let mut outcomes = futures::stream::iter(proposals).buffer_unordered(FALL_BACKS_AT_ONCE);
         let mut replaced = 0;
         while let Some(outcome) = outcomes.next().await {
@@ -359,11 +364,14 @@ impl Datacenters {
         partition: PartitionId,
         lost: LostVersion,
         lost_with: DatacenterId,
+        has_remotes: bool,
     ) -> Result<bool, ReplicationError> {
         let until = Instant::now() + FROZEN_MAX;
         let failed =
             |source| ReplicationError::Meta { what: "replace a lost write", datacenter: self.local.own(), source };
-        let operation = if self.local.control.feature_level() >= LOST_WRITES_LEVEL {
+        let operation = if has_remotes {
+            Operation::revert_lost(&lost, lost_with).marked_as_fall_back()
+        } else if self.local.control.feature_level() >= LOST_WRITES_LEVEL {
             Operation::revert_lost(&lost, lost_with)
         } else {
             tracing::warn!(write = ?LostWriteRow::of(&lost), "a lost write can't be recorded at this feature level");

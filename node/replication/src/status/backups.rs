@@ -28,7 +28,7 @@ pub struct BackupStatus {
     pub deletes: bool,
     /// The datacenter that runs it.
     pub datacenter: String,
-    /// `following`, `comparing`, `failing`, or `unknown`. In the last case the counts mean nothing.
+    /// `following`, `comparing`, `importing`, `failing`, or `unknown`. In the last case the counts mean nothing.
     pub state: String,
     /// The remote has all changes that are older than this, except for skipped keys. Missing if no such time is known.
     pub lag_ms: Option<u64>,
@@ -53,7 +53,10 @@ impl Inspection {
             let (requests, backlog) = known.cloned().unwrap_or_default();
             let [waiting, failed, _, skipped, escaped] = backlog.counts;
             let is_comparing = backlog.oldest_ms == Some(0) || requests != backup.requests;
-            let report = reports.get(&runner).filter(|_| known.is_some() && !is_comparing && failed == 0);
+            // The backup has only the objects that are imported already.
+            let is_importing = bucket.settings.document(meridian_index::DocumentKind::Import).is_some();
+            let report =
+                reports.get(&runner).filter(|_| known.is_some() && !is_comparing && !is_importing && failed == 0);
             let lag_ms = report.map(|Reported { reply, .. }| {
                 let arrived = reply.sources.iter().map(|source| source.meta).fold(reply.reported_at, u64::min);
                 let complete_ms = Timestamp::from_raw(arrived).unix_ms().min(backlog.oldest_ms.unwrap_or(u64::MAX));
@@ -63,6 +66,7 @@ impl Inspection {
             let (state, problem) = match backlog.problem {
                 _ if known.is_none() => ("unknown", Some(format!("{datacenter} runs it, and has not reported on it"))),
                 Some(problem) => ("failing", Some(problem)),
+                None if is_importing => ("importing", None),
                 None => (if is_comparing { "comparing" } else { "following" }, late),
             };
             status.backups.push(BackupStatus {

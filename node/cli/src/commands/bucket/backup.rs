@@ -72,12 +72,12 @@ async fn wait(connection: &ConnectionArgs, client: &AdminClient, bucket: &str, l
         let ReplicationStatus { now_ms, backups: found, .. } = status(client, Some(bucket)).await?;
         let waited_ms = now_ms.saturating_sub(*until_ms.get_or_insert(now_ms));
         let late = found.iter().find(|it| it.lag_ms.is_none_or(|lag_ms| lag_ms >= waited_ms));
-        let Some(BackupStatus { to, backlog_keys, backlog_bytes, problem, .. }) = late else {
+        let Some(BackupStatus { to, backlog_keys, backlog_bytes, problem, state, .. }) = late else {
             spinner.finish_and_clear();
             return show(connection, &found, || backups(&found));
         };
-        let problem = problem.as_ref().map(|problem| format!("; {problem}")).unwrap_or_default();
-        let left = format!("{backlog_keys} keys ({}) are left for {to}{problem}", short_bytes(*backlog_bytes));
+        let problem = problem.as_ref().unwrap_or(state);
+        let left = format!("{backlog_keys} keys ({}) are left for {to}; {problem}", short_bytes(*backlog_bytes));
         if began.elapsed() >= limit {
             spinner.finish_and_clear();
             remark(format!("error: the backup is not complete: {left}"));

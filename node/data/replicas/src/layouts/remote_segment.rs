@@ -97,6 +97,9 @@ impl RemoteSegment {
             |at, what: &str| ReadFailure::Damaged(at, format!("the remote {} {what} {}", self.remote, self.path));
         let failed = |error| match error {
             object_store::Error::NotFound { .. } => damaged(range.start, "does not have"),
+            error if RemoteError::new(&self.remote, &error).has_status(416) => {
+                damaged(range.start, "has only a part of")
+            }
             error => ReadFailure::Unavailable(self.failed(&error)),
         };
         let wanted = stored_range(&range, length);

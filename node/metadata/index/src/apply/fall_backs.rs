@@ -7,6 +7,7 @@
 //!   that version has been replaced since.
 //! - In every datacenter, the write set that restores a version also removes that version from the reclaim queue.
 
+use meridian_replicator::{RequestKind, Requester};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
@@ -51,6 +52,14 @@ impl Operation {
             }
             other => other,
         }
+    }
+
+    /// Marks the log entry, so that a backup in any datacenter can tell the removal of a lost version from a client's.
+    /// From feature level 8 on.
+    pub fn marked_as_fall_back(self) -> Self {
+        let requester =
+            Requester { kind: RequestKind::FallBack, principal: None, address: None, request_id: String::new() };
+        Self::Requested { requester: Box::new(requester), operation: Box::new(self) }
     }
 
     /// Undoes the rename of an object. This is needed when the datacenter that performed the rename was lost, and the

@@ -8,7 +8,7 @@ pub(crate) mod planning;
 #[cfg(test)]
 mod tests;
 
-use meridian_replicator::{CursorVector, OriginCursor};
+use meridian_replicator::{CursorVector, OriginCursor, RequestKind};
 use meridian_types::{BucketId, DatacenterId, ObjectKey};
 use serde::{Deserialize, Serialize};
 
@@ -85,9 +85,7 @@ fn unread(kv: &dyn KvRead, own: DatacenterId, bucket: BucketId, after: &CursorVe
             };
             let follows_loss = match &mutation {
                 Mutation::Annotated { row, .. } => is_derived(row.stamp),
-                Mutation::Removed { key, version, .. } => {
-                    kv.get(&keys::lost_write(version.datacenter, *version, bucket, key))?.is_some()
-                }
+                Mutation::Removed { .. } => entry.requester.as_ref().is_some_and(|it| it.kind == RequestKind::FallBack),
                 _ => false,
             };
             if let Some((_, key, row)) = version_of(entry, mutation).filter(|(of, ..)| *of == bucket) {
@@ -175,6 +173,23 @@ pub(crate) fn backed_up(
         || log.changes.iter().any(|change| change.key == *key)
         || kv.get(&keys::backup_entry(backup, key.as_str()))?.is_some();
     if is_open { Ok(None) } else { queries::object_row(kv, bucket, key) }
+}
+
+/// Whether the present row of a key may result from a fall-back. An attempt can read a row before the backup has read
+/// its log entry.
+pub(crate) fn may_follow_loss(
+    kv: &dyn KvRead,
+    scope: &planning::BackupScope,
+    key: &ObjectKey,
+) -> Result<bool, IndexError> {
+    let Some(progress) = progress(kv, scope.id)? else { return Ok(true) };
+    let log = unread(kv, scope.own, scope.bucket, &progress.cursors)?;
+    let entry: Option<BackupEntry> = read(kv, &keys::backup_entry(scope.id, key.as_str()))?;
+    Ok(log.has_gap
+        || log.more_from_ms.is_some()
+        || log.changes.iter().any(|change| change.follows_loss && change.key == *key)
+        || entry.is_some_and(|entry| entry.follows_loss)
+        || progress.comparison.is_some_and(|comparison| comparison.follows_loss))
 }
 
 /// Applies a step, or without one removes some rows of the backup. Returns true if the step is refused, or rows remain.

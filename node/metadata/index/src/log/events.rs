@@ -212,7 +212,7 @@ pub fn events_since(kv: &dyn KvRead, own: DatacenterId, time: Timestamp) -> Resu
 
 /// The event of an entry; `None` for changes without an event, such as a change of an object's retention or legal hold.
 fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
-    let (stamp, requester) = (entry.stamp, entry.requester);
+    let (stamp, requester) = (entry.stamp, entry.requester.filter(|it| it.kind != RequestKind::FallBack));
     let event = |kind, bucket, key, version| {
         let kind = match (kind, requester.as_ref().map(|it| it.kind)) {
             (EventKind::Written | EventKind::Completed, Some(RequestKind::Copy)) => EventKind::Copied,

@@ -221,6 +221,8 @@ queries! { kv;
     /// The current row of a key, if the remote has confirmed it or the backup does not cover it.
     92 Range BackedUp { own: DatacenterId, backup: u64, bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> =
         crate::log::backup::backed_up(kv, (*own, *backup), *bucket, key);
+    93 Range MayFollowLoss { scope: crate::BackupScope, key: ObjectKey } -> bool =
+        crate::log::backup::may_follow_loss(kv, scope, key);
 
     60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = queries::bucket(kv, name);
     61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = queries::bucket_by_id(kv, *id);

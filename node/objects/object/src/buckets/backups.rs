@@ -7,7 +7,7 @@ use std::fmt;
 
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_index::{BackupScope, BucketRow, DocumentKind, SettingChange};
+use meridian_index::{BackupScope, BucketRow, DocumentKind, RemoteLocation, RemoteRow, SettingChange};
 use meridian_remote::object_store::path::Path;
 use meridian_rows::ObjectError;
 use meridian_types::{BucketName, DatacenterId};
@@ -23,6 +23,8 @@ const BACKUPS_MAX: usize = 8;
 const DESTINATION_LENGTH_MAX: usize = 512;
 const PREFIX_LENGTH_MAX: usize = 1024;
 const VERSION: u32 = 1;
+/// Where the segments of tiers are, below the prefix of a remote.
+const TIER_FOLDER: &str = "tier";
 
 /// A continuous copy of the current objects of a bucket in a remote store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +91,11 @@ impl Backup {
 }
 
 impl Destination {
+    fn below(remote: &str, location: &RemoteLocation, folder: &str) -> Self {
+        let prefix = format!("{}/{folder}", location.prefix()).trim_matches('/').to_owned();
+        Self { remote: remote.to_owned(), bucket: Some(location.bucket().to_owned()), prefix }
+    }
+
     fn contains(&self, other: &Self) -> bool {
         let is_below = self.prefix.is_empty() || format!("{}/", other.prefix).starts_with(&format!("{}/", self.prefix));
         (&self.remote, &self.bucket) == (&other.remote, &other.bucket) && is_below
@@ -278,25 +285,53 @@ impl Buckets {
             return Err(invalid("no key can begin with this prefix".to_owned()));
         }
         let location = self.usable_remote(&remote).await?.location;
-        let own =
-            Destination { remote, bucket: Some(location.bucket().to_owned()), prefix: location.prefix().to_owned() };
         let to = match bucket {
-            Some(_) => Destination { bucket, prefix: parts.next().unwrap_or_default(), ..own.clone() },
-            None => {
-                Destination { prefix: format!("{}/backups/{name}", own.prefix).trim_matches('/').into(), ..own.clone() }
-            }
+            Some(_) => Destination { remote, bucket, prefix: parts.next().unwrap_or_default() },
+            None => Destination::below(&remote, &location, &format!("backups/{name}")),
         };
-        if to.contains(&own) {
-            return Err(invalid(format!("tiers store their data in {own}: name only the remote, or another prefix")));
-        }
-        for other in self.list_buckets().await?.iter().filter(|other| other.name != *name) {
-            let mut used = backups(other).into_iter().map(|it| it.to).chain(allowed_destinations(other));
-            if let Some(used) = used.find(|used| used.overlaps(&to)) {
-                return Err(invalid(format!("the bucket {} uses {used}: choose another prefix", other.name)));
+        for alias in self.remotes_of_store(&location).await? {
+            let tier = Destination::below(&to.remote, &alias.location, TIER_FOLDER);
+            if to.overlaps(&tier) {
+                return Err(invalid(format!(
+                    "tiers store their data in {tier}: name only the remote, or another prefix"
+                )));
             }
         }
+        self.check_unused(&location, &to, Some(name)).await?;
         let (id, datacenter) = (entropy::below(u64::MAX), self.rows.datacenter());
         Ok(Backup { id, to, datacenter, prefix, deletes, overwrites, is_rule, requests: 0, is_write_back: false })
+    }
+
+    /// Refuses a new remote whose tiers the clients of a backed up bucket or of a cloud drive could change.
+    pub(super) async fn check_tier_folder(&self, name: &str, location: &RemoteLocation) -> Result<(), ObjectError> {
+        self.check_unused(location, &Destination::below(name, location, TIER_FOLDER), None).await
+    }
+
+    /// Refuses a place in `store` that a bucket other than `own` writes to, through any remote.
+    async fn check_unused(
+        &self,
+        store: &RemoteLocation,
+        place: &Destination,
+        own: Option<&BucketName>,
+    ) -> Result<(), ObjectError> {
+        let aliases = self.remotes_of_store(store).await?;
+        for other in self.list_buckets().await? {
+            for used in backups(&other).into_iter().map(|it| it.to).chain(allowed_destinations(&other)) {
+                let is_other = own != Some(&other.name) && aliases.iter().any(|it| it.name == used.remote);
+                if is_other && used.overlaps(&Destination { remote: used.remote.clone(), ..place.clone() }) {
+                    let reason = format!("the bucket {} uses {used}: choose another bucket or prefix", other.name);
+                    return Err(ObjectError::InvalidArgument { argument: "location", reason });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The remotes with the same provider and address as `store`.
+    pub(crate) async fn remotes_of_store(&self, store: &RemoteLocation) -> Result<Vec<RemoteRow>, ObjectError> {
+        let (mut rows, scheme) = (self.remote_rows().await?, store.url.split(':').next());
+        rows.retain(|it| it.location.endpoint == store.endpoint && it.location.url.split(':').next() == scheme);
+        Ok(rows)
     }
 
     async fn revise_backups(

@@ -143,6 +143,7 @@ impl Buckets {
             Some(row) if !row.is_removed => return Err(refused(format!("{name} exists; use `meridian remote set`"))),
             None if rows.len() >= REMOTES_MAX => return Err(refused(format!("{REMOTES_MAX} remotes are the limit"))),
             known => {
+                self.check_tier_folder(name, &location).await?;
                 let sealed = self.probe_and_seal(name, &settings).await?;
                 self.put_remote(name, known, RemoteChange::Add { location: location.clone(), sealed }).await?;
             }

@@ -108,9 +108,7 @@ impl Objects {
             return Err(invalid(format!("{location:?} does not have the form REMOTE/BUCKET")));
         };
         let place = self.buckets.usable_remote(remote).await?.location;
-        let mut aliases = self.buckets.remote_rows().await?;
-        let scheme = place.url.split(':').next();
-        aliases.retain(|it| it.location.endpoint == place.endpoint && it.location.url.split(':').next() == scheme);
+        let aliases = self.buckets.remotes_of_store(&place).await?;
         if let Some(own) = aliases.iter().find(|it| it.location.bucket() == bucket) {
             return Err(invalid(format!(
                 "the remote {} keeps tiers and backups in {bucket}, and clients of a drive could delete them: \
@@ -150,7 +148,7 @@ impl Objects {
             return Err(ObjectError::NoSuchVersion { key: key.clone(), version: version.clone() });
         }
         let (store, found_at) = (self.drive_store(bucket)?, Instant::now());
-        let (row, is_recorded) = match self.drive_state(&store, bucket, key).await? {
+        let (row, is_recorded) = match self.drive_state(&store, bucket, key, true).await? {
             State::Recorded(row) => (row.map(|row| *row), true),
             State::Unrecorded(found) => (found.map(|found| found.into_row()), false),
         };
@@ -170,17 +168,23 @@ impl Objects {
         })
     }
 
-    /// Brings the row of a key up to date, so that the partition can evaluate a condition.
+    /// Brings the row of a key up to date, so that the partition can evaluate a condition. It trusts no cache.
     #[boxed]
     pub(super) async fn update_drive_row(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
         let store = self.drive_store(bucket)?;
-        match self.drive_state(&store, bucket, key).await? {
+        match self.drive_state(&store, bucket, key, false).await? {
             State::Recorded(_) => Ok(()),
             State::Unrecorded(_) => Err(store.failure("has a change of this key that can't be recorded yet")),
         }
     }
 
-    async fn drive_state(&self, store: &DriveStore, bucket: &BucketRow, key: &ObjectKey) -> Result<State, ObjectError> {
+    async fn drive_state(
+        &self,
+        store: &DriveStore,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        may_be_stale: bool,
+    ) -> Result<State, ObjectError> {
         let (partition, name) = (self.rows.partition(bucket.id, key), (bucket.id, key.clone()));
         let mut last = None;
         for _ in 0..ATTEMPTS_MAX {
@@ -188,29 +192,29 @@ impl Objects {
             let (row, stable) = self.rows.query_noted(partition, (read, query::StableMeta {})).await?;
             let (copy, read) = (row.as_ref().and_then(|it| it.remote_copy().cloned()), row.as_ref().map(|it| it.stamp));
             let is_current = match &copy {
-                Some(copy) => self.drives().trusts(&name, &copy.etag),
+                Some(copy) => may_be_stale && self.drives().trusts(&name, &copy.etag),
                 None => row.as_ref().is_some_and(|row| row.kind != VersionKind::Tombstone),
             };
             let is_cached =
                 row.as_ref().and_then(|row| row.body()).is_some_and(|it| !it.chunks.is_empty() || it.size == 0);
-            let recorded = State::Recorded(row.map(Box::new));
+            let row = row.map(Box::new);
             if is_current {
-                return Ok(recorded);
+                return Ok(State::Recorded(row));
             }
             let finding = store.find(key, copy.as_ref());
-            let found = match copy.as_ref().filter(|_| is_cached) {
+            let found = match copy.as_ref().filter(|_| is_cached && may_be_stale) {
                 None => finding.await?,
                 Some(copy) => {
                     let Ok(Ok(found)) = tokio::time::timeout(CACHED_WAIT, finding).await else {
                         self.drives().trust(name, &copy.etag);
-                        return Ok(recorded);
+                        return Ok(State::Recorded(row));
                     };
                     found
                 }
             };
             found.iter().for_each(|found| self.drives().trust(name.clone(), &found.body.etag));
-            if found.as_ref().map(|found| &found.body.etag) == copy.as_ref().map(|copy| &copy.etag) {
-                return Ok(recorded);
+            if found.as_ref().map_or(copy.is_none(), |found| row.as_ref().is_some_and(|row| found.is_in(row))) {
+                return Ok(State::Recorded(row));
             }
             let step = found.as_ref().map_or(DriveStep::Forget, |Found { body, modified_ms, .. }| {
                 DriveStep::Discover { body: Box::new(body.clone()), modified_ms: *modified_ms, stable }
@@ -263,9 +267,7 @@ pub(super) fn check_write(
 
 pub(super) fn check_key(bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
     match bucket.settings.is_drive() && store::path_of(key.as_str()).is_none() {
-        true => {
-            Err(unsupported(bucket, "keys with control characters, empty segments, `.` or `..`, or in `.meridian/`"))
-        }
+        true => Err(unsupported(bucket, "keys with control characters, `//`, `.` or `..`, or in `.meridian/lost/`")),
         false => Ok(()),
     }
 }

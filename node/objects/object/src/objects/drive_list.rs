@@ -1,6 +1,6 @@
 //! Lists a cloud drive: the keys of the remote, with the unconfirmed changes laid over them.
 //!
-//! Invariant: the listing fails if the remote fails, or if it omits a known object that it still has
+//! Invariant: the listing fails if the remote fails, or if it lists nothing and still has a known object
 //! (listing-complete-or-error).
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use meridian_types::ObjectKey;
 use meridian_types::limits::LIST_PAGE_MAX;
 
 use super::drive::store::{DriveStore, Page, REQUESTS_MAX};
-use crate::backup_format::RESERVED;
+use crate::backup_format::LOST;
 use crate::buckets::drives::unsupported;
 use crate::objects::Objects;
 use crate::objects::head::ObjectInfo;
@@ -24,8 +24,8 @@ use crate::objects::merge::{Item, merge, share_of};
 use crate::objects::read_row::read_row;
 use crate::objects::version::{ListVersionsRequest, VersionInfo, VersionsPage};
 
-/// After this many pages that have only deleted keys, the client gets an empty page that is truncated.
-const EMPTY_PAGES_MAX: usize = 16;
+/// Pages of the remote may be short, or have deleted keys. After this many, the client gets a short, truncated page.
+const PAGES_MAX: usize = 16;
 
 /// A name as one side lists it: not at all, as a folder, or as a row.
 type Side = Option<Option<ObjectVersion>>;
@@ -75,7 +75,7 @@ impl Objects {
             Some(_) => return Err(unsupported(bucket, "other delimiters than `/`")),
         };
         let (store, limit, mut page) = (self.drive_store(bucket)?, request.limit, Page::default());
-        for _ in 0..EMPTY_PAGES_MAX {
+        for _ in 0..PAGES_MAX {
             let mut here = self.rows_page(bucket, &request).await?;
             let occupied = match here.items.values().any(Option::is_none) {
                 true => self.list_here(bucket.id, request.clone()).await?.common_prefixes,
@@ -85,7 +85,7 @@ impl Objects {
             let mut there = store.list(&request.prefix, has_folders, after, request.limit).await?;
             page.end = here.end.into_iter().chain(there.end).min();
             let mut names: BTreeSet<String> = here.items.keys().chain(there.items.keys()).cloned().collect();
-            names.retain(|name| !name.starts_with(RESERVED) && page.end.as_ref().is_none_or(|end| name <= end));
+            names.retain(|name| !name.starts_with(LOST) && page.end.as_ref().is_none_or(|end| name <= end));
             let mut merges = Vec::new();
             for name in names {
                 let (mut here, there) = (here.items.remove(&name), there.items.remove(&name));
@@ -102,7 +102,7 @@ impl Objects {
                 }
                 page.items.extend(item.map(|item| (name, item)));
             }
-            if !page.items.is_empty() || page.end.is_none() {
+            if page.items.len() == limit || page.end.is_none() {
                 break;
             }
             (request.after, request.limit) = (page.end.clone(), LIST_PAGE_MAX);
@@ -138,7 +138,11 @@ impl Objects {
         let key: ObjectKey = name.parse().map_err(meridian_rows::index_error)?;
         let row = match store.find(&key, Some(copy)).await? {
             Some(found) if found.body.etag == copy.etag && there.is_none() => {
-                return Err(store.failure("omits an object from its listing"));
+                // Some stores omit single keys, such as `a/b` next to `a`.
+                if store.list("", true, "", 1).await?.items.is_empty() {
+                    return Err(store.failure("lists nothing, although it has objects"));
+                }
+                Some(row)
             }
             Some(found) if found.body.etag == copy.etag => Some(row),
             found => {

@@ -28,6 +28,8 @@ use crate::objects::read_row::read_row;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// A longer round is followed by a pause of its own length, up to this.
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How far the remote's time of an object may be behind.
+const CLOCK_ERROR_MS_MAX: u64 = 5_000;
 /// The most objects that one round evicts from a drive.
 const EVICTIONS_MAX: usize = 16_384;
 /// The most writes whose checksums are computed at once.
@@ -206,6 +208,13 @@ impl Objects {
         let Some(row) = self.rows.query(self.rows.partition(bucket.id, &key), sent).await? else { return Ok(false) };
         let step = match (store.find(&key, None).await?, read_row(key.clone(), row.clone())) {
             (None, None) => DriveStep::Forget,
+            // Another program has written the key again.
+            (Some(found), None)
+                if found.modified_ms + CLOCK_ERROR_MS_MAX >= row.modified_ms()
+                    && crate::backup_format::Mark::of(&found.headers).is_none() =>
+            {
+                DriveStep::Forget
+            }
             (Some(found), Some(mut local))
                 if found.body.size == local.info.size && crate::holds(&found.headers, &row) =>
             {

@@ -114,6 +114,7 @@ impl Objects {
     #[boxed]
     async fn rename_in_drive(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
+        self.update_drive_row(from_bucket, &request.from).await?;
         let row = self.row_in(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let (to, attributes) =

@@ -8,6 +8,8 @@
 //! - A list that is replaced enters the reclaim queue under the stamp of the transition that replaces it. So it stays
 //!   until every datacenter has that transition, its bytes, and all changes that were made without knowing of it.
 
+use std::collections::BTreeSet;
+
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
@@ -15,13 +17,16 @@ use crate::apply::Apply;
 use crate::apply::locks::is_same;
 use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Outcome};
-use crate::kv::KvRead;
+use crate::kv::{KvRead, Step};
 use crate::queries::derived::directly_after;
 use crate::queries::lost_versions::versions_superseded_by;
 use crate::queries::reclaim::earlier_lists::earlier_list;
 use crate::rows::transition::{ListChange, NewList};
-use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionKind};
+use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
 use crate::{keys, queries};
+
+/// The most queued rows that are searched for an expired version. Beyond it, a replaced list may keep its space.
+const SEARCHED_MAX: usize = 10_000;
 
 type Name<'k> = (BucketId, &'k ObjectKey);
 
@@ -118,8 +123,18 @@ impl Apply<'_, '_> {
         if let Some(ConflictRow::Object { winner, .. }) = conflict {
             successors.push(winner);
         }
-        for successor in successors.into_iter().filter(|_| !Planted::QueuedRowKeepsList.is_enabled()) {
+        let mut seen = BTreeSet::new();
+        while let Some(successor) = successors.pop().filter(|_| !Planted::QueuedRowKeepsList.is_enabled()) {
+            if !seen.insert(successor) {
+                continue;
+            }
+            successors.extend(self.replaced_by_derived((bucket, key), moved, successor)?);
             for mut queued in versions_superseded_by(self.view, bucket, key, moved.version, successor)? {
+                if let ReclaimRow::Version(row) = &queued.row
+                    && is_derived(row.stamp)
+                {
+                    successors.push(row.stamp);
+                }
                 if let ReclaimRow::Version(copy) = &mut queued.row
                     && is_same(copy, moved)
                     && self.replace_list((bucket, key), copy, moved)?
@@ -129,6 +144,31 @@ impl Apply<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// The stamps of the versions that a derived row may have replaced. An expiry queues them under the stamp of its
+    /// log entry, so nothing leads from the derived row to the copies of `moved` that they have superseded.
+    fn replaced_by_derived(
+        &self,
+        (bucket, key): Name<'_>,
+        moved: &ObjectVersion,
+        derived: Stamp,
+    ) -> Result<Vec<Stamp>, MachineError> {
+        if !is_derived(derived) || derived <= directly_after(moved) || moved.version != VersionId::Null {
+            return Ok(Vec::new());
+        }
+        let (start, mut found, mut left) = ([keys::RECLAIM, &derived.to_bytes()].concat(), Vec::new(), SEARCHED_MAX);
+        queries::scan(self.view, &start, &keys::successor(keys::RECLAIM.to_vec()), |row, value| {
+            if keys::parse_reclaim(row).is_some_and(|(_, of, name)| of == bucket && name == *key)
+                && let ReclaimRow::Version(version) = queries::decode(row, value)?
+                && directly_after(&version) == derived
+            {
+                found.push(version.stamp);
+            }
+            left -= 1;
+            Ok(if left == 0 { Step::Stop } else { Step::Next })
+        })?;
+        Ok(found)
     }
 
     /// Gives `copy` the list of `moved` if that is later, and queues the list that it had. Returns whether it did.

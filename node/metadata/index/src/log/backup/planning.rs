@@ -174,7 +174,7 @@ impl Plan<'_> {
     fn follow_logs(&mut self) -> Result<bool, IndexError> {
         let log = unread(self.kv, self.scope.own, self.scope.bucket, &self.progress.cursors)?;
         if log.has_gap && !Planted::BackupIgnoresGap.is_enabled() {
-            self.compare(false, false);
+            self.compare(false, true); // the gap may hide fall-backs
         }
         for change in log.changes.into_iter().filter(|change| self.scope.covers(&change.key, &change.row)) {
             self.enqueue(change.key, change.at_ms, size_of(&change.row), change.follows_loss)?;

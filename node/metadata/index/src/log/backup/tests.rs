@@ -89,7 +89,27 @@ fn a_gap_is_compared_page_by_page_and_a_dropped_backup_confirms_nothing() {
 }
 
 #[test]
+fn the_removal_of_a_lost_version_differs_from_that_of_a_client_in_every_datacenter() {
+    for (remover, is_lost) in [(0, true), (0, false), (1, true), (1, false)] {
+        let (mut here, mut there) = (Group::new(1), Group::new(2));
+        here.propose(crate::testing::put_in(crate::VersionMode::Versioned, "a", 1));
+        there.pull(&here);
+        let attempts = run(&mut here, 0, Vec::new());
+        assert!(run(&mut here, 0, attempts).is_empty());
+        let ObjectVersion { version, stamp: lost, .. } = here.object("a").unwrap();
+        let revert =
+            crate::Operation::RevertLost { bucket: BUCKET, key: key("a"), version, lost, to: None, lost_with: dc(3) };
+        let group = if remover == 0 { &mut here } else { &mut there };
+        group.propose(if is_lost { revert.marked_as_fall_back() } else { crate::testing::remove("a", version) });
+        here.pull(&there);
+        assert_eq!(may_follow_loss(&here.kv, &scope(), &key("a")).unwrap(), is_lost, "before the log is read");
+        assert_eq!(run(&mut here, 0, Vec::new())[0].entry.follows_loss, is_lost);
+    }
+}
+
+#[test]
 fn golden_bytes() {
+    assert_eq!(hex::encode(postcard::to_stdvec(&RequestKind::FallBack).unwrap()), "03");
     let entry = BackupEntry {
         state: BackupState::Failed,
         at_ms: 2,

@@ -21,11 +21,13 @@ use meridian_rows::ObjectError;
 use meridian_types::ObjectKey;
 use meridian_types::limits::{LIST_PAGE_MAX, OBJECT_SIZE_MAX};
 
-use crate::backup_format::{RESERVED, decode_words};
+use crate::backup_format::{LOST, decode_words, request_path};
 use crate::buckets::drives::Drive;
 
 /// How long the remote may take to begin a response.
 const RESPONSE_WAIT: Duration = Duration::from_secs(8);
+/// A store may refuse a key with more bytes, and then has no such object.
+const SAFE_KEY_LENGTH: usize = 255;
 /// The most pages without a new key that one listing reads.
 const PAGES_MAX: usize = 100;
 /// The most concurrent requests of one listing or worker.
@@ -55,6 +57,16 @@ pub(in crate::objects) struct Page {
 }
 
 impl Found {
+    /// Whether `row` stands for this object. A change of the metadata keeps the ETag.
+    pub(super) fn is_in(&self, row: &ObjectVersion) -> bool {
+        let Some((copy, body)) = row.remote_copy().zip(row.body()) else { return false };
+        let has_same_headers = match copy.written_ms {
+            Some(written_ms) => self.modified_ms <= written_ms,
+            None => self.body.attributes == body.attributes,
+        };
+        self.body.etag == copy.etag && has_same_headers
+    }
+
     /// A row that describes the object, and is not stored.
     pub(in crate::objects) fn into_row(self) -> ObjectVersion {
         let (mut body, stamp) = (self.body, imported_place(self.modified_ms, 0));
@@ -71,9 +83,9 @@ impl Found {
     }
 }
 
-/// Backups keep lost writes of any key in the reserved folder, so clients must not reach it.
+/// Backups keep lost writes of any key in the folder `LOST`, so clients must not reach it.
 pub(in crate::objects) fn path_of(key: &str) -> Option<Path> {
-    crate::plain_path("", key).filter(|_| !key.starts_with(RESERVED))
+    crate::plain_path("", key).filter(|_| !key.starts_with(LOST))
 }
 
 impl DriveStore {
@@ -96,9 +108,10 @@ impl DriveStore {
     async fn get(&self, key: &str, options: GetOptions) -> Result<Option<GetResult>, ObjectError> {
         let Some(path) = path_of(key) else { return Ok(None) };
         let store = self.open().await?;
-        match self.in_time(store.get_opts(&path, options)).await? {
+        match self.in_time(store.get_opts(&request_path(&*store, path), options)).await? {
             Ok(result) => Ok(Some(result)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) if key.len() > SAFE_KEY_LENGTH && RemoteError::new("", &error).has_status(400) => Ok(None),
             Err(error) => Err(unavailable(RemoteError::new(&self.drive.remote, &error))),
         }
     }
@@ -136,7 +149,7 @@ impl DriveStore {
         let mut found = self.head(key).await?;
         if found.is_none() && path_of(key).is_some() {
             let options = PaginatedListOptions { delimiter: Some("/".into()), max_keys: Some(1), ..Default::default() };
-            let listed = self.page(key, options).await?.result.objects;
+            let listed = self.page(&key[..key.floor_char_boundary(SAFE_KEY_LENGTH)], options).await?.result.objects;
             if listed.iter().any(|meta| meta.location.as_ref() == key.trim_end_matches('/')) {
                 // It may have been written between the two requests.
                 found = Some(self.head(key).await?.ok_or_else(|| self.failure("lists an object that it can't find"))?);
@@ -236,7 +249,7 @@ impl DriveStore {
 
     /// The first `count` of these keys that exist.
     async fn existing(&self, keys: Vec<String>, count: usize) -> Result<Page, ObjectError> {
-        let (mut page, is_listed) = (Page::default(), keys.len() == 2 && !keys[1].starts_with(RESERVED));
+        let (mut page, is_listed) = (Page::default(), keys.len() == 2 && !keys[1].starts_with(LOST));
         for key in keys {
             if page.items.len() < count
                 && let Some(found) = self.head(&key).await?
@@ -253,7 +266,7 @@ impl DriveStore {
 }
 
 fn attributes_of(headers: &object_store::Attributes) -> Attributes {
-    let header = |name| headers.get(&name).map(|value| value.to_string());
+    let header = |name| headers.get(&name).map(|value| decode_words(value)).filter(|it| !it.contains(char::is_control));
     let metadata = headers.iter().filter_map(|(name, value)| match name {
         Attribute::Metadata(name) => Some((name.to_string(), decode_words(value))),
         _ => None,
