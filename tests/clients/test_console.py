@@ -19,6 +19,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from conftest import KEYS, MIB, READY_DEADLINE_S, free_ports, fresh_name
+from nodes import Nodes
 from remotes import Minio
 from test_monitoring import Separate
 
@@ -286,6 +287,38 @@ def test_remotes_are_changed_with_buttons(console, tmp_path):
         expect(one.row("far-store")).to_have_count(0)
 
 
+def test_a_tier_shows_its_estimate_first_and_a_backup_is_begun_and_ended(console, tmp_path):
+    with Minio(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        store.register(nodes.cli)
+        nodes.client().create_bucket(Bucket="warm")
+        nodes.client().put_object(Bucket="warm", Key="key", Body=os.urandom(MIB))
+        one = console(nodes.keys, nodes.nodes["dc-a-1"]["rest"])
+        one.open("Cluster")
+        one.press("Change", one.row("STANDARD"))
+        one.dialog().get_by_label("Layouts").fill("remote=cloud")
+        one.press("Save", one.dialog())
+        expect(one.dialog()).to_contain_text("MiB are uploaded")
+        assert "remote=" not in nodes.cli("class", "list")
+        one.press("Save", one.dialog())
+        expect(one.row("remote=cloud")).to_be_visible()
+        nodes.cli("volume", "compact")
+
+        for link in ["Objects", "warm", "Settings"]:
+            one.open(link)
+        one.press("New backup")
+        one.dialog().get_by_label("Destination").fill("cloud")
+        one.press("Begin", one.dialog())
+        expect(one.row("backups/warm")).to_be_visible()
+        one.open("Replication")
+        one.heading("Tiers")
+        one.press("End", one.row("backups/warm"))
+        one.press("End it", one.dialog())
+        expect(one.row("backups/warm")).to_have_count(0)
+        expect(one.row("cloud")).to_contain_text("MiB")
+        one.page.close()
+
+
 def test_disks_and_classes_are_changed_with_buttons(console, cluster):
     disk, far = cluster.directory / "second-disk", cluster.directory / "far-disk"
     disk.mkdir()
@@ -314,7 +347,7 @@ def test_disks_and_classes_are_changed_with_buttons(console, cluster):
     expect(one.row(far.name)).to_have_count(0)
 
     one.press("New class")
-    one.dialog().get_by_label("Name").fill("EUROPE")
+    one.dialog().get_by_label("Name", exact=True).fill("EUROPE")
     one.dialog().get_by_label("Datacenters").fill("dc-a, dc-b")
     one.press("Save", one.dialog())
     one.press("Change", one.row("EUROPE"))

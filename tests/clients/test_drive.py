@@ -163,6 +163,17 @@ def test_unusual_objects_and_the_folder_of_mounts_work(cluster, s3, minio):
     drive.delete()
 
 
+def test_webdav_moves_a_folder_of_the_remote(cluster, s3, minio):
+    drive = Drive(cluster, s3, minio, CACHE)
+    minio.put("old/file", b"bytes", drive.name)
+    url = f"{cluster.datacenters['dc-a']['rest']}/dav/{drive.name}"
+    moved = requests.request("MOVE", f"{url}/old/", headers={"Destination": f"{url}/new/"}, auth=cluster.admin)
+    assert moved.status_code == 201, moved.text
+    drive.settle(CACHE)
+    assert minio.get("new/file", drive.name) == b"bytes" and "old/file" not in minio.objects(drive.name)
+    drive.delete()
+
+
 def test_what_a_drive_cannot_keep_is_refused(cluster, s3, minio):
     drive = Drive(cluster, s3, minio, CACHE)
     name, rule = drive.name, {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
