@@ -1,4 +1,4 @@
-# `make dev` runs a cluster of three datacenters in one process, `make test` runs all tests.
+# `make dev` runs a cluster of three datacenters in one process, `make test` runs the tests.
 # Both install missing packages on Debian and Ubuntu. Builds are in a cache folder outside the clone (.ci/env.sh).
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -38,11 +38,14 @@ dev: build ## run a cluster of three datacenters in one process; Ctrl-C stops it
 	. .ci/env.sh
 	exec "$$CARGO_TARGET_DIR/debug/meridian" dev $(if $(DIR),--dir $(DIR)) $(ARGS)
 
-test: build ## run the Rust tests and the tests with real clients
+test: build ## run the Rust tests, and the tests with boto3 and the AWS command line
 	. .ci/env.sh; use_rocksdb_archive
-	bash .ci/install-test.sh
 	bash .ci/previous-release.sh
-	bash .ci/test.sh
+	bash .ci/test.sh basic
+
+test-integrations: build ## run the tests with a browser, other servers and further clients; needs micromamba
+	. .ci/env.sh
+	bash .ci/test.sh integrations
 
 test-slow: ## run the slow checks one after another, which takes hours; PART="TARGET..." chooses some
 	bash .ci/test-slow.sh $(PART)
@@ -94,10 +97,9 @@ reference: build ## generate docs/reference/commands.md from the help texts of t
 	python3 tests/clients/command_reference.py "$$CARGO_TARGET_DIR/debug/meridian"
 
 callgrind: install ## compare instruction counts of hot paths with .ci/callgrind.baseline; RECORD=1 replaces it
-	bash .ci/install-test.sh
 	bash .ci/callgrind.sh $(if $(RECORD),--record)
 
-test-clients: build ## test boto3, AWS CLI, s3cmd, rclone, restic and curl with a cluster; FULL=1 adds slow tests
+test-clients: build ## run tests of tests/clients: ARGS='-k NAME'; SUITE=basic installs less; FULL=1 adds slow tests
 	. .ci/env.sh
 	bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" $(ARGS)
 
@@ -198,7 +200,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: vdisk-test vdisk-speed
+.PHONY: vdisk-test vdisk-speed test-integrations
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

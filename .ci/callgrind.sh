@@ -16,6 +16,7 @@ baseline=.ci/callgrind.baseline
 # counts would rise by up to 9 %. These settings switch the trimming off.
 export MALLOC_CONF=tcache_gc_incr_bytes:1099511627776,dirty_decay_ms:-1
 . .ci/skipped.sh
+install_for_tests valgrind
 command -v valgrind >/dev/null || skip_test callgrind "valgrind is not installed"
 kernels=${KERNELS_BIN:-}
 if [ -z "$kernels" ]; then

@@ -1,22 +1,11 @@
 #!/usr/bin/env bash
-# Installs tools that only tests need: strace (to make syncs fail), xfsprogs (to simulate power cuts on a loop mount),
-# iptables (to cut the network between nodes) and valgrind (to count instructions). A failed installation is not an
-# error: tests whose tool is missing are reported as skipped.
+# Installs the Debian packages that `make test` needs. Those of `make test-integrations` are in install-integrations.sh.
 set -euo pipefail
-export PATH="$PATH:/usr/sbin:/sbin"
+. .ci/skipped.sh
 
-missing=()
-command -v strace >/dev/null || missing+=(strace)
-command -v mkfs.xfs >/dev/null && command -v xfs_io >/dev/null || missing+=(xfsprogs)
-command -v iptables >/dev/null || missing+=(iptables)
-command -v valgrind >/dev/null || missing+=(valgrind)
-[ ${#missing[@]} -gt 0 ] || exit 0
-
-sudo=""
-[ "$(id -u)" = 0 ] || sudo="sudo -n"
-export DEBIAN_FRONTEND=noninteractive
-echo "Installing for the tests: ${missing[*]}"
-if ! { $sudo apt-get update -qq &&
-    $sudo apt-get install -y -qq --no-install-recommends "${missing[@]}"; } >/dev/null 2>&1; then
-    echo "warning: could not install ${missing[*]}; the tests that need it are skipped" >&2
-fi
+# strace makes syncs fail. fusermount3 lets a user who is not root mount a bucket.
+wanted=(curl strace /bin/kill:procps fusermount3:fuse3)
+python3 -c 'import venv, ensurepip' 2>/dev/null || wanted+=(python3-venv)
+# Only root can cut the power of a loop mount, and the network between nodes.
+[ "$(id -u)" != 0 ] || wanted+=(xfs_io:xfsprogs iptables ip:iproute2)
+install_for_tests "${wanted[@]}"

@@ -21,3 +21,19 @@ report_skipped() {
     sed 's/^/SKIPPED /' "$MERIDIAN_SKIPPED"
     [ ! -s "$MERIDIAN_SKIPPED" ] || [ -z "${CI:-}" ] || { echo "error: no test may be skipped in CI" >&2; return 1; }
 }
+
+# Installs the packages that are missing. Each argument is PROGRAM:PACKAGE, /FILE:PACKAGE, or the name of both a program
+# and its package. A failure is not an error, because the tests that need a missing program are skipped.
+install_for_tests() {
+    local pair sign missing=()
+    for pair in "$@"; do
+        sign=${pair%:*}
+        [[ $sign == /* && -e $sign ]] || PATH="$PATH:/usr/sbin:/sbin" command -v "$sign" >/dev/null ||
+            missing+=("${pair#*:}")
+    done
+    [ ${#missing[@]} -gt 0 ] || return 0
+    echo "Installing for the tests: ${missing[*]}"
+    . .ci/packages.sh
+    install_packages "${missing[@]}" ||
+        echo "warning: could not install ${missing[*]}; the tests that need it are skipped" >&2
+}

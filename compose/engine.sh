@@ -16,7 +16,7 @@ start_engine() {
     if ! command -v dockerd >/dev/null || ! command -v iptables >/dev/null; then
         echo "Installing a container engine from Debian: docker.io docker-compose iptables"
         export DEBIAN_FRONTEND=noninteractive
-        # apt fails while another apt runs, so this script and .ci/clients.sh take the same lock.
+        # apt fails while another apt runs, so this script and .ci/packages.sh take the same lock.
         {
             flock -w 300 9
             apt-get update -qq && apt-get install -y -qq --no-install-recommends docker.io docker-compose iptables

@@ -55,7 +55,7 @@ grep -q 'path: dc-b-1/tls/node.key' "$work/manifests.yaml" || fail "the Secrets 
 echo "== a Kubernetes API server"
 # Finds a range of ports that no other test uses. The range stays locked until this script ends. The locks are the same
 # as in tests/src/ports.rs.
-locks="${TMPDIR:-/tmp}/meridian-test-ports"
+locks="${TMPDIR:-/tmp}/meridian-test-ports-$(id -u)"
 mkdir -p "$locks"
 is_free() { # FIRST_PORT
     python3 -c 'import socket, sys

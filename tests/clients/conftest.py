@@ -15,6 +15,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.parse
@@ -33,6 +34,17 @@ from botocore.exceptions import ClientError
 READY_DEADLINE_S = 120
 MIB = 1024 * 1024
 KEYS = {"ann": ("ANNANNANNANNANNANNAN", "ann-secret"), "bob": ("BOBBOBBOBBOBBOBBOBBO", "bob-secret")}
+# SUITE=basic (`make test`) leaves out the integration tests, and SUITE=integrations runs only those. They are the tests
+# with the marker `integration`, and all tests of these files, whose imports `make test` may not have.
+SUITE = os.environ.get("SUITE", "all")
+INTEGRATION_FILES = {
+    f"test_{name}"
+    for name in """backup console console_vdisks csi drive external_kms guest import kubernetes libraries remotes
+    sign_on spark tiers vdisk_attacks vdisk_faults vdisk_speed vdisks""".split()
+}
+# What the other tests may start: programs that every Debian has, or that `make test` installs.
+BASIC_PROGRAMS = {"aws", "bash", "curl", "du", "grep", "mount", "sh", "umount", "unshare"}
+BASIC_PROGRAMS |= {"mount.meridian", "smart-reports", Path(os.environ.get("MERIDIAN_BIN", "meridian")).name}
 # These files start first, so that no process is left alone with one of them at the end.
 LONG_FILES = {"test_console", "test_documents", "test_import", "test_import_protections", "test_mount", "test_tools"}
 NAMES = itertools.count()
@@ -42,12 +54,31 @@ PORT_LOCKS = {}  # held until `release_ports`, or until this process ends
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: left out unless FULL=1")
     config.addinivalue_line("markers", "pictures: left out unless SCREENSHOTS=1")
+    config.addinivalue_line("markers", "integration: needs a browser, another server or a further client")
+    if SUITE == "basic":
+        sys.addaudithook(lambda event, details: event == "subprocess.Popen" and check_program(details[0]))
+
+
+def check_program(program):
+    """Fails a test of `make test` that uses another program, also on a machine that happens to have it."""
+    if SUITE == "basic" and Path(program).name not in BASIC_PROGRAMS:
+        pytest.fail(f"`make test` does not install {program}: mark this test with `pytest.mark.integration`")
+
+
+def pytest_ignore_collect(collection_path):
+    return (SUITE == "basic" and collection_path.stem in INTEGRATION_FILES) or None
+
+
+def is_integration(item):
+    return item.path.stem in INTEGRATION_FILES or item.get_closest_marker("integration") is not None
 
 
 def pytest_collection_modifyitems(config, items):
     for marker, variable in [("slow", "FULL"), ("pictures", "SCREENSHOTS")]:
         if os.environ.get(variable) != "1":
             items[:] = [item for item in items if not item.get_closest_marker(marker)]
+    if SUITE != "all":
+        items[:] = [item for item in items if is_integration(item) == (SUITE == "integrations")]
     items.sort(key=lambda item: item.path.stem not in LONG_FILES)
 
 
@@ -114,7 +145,7 @@ class Cluster:
 
 def free_ports():
     """The first port of a free range, locked against other tests on this machine (tests/src/ports.rs)."""
-    directory = Path(tempfile.gettempdir()) / "meridian-test-ports"
+    directory = Path(tempfile.gettempdir()) / f"meridian-test-ports-{os.getuid()}"
     directory.mkdir(exist_ok=True)
     for base in range(10_000, 32_000, 300):
         ports = [base + 100 * dc + port for dc in range(3) for port in range(5)]

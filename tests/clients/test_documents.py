@@ -4,7 +4,8 @@ A code block is run if it starts with ```sh or ```python. These marks on the sam
 
 - `no-test`: the block is not run, because it needs another machine or root;
 - `background`: the block is a single command, which is started and left running;
-- `needs=TOOL`: the block is run only if TOOL is installed. Otherwise the test counts as skipped.
+- `needs=TOOL`: the block is run only if TOOL is installed. Otherwise the test counts as skipped. Only the pages of
+  integration tests may have such blocks.
 
 The pages use ports from 9000 to 9299. The test replaces them with free ports, and passes
 `--port-base` to the commands that create a cluster.
@@ -20,7 +21,7 @@ from pathlib import Path
 
 import command_reference
 import pytest
-from conftest import free_ports
+from conftest import check_program, free_ports
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted(
@@ -48,6 +49,8 @@ def script(pages, port_base, path):
             assert not unknown, f"docs/{page}:{line}: unknown marks {unknown}"
             if "no-test" in marks:
                 continue
+            for tool in needed:
+                check_program(tool)
             missing = [tool for tool in needed if not shutil.which(tool, path=path)]
             if missing:
                 lines.append(f"echo '== docs/{page}:{line} skipped, not installed: {missing[0]}'")
@@ -109,6 +112,7 @@ def follow(pages, tmp_path):
     return printed
 
 
+@pytest.mark.integration
 def test_quick_start_and_clients(tmp_path):
     printed = follow(["quick-start.md", "clients.md"], tmp_path)
     assert printed.count("written in dc-a") == 1, printed
@@ -125,6 +129,7 @@ def test_a_bucket_is_restored_after_an_attack(tmp_path):
     assert printed.count("the real invoice") == 3, printed
 
 
+@pytest.mark.integration
 def test_a_virtual_disk_is_attached_copied_and_failed_over(tmp_path):
     printed = follow(["virtual-disks.md"], tmp_path)
     assert "wrote 1048576/1048576" in printed and "boot-2 has every write" in printed, printed

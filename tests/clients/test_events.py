@@ -3,6 +3,7 @@
 import base64
 import json
 
+import pytest
 import requests
 from conftest import refused
 from nodes import Nodes, eventually
@@ -46,6 +47,7 @@ def test_events_name_their_request_and_targets_their_accounts(tmp_path):
         assert "of+bob" not in json.dumps(records)
 
 
+@pytest.mark.integration
 def test_events_wait_for_a_stream_of_jetstream(tmp_path):
     with Nodes(tmp_path, "--datacenters", 1) as nodes:
         nats, s3 = Nats(nodes.spare_port, tmp_path / "nats"), nodes.client()

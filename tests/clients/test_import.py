@@ -1,7 +1,6 @@
 """Imports from unmodified MinIO, SeaweedFS and Garage servers.
 
-Each program is taken from the PATH, or installed once from conda-forge with micromamba. If neither is possible, the
-tests that need it are skipped.
+.ci/install-integrations.sh installs them. The tests that need a missing one are skipped.
 
 With FULL=1, the tests import 50,000 objects and compare the speed of an import with the speed of rclone."""
 
@@ -27,31 +26,17 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from conftest import MIB, free_ports, fresh_name
-from test_tools import clean_environment
+from test_tools import clean_environment, tool
 
-PACKAGES = {"minio": "minio-server", "mc": "minio-client", "weed": "seaweedfs", "garage": "garage"}
 DEADLINE_S = 170
 KEYS = ("sourceadmin", "sourcesecret")
 OBJECTS = 50_000 if os.environ.get("FULL") == "1" else 300
 
 
 def program(name):
-    found = shutil.which(name)
-    # Midnight Commander is also called `mc`, so check that the program is MinIO's client.
-    if found and (
-        name != "mc" or "minio" in subprocess.run([found, "--version"], capture_output=True, text=True).stdout.lower()
-    ):
-        return found
-    place = Path(os.environ.get("MERIDIAN_CACHE", "/tmp")) / "stores" / name
-    found = place / "bin" / name
-    if not found.exists():
-        if not shutil.which("micromamba"):
-            pytest.skip(f"{name} is not installed, and neither is micromamba")
-        words = ["micromamba", "create", "-y", "-q", "-p", place, "-c", "conda-forge", PACKAGES[name]]
-        done = subprocess.run([str(word) for word in words], capture_output=True, text=True)
-        if done.returncode:
-            pytest.skip(f"{name} can't be installed: {done.stderr[-200:]}")
-    return str(found)
+    # Midnight Commander is also called `mc`, so the installed store comes first.
+    installed = Path(os.environ.get("MERIDIAN_CACHE", "/tmp"), "stores", name, "bin", name)
+    return str(installed) if installed.exists() else tool(name)
 
 
 class Store:

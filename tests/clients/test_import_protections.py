@@ -51,6 +51,7 @@ def reason(cluster, user, action, resource):
     return json.loads(cluster.cli("user", "may", user, action, resource, "--json", codes=(0, 1)))["reason"]
 
 
+@pytest.mark.integration
 def test_a_key_never_names_another_object_of_the_source(cluster, seaweedfs):  # noqa: F811
     source, site, other, name = seaweedfs.client(), fresh_name(), fresh_name(), fresh_name()
     for bucket in (site, other):
@@ -74,6 +75,7 @@ def test_a_key_never_names_another_object_of_the_source(cluster, seaweedfs):  # 
 
 
 @pytest.mark.parametrize("kind", ["minio", "seaweedfs"])
+@pytest.mark.integration
 def test_a_key_above_or_below_an_object_does_not_remove_it(cluster, request, kind):
     store, bucket, name = request.getfixturevalue(kind), fresh_name(), fresh_name()
     source, admin, keys = store.client(), client_of(cluster, cluster.admin), ["docs/1", "hr/a", "wiki/1"]
@@ -118,6 +120,7 @@ def second_cluster():
         other.stop()
 
 
+@pytest.mark.integration
 def test_encryption_and_locks_are_kept_in_both_directions(cluster, minio):  # noqa: F811
     source, bucket, name = minio.client(), fresh_name(), fresh_name()
     source.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
@@ -192,6 +195,7 @@ def test_the_kms_keys_of_the_source_are_created(one_node, second_cluster):
     assert admin.get_object(Bucket=bucket, Key="a")["SSEKMSKeyId"].endswith("of-object")
 
 
+@pytest.mark.integration
 def test_each_access_key_can_do_what_it_could_in_minio(cluster, minio, tmp_path):  # noqa: F811
     root, mc = minio.client(), mc_of(minio, tmp_path)
     files, vault, other, name = (fresh_name() for _ in range(4))

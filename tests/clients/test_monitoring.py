@@ -212,11 +212,13 @@ def evaluate(tmp_path, series, expressions):
     promtool("test", "rules", path)
 
 
+@pytest.mark.integration
 def test_the_rules_are_valid_and_fire_when_they_should():
     assert "SUCCESS" in promtool("check", "rules", "alerts.yml")
     assert "SUCCESS" in promtool("test", "rules", "alerts.test.yml")
 
 
+@pytest.mark.integration
 def test_the_example_configuration_is_valid(tmp_path):
     for name in ("prometheus.yml", "alerts.yml"):
         text = (MONITORING / name).read_text()
@@ -244,6 +246,7 @@ def test_every_metric_of_the_rules_and_the_dashboard_exists(healthy):
     assert len(named) > 20 and not named - known, named - known
 
 
+@pytest.mark.integration
 def test_every_panel_shows_something(healthy, tmp_path):
     """Every query of the dashboard must return a series. An empty result means that the query uses wrong labels.
 
@@ -262,6 +265,7 @@ def assert_firing(tmp_path, series, expected):
     evaluate(tmp_path, series, [(firing, samples)])
 
 
+@pytest.mark.integration
 def test_a_drive_that_predicts_its_failure_raises_alerts_and_is_drained(separate, healthy, tmp_path):
     def is_drained():
         line = [separate.program, "disk", "list", "--json", "--ready-file", separate.directory / "ready.json"]
@@ -279,16 +283,19 @@ def test_a_drive_that_predicts_its_failure_raises_alerts_and_is_drained(separate
     separate.wait("its metrics are gone", lambda: not predictions())
 
 
+@pytest.mark.integration
 def test_a_healthy_cluster_raises_no_alert(healthy, tmp_path):
     evaluate(tmp_path, healthy, [("ALERTS", [])])
 
 
+@pytest.mark.integration
 def test_alerts_fire_while_links_are_cut(separate, healthy, tmp_path):
     with separate.cut("dc-c") as series:
         assert_firing(tmp_path, series, {"MeridianLinkDown": 4})
     assert_firing(tmp_path, separate.scrape_with_links_down(0), {})
 
 
+@pytest.mark.integration
 def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path):
     disk = separate.disks.get("dc-b") or pytest.skip("no file system can be mounted")
 
@@ -309,6 +316,7 @@ def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path
     assert_firing(tmp_path, separate.scrape_with_links_down(0), {})
 
 
+@pytest.mark.integration
 def test_a_stopped_datacenter_raises_alerts(separate, healthy, tmp_path):
     separate.stop("dc-c")
 

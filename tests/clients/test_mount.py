@@ -110,6 +110,7 @@ def project(tmp_path):
     return root
 
 
+@pytest.mark.integration
 def test_a_project_is_cloned_built_and_changed(disk, elsewhere, project, s3, bucket):
     here = disk / "clone"
     run(tool("git"), "clone", "-q", "--template=", project, here)
@@ -135,6 +136,7 @@ def test_a_project_is_cloned_built_and_changed(disk, elsewhere, project, s3, buc
     assert run(tool("git"), *safe, "-C", there, "fsck", "--full").returncode == 0
 
 
+@pytest.mark.integration
 def test_rsync_and_tar_keep_every_attribute(disk, elsewhere, project, tmp_path):
     (project / "large").write_bytes(os.urandom(17 * MIB))
     (project / "old").write_text("old")
@@ -362,6 +364,7 @@ def test_a_missing_fuse_device_is_explained(cluster, tmp_path):
     assert ran.returncode == 2 and b"/dev/fuse is missing: run `modprobe fuse`" in ran.stderr, ran
 
 
+@pytest.mark.integration
 def test_vim_replaces_a_file(disk, elsewhere, s3, bucket):
     (disk / "letter.txt").write_text("Dear Ann\n" * 1000)
     (disk / "letter.txt").chmod(0o640)
@@ -374,6 +377,7 @@ def test_vim_replaces_a_file(disk, elsewhere, s3, bucket):
     assert (elsewhere() / "letter.txt").read_text() == "Dear Bob\n" * 1000
 
 
+@pytest.mark.integration
 def test_fio_verifies_its_random_writes(disk, elsewhere):
     size = 1024 if os.environ.get("FULL") == "1" else 48
     write = ["--rw=randwrite", "--bs=4k-64k", f"--size={size}m", "--ioengine=psync", "--end_fsync=1", "--randseed=7"]
@@ -383,6 +387,7 @@ def test_fio_verifies_its_random_writes(disk, elsewhere):
 
 
 @pytest.mark.slow
+@pytest.mark.integration
 def test_a_large_file_is_transferred_about_as_fast_as_with_rclone(cluster, bucket, tmp_path):
     """rclone and the mount take turns at writing and reading 1 GiB. Each mount begins with an empty cache."""
     keys = KEYS["ann"]
@@ -426,6 +431,7 @@ def test_a_large_file_is_transferred_about_as_fast_as_with_rclone(cluster, bucke
 
 
 @pytest.mark.slow
+@pytest.mark.integration
 def test_many_files_are_listed_quickly(cluster, bucket, tmp_path):
     keys = KEYS["ann"]
     for number in range(100):

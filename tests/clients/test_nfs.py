@@ -117,6 +117,7 @@ def bucket(s3):
     return name
 
 
+@pytest.mark.integration
 def test_libnfs_and_s3_share_the_files_below_a_prefix(nodes, s3, bucket, tmp_path):
     data = os.urandom(9 * MIB + 5)
     (tmp_path / "large").write_bytes(data)

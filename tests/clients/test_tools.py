@@ -138,6 +138,7 @@ def five_gibibytes(cluster, address, path, copy):
     assert back.digest() == digest.digest() and peak < GIB
 
 
+@pytest.mark.integration
 class TestS3cmd:
     def s3cmd(self, cluster, *words, datacenter="dc-a", **more):
         host = cluster.datacenters[datacenter]["s3"].removeprefix("http://")
@@ -184,6 +185,7 @@ class TestS3cmd:
         self.s3cmd(cluster, "rb", f"s3://{name}")
 
 
+@pytest.mark.integration
 class TestRclone:
     def rclone(self, cluster, *words, datacenter="dc-a", **more):
         env = {
@@ -214,6 +216,7 @@ class TestRclone:
         self.rclone(cluster, "purge", f"m:{name}")
 
 
+@pytest.mark.integration
 class TestRestic:
     def restic(self, cluster, name, *words, datacenter="dc-a", cache, **more):
         env = {

@@ -39,6 +39,7 @@ def mc(nodes, home, *words, keys=None):
             run.kill()
 
 
+@pytest.mark.integration
 def test_mc_mirror_follows_the_changes_of_both_datacenters(nodes, tmp_path):
     here, there, target = nodes.client(), nodes.client(node="dc-b-1"), tmp_path / "target"
     here.create_bucket(Bucket="followed")
@@ -58,6 +59,7 @@ def test_mc_mirror_follows_the_changes_of_both_datacenters(nodes, tmp_path):
         eventually(lambda: files() == {"here": "2", "a b+ü": "3"})
 
 
+@pytest.mark.integration
 def test_mc_watch_needs_the_right_to_list_and_ends_with_it(nodes, tmp_path):
     _, keys = nodes.user("watcher")
     s3 = nodes.client(keys=keys)
@@ -87,6 +89,7 @@ def test_a_watch_can_not_pose_as_a_listing_of_one_folder(nodes):
         assert requests.get(request.url, headers=dict(request.headers), stream=True, timeout=30).status_code == 400
 
 
+@pytest.mark.integration
 def test_mc_ready_and_the_checks_of_health(nodes, tmp_path):
     with mc(nodes, tmp_path, "ready", "a") as (run, output):
         assert run.wait(30) == 0 and "is ready" in output.read_text()
@@ -138,14 +141,12 @@ def test_a_lost_machine_is_replaced_as_the_documents_show(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.integration
 def test_terraform_applies_and_destroys_a_bucket_with_ten_settings(nodes, tmp_path):
     """The provider block and the host entry are those of docs/clients.md."""
     plugins = Path(os.environ.get("MERIDIAN_CACHE", "/tmp")) / "stores/terraform-aws"
-    if not plugins.exists():
-        words = ["micromamba", "create", "-y", "-q", "-p", plugins, "-c", "conda-forge", "terraform-provider-aws"]
-        subprocess.run(words, check=True, capture_output=True)
-    if not shutil.which("terraform") or subprocess.run(["unshare", "-m", "true"]).returncode:
-        pytest.skip("this needs terraform, and a mount namespace for /etc/hosts")
+    if not (plugins.exists() and shutil.which("terraform")) or subprocess.run(["unshare", "-m", "true"]).returncode:
+        pytest.skip("this needs terraform with its AWS provider, and a mount namespace for /etc/hosts")
     page, account = (DOCS / "clients.md").read_text(), nodes.client("sts").get_caller_identity()["Account"]
     port = nodes.nodes["dc-a-1"]["s3"].rsplit(":", 1)[1]
     provider = re.search(r"```hcl\n(.*?)```", page, re.DOTALL)[1].replace("9000", port)

@@ -83,6 +83,7 @@ def test_versions_of_every_kind_move_although_the_archive_is_killed(nodes):
     assert s3.head_object(Bucket="data", Key="locked")["ObjectLockMode"] == "COMPLIANCE"
 
 
+@pytest.mark.integration
 def test_clients_restore_read_and_copy_an_archived_object(nodes, tmp_path):
     s3, content, endpoint = nodes.client(), os.urandom(200_000), nodes.nodes["dc-a-1"]["s3"]
     s3.create_bucket(Bucket="tools")

@@ -357,6 +357,7 @@ def test_a_file_that_another_user_has_read_still_needs_its_kms_key(cluster, s3, 
     assert dav(cluster, "COPY", f"/dav/{folder}/sealed", user=keys, headers=copy)[0] == 403
 
 
+@pytest.mark.integration
 def test_litmus(cluster, folder, tmp_path):
     if not shutil.which("litmus"):
         pytest.skip("litmus is not installed")
@@ -367,6 +368,7 @@ def test_litmus(cluster, folder, tmp_path):
     assert done.returncode == 0, done.stdout[-4000:]
 
 
+@pytest.mark.integration
 def test_rclone(cluster, folder, tmp_path):
     if not shutil.which("rclone"):
         pytest.skip("rclone is not installed")

@@ -22,7 +22,9 @@ impl PortRange {
     /// # Errors
     /// Every range is reserved or in use.
     pub fn take() -> Result<Self> {
-        let directory = std::env::temp_dir().join("meridian-test-ports");
+        // Each user has a directory of their own, because one user can't write the files of another.
+        let user = rustix::process::getuid().as_raw();
+        let directory = std::env::temp_dir().join(format!("meridian-test-ports-{user}"));
         std::fs::create_dir_all(&directory)?;
         for base in (FIRST..LAST).step_by(usize::from(WIDTH)) {
             let lock = File::create(directory.join(base.to_string()))?;
