@@ -50,6 +50,9 @@ test-integrations: build ## run the tests with a browser, other servers and furt
 test-slow: ## run the slow checks one after another, which takes hours; PART="TARGET..." chooses some
 	bash .ci/test-slow.sh $(PART)
 
+slow-parts: # the parts as a JSON array, from which .github/workflows/test.yml makes its jobs
+	printf '"%s"\n' $(PART) | paste -sd, | sed 's/.*/[&]/'
+
 large: build ## run the tests with nine nodes under load, and others that take minutes of CPU time
 	. .ci/env.sh; use_rocksdb_archive
 	bash .ci/nextest.sh --profile large $(ARGS)
@@ -58,20 +61,21 @@ latency: release build ## check latencies and backpressure with strict limits; n
 	. .ci/env.sh; use_rocksdb_archive
 	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" NODES_MAX=1 bash .ci/nextest.sh --profile latency $(ARGS)
 
+# Every file of tests/clients that has slow tests or a full size runs in `full-size`, unless it is listed here.
+FILES_OF_OTHER_PARTS = test_guest.py test_kubernetes.py test_spark.py test_vdisk_faults.py test_vdisk_speed.py
 full-size: release build ## run the tests that have a full size at that size; needs 20 GB of disk
 	. .ci/env.sh; use_rocksdb_archive
 	bash .ci/install-test.sh
 	export MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" MERIDIAN_TEST_FULL=1 MERIDIAN_SPACE_MIB=2048
-	NODES_MAX=1 bash .ci/nextest.sh --profile full-size $(ARGS)
-	FULL=1 JOBS=1 bash .ci/clients.sh "$$MERIDIAN_BIN" -k 'test_import or test_mount or test_tools or test_restore or test_history_attacks'
-	FULL=1 JOBS=1 bash .ci/clients.sh "$$MERIDIAN_BIN" -k test_vdisk_attacks
-	FULL=1 JOBS=1 bash .ci/clients.sh "$$MERIDIAN_BIN" -rP -k 'test_history_speed and not overwrites'
-	# The previous release is a debug build, so it is compared with one.
-	bash .ci/previous-release.sh
-	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" -rP -k 'test_history_speed and overwrites'
+	status=0
+	NODES_MAX=1 bash .ci/nextest.sh --profile full-size $(ARGS) || status=1
+	for file in $$(cd tests/clients; grep -lE 'mark\.slow|"FULL"' test_*.py | grep -vxF $(FILES_OF_OTHER_PARTS:%=-e %)); do
+	    FULL=1 JOBS=1 bash .ci/clients.sh "$$MERIDIAN_BIN" -rPfEs -k "$$file" || status=1
+	done
+	exit "$$status"
 
-spark: build ## write and read tables with Spark and Hadoop's S3A; needs Java
-	. .ci/env.sh
+spark: build ## write and read tables with Spark and Hadoop's S3A
+	. .ci/env.sh; . .ci/skipped.sh; install_for_tests java:default-jre-headless
 	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" -k test_spark
 
 advisories: install ## check the dependencies against the database of security advisories
@@ -188,9 +192,8 @@ vdisk-test: build ## test virtual disks and NFS in a Linux guest, and disks unde
 	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" -k 'test_guest.py or test_vdisk_faults' $(ARGS)
 
 vdisk-speed: release ## compare virtual disks with qemu-nbd, and NFS with nfs-ganesha; needs root; NODES=n
-	. .ci/env.sh
-	command -v ganesha.nfsd >/dev/null || apt-get install -y -qq --no-install-recommends nfs-ganesha-vfs
-	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/release/meridian" -rP -k test_vdisk_speed $(ARGS)
+	. .ci/env.sh; . .ci/skipped.sh; install_for_tests ganesha.nfsd:nfs-ganesha-vfs
+	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/release/meridian" -rPfEs -k test_vdisk_speed $(ARGS)
 
 compose-image: build ## build the container image `meridian` from the binary of `make build`
 	. .ci/env.sh
@@ -200,7 +203,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: vdisk-test vdisk-speed test-integrations
+.PHONY: vdisk-test vdisk-speed test-integrations slow-parts
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

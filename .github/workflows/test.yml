@@ -13,14 +13,26 @@ env:
   MERIDIAN_CACHE: /home/runner/.cache/meridian
 
 jobs:
+  parts:
+    runs-on: ubuntu-24.04
+    outputs:
+      list: ${{ steps.list.outputs.list }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: |
+          case "$GITHUB_EVENT_NAME" in
+            push | pull_request) list='["main"]' ;;
+            *) list=$(make slow-parts) ;;
+          esac
+          echo "list=$list" >>"$GITHUB_OUTPUT"
+
   test:
+    needs: parts
     strategy:
       fail-fast: false
       matrix:
-        part: >-
-          ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["main"]' ||
-          '["large", "latency", "full-size", "chaos", "chaos-large", "chaos-planted", "chaos-cores", "fuzz",
-          "compose-test", "dist-test", "helm-test", "operator-test", "openstack-test", "callgrind", "advisories"]') }}
+        part: ${{ fromJSON(needs.parts.outputs.list) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     # Tests mount file systems and create network namespaces, so they run as root in a privileged container.
@@ -38,7 +50,7 @@ jobs:
             !${{ env.MERIDIAN_CACHE }}/target/*/incremental
           key: ${{ matrix.part }}-${{ hashFiles('Cargo.lock') }}
           restore-keys: ${{ matrix.part }}-
-      - uses: mamba-org/setup-micromamba@v2 # installs the stores from which tests import
+      - uses: mamba-org/setup-micromamba@v2 # installs the servers of the integration tests
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
