@@ -27,8 +27,8 @@ def eventually(check, seconds=60):
 class Nodes:
     """Use it in a `with` statement. The ports from `spare_port` to `spare_port + 40` are free for the test."""
 
-    def __init__(self, directory, *shape, program=None):
-        self.program = program or os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
+    def __init__(self, directory, *shape):
+        self.program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
         self.directory, self.processes, base = directory / "cluster", {}, free_ports()
         self.port_base, self.spare_port = base, base + 50
         words = ["init", "--dir", self.directory, "--port-base", base, "--partitions", 2, *shape]

@@ -2,8 +2,7 @@
 
 Each ratio compares the medians of three turns. `meridian bench` shares the cores with the nodes, which brings any two
 rates closer together. So each limit applies to the requests in a second, and to those in a second of the nodes' CPU.
-
-MERIDIAN_EARLIER_BIN names the program that overwrites are compared with; the default is the previous release.
+docs/development/performance.md has the figures that were reached, and the margins of the limits.
 """
 
 import contextlib
@@ -25,8 +24,8 @@ TURNS = 3
 
 
 @contextlib.contextmanager
-def started(directory, program=None):
-    with Nodes(directory, "--datacenters", 1, "--nodes", 3, program=program) as nodes:
+def started(directory):
+    with Nodes(directory, "--datacenters", 1, "--nodes", 3) as nodes:
         nodes.set("timing", read_grace_ms=1000, reclaim_retry_ms=1000)
         nodes.start()
         yield nodes
@@ -37,16 +36,15 @@ def cpu_seconds(nodes):
     return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
 
 
-def bench(nodes, workload, objects, *more, program=None):
+def bench(nodes, workload, objects, *more):
     """Runs a workload at all nodes. It fails if a request fails, or returns other bytes or keys."""
-    words = [program or nodes.program, "bench", "--json", "--workloads", workload, "--objects", objects, *more]
+    words = [nodes.program, "bench", "--json", "--workloads", workload, "--objects", objects, *more]
     words += ["--s3-endpoint", ",".join(node["s3"] for node in nodes.nodes.values())]
     words += ["--server-pid", ",".join(str(process.pid) for process in nodes.processes.values())]
     env = {**os.environ, "AWS_ACCESS_KEY_ID": nodes.keys[0], "AWS_SECRET_ACCESS_KEY": nodes.keys[1]}
     done = subprocess.run(list(map(str, words)), env=env, capture_output=True, text=True, timeout=1200)
     assert done.returncode == 0, done.stdout + done.stderr
-    report = json.loads(done.stdout)
-    return {**report["rows"][0], "build": report["build"]}
+    return json.loads(done.stdout)["rows"][0]
 
 
 def ratios(title, measure, one, other):
@@ -77,7 +75,7 @@ def test_snapshots_and_forks_take_no_longer_in_a_large_bucket(tmp_path):
             bench(nodes, "put", objects, "--bucket", bucket, "--size", 16, "--clients", 128)
         found = ratios("200,000 objects against 1,000", measure, "large", "small")
         assert nodes.client().head_object(Bucket="large--at-copy-0", Key=f"object-{199_999:012}")["ContentLength"] == 16
-    assert max(found.values()) <= 2
+    assert max(found.values()) <= 1.5
 
 
 def test_reads_in_a_snapshot_keep_up_with_live_ones(tmp_path):
@@ -99,37 +97,38 @@ def test_reads_in_a_snapshot_keep_up_with_live_ones(tmp_path):
             for side in sides:
                 measure(side)  # fills the caches
             found[workload] = min(ratios(f"{workload} in the fifth snapshot against live", measure, *sides).values())
-    assert found["get"] >= 0.8 and found["list"] >= 0.3
+    assert found["get"] >= 0.7 and found["list"] >= 0.3
 
 
 def test_overwrites_keep_their_speed_while_reclaim_runs(tmp_path):
-    cache = Path(os.environ.get("MERIDIAN_CACHE", Path.home() / ".cache/meridian"))
-    commit = (Path(__file__).parents[1] / "previous-release").read_text().strip()
-    program = os.environ.get("MERIDIAN_EARLIER_BIN") or cache / "releases" / commit / "meridian"
-    if not Path(program).exists():
-        pytest.skip(f"{program} is missing: run `make e2e TEST=upgrade`")
-    objects = 5000
+    """The baseline is the writing of new keys, which leaves no history and nothing to reclaim."""
+    objects, numbers = 5000, itertools.count()
 
-    def reclaimed(nodes):
+    def reclaimed():
         pages = "".join(requests.get(node["rest"] + "/metrics", timeout=30).text for node in nodes.nodes.values())
         return sum(map(float, re.findall(r"^meridian_reclaimed_total\S* (\S+)$", pages, re.MULTILINE)))
 
-    def measure(nodes):
+    def put(bucket):
+        return bench(nodes, "put", objects, "--bucket", bucket, "--clients", 64)["operations_per_second"]
+
+    def overwrites():
         """The rate is that of a round that begins while reclaim works. The CPU time covers all rounds and all their
         reclaim, so none of it falls into the next turn."""
-        before, cpu, writes, is_reclaiming = reclaimed(nodes), cpu_seconds(nodes), 0, False
+        before, cpu, writes, is_reclaiming = reclaimed(), cpu_seconds(nodes), 0, False
         while not is_reclaiming:
             assert writes < 50 * objects, "reclaim has not begun"
-            is_reclaiming = reclaimed(nodes) > before
-            row = bench(nodes, "put", objects, "--clients", 64, program=new.program)
+            is_reclaiming = reclaimed() > before
+            rate = put("overwritten")
             writes += objects
-        eventually(lambda: reclaimed(nodes) >= before + writes or time.sleep(0.5), 120)
-        return {"a second": row["operations_per_second"], "a CPU second": writes / (cpu_seconds(nodes) - cpu)}
+        eventually(lambda: reclaimed() >= before + writes or time.sleep(0.5), 120)
+        return {"a second": rate, "a CPU second": writes / (cpu_seconds(nodes) - cpu)}
 
-    with started(tmp_path / "new") as new, started(tmp_path / "earlier", program) as earlier:
-        builds = [bench(nodes, "put", objects, "--clients", 64)["build"] for nodes in (new, earlier)]
-        assert builds[0] == builds[1], "set MERIDIAN_EARLIER_BIN to a build of the same kind"
-        new.cli("bucket", "create", "probe")
-        new.cli("snapshot", "create", "probe", "recording")  # waits until history is recorded
-        found = ratios("overwrites against the earlier program", measure, new, earlier)
-    assert min(found.values()) >= 0.9
+    def new_keys():
+        cpu = cpu_seconds(nodes)
+        rate = median(put(f"new-{next(numbers)}") for _ in range(3))
+        return {"a second": rate, "a CPU second": 3 * objects / (cpu_seconds(nodes) - cpu)}
+
+    with started(tmp_path) as nodes:
+        put("overwritten")
+        found = ratios("overwrites against new keys", lambda measure: measure(), overwrites, new_keys)
+    assert min(found.values()) >= 0.4

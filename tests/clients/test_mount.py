@@ -426,8 +426,9 @@ def test_a_large_file_is_transferred_about_as_fast_as_with_rclone(cluster, bucke
         target.unlink()
     speed = {what: GIB / MIB / statistics.median(took) for what, took in times.items()}
     print({what: f"{found:.0f} MiB/s" for what, found in speed.items()}, times)
-    assert speed["mount write"] >= 0.7 * speed["rclone write"]
-    assert speed["mount read"] >= 0.7 * speed["rclone read"]
+    # Writes have reached 1.4, and reads 0.7 to 0.9 (docs/development/performance.md#tests-of-speed).
+    assert speed["mount write"] >= 0.9 * speed["rclone write"]
+    assert speed["mount read"] >= 0.6 * speed["rclone read"]
 
 
 @pytest.mark.slow

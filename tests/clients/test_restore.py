@@ -105,7 +105,7 @@ class TestThreeDatacenters:
         if FULL:
             of_restore, of_rclone = statistics.median(seconds), rclone_seconds(nodes, "photos", "copy")
             print(f"restore until all datacenters have it {of_restore:.2f} s, rclone copy {of_rclone:.2f} s")
-            assert of_rclone >= 5 * of_restore
+            assert of_rclone >= 9 * of_restore  # half of what was reached
 
     @pytest.mark.parametrize("writer", ["dc-a-1", "dc-b-1"])
     @pytest.mark.parametrize("is_locked", [False, True])
