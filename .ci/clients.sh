@@ -24,7 +24,9 @@ if ! cat "${requirements[@]}" | cmp -s - "$venv/installed"; then
     fi
     cat "${requirements[@]}" >"$venv/installed"
 fi
-# Each process has a cluster of its own and runs whole files. They often wait, so there is one more than cores.
+# Each process has a cluster of its own and runs whole files. They often wait, so there are more than cores:
+# twice as many, but only one more if they run browsers and other servers.
+[ "$SUITE" = basic ] && jobs=$(($(nproc) * 2)) || jobs=$(($(nproc) + 1))
 # The clusters of a run take 16 GB, so only the last run is kept, and only if it fails.
-exec "$venv/bin/pytest" -q -rfEs --tb=short -p no:cacheprovider -n "${JOBS:-$(($(nproc) + 1))}" --dist loadfile \
+exec "$venv/bin/pytest" -q -rfEs --tb=short -p no:cacheprovider -n "${JOBS:-$jobs}" --dist loadfile \
     --no-loadscope-reorder -o tmp_path_retention_policy=failed -o tmp_path_retention_count=1 tests/clients "$@"

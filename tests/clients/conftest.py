@@ -46,7 +46,11 @@ INTEGRATION_FILES = {
 BASIC_PROGRAMS = {"aws", "bash", "curl", "du", "grep", "mount", "sh", "umount", "unshare"}
 BASIC_PROGRAMS |= {"mount.meridian", "smart-reports", Path(os.environ.get("MERIDIAN_BIN", "meridian")).name}
 # These files start first, so that no process is left alone with one of them at the end.
-LONG_FILES = {"test_console", "test_documents", "test_import", "test_import_protections", "test_mount", "test_tools"}
+LONG_FILES = {
+    f"test_{name}"
+    for name in """backup bucket_logs console csi documents forks history_attacks import import_protections monitoring
+    mount nfs restore snapshots tiers tools transitions vdisk_admin vdisks""".split()
+}
 NAMES = itertools.count()
 PORT_LOCKS = {}  # held until `release_ports`, or until this process ends
 

@@ -57,7 +57,7 @@ fn console_size() -> (usize, Duration) {
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
 }
 
-/// Returns the number of volumes, and the percentage of a core that an idle node may use. Slow cores need just over 3 %,
+/// Returns the number of volumes, and the percentage of a core that an idle node may use. Slow cores need about 3 %,
 /// and the rest is a margin for noise. A short run has a higher limit, because a test build is slower and uses much CPU
 /// time even on an empty node.
 fn size() -> (usize, f64) {
