@@ -44,7 +44,8 @@ INTEGRATION_FILES = {
 }
 # What the other tests may start: programs that every Debian has, or that `make test` installs.
 BASIC_PROGRAMS = {"aws", "bash", "curl", "du", "grep", "mount", "sh", "umount", "unshare"}
-BASIC_PROGRAMS |= {"mount.meridian", "smart-reports", Path(os.environ.get("MERIDIAN_BIN", "meridian")).name}
+BASIC_PROGRAMS |= {"mount.meridian", "smart-reports"}
+BASIC_PROGRAMS |= {Path(program).name for program in [os.environ.get("MERIDIAN_BIN", "meridian"), sys.executable]}
 # These files start first, so that no process is left alone with one of them at the end.
 LONG_FILES = {
     f"test_{name}"
