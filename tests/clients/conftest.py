@@ -44,8 +44,7 @@ INTEGRATION_FILES = {
 }
 # What the other tests may start: programs that every Debian has, or that `make test` installs.
 BASIC_PROGRAMS = {"aws", "bash", "curl", "du", "grep", "mount", "sh", "umount", "unshare"}
-BASIC_PROGRAMS |= {"mount.meridian", "smart-reports"}
-BASIC_PROGRAMS |= {Path(program).name for program in [os.environ.get("MERIDIAN_BIN", "meridian"), sys.executable]}
+BASIC_PROGRAMS |= {"mount.meridian", "smart-reports", Path(os.environ.get("MERIDIAN_BIN", "meridian")).name}
 # These files start first, so that no process is left alone with one of them at the end.
 LONG_FILES = {
     f"test_{name}"
@@ -60,6 +59,10 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "slow: left out unless FULL=1")
     config.addinivalue_line("markers", "pictures: left out unless SCREENSHOTS=1")
     config.addinivalue_line("markers", "integration: needs a browser, another server or a further client")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def checked_programs():
     if SUITE == "basic":
         sys.addaudithook(lambda event, details: event == "subprocess.Popen" and check_program(details[0]))
 
