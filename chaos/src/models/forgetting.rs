@@ -1,7 +1,7 @@
 //! Simulates one partition of a cluster in which a datacenter is destroyed and then forgotten (permanently removed).
 //! The other datacenters are the survivors. The simulation tests how they agree on which data of the lost datacenter
 //! remains (`meridian_replicator::Survivors`), and how keys with lost bytes fall back to older versions
-//! (`meridian_index::lost_versions`, `Operation::FallBack`).
+//! (`meridian_index::lost_versions`, `RecoveryOperation::FallBack`).
 //!
 //! Each seed runs many instances of the model. In each instance, the first datacenter writes to one volume. Each
 //! survivor has a part of the first datacenter's log, and a mirror that holds a prefix of the volume. Then the first
@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, IndexMachine, Machine, ObjectBody, Operation, Outcome, Proposal, RemoteOutcome,
-    Response, VersionMode, lost_versions, queries,
+    ChunkRef, Command, Condition, IndexMachine, Machine, ObjectBody, ObjectOperation, ObjectOutcome, Operation,
+    Outcome, Proposal, Refusal, RemoteOutcome, Response, VersionMode, lost_versions, queries,
 };
 use meridian_replicator::{Batch, LogHead, Remains, Survivors};
 use meridian_types::{
@@ -160,7 +160,7 @@ impl World {
         let (bucket, key, mode, condition) = (BUCKET, key(name)?, VersionMode::Null, Condition::None);
         let mut end = 0;
         let operation = match number {
-            None => Operation::Delete { bucket, key, mode, condition },
+            None => Operation::Object(ObjectOperation::Delete { bucket, key, mode, condition }),
             Some(size) => {
                 if at == LOST {
                     self.end += SIZE;
@@ -168,7 +168,7 @@ impl World {
                 }
                 let chunks = vec![self.chunk(at, end)?];
                 let body = ObjectBody { size, etag: format!("{size:032x}"), chunks, ..ObjectBody::default() };
-                Operation::Put { bucket, key, mode, body, condition }
+                Operation::Object(ObjectOperation::Put { bucket, key, mode, body, condition })
             }
         };
         let Some(stamp) = self.propose(at, operation)? else { return Ok(None) };
@@ -199,11 +199,11 @@ impl World {
         let site = &mut self.sites[at];
         let greatest = queries::state(&site.kv).map_err(broken)?.greatest;
         let stamp = Stamp::new(greatest.max(now).next(), site.id);
-        let proposal = Proposal { request: RequestId(request), stamp, operation };
+        let proposal = Proposal::new(RequestId(request), stamp, operation);
         match site.apply(&Command::Local(vec![proposal]))? {
             Response::Local(outcomes) => match outcomes.as_slice() {
-                [Outcome::Stored { .. } | Outcome::Deleted { .. }] => Ok(Some(stamp)),
-                [Outcome::NoSuchVersion] => Ok(None),
+                [Outcome::Object(ObjectOutcome::Stored { .. } | ObjectOutcome::Deleted { .. })] => Ok(Some(stamp)),
+                [Outcome::Refused(Refusal::NoSuchVersion)] => Ok(None),
                 other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
             },
             other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
@@ -290,7 +290,7 @@ impl World {
         let page = lost_versions(&self.sites[at].kv, None, usize::MAX, &is_lost).map_err(broken)?;
         tally.add("forgotten: lost versions replaced", page.versions.len() as u64);
         for version in &page.versions {
-            self.propose(at, Operation::fall_back(version))?;
+            self.propose(at, Operation::fall_back(version, self.sites[LOST].id))?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
     Change, Command, Condition, CopiedPart, CopyPhase, CopyReason, CopyRow, IndexMachine, Machine, ObjectBody,
-    Operation, Outcome, Proposal, RemoteOutcome, Response, VersionMode, queries,
+    ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal, RemoteOutcome, Response, VersionMode, queries,
 };
 use meridian_replicator::{
     Batch, CopyEffect, CopyEvent, CopyNeeds, CopyStage, LogHead, MemberReport, OriginCursor, PartitionCopy,
@@ -196,13 +196,20 @@ impl World {
         let operation = match deletes {
             _ if sets_tags => {
                 let change = Change::Tags(vec![("number".to_owned(), self.numbers.to_string())]);
-                Operation::Annotate { bucket, key: name, version: None, change, bypass_governance: false }
+                Operation::Object(ObjectOperation::Annotate {
+                    bucket,
+                    key: name,
+                    version: None,
+                    change,
+                    bypass_governance: false,
+                    read: None,
+                })
             }
-            true => Operation::Delete { bucket, key: name, mode, condition },
+            true => Operation::Object(ObjectOperation::Delete { bucket, key: name, mode, condition }),
             false => {
                 let body =
                     ObjectBody { size: self.numbers, etag: format!("{:032x}", self.numbers), ..ObjectBody::default() };
-                Operation::Put { bucket, key: name, mode, body, condition }
+                Operation::Object(ObjectOperation::Put { bucket, key: name, mode, body, condition })
             }
         };
         let site = &mut self.sites[at];
@@ -210,12 +217,12 @@ impl World {
         let stamp = Stamp::new(greatest.max(Timestamp::from_raw(self.now << 8)).next(), site.id);
         let mut request = [0; 16];
         request[..8].copy_from_slice(&self.numbers.to_be_bytes());
-        let outcome = site.apply(&Command::Local(vec![Proposal { request: RequestId(request), stamp, operation }]))?;
+        let outcome = site.apply(&Command::Local(vec![Proposal::new(RequestId(request), stamp, operation)]))?;
         let is_done = match outcome {
             // Setting tags does not change the object's stamp.
-            Response::Local(outcomes) => {
-                outcomes.iter().all(|it| matches!(it, Outcome::Stored { .. } | Outcome::Deleted { .. }))
-            }
+            Response::Local(outcomes) => outcomes
+                .iter()
+                .all(|it| matches!(it, Outcome::Object(ObjectOutcome::Stored { .. } | ObjectOutcome::Deleted { .. }))),
             other => return Err(broken(format!("unexpected response {other:?} to a write"))),
         };
         if is_done {
@@ -287,7 +294,7 @@ impl World {
         let own = site.report(&members)?;
         site.view.report(own);
         let times = site.view.times();
-        while site.apply(&Command::Stable(times))? == (Response::Stable { more: true }) {}
+        while site.apply(&Command::Stable(times))? == (Response::Progress { more: true }) {}
         for (origin, through) in queries::released(&site.kv, site.id).map_err(broken)? {
             site.apply(&Command::TrimLog { origin, through })?;
             tally.add("copy: logs trimmed", 1);

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    Command, Condition, IndexMachine, Machine, ObjectBody, Operation, Original, Outcome, Proposal, RemoteOutcome,
-    Response, VersionId, VersionKind, VersionMode, queries,
+    Command, Condition, Draft, ImportOperation, IndexMachine, Machine, ObjectBody, ObjectOperation, ObjectOutcome,
+    Original, Outcome, Proposal, Refusal, RemoteOutcome, Response, VersionId, VersionKind, VersionMode, queries,
 };
 use meridian_replicator::{Batch, LogHead};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, RequestId, Stamp, Timestamp};
@@ -115,11 +115,11 @@ impl World {
         let (bucket, key, mode, condition) = (BUCKET, key(name)?, VersionMode::Suspended, Condition::None);
         let is_delete = rng.chance(400);
         let operation = match is_delete {
-            true => Operation::Delete { bucket, key, mode, condition },
-            false => Operation::Put { bucket, key, mode, body: body(size), condition },
+            true => ObjectOperation::Delete { bucket, key, mode, condition },
+            false => ObjectOperation::Put { bucket, key, mode, body: body(size), condition },
         };
         let (stamp, outcome) = self.propose(at, operation)?;
-        if !matches!(outcome, Outcome::Stored { .. } | Outcome::Deleted { .. }) {
+        if !matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. } | ObjectOutcome::Deleted { .. })) {
             return Err(broken(format!("unexpected outcome {outcome:?} for a client")));
         }
         let last = self.clients.entry(name).or_insert((stamp, None));
@@ -132,7 +132,7 @@ impl World {
     /// An import pass processes a key, which may have changed at the source.
     fn import(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let (name, size) = (rng.below(KEYS), 1 + self.now / 10);
-        let operation = Operation::Import {
+        let operation = ImportOperation::Put {
             bucket: BUCKET,
             key: key(name)?,
             mode: VersionMode::Null,
@@ -141,12 +141,12 @@ impl World {
             condition: Condition::None,
         };
         match self.propose(IMPORTING, operation)?.1 {
-            Outcome::Stored { .. } => {
+            Outcome::Object(ObjectOutcome::Stored { .. }) => {
                 tally.add("import: versions stored", 1);
                 self.imported.insert(name, size);
                 Ok(())
             }
-            Outcome::PreconditionFailed => {
+            Outcome::Refused(Refusal::PreconditionFailed) => {
                 tally.add("import: versions refused, because clients had written", 1);
                 Ok(())
             }
@@ -161,27 +161,27 @@ impl World {
         let row = queries::version_row(&self.sites[IMPORTING].kv, bucket, &key, version).map_err(broken)?;
         let Some(row) = row.filter(|row| is_due(&row.kind)) else { return Ok(()) };
         let is_written = row.kind.is_visible() && !row.is_imported();
-        match self.propose(IMPORTING, Operation::Withdraw { bucket, key, version, stamp: row.stamp })?.1 {
-            Outcome::Deleted { .. } if !is_written => {
+        match self.propose(IMPORTING, ImportOperation::Withdraw { bucket, key, version, stamp: row.stamp })?.1 {
+            Outcome::Object(ObjectOutcome::Deleted { .. }) if !is_written => {
                 tally.add("import: versions and markers removed", 1);
                 if row.is_imported() {
                     self.imported.remove(&name);
                 }
                 Ok(())
             }
-            Outcome::PreconditionFailed if is_written => Ok(()),
+            Outcome::Refused(Refusal::PreconditionFailed) if is_written => Ok(()),
             outcome => Err(broken(format!("unexpected outcome {outcome:?} for a removal by an import"))),
         }
     }
 
-    fn propose(&mut self, at: usize, operation: Operation) -> Checked<(Stamp, Outcome)> {
+    fn propose(&mut self, at: usize, operation: impl Into<Draft>) -> Checked<(Stamp, Outcome)> {
         self.numbers += 1;
         let (now, mut request) = (Timestamp::from_unix_ms(Timestamp::EPOCH_UNIX_MS + (1 << 35) + self.now), [0; 16]);
         request[..8].copy_from_slice(&self.numbers.to_be_bytes());
         let site = &mut self.sites[at];
         let greatest = queries::state(&site.kv).map_err(broken)?.greatest;
         let stamp = Stamp::new(greatest.max(now).next(), site.id);
-        let proposal = Proposal { request: RequestId(request), stamp, operation };
+        let proposal = Proposal::new(RequestId(request), stamp, operation);
         match site.apply(&Command::Local(vec![proposal]))? {
             Response::Local(mut outcomes) if outcomes.len() == 1 => Ok((stamp, outcomes.remove(0))),
             other => Err(broken(format!("unexpected response {other:?} to a proposal"))),

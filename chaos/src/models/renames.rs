@@ -15,8 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, IndexMachine, LiveChunks, LoanDecision, LoanName, Machine, ObjectBody, OldName,
-    OpenRename, Operation, Outcome, Proposal, Reclaimable, RemoteOutcome, Response, VersionMode, queries,
+    ChunkRef, Command, Condition, Draft, IndexMachine, LiveChunks, LoanDecision, LoanName, LoanOutcome, Machine,
+    ObjectBody, ObjectOperation, ObjectOutcome, OldName, OpenRename, Operation, Outcome, Proposal, Reclaimable,
+    RemoteOutcome, RenameOperation, Response, VersionMode, queries,
 };
 use meridian_replicator::{Batch, StableTimes};
 use meridian_types::{
@@ -91,10 +92,10 @@ impl Group {
         Self { machine, kv: MemoryKv::new(), requests: 0 }
     }
 
-    fn propose(&mut self, now: Timestamp, operation: Operation) -> Checked<Outcome> {
+    fn propose(&mut self, now: Timestamp, operation: impl Into<Draft>) -> Checked<Outcome> {
         self.requests += 1;
         let (request, stamp) = (RequestId(self.requests.to_be_bytes()), Stamp::new(now, self.machine.datacenter));
-        match self.apply(&Command::Local(vec![Proposal { request, stamp, operation }]))? {
+        match self.apply(&Command::Local(vec![Proposal::new(request, stamp, operation)]))? {
             Response::Local(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
             other => Err(Violation::new("C2", format!("unexpected response {other:?} to one proposal"))),
         }
@@ -165,7 +166,7 @@ impl Renames {
         Ok(now.next())
     }
 
-    fn propose(&mut self, partition: usize, operation: Operation) -> Checked<Outcome> {
+    fn propose(&mut self, partition: usize, operation: impl Into<Draft>) -> Checked<Outcome> {
         let now = self.now()?;
         self.partitions[partition].propose(now, operation)
     }
@@ -223,7 +224,7 @@ impl Renames {
         self.written.push(chunk);
         let body = ObjectBody { size: 10, etag: format!("{number:032x}"), chunks: vec![chunk], ..Default::default() };
         let (mode, condition) = (VersionMode::Null, Condition::None);
-        let put = Operation::Put { bucket: BUCKET, key: key(at), mode, body, condition };
+        let put = ObjectOperation::Put { bucket: BUCKET, key: key(at), mode, body, condition };
         if twice {
             self.propose(partition_of(at), put.clone())?;
         }
@@ -233,7 +234,8 @@ impl Renames {
     fn delete(&mut self, at: usize) -> Checked {
         self.disturb(at);
         let (mode, condition) = (VersionMode::Null, Condition::None);
-        self.propose(partition_of(at), Operation::Delete { bucket: BUCKET, key: key(at), mode, condition }).map(drop)
+        self.propose(partition_of(at), ObjectOperation::Delete { bucket: BUCKET, key: key(at), mode, condition })
+            .map(drop)
     }
 
     fn begin(&mut self, from: usize, to: usize, tally: &mut Tally) -> Checked {
@@ -241,8 +243,8 @@ impl Renames {
         let Some(row) = queries::object(kv, BUCKET, &key(from)).map_err(unreadable)? else { return Ok(()) };
         let old_names = queries::old_names(kv, own(), &key(from), &row).map_err(unreadable)?;
         let (version, Some(body), Some(old_names)) = (row.stamp, row.body().cloned(), old_names) else { return Ok(()) };
-        let lend = Operation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) };
-        if let Outcome::Lent { at: Some(lent) } = self.propose(partition_of(from), lend)? {
+        let lend = RenameOperation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) };
+        if let Outcome::Loan(LoanOutcome::Lent { at: lent }) = self.propose(partition_of(from), lend)? {
             tally.add("… renames begun", 1);
             self.disturb(from);
             self.disturb(to);
@@ -288,20 +290,21 @@ impl Renames {
     fn take(&mut self, rename: &Rename) -> Checked<bool> {
         let (name, old_names) = (name_of(rename), rename.old_names.clone());
         let (body, condition) = (Box::new(rename.body.clone()), Condition::None);
-        let take = Operation::TakeChunks { bucket: BUCKET, key: key(rename.to), body, condition, name, old_names };
+        let take =
+            RenameOperation::TakeChunks { bucket: BUCKET, key: key(rename.to), body, condition, name, old_names };
         let outcome = self.propose(partition_of(rename.to), take)?;
-        let is_stored = matches!(outcome, Outcome::Stored { .. });
+        let is_stored = matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. }));
         if is_stored {
             self.taken.insert(rename.lent);
             self.disturb_others(rename);
         }
-        Ok(is_stored || matches!(outcome, Outcome::LoanDecided(LoanDecision::Taken(_))))
+        Ok(is_stored || matches!(outcome, Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(_)))))
     }
 
     fn decide(&mut self, partition: usize, name: LoanName) -> Checked<bool> {
-        match self.propose(partition, Operation::DecideLoan { name })? {
-            Outcome::LoanDecided(LoanDecision::Taken(_)) => Ok(true),
-            Outcome::LoanDecided(LoanDecision::NotTaken) => Ok(false),
+        match self.propose(partition, RenameOperation::DecideLoan { name })? {
+            Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(_))) => Ok(true),
+            Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)) => Ok(false),
             other => Err(Violation::new("C2 (one-owner-after-a-move)", format!("unexpected outcome {other:?}"))),
         }
     }
@@ -314,7 +317,7 @@ impl Renames {
 
     fn end(&mut self, rename: &Rename, is_taken: bool) -> Checked {
         let Rename { from, version, lent, .. } = *rename;
-        let end = Operation::EndLoan { bucket: BUCKET, key: key(from), version, lent, is_taken };
+        let end = RenameOperation::EndLoan { bucket: BUCKET, key: key(from), version, lent, is_taken };
         self.propose(partition_of(from), end).map(drop)
     }
 
@@ -331,7 +334,7 @@ impl Renames {
                     return Ok(());
                 }
                 let (key, version, lent) = (loan.key, loan.version, loan.row.lent);
-                self.propose(partition, Operation::EndLoan { bucket: BUCKET, key, version, lent, is_taken })?;
+                self.propose(partition, RenameOperation::EndLoan { bucket: BUCKET, key, version, lent, is_taken })?;
             }
         }
         Ok(())
@@ -392,7 +395,7 @@ impl Renames {
                 for name in row.old_names {
                     renamed.insert(name.version);
                     let (now, old) = (self.now()?, partition_of(index_of(&name.key)));
-                    let remove = Operation::RemoveOldName { bucket: BUCKET, name, chunks: row.chunks.clone() };
+                    let remove = RenameOperation::RemoveOldName { bucket: BUCKET, name, chunks: row.chunks.clone() };
                     self.others[old].propose(now, remove)?;
                 }
             }

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    Command, Condition, EventMove, EventTarget, IndexMachine, Machine, ObjectBody, ObjectEvent, Operation, Outcome,
-    Proposal, Response, VersionMode, queries,
+    Command, Condition, EventMove, EventTarget, IndexMachine, Machine, ObjectBody, ObjectEvent, ObjectOperation,
+    ObjectOutcome, Operation, Outcome, Proposal, Refusal, Response, VersionMode, queries,
 };
 use meridian_replicator::{DeliveryEffect, DeliveryEvent, DeliveryProgress, EventDelivery, OriginCursor, StableTimes};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, RequestId, Sequence, Stamp};
@@ -124,8 +124,8 @@ impl World {
         let key: ObjectKey = name.parse().map_err(broken)?;
         let body = ObjectBody { size: 1, etag: format!("{:032x}", self.requests), ..ObjectBody::default() };
         let operation = match rng.chance(250) {
-            true => Operation::Delete { bucket, key, mode, condition },
-            false => Operation::Put { bucket, key, mode, body, condition },
+            true => Operation::Object(ObjectOperation::Delete { bucket, key, mode, condition }),
+            false => Operation::Object(ObjectOperation::Put { bucket, key, mode, body, condition }),
         };
         let mut request = [0; 16];
         request[..8].copy_from_slice(&self.requests.to_be_bytes());
@@ -133,15 +133,15 @@ impl World {
         // A new leader's clock may be slow. Its proposal must be refused, or events would be out of order.
         let is_late = rng.chance(100);
         let stamp = Stamp::new(if is_late { greatest } else { greatest.next() }, self.id);
-        let proposal = Proposal { request: RequestId(request), stamp, operation };
+        let proposal = Proposal::new(RequestId(request), stamp, operation);
         match self.apply(&Command::Local(vec![proposal]))? {
             Response::Local(outcomes) => match outcomes.as_slice() {
-                [Outcome::Stored { .. } | Outcome::Deleted { .. }] if bucket == BUCKET => {
+                [Outcome::Object(ObjectOutcome::Stored { .. } | ObjectOutcome::Deleted { .. })] if bucket == BUCKET => {
                     self.written.entry(name).or_default().push(stamp);
                     Ok(())
                 }
-                [Outcome::Stored { .. } | Outcome::Deleted { .. }] => Ok(()),
-                [Outcome::Restamp { .. }] if is_late => Ok(()),
+                [Outcome::Object(ObjectOutcome::Stored { .. } | ObjectOutcome::Deleted { .. })] => Ok(()),
+                [Outcome::Refused(Refusal::Restamp { .. })] if is_late => Ok(()),
                 other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
             },
             other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
@@ -153,7 +153,7 @@ impl World {
     fn trim(&mut self) -> Checked {
         let greatest = queries::state(&self.kv).map_err(broken)?.greatest;
         let times = StableTimes { meta: greatest, data: greatest, settled: greatest };
-        while self.apply(&Command::Stable(times))? == (Response::Stable { more: true }) {}
+        while self.apply(&Command::Stable(times))? == (Response::Progress { more: true }) {}
         let through = OriginCursor { sequence: Sequence(u64::MAX), ..OriginCursor::ZERO };
         self.apply(&Command::TrimLog { origin: self.id, through }).map(drop)
     }

@@ -31,8 +31,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_env::entropy;
 use meridian_index::{
-    ChunkRef, HistoryStep, IndexError, KeyEdits, LiveChunks, Operation, Outcome, ReclaimName, ReclaimRow, Reclaimable,
-    Superseded, VersionId, copy_of_renamed, is_needed_for_fall_back, queries, query,
+    ChunkRef, HistoryStep, IndexError, KeyEdits, LiveChunks, ObjectOutcome, Operation, Outcome, ReclaimName,
+    ReclaimRow, Reclaimable, Refusal, RenameOperation, Superseded, VersionId, copy_of_renamed, is_needed_for_fall_back,
+    queries, query,
 };
 use meridian_partitions::Reading;
 use meridian_replicas::{KEYS_IN_CALL_MAX, Replicas};
@@ -168,7 +169,11 @@ impl Batch {
                 let missing = copy.iter().filter(|chunk| reclaim.peers.is_beyond_end(chunk) != Some(false));
                 let needles: BTreeSet<_> = missing.map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
                 let is_certain = copy.iter().any(|chunk| reclaim.peers.is_beyond_end(chunk) == Some(true));
-                let restore = Operation::RestoreCopiedName { bucket: row.bucket, key: row.key.clone(), after };
+                let restore = Operation::Rename(RenameOperation::RestoreCopiedName {
+                    bucket: row.bucket,
+                    key: row.key.clone(),
+                    after,
+                });
                 batch.missing_copies.extend((!needles.is_empty()).then_some(MissingCopy {
                     restore,
                     needles,
@@ -457,8 +462,10 @@ impl Reclaim {
             }
             let proposal = self.local.meta.propose(partition, entropy::request_id(), restore.clone(), Timestamp::ZERO);
             match proposal.await.map_err(in_words)? {
-                Outcome::Stored { .. } => tracing::warn!(%partition, "a rename was undone, because its copy is lost"),
-                Outcome::NoSuchVersion | Outcome::BucketGone => refused.push(restore.clone()),
+                Outcome::Object(ObjectOutcome::Stored { .. }) => {
+                    tracing::warn!(%partition, "a rename was undone, because its copy is lost")
+                }
+                Outcome::Refused(Refusal::NoSuchVersion | Refusal::BucketGone) => refused.push(restore.clone()),
                 other => return Err(format!("the old name of a lost copy can't be restored now: {other:?}")),
             }
         }

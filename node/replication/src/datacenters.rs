@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_index::{
-    DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, FALL_BACK_DATACENTER,
-    Operation, Outcome, queries, query,
+    CatalogOperation, DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState,
+    FALL_BACK_DATACENTER, Operation, Outcome, queries, query,
 };
 use meridian_partitions::MetaError;
 use meridian_types::{DatacenterId, DatacenterName, NodeId, PartitionId, Stamp, Timestamp, VolumeId};
@@ -302,13 +302,13 @@ impl Datacenters {
             }
             tokio::time::sleep(CHANGE_PAUSE).await;
         }
-        let operation = Operation::ChangeDatacenter { row: Box::new(row), before };
+        let operation = Operation::Catalog(CatalogOperation::ChangeDatacenter { row: Box::new(row), before });
         loop {
             let proposed =
                 self.local.meta.propose(PartitionId::CATALOG, request, operation.clone(), Timestamp::ZERO).await;
             let error = match proposed {
-                Ok(Outcome::DatacenterStored) => return Ok(()),
-                Ok(Outcome::DatacenterRefused(refusal)) => return Err(refusal_of(name, refusal)),
+                Ok(Outcome::Datacenter(Ok(()))) => return Ok(()),
+                Ok(Outcome::Datacenter(Err(refusal))) => return Err(refusal_of(name, refusal)),
                 Ok(other) => {
                     let reason = format!("the catalog returned {other:?}");
                     return Err(ReplicationError::BadDatacenter { name, reason, is_conflict: false });

@@ -19,7 +19,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use meridian_index::kv::KvRead;
 use meridian_index::{
-    HistoryStep, OpenRename, Operation, Outcome, RemovedName, VersionMode, is_derived, queries, query,
+    HistoryStep, LoanOutcome, ObjectOutcome, OpenRename, Operation, Outcome, Refusal, RemovedName, RenameOperation,
+    VersionMode, is_derived, queries, query,
 };
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
 use meridian_workers::{WorkError, Workers};
@@ -169,12 +170,14 @@ impl Renames {
         let restored =
             self.local.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
         match restored.map_err(in_words)? {
-            Outcome::Stored { replaced: false, .. } => {
+            Outcome::Object(ObjectOutcome::Stored { replaced: false, .. }) => {
                 tracing::warn!(%key, "a rename was lost; `meridian replication conflicts` lists the object");
             }
-            Outcome::Stored { .. } => tracing::info!(%key, "restored an old name, because the rename was lost"),
+            Outcome::Object(ObjectOutcome::Stored { .. }) => {
+                tracing::info!(%key, "restored an old name, because the rename was lost")
+            }
             // The name is already restored, or was deleted since.
-            Outcome::NoSuchVersion | Outcome::BucketGone => {}
+            Outcome::Refused(Refusal::NoSuchVersion | Refusal::BucketGone) => {}
             other => return Err(format!("the old name {key} can't be restored now: {other:?}")),
         }
         Ok(())
@@ -212,9 +215,15 @@ impl Renames {
                 let (bucket, chunks) = (row.bucket, row.chunks.clone());
                 let operation = if is_derived(name.version) {
                     let (key, mode) = (name.key.clone(), self.version_mode_of(bucket).await?);
-                    Operation::RemoveCopiedName { bucket, key, mode, after: name.version, chunks }
+                    Operation::Rename(RenameOperation::RemoveCopiedName {
+                        bucket,
+                        key,
+                        mode,
+                        after: name.version,
+                        chunks,
+                    })
                 } else {
-                    Operation::RemoveOldName { bucket, name: name.clone(), chunks }
+                    Operation::Rename(RenameOperation::RemoveOldName { bucket, name: name.clone(), chunks })
                 };
                 removals.push(async move {
                     let request = meridian_env::entropy::request_id();
@@ -225,7 +234,7 @@ impl Renames {
                         .await
                         .map_err(in_words)?
                     {
-                        Outcome::LoanEnded => {
+                        Outcome::Loan(LoanOutcome::Ended) => {
                             tracing::info!(key = %name.key, "removed the old name of a renamed object")
                         }
                         other => return Err(format!("the old name {} can't be removed now: {other:?}", name.key)),

@@ -86,7 +86,7 @@ pub(crate) fn apply(
             apply.raise_incarnation(to);
             Response::Done
         }
-        Command::Stable(times) => Response::Stable { more: apply.stable(times)? },
+        Command::Stable(times) => Response::Progress { more: apply.stable(times)? },
         Command::Settle { bucket, attempt, home } => {
             apply.settle(bucket, attempt, home)?;
             Response::Done
@@ -99,12 +99,12 @@ pub(crate) fn apply(
             apply.reclaimed(&rows)?;
             Response::Done
         }
-        Command::TrimLog { origin, through } => Response::Stable { more: apply.trim_log(origin, through)? },
+        Command::TrimLog { origin, through } => Response::Progress { more: apply.trim_log(origin, through)? },
         Command::SeparateTombstones => {
             apply.view.put(keys::SEPARATE_TOMBSTONES.to_vec(), Vec::new());
             Response::Done
         }
-        Command::CountUsage { rows_max } => Response::Stable { more: apply.count_usage(rows_max)? },
+        Command::CountUsage { rows_max } => Response::Progress { more: apply.count_usage(rows_max)? },
         Command::RaiseHorizon { to } => {
             apply.raise_horizon(to)?;
             Response::Done
@@ -112,7 +112,7 @@ pub(crate) fn apply(
         Command::StartCopy { reason, began, again } => apply.start_copy(reason, began, again)?,
         Command::Adopt(part) => apply.adopt(*part)?,
         Command::EndCopyPhase { began, phase } => apply.end_copy_phase(began, phase)?,
-        Command::CutLog { origin, through } => Response::Stable { more: apply.cut_log(origin, through)? },
+        Command::CutLog { origin, through } => Response::Progress { more: apply.cut_log(origin, through)? },
         Command::Correct { corrections } => {
             apply.correct(corrections)?;
             Response::Done
@@ -122,9 +122,9 @@ pub(crate) fn apply(
             Response::Done
         }
         Command::StepBackup { backup, step } => {
-            Response::Stable { more: crate::log::backup::apply_step(apply.view, backup, step.map(|step| *step))? }
+            Response::Progress { more: crate::log::backup::apply_step(apply.view, backup, step.map(|step| *step))? }
         }
-        Command::History(step) => Response::Stable { more: !apply.history_step(*step)? },
+        Command::History(step) => Response::Progress { more: !apply.history_step(*step)? },
         Command::ForgetRenames { stamps } => {
             stamps.into_iter().for_each(|stamp| apply.view.delete(keys::rename(stamp)));
             Response::Done

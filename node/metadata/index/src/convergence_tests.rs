@@ -13,7 +13,8 @@ use meridian_types::{Incarnation, Stamp, Timestamp};
 
 use crate::testing::{BUCKET, Group, delete, key, put, put_if, stamp};
 use crate::{
-    Command, Condition, ConflictRow, Outcome, Proposal, ReclaimRow, RemoteOutcome, Response, VersionKind, queries,
+    Command, Condition, ConflictRow, ObjectOutcome, Outcome, Proposal, ReclaimRow, Refusal, RemoteOutcome, Response,
+    VersionKind, queries,
 };
 
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "\u{10ffff}"];
@@ -93,12 +94,14 @@ impl World {
         let greatest = self.groups[group].greatest();
         let outcome = self.groups[group].submit(proposal.clone());
         let is_stale = proposal.stamp.timestamp <= greatest;
-        assert_eq!(is_stale, matches!(outcome, Outcome::Restamp { .. }), "seed {}", self.seed);
+        assert_eq!(is_stale, matches!(outcome, Outcome::Refused(Refusal::Restamp { .. })), "seed {}", self.seed);
         match outcome {
-            Outcome::Stored { stamp, .. } => self.note(group, stamp, text, false),
-            Outcome::Deleted { stamp, .. } => self.note(group, stamp, text, true),
-            Outcome::PreconditionFailed => assert!(self.groups[group].object(text).is_some(), "seed {}", self.seed),
-            Outcome::Restamp { .. } => return,
+            Outcome::Object(ObjectOutcome::Stored { stamp, .. }) => self.note(group, stamp, text, false),
+            Outcome::Object(ObjectOutcome::Deleted { stamp, .. }) => self.note(group, stamp, text, true),
+            Outcome::Refused(Refusal::PreconditionFailed) => {
+                assert!(self.groups[group].object(text).is_some(), "seed {}", self.seed)
+            }
+            Outcome::Refused(Refusal::Restamp { .. }) => return,
             other => panic!("seed {}: {other:?}", self.seed),
         }
         self.proposed.push((group, proposal, outcome));

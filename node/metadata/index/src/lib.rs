@@ -35,8 +35,11 @@ pub use apply::machine::{
 };
 pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX, ROWS_COUNTED_MAX};
 pub use command::{
-    Command, Condition, Correction, Edit, Mutation, MutationError, Operation, Outcome, PartChoice, Proposal,
-    RemoteBatch, RemoteOutcome, Response, Wanted,
+    BucketOperation, BucketOutcome, CatalogOperation, Command, Condition, Correction, DiskOperation, Draft, Edit,
+    ForkOperation, HoldOperation, ImportOperation, KmsKeyRefusal, LoanOutcome, Mutation, MutationError,
+    ObjectOperation, ObjectOutcome, Operation, Outcome, PartChoice, Proposal, RecoveryOperation, Refusal, RemoteBatch,
+    RemoteOutcome, RenameOperation, Response, RestoreOperation, RestoreOutcome, RowRefusal, UploadOperation,
+    UploadOutcome, Wanted,
 };
 pub use comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, PastComparison, decode_corrections,
@@ -88,21 +91,21 @@ pub use rows::datacenter_rows::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt,
     merge_datacenter,
 };
-pub use rows::disk::{DESCRIPTOR_KEY, DiskBucket, DiskChange, DiskLabel, DiskPass, DiskWriter, RESCUE_PREFIX};
+pub use rows::disk::{DESCRIPTOR_KEY, DiskBucket, DiskLabel, DiskPass, DiskWriter, RESCUE_PREFIX};
 pub use rows::drive::{DriveStep, RemoteCopy};
 pub use rows::encryption::{Encryption, EncryptionMethod, KeyPlace};
-pub use rows::fork::{Fork, ForkChange, ForkState, NameTurn};
+pub use rows::fork::{Fork, ForkState, NameTurn};
 pub use rows::history::{HistoryEdit, HistoryHead, HistoryStep, KeyEdits};
 pub use rows::holds::{
-    HOLDS_MAX, HoldChange, HoldKind, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Recording, Schedule, Turn,
-    holds_in_words, is_snapshot_name, snapshot_name_length_max,
+    HOLDS_MAX, HoldChange, HoldKind, HoldLoss, HoldRefusal, HoldRow, Recording, Schedule, Turn, holds_in_words,
+    is_snapshot_name, snapshot_name_length_max,
 };
 pub use rows::is_derived;
 pub use rows::listed::{ListedChecksum, ListedObject};
 pub use rows::locks::{GUARD_LOCKS_LEVEL, Guards};
 pub use rows::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
 pub use rows::moment::restore::{
-    RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreStep, RestoreWrite,
+    RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,
 };
 pub use rows::moment::{HoldId, Moment, Protection};
 pub use rows::transition::{ChunkList, ListChange, NewList, Transition};

@@ -9,9 +9,9 @@ use meridian_types::{
 
 use crate::kv::{MemoryKv, Overlay};
 use crate::{
-    Attributes, BucketHome, Change, ChunkRef, Command, Condition, IndexMachine, Machine, ObjectBody, ObjectVersion,
-    Operation, Outcome, Proposal, RemoteOutcome, Response, VersionId, VersionKind, VersionMode, WriteFreezeAttempt,
-    queries,
+    Attributes, BucketHome, Change, ChunkRef, Command, Condition, Draft, IndexMachine, Machine, ObjectBody,
+    ObjectOperation, ObjectVersion, Operation, Outcome, Proposal, RemoteOutcome, Response, UploadOperation, VersionId,
+    VersionKind, VersionMode, WriteFreezeAttempt, queries,
 };
 
 pub(crate) const BUCKET: BucketId = BucketId([0xb7; 16]);
@@ -90,42 +90,60 @@ pub(crate) fn put(key_text: &str, number: u64) -> Operation {
 }
 
 pub(crate) fn put_if(key_text: &str, number: u64, condition: Condition) -> Operation {
-    Operation::Put { bucket: BUCKET, key: key(key_text), mode: VersionMode::Null, body: body(number), condition }
+    Operation::Object(ObjectOperation::Put {
+        bucket: BUCKET,
+        key: key(key_text),
+        mode: VersionMode::Null,
+        body: body(number),
+        condition,
+    })
 }
 
 pub(crate) fn delete(key_text: &str) -> Operation {
-    Operation::Delete { bucket: BUCKET, key: key(key_text), mode: VersionMode::Null, condition: Condition::None }
+    Operation::Object(ObjectOperation::Delete {
+        bucket: BUCKET,
+        key: key(key_text),
+        mode: VersionMode::Null,
+        condition: Condition::None,
+    })
 }
 
 /// A put in the given mode.
 pub(crate) fn put_in(mode: VersionMode, key_text: &str, number: u64) -> Operation {
     let (bucket, key, condition) = (BUCKET, key(key_text), Condition::None);
-    Operation::Put { bucket, key, mode, body: body(number), condition }
+    Operation::Object(ObjectOperation::Put { bucket, key, mode, body: body(number), condition })
 }
 
 pub(crate) fn delete_in(mode: VersionMode, key_text: &str) -> Operation {
-    Operation::Delete { bucket: BUCKET, key: key(key_text), mode, condition: Condition::None }
+    Operation::Object(ObjectOperation::Delete { bucket: BUCKET, key: key(key_text), mode, condition: Condition::None })
 }
 
 pub(crate) fn remove(key_text: &str, version: VersionId) -> Operation {
     let (bucket, key, condition) = (BUCKET, key(key_text), Condition::None);
-    Operation::DeleteVersion { bucket, key, version, condition, bypass_governance: false }
+    Operation::Object(ObjectOperation::DeleteVersion { bucket, key, version, condition, bypass_governance: false })
 }
 
 pub(crate) fn annotate(key_text: &str, version: Option<VersionId>, change: Change) -> Operation {
-    Operation::Annotate { bucket: BUCKET, key: key(key_text), version, change, bypass_governance: false }
+    Operation::Object(ObjectOperation::Annotate {
+        bucket: BUCKET,
+        key: key(key_text),
+        version,
+        change,
+        bypass_governance: false,
+        read: None,
+    })
 }
 
 pub(crate) fn create_upload(key_text: &str, upload: UploadId) -> Operation {
     let attributes = Attributes { content_type: Some("text/x".to_owned()), ..Attributes::default() };
-    Operation::CreateUpload {
+    Operation::Upload(UploadOperation::Create {
         bucket: BUCKET,
         key: key(key_text),
         upload,
         attributes,
         initiated: time(5),
         checksum: None,
-    }
+    })
 }
 
 /// A bucket's home setting, as written by datacenter `by` at time `at`.
@@ -175,13 +193,13 @@ impl Group {
     }
 
     /// A proposal with the next stamp and a new request id.
-    pub(crate) fn proposal(&mut self, operation: Operation) -> Proposal {
+    pub(crate) fn proposal(&mut self, operation: impl Into<Draft>) -> Proposal {
         self.requests += 1;
         let stamp = Stamp::new(self.greatest().next(), self.machine.datacenter);
-        Proposal { request: request(self.requests), stamp, operation }
+        Proposal::new(request(self.requests), stamp, operation)
     }
 
-    pub(crate) fn propose(&mut self, operation: Operation) -> Outcome {
+    pub(crate) fn propose(&mut self, operation: impl Into<Draft>) -> Outcome {
         let proposal = self.proposal(operation);
         self.submit(proposal)
     }

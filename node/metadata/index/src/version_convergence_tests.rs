@@ -11,8 +11,8 @@ use meridian_types::Stamp;
 
 use crate::testing::{BUCKET, Group, annotate, delete, delete_in, key, put, put_in, remove};
 use crate::{
-    Change, Outcome, Retention, RetentionMode, VersionId, VersionKind, VersionListQuery, VersionMode, list_versions,
-    queries,
+    Change, ObjectOutcome, Outcome, Refusal, Retention, RetentionMode, VersionId, VersionKind, VersionListQuery,
+    VersionMode, list_versions, queries,
 };
 
 const KEYS: [&str; 2] = ["a", "a/b"];
@@ -50,47 +50,58 @@ fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) 
     };
     match (random.index(12), chosen, subject) {
         (0..=2, ..) => {
-            let Outcome::Stored { stamp, .. } = group.propose(put_in(VersionMode::Versioned, text, number)) else {
+            let Outcome::Object(ObjectOutcome::Stored { stamp, .. }) =
+                group.propose(put_in(VersionMode::Versioned, text, number))
+            else {
                 panic!()
             };
             model.written.insert((text, stamp));
         }
         (3, ..) => {
-            let Outcome::Deleted { stamp, .. } = group.propose(delete_in(VersionMode::Versioned, text)) else {
+            let Outcome::Object(ObjectOutcome::Deleted { stamp, .. }) =
+                group.propose(delete_in(VersionMode::Versioned, text))
+            else {
                 panic!()
             };
             model.written.insert((text, stamp));
         }
         (4 | 5, ..) => {
             let operation = if random.index(2) == 0 { put(text, number) } else { delete(text) };
-            let (Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. }) = group.propose(operation) else {
+            let (Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })) =
+                group.propose(operation)
+            else {
                 panic!()
             };
             let last = model.null.entry(text).or_insert(stamp);
             *last = stamp.max(*last);
         }
         (6, ..) => {
-            let Outcome::Deleted { stamp, .. } = group.propose(delete_in(VersionMode::Suspended, text)) else {
+            let Outcome::Object(ObjectOutcome::Deleted { stamp, .. }) =
+                group.propose(delete_in(VersionMode::Suspended, text))
+            else {
                 panic!()
             };
             let last = model.null.entry(text).or_insert(stamp);
             *last = stamp.max(*last);
         }
         (7 | 8, Some((version, _)), _) => match (group.propose(remove(text, version)), version) {
-            (Outcome::Deleted { .. }, VersionId::Stamp(stamp)) => {
+            (Outcome::Object(ObjectOutcome::Deleted { .. }), VersionId::Stamp(stamp)) => {
                 model.removed.insert((text, stamp));
             }
-            (Outcome::Deleted { stamp, .. }, VersionId::Null) => {
+            (Outcome::Object(ObjectOutcome::Deleted { stamp, .. }), VersionId::Null) => {
                 let last = model.null.entry(text).or_insert(stamp);
                 *last = stamp.max(*last);
             }
-            (Outcome::Locked, _) => {}
+            (Outcome::Refused(Refusal::Locked), _) => {}
             (other, _) => panic!("{other:?}"),
         },
         (9 | 10, _, Some(version)) => {
             let at = written_at(group, version);
             let tags = Change::Tags(vec![("n".to_owned(), number.to_string())]);
-            assert_eq!(group.propose(annotate(text, Some(version), tags)), Outcome::Annotated { version });
+            assert_eq!(
+                group.propose(annotate(text, Some(version), tags)),
+                Outcome::Object(ObjectOutcome::Annotated { version })
+            );
             let changed = Stamp::new(group.greatest(), group.machine.datacenter);
             let last = model.tags.entry((text, at)).or_insert((changed, number));
             *last = (changed, number).max(*last);
@@ -99,7 +110,9 @@ fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) 
             let at = written_at(group, version);
             let until_unix_ms = at.timestamp.unix_ms() + number * 1000;
             let lock = Retention { mode: RetentionMode::Compliance, until_unix_ms };
-            if group.propose(annotate(text, Some(version), Change::Retention(Some(lock)))) != Outcome::Locked {
+            if group.propose(annotate(text, Some(version), Change::Retention(Some(lock))))
+                != Outcome::Refused(Refusal::Locked)
+            {
                 let last = model.compliance.entry((text, at)).or_default();
                 *last = until_unix_ms.max(*last);
             }

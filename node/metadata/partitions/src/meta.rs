@@ -22,7 +22,7 @@ use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
 use meridian_index::{
-    BucketHome, ClassList, Command, Correction, EventMove, Operation, Outcome, ROWS_COUNTED_MAX, ReclaimName,
+    BucketHome, ClassList, Command, Correction, Draft, EventMove, Outcome, ROWS_COUNTED_MAX, ReclaimName,
     RemoteOutcome, Response, WriteFreezeAttempt, queries,
 };
 use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
@@ -229,21 +229,31 @@ impl Meta {
     /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest stamp of the
     /// chunks (pieces of object data) that the operation refers to, or `Timestamp::ZERO` if there are none. The clock
     /// is first advanced to that stamp, so the operation gets a later one (closed-before-watermark). Never returns
-    /// `Outcome::Restamp`.
+    /// `Refusal::Restamp`.
     ///
     /// # Errors
     /// See `MetaError`: after `Unknown` the caller may only repeat the proposal with the same `request`
     /// (retry-under-request-id).
-    pub async fn propose(
+    pub fn propose(
         &self,
         partition: PartitionId,
         request: RequestId,
-        operation: Operation,
+        draft: impl Into<Draft>,
+        chunk_stamp_max: Timestamp,
+    ) -> impl Future<Output = Result<Outcome, MetaError>> {
+        self.propose_draft(partition, request, draft.into(), chunk_stamp_max)
+    }
+
+    async fn propose_draft(
+        &self,
+        partition: PartitionId,
+        request: RequestId,
+        draft: Draft,
         chunk_stamp_max: Timestamp,
     ) -> Result<Outcome, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
         // Boxed, so that this future does not further enlarge the callers' futures.
-        self.slot(partition)?.propose(request, operation, chunk_stamp_max).boxed().await
+        self.slot(partition)?.propose(request, draft, chunk_stamp_max).boxed().await
     }
 
     /// Runs a query on a state that includes everything that was acknowledged before this call. If this node has a
@@ -400,7 +410,7 @@ impl Meta {
     pub async fn stable(&self, partition: PartitionId, times: StableTimes) -> Result<bool, MetaError> {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Plain(Command::Stable(times))).await? {
-            Response::Stable { more } => Ok(more),
+            Response::Progress { more } => Ok(more),
             other => Err(slot.unexpected_response("stable times", &other)),
         }
     }
@@ -586,7 +596,7 @@ impl Meta {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Plain(command)).await? {
             Response::Done => Ok(false),
-            Response::Stable { more } => Ok(more),
+            Response::Progress { more } => Ok(more),
             other => Err(slot.unexpected_response(what, &other)),
         }
     }

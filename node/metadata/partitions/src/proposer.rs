@@ -27,7 +27,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use meridian_env::{ClockError, HybridClock};
-use meridian_index::{Command, Operation, Outcome, Proposal, Response, queries};
+use meridian_index::{Command, Draft, Outcome, Proposal, Refusal, Response, queries};
 use meridian_raft::{Group, Leadership, ProposeError};
 use meridian_replicator::{Batch, LogEntry};
 use meridian_types::{BucketId, DatacenterId, PartitionId, RequestId, Stamp, Timestamp};
@@ -71,7 +71,7 @@ pub(crate) enum Work {
 /// A proposal that waits for its stamp.
 pub(crate) struct Waiting {
     pub(crate) request: RequestId,
-    pub(crate) operation: Operation,
+    pub(crate) draft: Draft,
     /// The greatest stamp of its chunks.
     pub(crate) chunk_stamp_max: Timestamp,
     /// Encoded size, in bytes.
@@ -245,7 +245,7 @@ impl Proposer {
             match work {
                 // The caller cancelled before the proposal was stamped, so the proposal is dropped.
                 Work::Local(waiting) if waiting.caller.reply.is_closed() => {}
-                Work::Local(waiting) if self.pauses.delays(&waiting.operation) => {
+                Work::Local(waiting) if self.pauses.delays(&waiting.draft.operation) => {
                     self.pauses.waiting.push(Work::Local(waiting))
                 }
                 Work::Local(waiting) if batch.is_empty() || size + waiting.size <= ENTRY_SIZE_TARGET => {
@@ -271,10 +271,10 @@ impl Proposer {
             self.clock.observe(chunk_stamp_max);
         }
         let (mut proposals, mut rest) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        for Waiting { request, operation, chunk_stamp_max, size, caller } in batch {
+        for Waiting { request, draft, chunk_stamp_max, size, caller } in batch {
             match self.stamp(caller.deadline).await {
                 Ok(timestamp) => {
-                    proposals.push(Proposal { request, stamp: Stamp::new(timestamp, self.datacenter), operation });
+                    proposals.push(Proposal::new(request, Stamp::new(timestamp, self.datacenter), draft));
                     rest.push((chunk_stamp_max, size, caller));
                 }
                 Err(error) => caller.refuse(error),
@@ -414,12 +414,12 @@ impl Proposer {
             match outcome {
                 // stamps-only-rise: `apply` refused the stamp and changed nothing. Retry the request with a later
                 // stamp.
-                Outcome::Restamp { above } if Instant::now() < caller.deadline => {
+                Outcome::Refused(Refusal::Restamp { above }) if Instant::now() < caller.deadline => {
                     self.clock.observe(above);
-                    let Proposal { request, operation, .. } = proposal;
-                    again.push(Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max, size, caller })));
+                    let (request, draft) = (proposal.request, proposal.into_draft());
+                    again.push(Work::Local(Box::new(Waiting { request, draft, chunk_stamp_max, size, caller })));
                 }
-                Outcome::Restamp { above } => caller.refuse(MetaError::Clock {
+                Outcome::Refused(Refusal::Restamp { above }) => caller.refuse(MetaError::Clock {
                     partition: self.partition,
                     reason: format!("no stamp above {above} in time"),
                 }),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use meridian_boxed::boxed;
 use meridian_env::Room;
-use meridian_index::{BucketHome, Command, CopyReason, CopyRow, Operation, Outcome, Response, WriteFreezeAttempt};
+use meridian_index::{BucketHome, Command, CopyReason, CopyRow, Draft, Outcome, Response, WriteFreezeAttempt};
 use meridian_raft::{
     EncodedQuery, ForwardError, ForwardHandler, Group, ReadAt, ReadError, Route, decode_forwarded, encode_forwarded,
 };
@@ -56,7 +56,7 @@ pub(crate) struct Slot {
 /// new ones at the end.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Request {
-    Local { request: RequestId, operation: Box<Operation>, chunk_stamp_max: Timestamp },
+    Local { request: RequestId, draft: Box<Draft>, chunk_stamp_max: Timestamp },
     Close(Timestamp),
     WriteFreeze { bucket: BucketId, attempt: WriteFreezeAttempt, raised: bool },
     Settle { bucket: BucketId, attempt: WriteFreezeAttempt, home: BucketHome },
@@ -123,42 +123,42 @@ impl Slot {
     pub(crate) async fn propose(
         &self,
         request: RequestId,
-        operation: Operation,
+        draft: Draft,
         chunk_stamp_max: Timestamp,
     ) -> Result<Outcome, MetaError> {
         let partition = self.partition;
-        let size = postcard::experimental::serialized_size(&operation).expect("our types serialise into memory");
+        let size = postcard::experimental::serialized_size(&draft).expect("our types serialise into memory");
         if size > MUTATION_SIZE_MAX {
             return Err(MetaError::TooLarge { partition, size, size_max: MUTATION_SIZE_MAX });
         }
         self.check_disk()?;
         if self.is_led_elsewhere() {
-            let operation = Box::new(operation);
-            return match self.forward(&Request::Local { request, operation, chunk_stamp_max }).await? {
+            let draft = Box::new(draft);
+            return match self.forward(&Request::Local { request, draft, chunk_stamp_max }).await? {
                 Reply::Outcome(outcome) => Ok(outcome),
                 other => Err(self.unexpected_response("a proposal", &other)),
             };
         }
-        self.propose_here(request, operation, chunk_stamp_max, size).await
+        self.propose_here(request, draft, chunk_stamp_max, size).await
     }
 
     async fn propose_here(
         &self,
         request: RequestId,
-        operation: Operation,
+        draft: Draft,
         chunk_stamp_max: Timestamp,
         size: usize,
     ) -> Result<Outcome, MetaError> {
         let partition = self.partition;
         self.check_disk()?;
-        self.check_room(operation.adds_data())?;
+        self.check_room(draft.operation.adds_data())?;
         let permits = u32::try_from(size).expect("at most MUTATION_SIZE_MAX");
         let share = self.shares.clone().try_acquire_many_owned(permits).map_err(|_| MetaError::Busy { partition })?;
         let (reply, result) = oneshot::channel();
         // The deadline for the stamp is earlier than the caller's deadline. So if the clock can't issue a stamp, the
         // caller gets the clock's error instead of a timeout.
         let caller = Caller { reply, deadline: Instant::now() + self.wait.mul_f32(STAMP_WAIT_SHARE), _share: share };
-        self.enqueue(Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max, size, caller })))?;
+        self.enqueue(Work::Local(Box::new(Waiting { request, draft, chunk_stamp_max, size, caller })))?;
         self.await_reply(result).await
     }
 
@@ -428,9 +428,9 @@ impl Slot {
 impl ForwardHandler for Slot {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {
         let reply = match decode_forwarded(&body)? {
-            Request::Local { request, operation, chunk_stamp_max } => {
+            Request::Local { request, draft, chunk_stamp_max } => {
                 let size = body.len();
-                self.propose_here(request, *operation, chunk_stamp_max, size).await.map(Reply::Outcome)
+                self.propose_here(request, *draft, chunk_stamp_max, size).await.map(Reply::Outcome)
             }
             Request::Close(at) => self.close_here(at).await.map(Reply::Closed),
             Request::Pause { bucket } => self.pause_here(bucket).await.map(Reply::Paused),

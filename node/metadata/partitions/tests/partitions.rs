@@ -12,8 +12,8 @@ use bytes::Bytes;
 use meridian_env::{SystemClock, entropy};
 use meridian_index::kv::Step;
 use meridian_index::{
-    BucketSettings, Condition, Mutation, ObjectBody, Operation, Outcome, RemoteOutcome, VersionKind, VersionMode,
-    WriteFreezeAttempt, queries, query,
+    BucketOperation, BucketOutcome, BucketSettings, Condition, Mutation, ObjectBody, ObjectOperation, ObjectOutcome,
+    Operation, Outcome, Refusal, RemoteOutcome, VersionKind, VersionMode, WriteFreezeAttempt, queries, query,
 };
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::{Batch, CursorVector, LogEntry};
@@ -236,7 +236,8 @@ async fn a_full_queue_rejects_new_proposals_but_queued_proposals_are_applied() {
     let stack = Stack::start(directory.path()).await;
     let keys: Vec<_> = (0..5000).map(|number| format!("{number:04}")).collect();
     let outcomes = futures::future::join_all(keys.iter().map(|key| stack.put(key))).await;
-    let stored = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Stored { .. }))).count();
+    let stored =
+        outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Object(ObjectOutcome::Stored { .. })))).count();
     let busy = outcomes.iter().filter(|outcome| matches!(outcome, Err(MetaError::Busy { .. }))).count();
     assert!(stored >= 1000 && busy > 0, "{stored} stored, {busy} refused");
     assert_eq!(stored + busy, keys.len());
@@ -262,7 +263,7 @@ async fn invalid_proposals_are_rejected_with_the_reason() {
         ..ObjectBody::default()
     };
     let (bucket, key) = (bucket(), "k".parse().unwrap());
-    let large = Operation::Put { bucket, key, mode: VersionMode::Null, body, condition: Condition::None };
+    let large = ObjectOperation::Put { bucket, key, mode: VersionMode::Null, body, condition: Condition::None };
     let outcome = stack.meta.propose(PARTITION, entropy::request_id(), large, Timestamp::ZERO).await;
     assert!(matches!(outcome, Err(MetaError::TooLarge { .. })), "{outcome:?}");
     stack.meta.shutdown().await;
@@ -308,16 +309,16 @@ async fn the_catalog_is_a_partition_and_a_write_freeze_affects_one_bucket() {
     let stack = Stack::start(directory.path()).await;
     let name: meridian_types::BucketName = "photos".parse().unwrap();
     let (settings, owner) = (BucketSettings::default(), "root".to_owned());
-    let create = Operation::CreateBucket { name: name.clone(), settings, owner };
+    let create = Operation::Bucket(BucketOperation::Create { name: name.clone(), settings, owner });
     let created =
         stack.meta.propose(PartitionId::CATALOG, entropy::request_id(), create, Timestamp::ZERO).await.unwrap();
-    assert!(matches!(created, Outcome::BucketCreated { existed: false, .. }));
+    assert!(matches!(created, Outcome::Bucket(BucketOutcome::Created { existed: false, .. })));
     let view = stack.meta.read(PartitionId::CATALOG, query::GuardsLocks {}).await.unwrap().view().unwrap().clone();
     assert_eq!(queries::bucket(&view, &name).unwrap().unwrap().owner, "root");
 
     let attempt = WriteFreezeAttempt { datacenter: datacenter(1), attempt: entropy::request_id() };
     stack.meta.write_freeze(PARTITION, bucket(), attempt, true).await.unwrap();
-    assert_eq!(stack.put("k").await, Ok(Outcome::Frozen));
+    assert_eq!(stack.put("k").await, Ok(Outcome::Refused(Refusal::Frozen)));
     stack.meta.write_freeze(PARTITION, bucket(), attempt, false).await.unwrap();
     stack.put_stamped("k").await;
     stack.stop().await;

@@ -13,7 +13,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
-    AccessKey, GroupChange, GroupRow, Operation, Outcome, Profile, Secret, UserChange, UserRefusal, UserRow, query,
+    AccessKey, CatalogOperation, GroupChange, GroupRow, Outcome, Profile, Secret, UserChange, UserRefusal, UserRow,
+    query,
 };
 use meridian_rows::{ObjectError, unexpected};
 use meridian_sigv4::{NONCE_LENGTH, Purpose};
@@ -136,7 +137,7 @@ impl Accounts {
     /// `UserRefused`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn change_user(&self, name: &str, change: UserChange) -> Result<(), ObjectError> {
-        let operation = Operation::ChangeUser { name: name.to_owned(), change };
+        let operation = CatalogOperation::ChangeUser { name: name.to_owned(), change };
         self.propose_user(name, operation).await
     }
 
@@ -145,7 +146,7 @@ impl Accounts {
     #[boxed]
     pub async fn change_group(&self, name: &str, change: GroupChange) -> Result<(), ObjectError> {
         check_text("name", name)?;
-        self.propose_user(name, Operation::ChangeGroup { name: name.to_owned(), change }).await
+        self.propose_user(name, CatalogOperation::ChangeGroup { name: name.to_owned(), change }).await
     }
 
     /// # Errors
@@ -198,10 +199,10 @@ impl Accounts {
         self.existing_user(name).await
     }
 
-    async fn propose_user(&self, name: &str, operation: Operation) -> Result<(), ObjectError> {
+    async fn propose_user(&self, name: &str, operation: CatalogOperation) -> Result<(), ObjectError> {
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::UserStored => Ok(()),
-            Outcome::UserRefused(refusal) => Err(ObjectError::UserRefused { name: name.to_owned(), refusal }),
+            Outcome::User(Ok(())) => Ok(()),
+            Outcome::User(Err(refusal)) => Err(ObjectError::UserRefused { name: name.to_owned(), refusal }),
             outcome => Err(unexpected("a change of a user", &outcome)),
         }
     }

@@ -16,9 +16,10 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use meridian_control::Control;
 use meridian_index::{
-    BucketRow, ChunkRef, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
+    BucketRow, ChunkRef, DocumentKind, ObjectOperation, ObjectOutcome, Outcome, UploadOperation, UploadOutcome,
+    UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
-use meridian_rows::{DERIVED_LEVEL, ObjectError, Rows, expires_unix_ms, index_error, is_importing, on_blocking_thread};
+use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, is_importing, on_blocking_thread};
 use meridian_types::{ObjectKey, PartitionId, Timestamp};
 use meridian_workers::Workers;
 
@@ -165,9 +166,9 @@ impl Lifecycle {
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
         let is_elsewhere = bucket.settings.home.is_some_and(|home| home != self.rows.datacenter());
-        if is_elsewhere || self.rows.others().feature_level() < DERIVED_LEVEL {
-            // Only the bucket's home may delete objects (home-takes-all-writes), and only once every datacenter
-            // understands such deletes. Local uploads are still aborted here.
+        if is_elsewhere {
+            // Only the bucket's home may delete objects (home-takes-all-writes). Local uploads are still aborted
+            // here.
             return self.abort_uploads(partition, bucket, rules, &prefix).await;
         }
         let mut query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: PAGE_ROWS };
@@ -256,7 +257,7 @@ impl Lifecycle {
         let running = mutations.map(|(operation, counter)| async move {
             let proposed = self.rows.propose(partition, operation, Timestamp::ZERO).await;
             match proposed.outcome? {
-                Outcome::Deleted { .. } => counter(&self.counts).fetch_add(1, Ordering::Relaxed),
+                Outcome::Object(ObjectOutcome::Deleted { .. }) => counter(&self.counts).fetch_add(1, Ordering::Relaxed),
                 // The version stays, because of a newer write, a lock or the bucket's deletion.
                 _ => self.counts.refused.fetch_add(1, Ordering::Relaxed),
             };
@@ -291,9 +292,9 @@ impl Lifecycle {
             .await?;
             let (now_unix_ms, day_ms) = (self.rows.trusted_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
             for row in rows.iter().filter(|row| is_upload_due(row, rules, now_unix_ms, day_ms)) {
-                let operation = Operation::AbortUpload { bucket: id, key: row.key.clone(), upload: row.upload };
+                let operation = UploadOperation::Abort { bucket: id, key: row.key.clone(), upload: row.upload };
                 let counter = match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-                    Outcome::Aborted => &self.counts.aborted,
+                    Outcome::Upload(UploadOutcome::Aborted) => &self.counts.aborted,
                     _ => &self.counts.refused,
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
@@ -314,16 +315,16 @@ fn has_expiring(bucket: &BucketRow) -> bool {
 type Counter = fn(&LifecycleCounts) -> &AtomicU64;
 
 /// Converts a decision to a mutation. The mutation applies only to the version that the worker has read.
-fn operation(bucket: &BucketRow, action: Action) -> Option<(Operation, Counter)> {
+fn operation(bucket: &BucketRow, action: Action) -> Option<(ObjectOperation, Counter)> {
     let id = bucket.id;
     Some(match action {
         Action::Expire { key, stamp } => {
             let (key, mode) = (key.parse::<ObjectKey>().ok()?, bucket.settings.version_mode());
-            (Operation::DeleteRead { bucket: id, key, mode, read: stamp }, |counts| &counts.expired)
+            (ObjectOperation::DeleteRead { bucket: id, key, mode, read: stamp }, |counts| &counts.expired)
         }
         Action::Remove { key, version, stamp } => {
             let key = key.parse::<ObjectKey>().ok()?;
-            (Operation::RemoveRead { bucket: id, key, version, read: stamp }, |counts| &counts.removed)
+            (ObjectOperation::RemoveRead { bucket: id, key, version, read: stamp }, |counts| &counts.removed)
         }
     })
 }

@@ -13,8 +13,8 @@ use meridian_env::disk::SimulatedDisk;
 use meridian_env::{ClockConfig, HybridClock, ManualClock};
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, IndexMachine, ListQuery, Machine, Merge, ObjectBody, ObjectVersion, Operation,
-    Proposal, VersionId, VersionKind, VersionMode, merge, queries,
+    ChunkRef, Command, Condition, IndexMachine, ListQuery, Machine, Merge, ObjectBody, ObjectOperation, ObjectVersion,
+    Operation, Proposal, VersionId, VersionKind, VersionMode, merge, queries,
 };
 use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_sigv4::{Claim, Credentials, PayloadHash, Scope, SecretKey, Verifier, sign};
@@ -91,8 +91,14 @@ fn put_command(number: u64) -> Bytes {
     let mut request = [0; 16];
     request[8..].copy_from_slice(&number.to_be_bytes());
     let (mode, condition) = (VersionMode::Null, Condition::None);
-    let operation = Operation::Put { bucket: BUCKET, key: key(number), mode, body: body(number), condition };
-    Command::Local(vec![Proposal { request: RequestId(request), stamp: stamp(number), operation }]).encode()
+    let operation = Operation::Object(ObjectOperation::Put {
+        bucket: BUCKET,
+        key: key(number),
+        mode,
+        body: body(number),
+        condition,
+    });
+    Command::Local(vec![Proposal::new(RequestId(request), stamp(number), operation)]).encode()
 }
 
 fn apply_put(kv: &mut MemoryKv, number: u64) {

@@ -36,7 +36,8 @@ use std::sync::atomic::AtomicBool;
 use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
 use meridian_index::{
-    BucketRow, BucketSettings, DocumentKind, Operation, Outcome, SettingChange, WriteFreezeAttempt, queries, query,
+    BucketOperation, BucketOutcome, BucketRow, BucketSettings, DocumentKind, Outcome, SettingChange,
+    WriteFreezeAttempt, queries, query,
 };
 use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, unexpected};
 use meridian_sigv4::ClusterKeys;
@@ -148,32 +149,14 @@ impl Buckets {
             let outcome = self.create_bucket_at_home(name, settings, owner).await?;
             return owned(outcome, name, owner);
         }
-        let operation = Operation::CreateBucket { name: name.clone(), settings, owner: owner.to_owned() };
+        let operation = BucketOperation::Create { name: name.clone(), settings, owner: owner.to_owned() };
         let proposed = self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
         let existed = match proposed.outcome? {
-            Outcome::BucketCreated { existed, .. } => existed,
+            Outcome::Bucket(BucketOutcome::Created { existed, .. }) => existed,
             outcome => return Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a creation", &outcome))),
         };
         let bucket = self.bucket_row_linearizable(name).await?;
         owned(CreateBucketOutcome { bucket, existed }, name, owner)
-    }
-
-    /// Replaces the settings.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`.
-    #[boxed]
-    pub async fn update_bucket(
-        &self,
-        name: &BucketName,
-        settings: BucketSettings,
-    ) -> Result<Arc<BucketRow>, ObjectError> {
-        let bucket = self.bucket_row(name).await?.id;
-        let operation = Operation::UpdateBucket { bucket, settings };
-        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::BucketUpdated => self.bucket_row_linearizable(name).await,
-            outcome => Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("an update", &outcome))),
-        }
     }
 
     /// Changes one setting and leaves the others as they are.
@@ -185,9 +168,9 @@ impl Buckets {
         let bucket = self.bucket_row(name).await?;
         drives::check_change(&bucket, &change)?;
         forks::check_change(&bucket, &change)?;
-        let operation = Operation::ChangeBucket { bucket: bucket.id, change };
+        let operation = BucketOperation::Change { bucket: bucket.id, change };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::BucketUpdated => Ok(()),
+            Outcome::Bucket(BucketOutcome::Updated) => Ok(()),
             outcome => Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }
     }

@@ -34,7 +34,7 @@ use meridian_accounts::Accounts;
 use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
-use meridian_index::{BucketRow, DiskPass, DiskWriter, Operation};
+use meridian_index::{BucketRow, DiskPass, DiskWriter, Draft, Operation};
 use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
 use meridian_rows::{ObjectError, Proposed, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
@@ -265,16 +265,16 @@ impl Objects {
     }
 
     /// Proposes a client's put or delete. That of a disk names its generation, and follows the client's token.
-    async fn propose_write(&self, partition: PartitionId, mut operation: Operation, mut seen: Timestamp) -> Proposed {
-        if let Some(generation) = self.rows.trace().generation() {
-            operation = DiskPass::Generation(generation, DiskWriter::Host).admit(operation);
+    async fn propose_write(&self, partition: PartitionId, operation: Operation, mut seen: Timestamp) -> Proposed {
+        let pass = self.rows.trace().generation().map(|generation| DiskPass::Generation(generation, DiskWriter::Host));
+        if pass.is_some() {
             match self.rows.seen_by_client() {
                 _ if Planted::DiskWriteNotOrdered.is_enabled() => {}
                 Ok(time) => seen = seen.max(time),
                 Err(error) => return Proposed { outcome: Err(error), certain: true },
             }
         }
-        self.rows.propose(partition, operation, seen).await
+        self.rows.propose(partition, Draft::with_pass(operation, pass), seen).await
     }
 
     /// Stores a body under its storage class, which is recorded in `attributes`.

@@ -4,7 +4,7 @@
 //! file path of this node.
 
 use meridian_chunks::{ChunkError, StreamError};
-use meridian_index::{Outcome, UserRefusal};
+use meridian_index::{Outcome, Refusal, UploadOutcome, UserRefusal};
 use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
 
@@ -201,27 +201,31 @@ pub fn meta_error(error: MetaError) -> ObjectError {
 /// must handle itself.
 pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
     Some(match outcome {
-        Outcome::PreconditionFailed => ObjectError::PreconditionFailed("the object is not in the required state"),
-        Outcome::InvalidPart(number) => ObjectError::InvalidPart(*number),
-        Outcome::InvalidPartOrder => ObjectError::InvalidPartOrder,
-        Outcome::PartTooSmall(number) => ObjectError::EntityTooSmall(*number),
+        Outcome::Refused(Refusal::PreconditionFailed) => {
+            ObjectError::PreconditionFailed("the object is not in the required state")
+        }
+        Outcome::Upload(UploadOutcome::InvalidPart(number)) => ObjectError::InvalidPart(*number),
+        Outcome::Upload(UploadOutcome::InvalidPartOrder) => ObjectError::InvalidPartOrder,
+        Outcome::Upload(UploadOutcome::PartTooSmall(number)) => ObjectError::EntityTooSmall(*number),
         // The bucket's writes are blocked while the bucket is being deleted or its home moves. The client should retry:
         // the bucket's deletion may fail, and a move of its home usually ends within a second.
-        Outcome::Frozen => ObjectError::BucketFrozen(bucket.clone()),
-        Outcome::BucketGone | Outcome::NoSuchBucket => ObjectError::NoSuchBucket(bucket.clone()),
-        Outcome::Locked => ObjectError::Locked,
-        Outcome::GenerationEnded => ObjectError::generation_ended(bucket),
-        Outcome::NotForDisks => ObjectError::not_for_disks(bucket),
-        Outcome::HomeElsewhere { home } => {
+        Outcome::Refused(Refusal::Frozen) => ObjectError::BucketFrozen(bucket.clone()),
+        Outcome::Refused(Refusal::BucketGone | Refusal::NoSuchBucket) => ObjectError::NoSuchBucket(bucket.clone()),
+        Outcome::Refused(Refusal::Locked) => ObjectError::Locked,
+        Outcome::Refused(Refusal::GenerationEnded) => ObjectError::generation_ended(bucket),
+        Outcome::Refused(Refusal::NotForDisks) => ObjectError::not_for_disks(bucket),
+        Outcome::Refused(Refusal::HomeElsewhere { home }) => {
             ObjectError::HomeElsewhere { bucket: bucket.clone(), home: format!("datacenter {home}") }
         }
-        Outcome::TooLarge => ObjectError::MetadataTooLarge,
-        Outcome::Incomplete => ObjectError::unavailable(
+        Outcome::Refused(Refusal::TooLarge) => ObjectError::MetadataTooLarge,
+        Outcome::Refused(Refusal::Incomplete) => ObjectError::unavailable(
             "this datacenter is still copying its metadata from the others (meridian replication status); use another \
              region until it is complete",
         ),
-        Outcome::Lent { at: None } => ObjectError::Busy("the object is being renamed"),
-        Outcome::TookTooLong => ObjectError::unavailable("the request exceeded the time limit for a write; retry"),
+        Outcome::Refused(Refusal::BeingRenamed) => ObjectError::Busy("the object is being renamed"),
+        Outcome::Refused(Refusal::TookTooLong) => {
+            ObjectError::unavailable("the request exceeded the time limit for a write; retry")
+        }
         _ => return None,
     })
 }

@@ -18,11 +18,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use meridian_index::{
-    DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostPage, LostVersion, LostWriteRow, Operation, Outcome,
-    VersionSummary, query,
+    DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostPage, LostVersion, LostWriteRow, ObjectOutcome,
+    Operation, Outcome, Refusal, VersionSummary, query,
 };
 use meridian_replicator::{Difference, OriginCursor};
-use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Remnant, TIERS_LEVEL, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Incarnation, PartitionId, Remnant, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -31,8 +31,6 @@ use crate::datacenters::{Datacenters, LostHistory};
 use crate::error::{ReplicationError, reason_of};
 use crate::peers::REPORT_DEADLINE;
 
-/// The first feature level at which a fall-back records its lost write.
-const LOST_WRITES_LEVEL: FeatureLevel = FeatureLevel(3);
 /// How long the search for lost writes waits until the writes of the other survivors have arrived here.
 const OTHERS_MAX: Duration = Duration::from_secs(30);
 /// How long a request waits for the other survivors to apply the log entries that this datacenter has. `HEADS_PAUSE` is
@@ -359,12 +357,7 @@ impl Datacenters {
         lost_with: DatacenterId,
         found: Vec<(PartitionId, LostVersion)>,
     ) -> Result<u64, ReplicationError> {
-        // Every backup has a remote, whose row proves that all datacenters have its level. Their reports would not do,
-        // because a node that has restarted gets none from the lost datacenter.
-        let has_remotes = self.local.control.feature_level() >= TIERS_LEVEL
-            && !self.local.query(PartitionId::CATALOG, "read a partition", query::Remotes {}).await?.is_empty();
-        let proposals =
-            found.into_iter().map(|(partition, lost)| self.replace(partition, lost, lost_with, has_remotes));
+        let proposals = found.into_iter().map(|(partition, lost)| self.replace(partition, lost, lost_with));
         let mut outcomes = futures::stream::iter(proposals).buffer_unordered(FALL_BACKS_AT_ONCE);
         let mut replaced = 0;
         while let Some(outcome) = outcomes.next().await {
@@ -381,26 +374,18 @@ impl Datacenters {
         partition: PartitionId,
         lost: LostVersion,
         lost_with: DatacenterId,
-        has_remotes: bool,
     ) -> Result<bool, ReplicationError> {
         let until = Instant::now() + FROZEN_MAX;
         let failed =
             |source| ReplicationError::Meta { what: "replace a lost write", datacenter: self.local.own(), source };
-        let operation = if has_remotes {
-            Operation::revert_lost(&lost, lost_with).marked_as_fall_back()
-        } else if self.local.control.feature_level() >= LOST_WRITES_LEVEL {
-            Operation::revert_lost(&lost, lost_with)
-        } else {
-            tracing::warn!(write = ?LostWriteRow::of(&lost), "a lost write can't be recorded at this feature level");
-            Operation::fall_back(&lost)
-        };
+        let draft = Operation::fall_back(&lost, lost_with).marked_as_fall_back();
         loop {
             let request = meridian_env::entropy::request_id();
-            let outcome = self.local.meta.propose(partition, request, operation.clone(), Timestamp::ZERO).await;
+            let outcome = self.local.meta.propose(partition, request, draft.clone(), Timestamp::ZERO).await;
             match outcome.map_err(failed)? {
-                Outcome::Stored { .. } => return Ok(true),
-                Outcome::NoSuchVersion | Outcome::BucketGone => return Ok(false),
-                Outcome::Frozen if Instant::now() < until => tokio::time::sleep(HEADS_PAUSE).await,
+                Outcome::Object(ObjectOutcome::Stored { .. }) => return Ok(true),
+                Outcome::Refused(Refusal::NoSuchVersion | Refusal::BucketGone) => return Ok(false),
+                Outcome::Refused(Refusal::Frozen) if Instant::now() < until => tokio::time::sleep(HEADS_PAUSE).await,
                 other => {
                     let (name, reason) = (lost.key.to_string(), format!("the key can't be changed now: {other:?}"));
                     return Err(ReplicationError::BadDatacenter { name, reason, is_conflict: false });

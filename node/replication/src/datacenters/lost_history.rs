@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use meridian_index::{
     ClassRow, DESCRIPTOR_KEY, DatacenterState, DocumentKind, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation,
-    HoldRefusal, HoldRow, Moment, Operation, Outcome, RESCUE_PREFIX, query,
+    HoldRefusal, HoldRow, Moment, Operation, Outcome, RESCUE_PREFIX, Refusal, query,
 };
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp, partition_of};
 use serde::{Deserialize, Serialize};
@@ -76,8 +76,8 @@ impl Datacenters {
             let change = HoldChange::Lose { id: hold.id, loss: HoldLoss::Found };
             let name = self.local.hold_name(&hold);
             match self.change_hold(hold.bucket, change).await? {
-                Outcome::BucketUpdated => tracing::error!(bucket = %hold.bucket_name, name, "a hold has lost writes"),
-                Outcome::NoSuchBucket | Outcome::HoldRefused(HoldRefusal::NotFound) => {}
+                Outcome::Hold(Ok(())) => tracing::error!(bucket = %hold.bucket_name, name, "a hold has lost writes"),
+                Outcome::Refused(Refusal::NoSuchBucket) | Outcome::Hold(Err(HoldRefusal::NotFound)) => {}
                 other => {
                     let reason = format!("its {name} can't be marked now: {other:?}");
                     return Err(Self::conflict(&self.peers.name_of(lost), reason));
@@ -109,7 +109,7 @@ impl Datacenters {
             let kind = HoldKind::Snapshot { name: name.clone(), turn: None };
             let add = HoldChange::Add { id, kind, moment, is_incomplete: false };
             let mut outcome = self.change_hold(disk.id, add).await?;
-            if outcome == Outcome::BucketUpdated {
+            if outcome == Outcome::Hold(Ok(())) {
                 let confirm = HoldChange::Confirm {
                     id,
                     watermark: time.max(self.stable.holds_arrived()),
@@ -118,10 +118,10 @@ impl Datacenters {
                 outcome = self.change_hold(disk.id, confirm).await?;
             }
             match outcome {
-                Outcome::BucketUpdated => tracing::error!(disk = %disk.name, name, "restore the disk to this snapshot"),
-                Outcome::HoldRefused(HoldRefusal::NameTaken) => {}
+                Outcome::Hold(Ok(())) => tracing::error!(disk = %disk.name, name, "restore the disk to this snapshot"),
+                Outcome::Hold(Err(HoldRefusal::NameTaken)) => {}
                 // The watermark is older than all history. A retry would block the recovery for ever.
-                Outcome::HoldRefused(HoldRefusal::Unprotected) if time == self.recovery_point(lost, class) => {
+                Outcome::Hold(Err(HoldRefusal::Unprotected)) if time == self.recovery_point(lost, class) => {
                     tracing::error!(disk = %disk.name, "the disk has lost writes, and has no recovery point");
                 }
                 other => {

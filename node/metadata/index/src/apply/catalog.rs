@@ -14,7 +14,7 @@ use meridian_types::{BucketId, BucketName, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Operation, Outcome};
+use crate::command::{BucketOperation, BucketOutcome, Mutation, Operation, Outcome, Refusal};
 use crate::rows::catalog_rows::{BucketRow, BucketSettings, BucketState, SettingChange, SettingStamp, StoredBucket};
 use crate::rows::merge::{LostSetting, merge_bucket};
 use crate::rows::{ConflictRow, Row, WriteFreezeAttempt};
@@ -29,18 +29,20 @@ impl Apply<'_, '_> {
         owner: String,
     ) -> Result<Outcome, MachineError> {
         let deletions = match queries::bucket(self.view, &name)? {
-            Some(row) if row.is_active() => return Ok(Outcome::BucketCreated { bucket: row.id, existed: true }),
+            Some(row) if row.is_active() => {
+                return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: row.id, existed: true }));
+            }
             Some(row) => row.deletions,
             None => 0,
         };
         // bucket-id-from-name: no other datacenter has to be contacted
-        let Some(id) = settings.bucket_id(&name, deletions) else { return Ok(Outcome::Misdirected) };
+        let Some(id) = settings.bucket_id(&name, deletions) else { return Ok(Outcome::Refused(Refusal::Misdirected)) };
         let state = BucketState::Active;
         let set = settings.differences(&BucketSettings::default());
         let changes = set.into_iter().map(|name| (name, self.setting_stamp(stamp))).collect();
         let (created, updated) = (stamp, stamp);
         self.change_bucket(BucketRow { name, id, deletions, created, updated, owner, state, settings, changes })?;
-        Ok(Outcome::BucketCreated { bucket: id, existed: false })
+        Ok(Outcome::Bucket(BucketOutcome::Created { bucket: id, existed: false }))
     }
 
     pub(super) fn delete_bucket(
@@ -49,32 +51,13 @@ impl Apply<'_, '_> {
         name: &BucketName,
         bucket: BucketId,
     ) -> Result<Outcome, MachineError> {
-        let Some(row) = queries::bucket(self.view, name)? else { return Ok(Outcome::NoSuchBucket) };
+        let Some(row) = queries::bucket(self.view, name)? else { return Ok(Outcome::Refused(Refusal::NoSuchBucket)) };
         if !row.is_active() || row.id != bucket {
-            return Ok(Outcome::BucketGone);
+            return Ok(Outcome::Refused(Refusal::BucketGone));
         }
         let deletions = row.deletions + 1;
         self.change_bucket(BucketRow { deletions, updated: stamp, state: BucketState::Deleted, ..row })?;
-        Ok(Outcome::BucketDeleted)
-    }
-
-    pub(super) fn update_bucket(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        settings: BucketSettings,
-    ) -> Result<Outcome, MachineError> {
-        let Some(mut row) = queries::bucket_by_id(self.view, bucket)? else { return Ok(Outcome::NoSuchBucket) };
-        if !row.is_active() {
-            return Ok(Outcome::BucketGone);
-        }
-        // Keep the current home datacenter, because it may change only under a write freeze.
-        let settings = BucketSettings { home: row.settings.home, ..settings };
-        for name in row.settings.differences(&settings) {
-            row.changes.insert(name, self.setting_stamp(stamp));
-        }
-        self.change_bucket(BucketRow { updated: stamp, settings, ..row })?;
-        Ok(Outcome::BucketUpdated)
+        Ok(Outcome::Bucket(BucketOutcome::Deleted))
     }
 
     pub(super) fn change_setting(
@@ -83,19 +66,21 @@ impl Apply<'_, '_> {
         bucket: BucketId,
         change: SettingChange,
     ) -> Result<Outcome, MachineError> {
-        let Some(mut row) = queries::bucket_by_id(self.view, bucket)? else { return Ok(Outcome::NoSuchBucket) };
+        let Some(mut row) = queries::bucket_by_id(self.view, bucket)? else {
+            return Ok(Outcome::Refused(Refusal::NoSuchBucket));
+        };
         if !row.is_active() {
-            return Ok(Outcome::BucketGone);
+            return Ok(Outcome::Refused(Refusal::BucketGone));
         }
         if !row.settings.takes(&change) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let name = change.name();
         row.settings.change(change);
         row.take_owner_from_settings();
         row.changes.insert(name, self.setting_stamp(stamp));
         self.change_bucket(BucketRow { updated: stamp, ..row })?;
-        Ok(Outcome::BucketUpdated)
+        Ok(Outcome::Bucket(BucketOutcome::Updated))
     }
 
     /// Performs an operation that all datacenters agreed on. For that agreement, `attempt` has frozen the bucket in
@@ -109,18 +94,24 @@ impl Apply<'_, '_> {
         operation: Operation,
     ) -> Result<Outcome, MachineError> {
         if !self.holds_write_freeze(bucket, attempt)? {
-            return Ok(Outcome::Frozen);
+            return Ok(Outcome::Refused(Refusal::Frozen));
         }
         let outcome = match operation {
             // A bucket of this name may have been created and deleted since the attempt began. The id of the new bucket
             // would then differ from the frozen id, so refuse to create the bucket.
-            Operation::CreateBucket { name, .. } if self.next_bucket_id(&name)? != bucket => Outcome::Frozen,
-            Operation::CreateBucket { name, settings, owner } => self.create_bucket(stamp, name, settings, owner)?,
-            Operation::DeleteBucket { name, bucket: of } if of == bucket => self.delete_bucket(stamp, &name, bucket)?,
-            Operation::ChangeBucket { bucket: of, change } if of == bucket => {
+            Operation::Bucket(BucketOperation::Create { name, .. }) if self.next_bucket_id(&name)? != bucket => {
+                Outcome::Refused(Refusal::Frozen)
+            }
+            Operation::Bucket(BucketOperation::Create { name, settings, owner }) => {
+                self.create_bucket(stamp, name, settings, owner)?
+            }
+            Operation::Bucket(BucketOperation::Delete { name, bucket: of }) if of == bucket => {
+                self.delete_bucket(stamp, &name, bucket)?
+            }
+            Operation::Bucket(BucketOperation::Change { bucket: of, change }) if of == bucket => {
                 self.change_setting(stamp, bucket, change)?
             }
-            _ => Outcome::Misdirected,
+            _ => Outcome::Refused(Refusal::Misdirected),
         };
         self.write_freeze(bucket, attempt, false)?;
         Ok(outcome)

@@ -1,4 +1,4 @@
-//! Creates and changes the rows of storage classes in the catalog. The outcomes are those of changes of users.
+//! Creates and changes the rows of storage classes in the catalog.
 
 mod remote_stores;
 
@@ -6,24 +6,23 @@ use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Outcome};
+use crate::command::{Mutation, Outcome, RowRefusal};
 use crate::keys;
 use crate::queries::class_rows::{ClassRow, is_class_name};
 use crate::queries::read;
 use crate::rows::Row;
-use crate::rows::user_rows::UserRefusal;
 
 impl Apply<'_, '_> {
     /// Stores `row` if the present row has the stamp `seen`, or if there is none and `seen` is `None`.
     pub(super) fn put_class(&mut self, row: ClassRow, seen: Option<Stamp>) -> Result<Outcome, MachineError> {
         if !is_class_name(&row.name) {
-            return Ok(Outcome::UserRefused(UserRefusal::Malformed));
+            return Ok(Outcome::Class(Err(RowRefusal::Malformed)));
         }
         if read::<ClassRow>(self.view, &keys::class(&row.name))?.map(|known| known.updated) != seen {
-            return Ok(Outcome::UserRefused(UserRefusal::Exists));
+            return Ok(Outcome::Class(Err(RowRefusal::Changed)));
         }
         self.append_log(row.updated, Mutation::Class(row.clone()).encode());
-        self.place_class(&row).map(|()| Outcome::UserStored)
+        self.place_class(&row).map(|()| Outcome::Class(Ok(())))
     }
 
     /// Merges a row, local or remote, with the stored row of the same class.
@@ -41,7 +40,7 @@ mod tests {
     use super::*;
     use crate::queries::compared_rows::ComparedRow;
     use crate::testing::{Group, stamp};
-    use crate::{ClassList, ClassSettings, Operation, kms_key_rows, queries};
+    use crate::{CatalogOperation, ClassList, ClassSettings, Operation, kms_key_rows, queries};
 
     fn on(disk_type: &str) -> ClassSettings {
         ClassSettings { disk_type: Some(disk_type.to_owned()), ..ClassSettings::default() }
@@ -49,10 +48,12 @@ mod tests {
 
     #[test]
     fn concurrent_rows_of_a_class_converge() {
-        let put = |disk_type| Operation::PutClass { name: "C".to_owned(), settings: on(disk_type), seen: None };
+        let put = |disk_type| {
+            Operation::Catalog(CatalogOperation::PutClass { name: "C".to_owned(), settings: on(disk_type), seen: None })
+        };
         let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
-        assert_eq!([a.propose(put("ssd")), b.propose(put("hdd"))], [Outcome::UserStored, Outcome::UserStored]);
-        assert_eq!(a.propose(put("tape")), Outcome::UserRefused(UserRefusal::Exists));
+        assert_eq!([a.propose(put("ssd")), b.propose(put("hdd"))], [Outcome::Class(Ok(())), Outcome::Class(Ok(()))]);
+        assert_eq!(a.propose(put("tape")), Outcome::Class(Err(RowRefusal::Changed)));
         a.pull(&b);
         b.pull(&a);
         assert_eq!(ClassList::read(&a.kv).unwrap(), ClassList::read(&b.kv).unwrap());

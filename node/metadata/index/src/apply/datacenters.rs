@@ -23,12 +23,12 @@ impl Apply<'_, '_> {
         before: Option<Stamp>,
     ) -> Result<Outcome, MachineError> {
         if let Some(refusal) = self.refuses_datacenter(&row, before)? {
-            return Ok(Outcome::DatacenterRefused(refusal));
+            return Ok(Outcome::Datacenter(Err(refusal)));
         }
         let row = DatacenterRow { changed: stamp, ..row };
         self.append_log(stamp, Mutation::Datacenter(row.clone()).encode());
         self.place_datacenter(&row)?;
-        Ok(Outcome::DatacenterStored)
+        Ok(Outcome::Datacenter(Ok(())))
     }
 
     fn refuses_datacenter(

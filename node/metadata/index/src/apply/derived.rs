@@ -15,7 +15,7 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
-use crate::command::{Condition, Mutation, Outcome, Wanted};
+use crate::command::{Condition, LoanOutcome, Mutation, ObjectOutcome, Outcome, Refusal, Wanted};
 use crate::kv::KvRead;
 use crate::queries::derived::{Undoable, directly_after, position_of, stranded, undoable};
 use crate::queries::lost_versions::replacement;
@@ -45,7 +45,12 @@ impl Apply<'_, '_> {
         }
         let row = self.removal(stamp, directly_after(&current), mode);
         let marker = row.kind == VersionKind::DeleteMarker;
-        let outcome = Outcome::Deleted { stamp, existed: true, version: marker.then_some(row.version), marker };
+        let outcome = Outcome::Object(ObjectOutcome::Deleted {
+            stamp,
+            existed: true,
+            version: marker.then_some(row.version),
+            marker,
+        });
         self.write_derived(stamp, (bucket, key), row, None)?;
         Ok(outcome)
     }
@@ -62,14 +67,16 @@ impl Apply<'_, '_> {
             return Ok(refusal);
         }
         let row = queries::object_version(self.view, bucket, &key, version)?;
-        let Some(row) = row.filter(|row| row.stamp == read) else { return Ok(Outcome::PreconditionFailed) };
+        let Some(row) = row.filter(|row| row.stamp == read) else {
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+        };
         // A client may have made the version current since it was read, by removing the newer versions.
         if queries::object_row(self.view, bucket, &key)?.is_some_and(|current| current.version == version) {
             let null = queries::object_version(self.view, bucket, &key, VersionId::Null)?;
             let hides = null.is_some_and(|null| null.version != version)
                 || queries::newest_version_without(self.view, bucket, &key, version)?.is_some();
             if hides || row.kind.is_visible() {
-                return Ok(Outcome::PreconditionFailed);
+                return Ok(Outcome::Refused(Refusal::PreconditionFailed));
             }
         }
         if version != VersionId::Null {
@@ -82,7 +89,7 @@ impl Apply<'_, '_> {
         let tombstone = self.removal(stamp, directly_after(&row), VersionMode::Null);
         self.write_derived(stamp, (bucket, key), tombstone, None)?;
         let existed = row.kind.is_visible();
-        Ok(Outcome::Deleted { stamp, existed, version: Some(version), marker: !existed })
+        Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker: !existed }))
     }
 
     /// Replaces the current object, which must have the stamp `read`.
@@ -102,17 +109,17 @@ impl Apply<'_, '_> {
             return self.put(stamp, bucket, key, New::of(mode, VersionKind::Object(body)), &Condition::None);
         }
         if self.is_behind_horizon(&body.chunks) {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         if body.chunks.len() > CHUNKS_IN_ROW_MAX {
-            return Ok(Outcome::TooLarge);
+            return Ok(Outcome::Refused(Refusal::TooLarge));
         }
         let kind = VersionKind::Object(body);
         let row = ObjectVersion { kind, ..self.removal(stamp, directly_after(&current), mode) };
         // With a mark, the key can fall back to the replaced version if the new bytes are lost.
         Ok(match self.write_derived(stamp, (bucket, key), row, Some(Vec::new()))? {
-            true => Outcome::Stored { stamp, version: VersionId::Null, replaced: true },
-            false => Outcome::TooLarge,
+            true => Outcome::Object(ObjectOutcome::Stored { stamp, version: VersionId::Null, replaced: true }),
+            false => Outcome::Refused(Refusal::TooLarge),
         })
     }
 
@@ -127,14 +134,14 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         let (current, mode) = match self.still_current(stamp, (bucket, &key), mode, read)? {
             Ok(found) => found,
-            Err(Outcome::PreconditionFailed) => return Ok(Outcome::NoSuchVersion),
+            Err(Outcome::Refused(Refusal::PreconditionFailed)) => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             Err(refusal) => return Ok(refusal),
         };
         let copy = Some(CopyLoan { to_bucket, after: directly_after(&current), mode });
         let row = LoanRow { lent: stamp, to, origin: current.origin, chunks, copy };
         self.view.put(keys::loan(bucket, &key, read), row.to_record());
         self.stamped(stamp);
-        Ok(Outcome::Lent { at: Some(stamp) })
+        Ok(Outcome::Loan(LoanOutcome::Lent { at: stamp }))
     }
 
     /// Removes the old name of an object that was copied to `chunks`. Like `remove_old_name`, this is never refused.
@@ -146,10 +153,14 @@ impl Apply<'_, '_> {
         chunks: Vec<ChunkRef>,
     ) -> Result<Outcome, MachineError> {
         if after >= stamp {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         }
         let row = self.removal(stamp, after, mode);
-        Ok(if self.write_derived(stamp, name, row, Some(chunks))? { Outcome::LoanEnded } else { Outcome::TooLarge })
+        Ok(if self.write_derived(stamp, name, row, Some(chunks))? {
+            Outcome::Loan(LoanOutcome::Ended)
+        } else {
+            Outcome::Refused(Refusal::TooLarge)
+        })
     }
 
     /// Like `remove_copied_name`, for a datacenter that has received only the new name. `mode` is that of the bucket.
@@ -161,7 +172,7 @@ impl Apply<'_, '_> {
         chunks: Vec<ChunkRef>,
     ) -> Result<Outcome, MachineError> {
         if is_moved(self.view, bucket, &key, after)? {
-            return Ok(Outcome::LoanEnded);
+            return Ok(Outcome::Loan(LoanOutcome::Ended));
         }
         let renamed = queries::object_row(self.view, bucket, &key)?.filter(|row| directly_after(row) == after);
         let mode = renamed.map_or(mode, |renamed| mode_after(&renamed, mode));
@@ -177,7 +188,7 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         // The bucket's home is ignored, because it may be the lost datacenter.
         match self.refusal(bucket)? {
-            None | Some(Outcome::HomeElsewhere { .. }) => {}
+            None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
             Some(refusal) => return Ok(refusal),
         }
         let Some(Undoable { removal, replaced }) = undoable(self.view, (bucket, &key), after)? else {
@@ -197,7 +208,7 @@ impl Apply<'_, '_> {
             let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
             self.place(bucket, &key, tombstone, Some(removal))?;
         }
-        Ok(Outcome::Stored { stamp, version, replaced: true })
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: true }))
     }
 
     /// Keeps the version that was renamed at the position `after`, if its old name can't be restored.
@@ -208,10 +219,10 @@ impl Apply<'_, '_> {
         after: Stamp,
     ) -> Result<Outcome, MachineError> {
         if !self.place_stranded(stamp, (bucket, &key), after)? {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         }
         self.append_log(stamp, Mutation::Stranded { bucket, key, after }.encode());
-        Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced: false })
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version: VersionId::Null, replaced: false }))
     }
 
     /// Queues a `stranded` version again, as the loser of a conflict with the log entry `logged`. Returns false if
@@ -317,7 +328,7 @@ impl Apply<'_, '_> {
             return Ok(Err(refusal));
         }
         let Some(current) = queries::object(self.view, bucket, key)?.filter(|row| row.stamp == read) else {
-            return Ok(Err(Outcome::PreconditionFailed));
+            return Ok(Err(Outcome::Refused(Refusal::PreconditionFailed)));
         };
         let mode = mode_after(&current, mode);
         Ok(self.refusal_to_follow(stamp, (bucket, key), &current, mode)?.map_or(Ok((current, mode)), Err))
@@ -332,13 +343,13 @@ impl Apply<'_, '_> {
         mode: VersionMode,
     ) -> Result<Option<Outcome>, MachineError> {
         if self.is_lent(bucket, key, version.stamp)? {
-            return Ok(Some(Outcome::Lent { at: None }));
+            return Ok(Some(Outcome::Refused(Refusal::BeingRenamed)));
         }
         if mode != VersionMode::Versioned && self.is_locked(version, stamp, Bypass::Nothing)? {
-            return Ok(Some(Outcome::Locked));
+            return Ok(Some(Outcome::Refused(Refusal::Locked)));
         }
         // Other datacenters refuse a log entry that is not newer than its row.
-        Ok((directly_after(version) >= stamp).then_some(Outcome::PreconditionFailed))
+        Ok((directly_after(version) >= stamp).then_some(Outcome::Refused(Refusal::PreconditionFailed)))
     }
 }
 

@@ -13,7 +13,9 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
-use crate::command::{Mutation, Operation, Outcome};
+use crate::command::{
+    Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, RecoveryOperation, Refusal, RenameOperation,
+};
 use crate::keys;
 use crate::queries::derived::position_of;
 use crate::queries::lost_versions::{LostVersion, replacement, superseded_by};
@@ -25,41 +27,41 @@ use crate::rows::transition::{ListChange, NewList};
 use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
 
 impl Operation {
-    /// Replaces a lost version with the newest complete version of the same key.
-    pub fn fall_back(lost: &LostVersion) -> Self {
+    /// Replaces a lost version with the newest complete version of the same key, and records it as lost with the
+    /// datacenter `lost_with`.
+    pub fn fall_back(lost: &LostVersion, lost_with: DatacenterId) -> Self {
         if lost.has_earlier_list() {
-            return Self::Transition(ListChange::new(lost.bucket, lost.key.clone(), &lost.version, NewList::Earlier));
+            return Self::Object(ObjectOperation::Transition(ListChange::new(
+                lost.bucket,
+                lost.key.clone(),
+                &lost.version,
+                NewList::Earlier,
+            )));
         }
         if !lost.version.kind.is_visible() {
             let replaced = lost.falls_back_to.as_ref().map(|replaced| replaced.superseding);
             let after = replaced.unwrap_or_else(|| position_of(&lost.version));
-            return Self::RestoreCopiedName { bucket: lost.bucket, key: lost.key.clone(), after };
+            return Self::Rename(RenameOperation::RestoreCopiedName {
+                bucket: lost.bucket,
+                key: lost.key.clone(),
+                after,
+            });
         }
-        Self::FallBack {
+        Self::Recovery(RecoveryOperation::FallBack {
             bucket: lost.bucket,
             key: lost.key.clone(),
             version: lost.version.version,
             lost: lost.version.stamp,
             to: lost.falls_back_name().map(Box::new),
-        }
-    }
-
-    /// Like `fall_back`, but also records the version as lost with the datacenter `lost_with`.
-    pub fn revert_lost(lost: &LostVersion, lost_with: DatacenterId) -> Self {
-        match Self::fall_back(lost) {
-            Self::FallBack { bucket, key, version, lost, to } => {
-                Self::RevertLost { bucket, key, version, lost, to, lost_with }
-            }
-            other => other,
-        }
+            lost_with: Some(lost_with),
+        })
     }
 
     /// Marks the log entry, so that a backup in any datacenter can tell the removal of a lost version from a client's.
-    /// From feature level 8 on.
-    pub fn marked_as_fall_back(self) -> Self {
+    pub fn marked_as_fall_back(self) -> Draft {
         let requester =
             Requester { kind: RequestKind::FallBack, principal: None, address: None, request_id: String::new() };
-        Self::Requested { requester: Box::new(requester), operation: Box::new(self) }
+        Draft { requester: Some(Box::new(requester)), ..self.into() }
     }
 
     /// Undoes the rename of an object. This is needed when the datacenter that performed the rename was lost, and the
@@ -67,11 +69,18 @@ impl Operation {
     /// written again since the rename, the renamed version is kept like the loser of a conflict.
     pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
         if is_derived(version) {
-            return Self::RestoreCopiedName { bucket, key, after: version };
+            return Self::Rename(RenameOperation::RestoreCopiedName { bucket, key, after: version });
         }
         let lost = end_of_loan(version);
         let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };
-        Self::FallBack { bucket, key, version: VersionId::Null, lost, to: Some(Box::new(to)) }
+        Self::Recovery(RecoveryOperation::FallBack {
+            bucket,
+            key,
+            version: VersionId::Null,
+            lost,
+            to: Some(Box::new(to)),
+            lost_with: None,
+        })
     }
 }
 
@@ -88,7 +97,7 @@ impl Apply<'_, '_> {
         // Ignore the bucket's home datacenter, because the home may be the lost datacenter. If only the home could
         // apply a fall-back, the keys could never be repaired.
         match self.refusal(bucket)? {
-            None | Some(Outcome::HomeElsewhere { .. }) => {}
+            None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
             Some(refusal) => return Ok(refusal),
         }
         let existing = queries::version_row(self.view, bucket, &key, version)?;
@@ -103,10 +112,10 @@ impl Apply<'_, '_> {
                 to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
             return match is_rename && guards_locks(self.view)? {
                 true => self.keep_stranded(stamp, (bucket, key), lost),
-                false => Ok(Outcome::NoSuchVersion),
+                false => Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             };
         };
-        let outcome = Outcome::Stored { stamp, version, replaced: true };
+        let outcome = Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: true });
         if let VersionId::Stamp(removed) = version {
             let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
             self.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: removed }.encode());
@@ -119,7 +128,7 @@ impl Apply<'_, '_> {
             None => None,
             Some(name) => match queries::read(self.view, &name.row_key())? {
                 Some(ReclaimRow::Version(returned)) => Some(returned),
-                Some(ReclaimRow::Part { .. }) | None => return Ok(Outcome::NoSuchVersion),
+                Some(ReclaimRow::Part { .. }) | None => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             },
         };
         let row = replacement(&existing, returned.as_ref());
@@ -144,7 +153,7 @@ impl Apply<'_, '_> {
             None => None,
         };
         let outcome = self.fall_back(stamp, (bucket, key.clone()), (version, lost), to)?;
-        if let (Outcome::Stored { replaced: true, .. }, Some(existing)) = (&outcome, existing) {
+        if let (Outcome::Object(ObjectOutcome::Stored { replaced: true, .. }), Some(existing)) = (&outcome, existing) {
             let place = keys::lost_write(lost_with, lost, bucket, &key);
             self.view.put(place, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
         }

@@ -12,7 +12,7 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, row_meets};
-use crate::command::{Condition, Mutation, Outcome};
+use crate::command::{Condition, Mutation, ObjectOutcome, Outcome, Refusal};
 use crate::queries;
 use crate::queries::lost_versions::replacement;
 use crate::rows::locks::Bypass;
@@ -32,7 +32,7 @@ impl Apply<'_, '_> {
         let existing = queries::version_row(self.view, bucket, &key, new.mode.version_id(stamp))?;
         let is_taken = existing.is_some_and(|existing| !may_replace(&existing, &new));
         if is_taken && !Planted::ImportOverwritesWrites.is_enabled() {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         self.put(stamp, bucket, key, new, condition)
     }
@@ -51,17 +51,17 @@ impl Apply<'_, '_> {
         }
         let existing = queries::version_row(self.view, bucket, &key, version)?;
         let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
         if !row_meets(&existing, condition) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         // The import must not restore the version, so the tombstone has to be kept even after every datacenter has
         // received it. Only tombstones that have an `Original` (the version's id and time at the source) are kept that
         // long. A version that a client wrote here has no `Original`, so its tombstone gets an empty `Original`.
         let original = existing.original.clone().filter(|it| it.restored_at.is_none()).unwrap_or_default();
         if self.is_locked(&existing, stamp, Bypass::governance_if(bypass_governance))? {
-            return Ok(Outcome::Locked);
+            return Ok(Outcome::Refused(Refusal::Locked));
         }
         let (existed, marker) = (existing.kind.is_visible(), existing.kind == VersionKind::DeleteMarker);
         let (mode, kind) = (mode_of(version), VersionKind::Tombstone);
@@ -71,7 +71,7 @@ impl Apply<'_, '_> {
         let kind = VersionKind::Tombstone;
         let tombstone = ObjectVersion { stamp, version, original: Some(original), kind, origin, cursors };
         self.place(bucket, &key, tombstone, Some(existing))?;
-        Ok(Outcome::Deleted { stamp, existed, version: Some(version), marker })
+        Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker }))
     }
 }
 
@@ -102,19 +102,20 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         let existing = queries::version_row(self.view, bucket, &key, version)?;
         let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
         let marker = existing.kind == VersionKind::DeleteMarker;
         let is_annotated = existing.body().is_some_and(|body| body.is_annotated());
         if existing.stamp != removed || is_annotated {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
-        let outcome = Outcome::Deleted { stamp, existed: !marker, version: Some(version), marker };
+        let outcome =
+            Outcome::Object(ObjectOutcome::Deleted { stamp, existed: !marker, version: Some(version), marker });
         if existing.is_imported() {
             // Ignore the legal hold, because the source has allowed the deletion. A retention under COMPLIANCE still
             // applies.
             if self.is_locked(&existing, stamp, Bypass::GovernanceAndHold)? {
-                return Ok(Outcome::Locked);
+                return Ok(Outcome::Refused(Refusal::Locked));
             }
             let (mode, kind, original) = (mode_of(version), VersionKind::Tombstone, Box::new(Original::withdrawn()));
             let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
@@ -126,7 +127,7 @@ impl Apply<'_, '_> {
             return Ok(outcome);
         }
         if !marker || version != VersionId::Null {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         // `replacement` gives the tombstone a stamp directly above the marker's, as it does for a row that replaces a
         // lost version. So a write that is newer than the marker also wins over the tombstone, even if that write has

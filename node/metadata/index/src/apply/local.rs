@@ -9,17 +9,15 @@
 //!   retry, and its first attempt may have been forgotten).
 
 mod disks;
+mod operations;
 
 use meridian_types::{Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::Apply;
 use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
-use crate::apply::objects::{New, Source};
-use crate::apply::uploads::Choice;
-use crate::command::{Operation, Outcome, Proposal};
-use crate::rows::catalog_rows::SettingChange;
-use crate::rows::{Row, UploadRow, VersionKind, VersionMode, row};
+use crate::command::{ObjectOutcome, Outcome, Proposal, Refusal};
+use crate::rows::{Row, row};
 use crate::{keys, queries};
 
 /// How many of the oldest remembered outcomes a retry reads to find one with a stamp.
@@ -41,38 +39,27 @@ row!(Remembered, RememberedRequest, 1);
 impl Apply<'_, '_> {
     pub(super) fn local(&mut self, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, MachineError> {
         if self.state.is_incomplete {
-            return Ok(vec![Outcome::Incomplete; proposals.len()]);
+            return Ok(vec![Outcome::Refused(Refusal::Incomplete); proposals.len()]);
         }
         proposals.into_iter().map(|proposal| self.propose(proposal)).collect()
     }
 
     fn propose(&mut self, proposal: Proposal) -> Result<Outcome, MachineError> {
-        let Proposal { request, stamp, operation } = proposal;
-        let (operation, first_above) = match operation {
-            Operation::Repeated { above, operation } => (*operation, Some(above)),
-            other => (other, None),
-        };
-        let (operation, trace) = match operation {
-            Operation::Traced { trace, operation } => (*operation, Some(trace)),
-            other => (other, None),
-        };
-        let (operation, requester) = match operation {
-            Operation::Requested { requester, operation } => (*operation, Some(requester)),
-            other => (other, None),
-        };
+        let is_for_catalog = proposal.is_for_catalog();
+        let Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze } = proposal;
         (self.trace, self.requester) = (trace, requester);
         // retry-under-request-id: a retry must not be applied again if its first attempt was applied.
         if let Some(outcome) = self.remembered(&keys::request(request))? {
             return Ok(outcome);
         }
-        if stamp.datacenter != self.datacenter() || operation.is_for_catalog() != self.machine.partition.is_catalog() {
-            return Ok(Outcome::Misdirected);
+        if stamp.datacenter != self.datacenter() || is_for_catalog != self.machine.partition.is_catalog() {
+            return Ok(Outcome::Refused(Refusal::Misdirected));
         }
         // If the first attempt was applied and then forgotten, the retry would write a second row with the same chunks.
-        if let Some(above) = first_above
+        if let Some(above) = retry_above
             && !self.remembers_all_above(above)?
         {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
         // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
@@ -81,129 +68,15 @@ impl Apply<'_, '_> {
         // bytes may be deleted.
         let is_late = stamp.timestamp <= self.state.greatest;
         if is_late && !Planted::StampOrderNotChecked.is_enabled() {
-            return Ok(Outcome::Restamp { above: self.state.greatest });
+            return Ok(Outcome::Refused(Refusal::Restamp { above: self.state.greatest }));
         }
-        let (operation, pass) = match operation {
-            Operation::OnDisk { pass, operation } => (*operation, Some(pass)),
-            other => (other, None),
-        };
-        if let Some(refusal) = self.disk_refusal(&operation, pass)? {
-            self.remember_request(request, &refusal)?;
-            return Ok(refusal);
-        }
-        let outcome = match operation {
-            Operation::Disk(change) => self.change_disk(stamp, *change)?,
-            Operation::UnderWriteFreeze { bucket, attempt, operation } => {
-                self.under_write_freeze(stamp, bucket, attempt, *operation)?
-            }
-            Operation::ExpectLateWrites { bucket, from } => {
-                self.view.put(crate::keys::takeover(bucket, from), Vec::new());
-                Outcome::BucketUpdated
-            }
-            Operation::Put { bucket, key, mode, body, condition } => {
-                self.put(stamp, bucket, key, New::of(mode, VersionKind::Object(body)), &condition)?
-            }
-            Operation::Edit(edit) => self.edit(stamp, *edit)?,
-            Operation::Import { bucket, key, mode, body, original, condition } => {
-                let kind = body.map_or(VersionKind::DeleteMarker, |body| VersionKind::Object(*body));
-                self.import(stamp, bucket, key, New { mode, kind, original: Some(original) }, &condition)?
-            }
-            Operation::RemoveImported { bucket, key, version, condition, bypass_governance } => {
-                self.remove_imported(stamp, (bucket, key), version, &condition, bypass_governance)?
-            }
-            Operation::Drive { bucket, key, read, step } => self.drive_step(stamp, (bucket, key), read, step)?,
-            Operation::Withdraw { bucket, key, version, stamp: removed } => {
-                self.withdraw(stamp, (bucket, key), version, removed)?
-            }
-            Operation::Delete { bucket, key, mode, condition } => self.delete(stamp, bucket, key, mode, &condition)?,
-            Operation::CreateUpload { bucket, key, upload, attributes, initiated, checksum } => {
-                let row = UploadRow { key, upload, attributes, initiated, checksum };
-                self.create_upload(stamp, bucket, row)?
-            }
-            Operation::PutPart { bucket, key, upload, number, part } => {
-                self.put_part(stamp, bucket, &key, upload, number, part)?
-            }
-            Operation::CompleteUpload { bucket, key, upload, parts, mode, condition, checksums } => {
-                let choice = Choice { parts, mode, condition, checksums };
-                self.complete_upload(stamp, bucket, key, upload, choice)?
-            }
-            Operation::AbortUpload { bucket, key, upload } => self.abort_upload(stamp, bucket, &key, upload)?,
-            Operation::CreateBucket { name, settings, owner } => {
-                self.create_bucket(stamp, name, settings.without_home(), owner)?
-            }
-            Operation::DeleteBucket { name, bucket } => self.delete_bucket(stamp, &name, bucket)?,
-            Operation::UpdateBucket { bucket, settings } => self.update_bucket(stamp, bucket, settings)?,
-            // A bucket's home changes only under a write freeze.
-            Operation::ChangeBucket { change: SettingChange::Home(_), .. } => Outcome::Misdirected,
-            Operation::ChangeBucket { bucket, change } => self.change_setting(stamp, bucket, change)?,
-            Operation::ChangeUser { name, change } => self.change_user(stamp, name, change)?,
-            Operation::ChangeGroup { name, change } => self.change_group(stamp, name, change)?,
-            Operation::Hold(operation) => self.hold(stamp, *operation)?,
-            Operation::PutRemote { name, change, seen } => self.put_remote(stamp, name, change, seen)?,
-            Operation::PutClass { name, settings, seen } => {
-                self.put_class(crate::ClassRow { name, settings, updated: stamp }, seen)?
-            }
-            Operation::ChangeKmsKey { id, change } => self.change_kms_key(stamp, &id, change)?,
-            Operation::ChangeDatacenter { row, before } => self.change_datacenter(stamp, *row, before)?,
-            Operation::FallBack { bucket, key, version, lost, to } => {
-                self.fall_back(stamp, (bucket, key), (version, lost), to.map(|to| *to))?
-            }
-            // An operation is wrapped in each of these at most once.
-            Operation::Traced { .. }
-            | Operation::Requested { .. }
-            | Operation::Repeated { .. }
-            | Operation::OnDisk { .. } => Outcome::Misdirected,
-            Operation::RevertLost { bucket, key, version, lost, to, lost_with } => {
-                self.revert_lost(stamp, (bucket, key), (version, lost), to.map(|to| *to), lost_with)?
-            }
-            Operation::LendChunks { bucket, key, version, to } => self.lend_chunks(stamp, bucket, &key, version, to)?,
-            Operation::TakeChunksV1 { bucket, key, body, condition, name } => {
-                self.take_chunks(stamp, (bucket, key), (VersionMode::Null, *body), &condition, (name, Source::Written))?
-            }
-            Operation::TakeChunks { bucket, key, body, condition, name, old_names } => {
-                let from = (name, Source::Renamed(old_names));
-                self.take_chunks(stamp, (bucket, key), (VersionMode::Null, *body), &condition, from)?
-            }
-            Operation::TakeCopy { bucket, key, mode, body, condition, name, from } => {
-                self.take_chunks(stamp, (bucket, key), (mode, *body), &condition, (name, Source::Copied(from)))?
-            }
-            Operation::DeleteRead { bucket, key, mode, read } => self.delete_read(stamp, (bucket, key), mode, read)?,
-            Operation::RemoveRead { bucket, key, version, read } => {
-                self.remove_read(stamp, (bucket, key), version, read)?
-            }
-            Operation::ReplaceRead { bucket, key, mode, body, read } => {
-                self.replace_read(stamp, (bucket, key), (mode, *body), read)?
-            }
-            Operation::ClaimName { bucket, key, mode, read, to, chunks } => {
-                self.claim_name(stamp, (bucket, key), (mode, read), to, chunks)?
-            }
-            Operation::RemoveCopiedName { bucket, key, mode, after, chunks } => {
-                self.complete_copied_name(stamp, (bucket, key), (after, mode), chunks)?
-            }
-            Operation::RestoreCopiedName { bucket, key, after } => {
-                self.restore_copied_name(stamp, (bucket, key), after)?
-            }
-            Operation::RemoveOldName { bucket, name, chunks } => self.remove_old_name(stamp, bucket, name, chunks)?,
-            Operation::GuardLocks => {
-                self.view.put(keys::GUARDS_LOCKS.to_vec(), Vec::new());
-                Outcome::LocksGuarded
-            }
-            Operation::Fork(change) => self.change_fork(stamp, *change)?,
-            Operation::Transition(change) => self.transition(stamp, *change)?,
-            Operation::Restore(step) => self.restore_step(stamp, *step)?,
-            Operation::DecideLoan { name } => self.decide_loan(stamp, name)?,
-            Operation::EndLoan { bucket, key, version, lent, is_taken } => {
-                self.end_loan(stamp, (bucket, key), version, lent, is_taken)?
-            }
-            Operation::DeleteVersion { bucket, key, version, condition, bypass_governance } => {
-                self.delete_version(stamp, bucket, key, version, &condition, bypass_governance)?
-            }
-            Operation::Annotate { bucket, key, version, change, bypass_governance } => {
-                self.annotate(stamp, bucket, key, (version, None), change, bypass_governance)?
-            }
-            Operation::AnnotateRead { bucket, key, version, change, bypass_governance, read } => {
-                self.annotate(stamp, bucket, key, (version, Some(read)), change, bypass_governance)?
-            }
+        let outcome = match write_freeze.map(|write_freeze| *write_freeze) {
+            Some((bucket, _)) if bucket.is_disk() => Outcome::Refused(Refusal::NotForDisks),
+            Some((bucket, attempt)) => self.under_write_freeze(stamp, bucket, attempt, operation)?,
+            None => match self.disk_refusal(&operation, pass)? {
+                Some(refusal) => refusal,
+                None => self.operation(stamp, operation)?,
+            },
         };
         self.remember_request(request, &outcome)?;
         Ok(outcome)
@@ -228,8 +101,10 @@ impl Apply<'_, '_> {
         for count in self.state.requests..self.state.requests + OLDEST_OUTCOMES_READ_MAX {
             let slot = keys::request_slot(ring_slot(count, REQUESTS_REMEMBERED_MAX));
             if let Some(Remembered::Request(request)) = queries::read(self.view, &slot)?
-                && let Some(Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. }) =
-                    self.remembered(&keys::request(request))?
+                && let Some(
+                    Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
+                    | Outcome::DiskFenced { stamp },
+                ) = self.remembered(&keys::request(request))?
             {
                 return Ok(stamp.timestamp <= above);
             }
@@ -269,63 +144,4 @@ impl Apply<'_, '_> {
 /// The slot of the `count`th entry of a ring.
 fn ring_slot(count: u64, slots: u64) -> u32 {
     u32::try_from(count % slots).expect("rings have fewer than 2^32 slots")
-}
-
-impl Operation {
-    /// Whether the operation belongs to the catalog's group rather than to a partition's.
-    fn is_for_catalog(&self) -> bool {
-        match self {
-            Operation::Restore(step) => matches!(**step, crate::RestoreStep::Job(_)),
-            Operation::Put { .. }
-            | Operation::Edit(_)
-            | Operation::Import { .. }
-            | Operation::Delete { .. }
-            | Operation::CreateUpload { .. }
-            | Operation::PutPart { .. }
-            | Operation::CompleteUpload { .. }
-            | Operation::AbortUpload { .. }
-            | Operation::DeleteVersion { .. }
-            | Operation::FallBack { .. }
-            | Operation::RevertLost { .. }
-            | Operation::RemoveImported { .. }
-            | Operation::Drive { .. }
-            | Operation::Withdraw { .. }
-            | Operation::LendChunks { .. }
-            | Operation::TakeChunksV1 { .. }
-            | Operation::TakeChunks { .. }
-            | Operation::RemoveOldName { .. }
-            | Operation::DeleteRead { .. }
-            | Operation::RemoveRead { .. }
-            | Operation::ReplaceRead { .. }
-            | Operation::ClaimName { .. }
-            | Operation::TakeCopy { .. }
-            | Operation::RemoveCopiedName { .. }
-            | Operation::RestoreCopiedName { .. }
-            | Operation::GuardLocks
-            | Operation::Transition(_)
-            | Operation::ExpectLateWrites { .. }
-            | Operation::DecideLoan { .. }
-            | Operation::EndLoan { .. }
-            | Operation::AnnotateRead { .. }
-            | Operation::Annotate { .. } => false,
-            Operation::CreateBucket { .. }
-            | Operation::DeleteBucket { .. }
-            | Operation::UpdateBucket { .. }
-            | Operation::ChangeBucket { .. }
-            | Operation::ChangeUser { .. }
-            | Operation::ChangeGroup { .. }
-            | Operation::ChangeKmsKey { .. }
-            | Operation::PutClass { .. }
-            | Operation::PutRemote { .. }
-            | Operation::Hold(_)
-            | Operation::ChangeDatacenter { .. }
-            | Operation::UnderWriteFreeze { .. } => true,
-            Operation::Fork(change) => matches!(**change, crate::ForkChange::Create { .. }),
-            Operation::Disk(change) => matches!(**change, crate::DiskChange::Create { .. }),
-            Operation::Traced { operation, .. }
-            | Operation::OnDisk { operation, .. }
-            | Operation::Requested { operation, .. }
-            | Operation::Repeated { operation, .. } => operation.is_for_catalog(),
-        }
-    }
 }

@@ -14,7 +14,7 @@ use meridian_types::{BucketId, ObjectKey, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
-use crate::command::Operation;
+use crate::command::{ImportOperation, ObjectOperation, Operation, RenameOperation, UploadOperation};
 use crate::keys;
 use crate::kv::KvRead;
 use crate::queries::lost_versions::versions_superseded_by;
@@ -30,41 +30,44 @@ impl Operation {
     /// `None` in place of the id means the current version.
     pub fn endangered_version(&self) -> Option<(BucketId, &ObjectKey, Option<VersionId>)> {
         match self {
-            Self::DeleteVersion { bucket, key, version, .. }
-            | Self::RemoveImported { bucket, key, version, .. }
-            | Self::Withdraw { bucket, key, version, .. }
-            | Self::RemoveRead { bucket, key, version, .. } => Some((*bucket, key, Some(*version))),
-            Self::Annotate { bucket, key, version, change, .. }
-            | Self::AnnotateRead { bucket, key, version, change, .. } => {
+            Self::Object(
+                ObjectOperation::DeleteVersion { bucket, key, version, .. }
+                | ObjectOperation::RemoveRead { bucket, key, version, .. },
+            )
+            | Self::Import(
+                ImportOperation::Remove { bucket, key, version, .. }
+                | ImportOperation::Withdraw { bucket, key, version, .. },
+            ) => Some((*bucket, key, Some(*version))),
+            Self::Object(ObjectOperation::Annotate { bucket, key, version, change, .. }) => {
                 matches!(change, Change::Retention(_) | Change::Metadata(_)).then_some((*bucket, key, *version))
             }
-            Self::Put { bucket, key, mode, .. }
-            | Self::Delete { bucket, key, mode, .. }
-            | Self::CompleteUpload { bucket, key, mode, .. }
-            | Self::Import { bucket, key, mode, .. }
-            | Self::TakeCopy { bucket, key, mode, .. }
-            | Self::DeleteRead { bucket, key, mode, .. }
-            | Self::ReplaceRead { bucket, key, mode, .. }
-            | Self::ClaimName { bucket, key, mode, .. } => match mode {
+            Self::Object(
+                ObjectOperation::Put { bucket, key, mode, .. }
+                | ObjectOperation::Delete { bucket, key, mode, .. }
+                | ObjectOperation::DeleteRead { bucket, key, mode, .. }
+                | ObjectOperation::ReplaceRead { bucket, key, mode, .. },
+            )
+            | Self::Upload(UploadOperation::Complete { bucket, key, mode, .. })
+            | Self::Import(ImportOperation::Put { bucket, key, mode, .. })
+            | Self::Rename(
+                RenameOperation::TakeCopy { bucket, key, mode, .. }
+                | RenameOperation::ClaimName { bucket, key, mode, .. },
+            ) => match mode {
                 // An import never replaces a version that has an id.
                 VersionMode::Versioned | VersionMode::At(_) => None,
                 VersionMode::Null | VersionMode::Suspended => Some((*bucket, key, Some(VersionId::Null))),
             },
-            Self::Edit(edit) if edit.mode != VersionMode::Versioned => {
+            Self::Object(ObjectOperation::Edit(edit)) if edit.mode != VersionMode::Versioned => {
                 Some((edit.bucket, &edit.key, Some(VersionId::Null)))
             }
-            Self::TakeChunks { bucket, key, .. } | Self::TakeChunksV1 { bucket, key, .. } => {
+            Self::Rename(RenameOperation::TakeChunks { bucket, key, .. }) => {
                 Some((*bucket, key, Some(VersionId::Null)))
             }
             Self::Restore(step) => {
                 let write = step.write().filter(|write| write.mode != VersionMode::Versioned)?;
                 Some((write.bucket, &write.key, Some(VersionId::Null)))
             }
-            Self::LendChunks { bucket, key, .. } => Some((*bucket, key, None)),
-            Self::UnderWriteFreeze { operation, .. }
-            | Self::Traced { operation, .. }
-            | Self::Requested { operation, .. }
-            | Self::Repeated { operation, .. } => operation.endangered_version(),
+            Self::Rename(RenameOperation::LendChunks { bucket, key, .. }) => Some((*bucket, key, None)),
             _ => None,
         }
     }
@@ -74,18 +77,14 @@ impl Operation {
         let Some(body) = row.body() else { return false };
         let locks = Locks::of(&body.attributes, body.annotations.as_deref());
         !match self {
-            Self::Annotate { change: Change::Retention(new), bypass_governance, .. }
-            | Self::AnnotateRead { change: Change::Retention(new), bypass_governance, .. } => {
+            Self::Object(ObjectOperation::Annotate { change: Change::Retention(new), bypass_governance, .. }) => {
                 locks.allow_retention(*new, unix_ms, Bypass::governance_if(*bypass_governance))
             }
-            Self::DeleteVersion { bypass_governance, .. } | Self::RemoveImported { bypass_governance, .. } => {
+            Self::Object(ObjectOperation::DeleteVersion { bypass_governance, .. })
+            | Self::Import(ImportOperation::Remove { bypass_governance, .. }) => {
                 locks.allow_removal(unix_ms, Bypass::governance_if(*bypass_governance))
             }
-            Self::Withdraw { .. } => locks.allow_removal(unix_ms, Bypass::GovernanceAndHold),
-            Self::UnderWriteFreeze { operation, .. }
-            | Self::Traced { operation, .. }
-            | Self::Requested { operation, .. }
-            | Self::Repeated { operation, .. } => !operation.is_locked_at(row, unix_ms),
+            Self::Import(ImportOperation::Withdraw { .. }) => locks.allow_removal(unix_ms, Bypass::GovernanceAndHold),
             _ => locks.allow_removal(unix_ms, Bypass::Nothing),
         }
     }

@@ -12,7 +12,7 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Planted, St
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, Source};
-use crate::command::{Condition, Mutation, Outcome};
+use crate::command::{Condition, LoanOutcome, Mutation, ObjectOutcome, Outcome, Refusal};
 use crate::error::IndexError;
 use crate::kv::KvRead;
 use crate::queries::moves::{
@@ -40,24 +40,26 @@ impl Apply<'_, '_> {
             return Ok(refusal);
         }
         if loan(self.view, bucket, key, version)?.is_some() {
-            return Ok(Outcome::Lent { at: None });
+            return Ok(Outcome::Refused(Refusal::BeingRenamed));
         }
         let existing = queries::object_row(self.view, bucket, key)?;
-        let Some(existing) = existing.filter(|row| row.stamp == version) else { return Ok(Outcome::NoSuchVersion) };
+        let Some(existing) = existing.filter(|row| row.stamp == version) else {
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
+        };
         let is_movable = old_names(self.view, self.datacenter(), key, &existing)?.is_some();
         if self.is_locked(&existing, stamp, Bypass::Nothing)? {
-            return Ok(Outcome::Locked);
+            return Ok(Outcome::Refused(Refusal::Locked));
         }
         let ObjectVersion { kind: VersionKind::Object(body), origin, .. } = existing else {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
         if !is_movable || is_moved(self.view, bucket, key, version)? {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         }
         let row = LoanRow { lent: stamp, to, origin, chunks: body.chunks, copy: None };
         self.view.put(keys::loan(bucket, key, version), row.to_record());
         self.stamped(stamp);
-        Ok(Outcome::Lent { at: Some(stamp) })
+        Ok(Outcome::Loan(LoanOutcome::Lent { at: stamp }))
     }
 
     pub(super) fn take_chunks(
@@ -70,23 +72,23 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         let decision = keys::decision(name.lent, name.from);
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
-            return Ok(Outcome::LoanDecided(decided.into()));
+            return Ok(Outcome::Loan(LoanOutcome::Decided(decided.into())));
         }
         // The partition refuses writes whose bytes are not newer than a timestamp, its *horizon*
         // (horizon-before-sweep). An undecided loan that is stamped at or below the horizon counts as not taken. So its
         // chunks must not be taken now.
         if name.lent.timestamp <= self.horizon {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
         if matches!(from, Source::Copied(_)) && self.is_behind_horizon(&body.chunks) {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         let before = self.before(bucket, &key)?;
         if !before.meets(condition) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let replaced = before.is_visible();
         let new = New::of(mode, VersionKind::Object(body));
@@ -94,7 +96,7 @@ impl Apply<'_, '_> {
             return Ok(refusal);
         }
         self.view.put(decision, DecisionRow { taken: Some(stamp) }.to_record());
-        Ok(Outcome::Stored { stamp, version: mode.version_id(stamp), replaced })
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version: mode.version_id(stamp), replaced }))
     }
 
     /// Records the old names of a renamed object. `stamp` is the stamp of the rename, which may have happened here or
@@ -118,16 +120,16 @@ impl Apply<'_, '_> {
     pub(super) fn decide_loan(&mut self, stamp: Stamp, name: LoanName) -> Result<Outcome, MachineError> {
         let decision = keys::decision(name.lent, name.from);
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
-            return Ok(Outcome::LoanDecided(decided.into()));
+            return Ok(Outcome::Loan(LoanOutcome::Decided(decided.into())));
         }
         if name.lent.timestamp <= decisions_forgotten(self.horizon) {
-            return Ok(Outcome::LoanDecided(LoanDecision::Forgotten));
+            return Ok(Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)));
         }
         if !Planted::LateMoveAccepted.is_enabled() {
             self.view.put(decision, DecisionRow { taken: None }.to_record());
         }
         self.stamped(stamp);
-        Ok(Outcome::LoanDecided(LoanDecision::NotTaken))
+        Ok(Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)))
     }
 
     pub(super) fn end_loan(
@@ -139,7 +141,7 @@ impl Apply<'_, '_> {
         is_taken: bool,
     ) -> Result<Outcome, MachineError> {
         let Some(row) = loan(self.view, bucket, &key, version)?.filter(|row| row.lent == lent) else {
-            return Ok(Outcome::LoanEnded); // another node ended the loan first
+            return Ok(Outcome::Loan(LoanOutcome::Ended)); // another node ended the loan first
         };
         if is_taken && let Some(CopyLoan { after, mode, .. }) = row.copy {
             self.view.delete(keys::loan(bucket, &key, version));
@@ -150,7 +152,7 @@ impl Apply<'_, '_> {
         }
         self.view.delete(keys::loan(bucket, &key, version));
         self.stamped(stamp);
-        Ok(Outcome::LoanEnded)
+        Ok(Outcome::Loan(LoanOutcome::Ended))
     }
 
     /// Removes the old name of a renamed object. This is allowed even if the bucket is frozen or its home is another
@@ -164,7 +166,7 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         if version >= stamp {
             // The log entry must be newer than the moved version. Otherwise other datacenters would refuse the entry.
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         }
         if !self.is_lent(bucket, &key, version)? {
             self.give_away((bucket, &key), &chunks)?;
@@ -172,7 +174,7 @@ impl Apply<'_, '_> {
         self.view.delete(keys::loan(bucket, &key, version));
         if is_moved(self.view, bucket, &key, version)? {
             self.stamped(stamp);
-            return Ok(Outcome::LoanEnded);
+            return Ok(Outcome::Loan(LoanOutcome::Ended));
         }
         // A row's `cursors` record which writes were known when the row was written. Add the moved version to the
         // tombstone's cursors, so that the removal does not count as a conflict with that version.
@@ -195,7 +197,7 @@ impl Apply<'_, '_> {
         };
         self.append_log(stamp, mutation.encode());
         self.place_moved(stamp, bucket, &key, version, tombstone, chunks)?;
-        Ok(Outcome::LoanEnded)
+        Ok(Outcome::Loan(LoanOutcome::Ended))
     }
 
     /// Records that the chunks of a version belong to another key, and removes the version from this key.

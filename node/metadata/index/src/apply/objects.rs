@@ -11,7 +11,7 @@ use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Condition, Mutation, Outcome, Wanted};
+use crate::command::{Condition, Mutation, ObjectOutcome, Outcome, Refusal, Wanted};
 use crate::keys;
 use crate::queries::old_names::OldName;
 use crate::queries::{self, guards_locks};
@@ -135,17 +135,17 @@ impl Apply<'_, '_> {
             return Ok(refusal);
         }
         if new.kind.body().is_some_and(|body| self.is_behind_horizon(&body.chunks)) {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         let before = self.before(bucket, &key)?;
         if !before.meets(condition) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let (version, replaced) = (new.mode.version_id(stamp), before.is_visible());
         if let Some(refusal) = self.store(stamp, bucket, key, new, before)? {
             return Ok(refusal);
         }
-        Ok(Outcome::Stored { stamp, version, replaced })
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced }))
     }
 
     pub(super) fn delete(
@@ -163,10 +163,10 @@ impl Apply<'_, '_> {
         let existed = before.is_visible() || before.inherited_meets(condition).is_some();
         if !condition.is_none() && !existed {
             // If there is no object, a conditional delete succeeds and changes nothing (S3 DeleteObject).
-            return Ok(Outcome::Deleted { stamp, existed: false, version: None, marker: false });
+            return Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed: false, version: None, marker: false }));
         }
         if !before.meets(condition) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let (kind, version) = match mode {
             VersionMode::Null => (VersionKind::Tombstone, None),
@@ -177,7 +177,7 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.store(stamp, bucket, key, New::of(mode, kind), before)? {
             return Ok(refusal);
         }
-        Ok(Outcome::Deleted { stamp, existed, version, marker: version.is_some() })
+        Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version, marker: version.is_some() }))
     }
 
     /// Removes one version permanently, unless it is locked.
@@ -197,15 +197,15 @@ impl Apply<'_, '_> {
         let live = existing.as_ref().filter(|row| row.kind != VersionKind::Tombstone);
         let existed = live.is_some_and(|row| row.kind.is_visible());
         let marker = live.is_some_and(|row| row.kind == VersionKind::DeleteMarker);
-        let outcome = Outcome::Deleted { stamp, existed, version: Some(version), marker };
+        let outcome = Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker });
         match live {
             Some(row) => {
                 let is_named_marker = marker && *condition == Condition::Matches(Wanted::stamped(row.stamp));
                 if !is_named_marker && !meets(Visible::of(row).as_ref(), condition) {
-                    return Ok(Outcome::PreconditionFailed);
+                    return Ok(Outcome::Refused(Refusal::PreconditionFailed));
                 }
                 if self.is_locked(row, stamp, Bypass::governance_if(bypass_governance))? {
-                    return Ok(Outcome::Locked);
+                    return Ok(Outcome::Refused(Refusal::Locked));
                 }
             }
             // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
@@ -257,16 +257,16 @@ impl Apply<'_, '_> {
             Some(version) => queries::version_row(self.view, bucket, &key, version)?,
             None => queries::object_row(self.view, bucket, &key)?,
         };
-        let Some(existing) = existing else { return Ok(Outcome::NoSuchVersion) };
+        let Some(existing) = existing else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
         if read.is_some_and(|read| read != existing.stamp) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         if self.is_lent(bucket, &key, existing.stamp)? {
             // The version is being renamed. A change made now would not reach its new name, so refuse it.
-            return Ok(Outcome::Lent { at: None });
+            return Ok(Outcome::Refused(Refusal::BeingRenamed));
         }
         let mut row = existing.clone();
-        let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::NoSuchVersion) };
+        let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
         let (is_guarding, bypass) = (guards_locks(self.view)?, Bypass::governance_if(bypass_governance));
         let is_allowed = match &change {
             Change::Retention(new) => self.locks_of(body)?.allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
@@ -277,7 +277,7 @@ impl Apply<'_, '_> {
             Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) => true,
         };
         if !is_allowed {
-            return Ok(Outcome::Locked);
+            return Ok(Outcome::Refused(Refusal::Locked));
         }
         if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
             // Record the end of the COMPLIANCE retention that was set with the write, so that no merge can shorten the
@@ -297,11 +297,11 @@ impl Apply<'_, '_> {
         let version = row.version;
         let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
         if encoded.len() > MUTATION_SIZE_MAX {
-            return Ok(Outcome::TooLarge);
+            return Ok(Outcome::Refused(Refusal::TooLarge));
         }
         self.append_log(stamp, encoded);
         self.place(bucket, &key, row, Some(existing))?;
-        Ok(Outcome::Annotated { version })
+        Ok(Outcome::Object(ObjectOutcome::Annotated { version }))
     }
 
     /// The current state of `key`. This takes one look-up if the partition has neither versioned buckets nor
@@ -344,7 +344,7 @@ impl Apply<'_, '_> {
     ) -> Result<Option<Outcome>, MachineError> {
         let New { mode, mut kind, original } = new;
         if kind.body().is_some_and(|body| body.chunks.len() > CHUNKS_IN_ROW_MAX) {
-            return Ok(Some(Outcome::TooLarge));
+            return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
         }
         let existing = match mode.version_id(stamp) {
             VersionId::Null => before.null,
@@ -357,7 +357,7 @@ impl Apply<'_, '_> {
             && self.is_locked(existing, stamp, Bypass::Nothing)?
             && guards_locks(self.view)?
         {
-            return Ok(Some(Outcome::Locked));
+            return Ok(Some(Outcome::Refused(Refusal::Locked)));
         }
         if let VersionKind::Object(body) = &mut kind
             && body.attributes.has_lock()
@@ -377,7 +377,7 @@ impl Apply<'_, '_> {
         };
         let encoded = mutation.encode();
         if encoded.len() > MUTATION_SIZE_MAX {
-            return Ok(Some(Outcome::TooLarge));
+            return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
         }
         let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
         self.append_log(stamp, encoded);

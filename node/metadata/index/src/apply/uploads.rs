@@ -16,7 +16,7 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, UploadId};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
-use crate::command::{Condition, Outcome, PartChoice};
+use crate::command::{Condition, Outcome, PartChoice, Refusal, UploadOutcome};
 use crate::rows::attributes::Attributes;
 use crate::rows::{Checksum, ObjectBody, Part, PartSize, Row, UploadRow, VersionKind, VersionMode};
 use crate::{keys, queries};
@@ -39,7 +39,7 @@ impl Apply<'_, '_> {
         row: UploadRow,
     ) -> Result<Outcome, MachineError> {
         if row.upload.datacenter() != self.datacenter() {
-            return Ok(Outcome::Misdirected);
+            return Ok(Outcome::Refused(Refusal::Misdirected));
         }
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
@@ -48,7 +48,7 @@ impl Apply<'_, '_> {
             self.view.put(keys::upload(bucket, &row.key, row.upload), row.to_record());
             self.stamped(stamp);
         }
-        Ok(Outcome::UploadCreated)
+        Ok(Outcome::Upload(UploadOutcome::Created))
     }
 
     pub(super) fn put_part(
@@ -64,16 +64,16 @@ impl Apply<'_, '_> {
             return Ok(refusal);
         }
         if queries::upload(self.view, bucket, key, upload)?.is_none() {
-            return Ok(Outcome::NoSuchUpload);
+            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
         }
         if !(1..=PART_NUMBER_MAX).contains(&number) {
-            return Ok(Outcome::InvalidPart(number));
+            return Ok(Outcome::Upload(UploadOutcome::InvalidPart(number)));
         }
         if part.chunks.len() > CHUNKS_IN_ROW_MAX {
-            return Ok(Outcome::TooLarge);
+            return Ok(Outcome::Refused(Refusal::TooLarge));
         }
         if self.is_behind_horizon(&part.chunks) {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         let row = keys::part(bucket, key, upload, number);
         let replaced: Option<Part> = queries::read(self.view, &row)?;
@@ -86,7 +86,7 @@ impl Apply<'_, '_> {
         }
         self.view.put(row, part.to_record());
         self.stamped(stamp);
-        Ok(Outcome::PartStored)
+        Ok(Outcome::Upload(UploadOutcome::PartStored))
     }
 
     pub(super) fn complete_upload(
@@ -104,7 +104,9 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        let Some(row) = queries::upload(self.view, bucket, &key, upload)? else { return Ok(Outcome::NoSuchUpload) };
+        let Some(row) = queries::upload(self.view, bucket, &key, upload)? else {
+            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
+        };
         let mut stored: BTreeMap<u16, Part> =
             queries::parts(self.view, bucket, &key, upload, 0, usize::MAX)?.into_iter().collect();
         let chosen = match choose(&mut stored, &choices) {
@@ -113,7 +115,7 @@ impl Apply<'_, '_> {
         };
         let before = self.before(bucket, &key)?;
         if !before.meets(&condition) {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let used: Vec<(u16, u64)> = chosen.iter().map(|(number, part)| (*number, part.size)).collect();
         let also_queued = if Planted::CompletedPartsReclaimed.is_enabled() { chosen.clone() } else { Vec::new() };
@@ -122,7 +124,8 @@ impl Apply<'_, '_> {
             Err(outcome) => return Ok(outcome),
         };
         let (etag, size, version) = (body.etag.clone(), body.size, mode.version_id(stamp));
-        let response = Outcome::Completed { stamp, etag, size, version, checksums: body.checksums.clone() };
+        let response =
+            Outcome::Upload(UploadOutcome::Completed { stamp, etag, size, version, checksums: body.checksums.clone() });
         if let Some(refusal) =
             self.store(stamp, bucket, key.clone(), New::of(mode, VersionKind::Object(body)), before)?
         {
@@ -148,12 +151,12 @@ impl Apply<'_, '_> {
         upload: UploadId,
     ) -> Result<Outcome, MachineError> {
         if queries::upload(self.view, bucket, key, upload)?.is_none() {
-            return Ok(Outcome::NoSuchUpload);
+            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
         }
         let parts = queries::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
         self.drop_upload(stamp, bucket, key, upload, parts)?;
         self.stamped(stamp);
-        Ok(Outcome::Aborted)
+        Ok(Outcome::Upload(UploadOutcome::Aborted))
     }
 
     /// Ends the uploads whose parts make up `body`. This is called when this datacenter has lost the log entry of a
@@ -214,20 +217,20 @@ impl Apply<'_, '_> {
 /// CompleteMultipartUpload).
 fn choose(stored: &mut BTreeMap<u16, Part>, choices: &[PartChoice]) -> Result<Vec<(u16, Part)>, Outcome> {
     if choices.is_empty() {
-        return Err(Outcome::InvalidPart(0));
+        return Err(Outcome::Upload(UploadOutcome::InvalidPart(0)));
     }
     if !choices.is_sorted_by(|before, after| before.number < after.number) {
-        return Err(Outcome::InvalidPartOrder);
+        return Err(Outcome::Upload(UploadOutcome::InvalidPartOrder));
     }
     let named = |choice: &PartChoice| {
         stored.get(&choice.number).filter(|part| part.etag.eq_ignore_ascii_case(&choice.etag)).map(|part| part.size)
     };
     for choice in choices {
-        named(choice).ok_or(Outcome::InvalidPart(choice.number))?;
+        named(choice).ok_or(Outcome::Upload(UploadOutcome::InvalidPart(choice.number)))?;
     }
     for choice in &choices[..choices.len() - 1] {
         if named(choice).is_some_and(|size| size < PART_SIZE_MIN) {
-            return Err(Outcome::PartTooSmall(choice.number));
+            return Err(Outcome::Upload(UploadOutcome::PartTooSmall(choice.number)));
         }
     }
     Ok(choices.iter().filter_map(|choice| stored.remove_entry(&choice.number)).collect())
@@ -242,7 +245,7 @@ fn assemble(parts: Vec<(u16, Part)>, attributes: Attributes, checksums: Vec<Chec
     let count = parts.len();
     for (number, part) in parts {
         let mut md5 = [0; MD5_LENGTH];
-        hex::decode_to_slice(&part.etag, &mut md5).map_err(|_| Outcome::InvalidPart(number))?;
+        hex::decode_to_slice(&part.etag, &mut md5).map_err(|_| Outcome::Upload(UploadOutcome::InvalidPart(number)))?;
         hasher.update(md5);
         body.size += part.size;
         let checksum = part.checksums.into_iter().find(|checksum| Some(checksum.algorithm) == algorithm);

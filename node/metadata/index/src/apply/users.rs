@@ -31,16 +31,16 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         let row = match self.changed_user(stamp, name, change)? {
             Ok(row) => row,
-            Err(refusal) => return Ok(Outcome::UserRefused(refusal)),
+            Err(refusal) => return Ok(Outcome::User(Err(refusal))),
         };
         if !is_valid_user(&row) {
-            return Ok(Outcome::UserRefused(UserRefusal::Malformed));
+            return Ok(Outcome::User(Err(UserRefusal::Malformed)));
         }
         let mutation = Mutation::User(row);
         self.append_log(stamp, mutation.encode());
         let Mutation::User(row) = mutation else { unreachable!("made above") };
         self.place_user(row)?;
-        Ok(Outcome::UserStored)
+        Ok(Outcome::User(Ok(())))
     }
 
     fn changed_user(&self, stamp: Stamp, name: String, change: UserChange) -> Refused<UserRow> {
@@ -209,14 +209,14 @@ impl Apply<'_, '_> {
         };
         let row = match changed {
             Ok(row) if is_valid_group(&row) => row,
-            Ok(_) => return Ok(Outcome::UserRefused(UserRefusal::Malformed)),
-            Err(refusal) => return Ok(Outcome::UserRefused(refusal)),
+            Ok(_) => return Ok(Outcome::User(Err(UserRefusal::Malformed))),
+            Err(refusal) => return Ok(Outcome::User(Err(refusal))),
         };
         let mutation = Mutation::Group(row);
         self.append_log(stamp, mutation.encode());
         let Mutation::Group(row) = mutation else { unreachable!("made above") };
         self.place_group(row)?;
-        Ok(Outcome::UserStored)
+        Ok(Outcome::User(Ok(())))
     }
 
     /// Merges a user row, local or remote, and updates the look-up by access key.

@@ -18,7 +18,7 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::Outcome;
+use crate::command::{Outcome, Refusal};
 use crate::kv::KvRead;
 use crate::queries::write_freeze_outcome::held_write_freezes;
 use crate::rows::{BucketHome, ConflictRow, Row, VersionKind, WriteFreezeAttempt, WriteFreezeRow};
@@ -151,10 +151,12 @@ impl Apply<'_, '_> {
             return Ok(None);
         };
         if !row.attempts.is_empty() && !Planted::WriteFreezeIgnored.is_enabled() {
-            return Ok(Some(Outcome::Frozen));
+            return Ok(Some(Outcome::Refused(Refusal::Frozen)));
         }
         let home = row.home.and_then(|home| home.datacenter).filter(|home| *home != self.datacenter());
-        Ok(home.filter(|_| !Planted::HomeIgnored.is_enabled()).map(|home| Outcome::HomeElsewhere { home }))
+        Ok(home
+            .filter(|_| !Planted::HomeIgnored.is_enabled())
+            .map(|home| Outcome::Refused(Refusal::HomeElsewhere { home })))
     }
 
     /// Records a write of another datacenter as a conflict, if this one has taken the bucket over from it and is still

@@ -6,8 +6,9 @@ use meridian_types::{Incarnation, LogPosition, PartitionId, TraceContext};
 use proptest::prelude::{prop_assert_eq, proptest};
 
 use super::{
-    Command, Condition, Correction, Mutation, MutationError, Operation, Outcome, PartChoice, Proposal, RemoteOutcome,
-    Response,
+    Command, Condition, Correction, Draft, ImportOperation, LoanOutcome, Mutation, MutationError, ObjectOperation,
+    ObjectOutcome, Operation, Outcome, PartChoice, Proposal, RecoveryOperation, Refusal, RemoteOutcome,
+    RenameOperation, Response, UploadOperation, UploadOutcome,
 };
 use crate::queries::compared_rows::ComparedRow;
 use crate::queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
@@ -22,7 +23,7 @@ use crate::testing::{
 };
 
 fn proposals() -> Vec<Proposal> {
-    let complete = Operation::CompleteUpload {
+    let complete = Operation::Upload(UploadOperation::Complete {
         bucket: BUCKET,
         key: key("k"),
         upload: upload_id(1, 2),
@@ -30,7 +31,7 @@ fn proposals() -> Vec<Proposal> {
         mode: VersionMode::Versioned,
         condition: Condition::Absent,
         checksums: vec![Checksum { algorithm: ChecksumAlgorithm::Crc32, value: vec![1, 2, 3, 4], composite: false }],
-    };
+    });
     let operations = [
         put("a", 1),
         put_if("b", 2, Condition::Etag("*".to_owned())),
@@ -41,7 +42,7 @@ fn proposals() -> Vec<Proposal> {
         annotate("f", None, Change::Tags(vec![("k".to_owned(), "v".to_owned())])),
     ];
     let numbered = operations.into_iter().zip(1..);
-    numbered.map(|(operation, n)| Proposal { request: request(n), stamp: stamp(n, 1), operation }).collect()
+    numbered.map(|(operation, n)| Proposal::new(request(n), stamp(n, 1), operation)).collect()
 }
 
 fn commands() -> Vec<Command> {
@@ -102,8 +103,9 @@ fn imports_have_fixed_bytes() {
     };
     assert_eq!(Mutation::decode(&mutation.encode()).unwrap(), mutation);
     assert_eq!(hex::encode(mutation.encode()), "0106b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161010101fb80babbc82e01026964");
-    let operation = Operation::Import { bucket, key, mode, body: None, original, condition: Condition::None };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+    let operation =
+        Operation::Import(ImportOperation::Put { bucket, key, mode, body: None, original, condition: Condition::None });
+    let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     assert_eq!(
         hex::encode(command.encode()),
@@ -124,8 +126,9 @@ fn imports_with_a_sort_position_have_fixed_bytes() {
         "0106b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b701610305010101fb80babbc82e01026964"
     );
     let (version, condition) = (VersionId::Stamp(stamp(5, 1)), Condition::None);
-    let operation = Operation::RemoveImported { bucket, key, version, condition, bypass_governance: true };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+    let operation =
+        Operation::Import(ImportOperation::Remove { bucket, key, version, condition, bypass_governance: true });
+    let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     assert_eq!(
         hex::encode(command.encode()),
@@ -136,8 +139,13 @@ fn imports_with_a_sort_position_have_fixed_bytes() {
 
 #[test]
 fn withdrawals_have_fixed_bytes() {
-    let operation = Operation::Withdraw { bucket: BUCKET, key: key("a"), version: VersionId::Null, stamp: stamp(4, 2) };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+    let operation = Operation::Import(ImportOperation::Withdraw {
+        bucket: BUCKET,
+        key: key("a"),
+        version: VersionId::Null,
+        stamp: stamp(4, 2),
+    });
+    let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     assert_eq!(
         hex::encode(command.encode()),
@@ -150,8 +158,15 @@ fn fall_backs_have_fixed_bytes() {
     let (bucket, key, version) = (BUCKET, key("a"), VersionId::Null);
     let superseded = Superseded::Version(stamp(3, 2));
     let to = Some(Box::new(ReclaimName { superseding: stamp(5, 1), bucket, key: key.clone(), superseded }));
-    let operation = Operation::FallBack { bucket, key, version, lost: stamp(4, 2), to };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+    let operation = Operation::Recovery(RecoveryOperation::FallBack {
+        bucket,
+        key,
+        version,
+        lost: stamp(4, 2),
+        to,
+        lost_with: None,
+    });
+    let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     assert_eq!(
         hex::encode(command.encode()),
@@ -163,8 +178,15 @@ fn fall_backs_have_fixed_bytes() {
 #[test]
 fn recorded_fall_backs_have_fixed_bytes() {
     let (bucket, key, version, lost_with) = (BUCKET, key("a"), VersionId::Null, stamp(4, 3).datacenter);
-    let operation = Operation::RevertLost { bucket, key, version, lost: stamp(4, 2), to: None, lost_with };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+    let operation = Operation::Recovery(RecoveryOperation::FallBack {
+        bucket,
+        key,
+        version,
+        lost: stamp(4, 2),
+        to: None,
+        lost_with: Some(lost_with),
+    });
+    let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
     let bytes = command.encode();
     assert_eq!(Command::decode(&bytes).unwrap(), command);
     assert_eq!(
@@ -195,13 +217,20 @@ fn renames_have_fixed_bytes() {
     let (bucket, name) = (BUCKET, LoanName { from: PartitionId(3), lent: stamp(300, 1) });
     let (version, lent, condition) = (stamp(200, 1), name.lent, Condition::Absent);
     let operations = [
-        Operation::LendChunks { bucket, key: key("a"), version, to: key("b") },
-        Operation::TakeChunksV1 { bucket, key: key("b"), body: Box::new(body(1)), condition, name },
-        Operation::DecideLoan { name },
-        Operation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true },
+        Operation::Rename(RenameOperation::LendChunks { bucket, key: key("a"), version, to: key("b") }),
+        Operation::Rename(RenameOperation::TakeChunks {
+            bucket,
+            key: key("b"),
+            body: Box::new(body(1)),
+            condition,
+            name,
+            old_names: Vec::new(),
+        }),
+        Operation::Rename(RenameOperation::DecideLoan { name }),
+        Operation::Rename(RenameOperation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true }),
     ];
     let found = operations.map(|operation| {
-        let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+        let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
         assert_eq!(Command::decode(&command.encode()).unwrap(), command);
         hex::encode(&command.encode()[21..]) // skip the request id and the stamp
     });
@@ -215,11 +244,11 @@ fn renames_have_fixed_bytes() {
          a18695bb08e907818080804480808080e0f39f8005"
     );
     let outcomes = [
-        Outcome::Lent { at: Some(lent) },
-        Outcome::LoanDecided(LoanDecision::Taken(lent)),
-        Outcome::LoanDecided(LoanDecision::NotTaken),
-        Outcome::LoanDecided(LoanDecision::Forgotten),
-        Outcome::LoanEnded,
+        Outcome::Loan(LoanOutcome::Lent { at: lent }),
+        Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(lent))),
+        Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)),
+        Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)),
+        Outcome::Loan(LoanOutcome::Ended),
     ];
     let response = Response::Local(outcomes.to_vec()).encode();
     assert_eq!(hex::encode(&response[..response.len() - 4]), "0c0100051e01ac02011f00ac02011f011f0220");
@@ -247,11 +276,18 @@ fn old_names_have_fixed_bytes() {
     let renamed = Mutation::Renamed { bucket, key: key("b"), body: empty.clone(), old_names: old_names.clone() };
     assert_eq!(Mutation::decode(&renamed.encode()), Ok(renamed.clone()));
     let operations = [
-        Operation::TakeChunks { bucket, key: key("b"), body: empty, condition, name: loan, old_names },
-        Operation::RemoveOldName { bucket, name, chunks: Vec::new() },
+        Operation::Rename(RenameOperation::TakeChunks {
+            bucket,
+            key: key("b"),
+            body: empty,
+            condition,
+            name: loan,
+            old_names,
+        }),
+        Operation::Rename(RenameOperation::RemoveOldName { bucket, name, chunks: Vec::new() }),
     ];
     let [take, remove] = operations.map(|operation| {
-        let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+        let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
         assert_eq!(Command::decode(&command.encode()).unwrap(), command);
         hex::encode(&command.encode()[21..]) // skip the request id and the stamp
     });
@@ -265,22 +301,42 @@ fn derived_changes_have_fixed_bytes() {
     let (name, condition, body) = (LoanName { from: PartitionId(3), lent: loan }, Condition::Absent, Box::default);
     let from = || Box::new((bucket, crate::OldName { key: key("b"), version: read, origin: crate::testing::place(7) }));
     let operations = [
-        Operation::DeleteRead { bucket, key: key("a"), mode, read },
-        Operation::RemoveRead { bucket, key: key("a"), version: VersionId::Null, read },
-        Operation::ReplaceRead { bucket, key: key("a"), mode, body: body(), read },
-        Operation::ClaimName { bucket, key: key("a"), mode, read, to: (bucket, key("b")), chunks: Vec::new() },
-        Operation::TakeCopy { bucket, key: key("a"), mode, body: body(), condition, name, from: from() },
-        Operation::RemoveCopiedName { bucket, key: key("a"), mode, after: read, chunks: Vec::new() },
-        Operation::RestoreCopiedName { bucket, key: key("a"), after: read },
-        Operation::Repeated { above: read.timestamp, operation: Box::new(delete("a")) },
-        Operation::AnnotateRead {
+        Operation::Object(ObjectOperation::DeleteRead { bucket, key: key("a"), mode, read }),
+        Operation::Object(ObjectOperation::RemoveRead { bucket, key: key("a"), version: VersionId::Null, read }),
+        Operation::Object(ObjectOperation::ReplaceRead { bucket, key: key("a"), mode, body: body(), read }),
+        Operation::Rename(RenameOperation::ClaimName {
+            bucket,
+            key: key("a"),
+            mode,
+            read,
+            to: (bucket, key("b")),
+            chunks: Vec::new(),
+        }),
+        Operation::Rename(RenameOperation::TakeCopy {
+            bucket,
+            key: key("a"),
+            mode,
+            body: body(),
+            condition,
+            name,
+            from: from(),
+        }),
+        Operation::Rename(RenameOperation::RemoveCopiedName {
+            bucket,
+            key: key("a"),
+            mode,
+            after: read,
+            chunks: Vec::new(),
+        }),
+        Operation::Rename(RenameOperation::RestoreCopiedName { bucket, key: key("a"), after: read }),
+        Operation::Object(ObjectOperation::Annotate {
             bucket,
             key: key("a"),
             version: None,
             change: crate::Change::LegalHold(true),
             bypass_governance: false,
-            read,
-        },
+            read: Some(read),
+        }),
     ];
     let row = Box::new(crate::testing::version(read, 1, &[], crate::VersionKind::Tombstone));
     let mutations = [
@@ -301,7 +357,6 @@ fn derived_changes_have_fixed_bytes() {
             "1fB016102E01030901B016207010007",
             "20B016102070100",
             "21B01610701",
-            "220701B01610000",
             "26B0161000201000701",
         ]
     );
@@ -310,29 +365,25 @@ fn derived_changes_have_fixed_bytes() {
 }
 
 #[test]
-fn traced_operations_have_fixed_bytes() {
-    let trace = TraceContext { trace: [0xab; 16], span: [0xcd; 8] };
-    let operation = Operation::Traced { trace, operation: Box::new(delete("a")) };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
-    assert_eq!(Command::decode(&command.encode()).unwrap(), command);
-    assert_eq!(
-        hex::encode(command.encode()),
-        "0b01000100000000000000000000000000000001010112ababababababababababababababababcdcdcdcdcdcdcdcd01b7b7\
-         b7b7b7b7b7b7b7b7b7b7b7b7b7b701610000868bc0cf"
-    );
-}
-
-#[test]
-fn requested_operations_have_fixed_bytes() {
+fn the_fields_of_a_proposal_have_fixed_bytes() {
     let (kind, request_id) = (meridian_replicator::RequestKind::Form, "R".to_owned());
-    let requester = Box::new(meridian_replicator::Requester { kind, principal: None, address: None, request_id });
-    let encoded = postcard::to_stdvec(&Operation::Requested { requester, operation: Box::new(delete("a")) }).unwrap();
-    assert_eq!(encoded, [&[40, 1, 0, 0, 1, b'R'][..], &postcard::to_stdvec(&delete("a")).unwrap()].concat());
+    let draft = Draft {
+        trace: Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] }),
+        requester: Some(Box::new(meridian_replicator::Requester { kind, principal: None, address: None, request_id })),
+        retry_above: Some(time(7)),
+        pass: Some(crate::DiskPass::Generation(5, crate::DiskWriter::Node)),
+        ..Draft::under_write_freeze(delete("a"), BUCKET, attempt(1, 9))
+    };
+    let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), draft)]);
+    assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+    assert_eq!(hex::encode(command.encode()), "00");
 }
 
 #[test]
 fn the_operation_and_the_conflict_of_a_takeover_have_fixed_bytes() {
-    let encoded = postcard::to_stdvec(&Operation::ExpectLateWrites { bucket: BUCKET, from: dc(2) }).unwrap();
+    let encoded =
+        postcard::to_stdvec(&Operation::Recovery(RecoveryOperation::ExpectLateWrites { bucket: BUCKET, from: dc(2) }))
+            .unwrap();
     assert_eq!(encoded, [&[41][..], &BUCKET.0, &[2]].concat());
     let (takeover, write) = (stamp(300, 1), stamp(200, 2));
     let late =
@@ -351,14 +402,6 @@ fn corrections_have_fixed_bytes() {
         hex::encode(command.encode()),
         "0b01110100b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161ac02010002000100ac02b7fc4b11"
     );
-}
-
-#[test]
-fn commands_under_a_write_freeze_round_trip() {
-    let (attempt, operation) = (attempt(1, 9), Box::new(delete("a")));
-    let operation = Operation::UnderWriteFreeze { bucket: BUCKET, attempt, operation };
-    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
-    assert_eq!(Command::decode(&command.encode()).unwrap(), command);
 }
 
 #[test]
@@ -382,22 +425,22 @@ fn responses_round_trip() {
     let cursor = Cursor::start(dc(2));
     let responses = [
         Response::Local(vec![
-            Outcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: true },
-            Outcome::Restamp { above: time(4) },
-            Outcome::HomeElsewhere { home: dc(2) },
-            Outcome::TookTooLong,
-            Outcome::Completed {
+            Outcome::Object(ObjectOutcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: true }),
+            Outcome::Refused(Refusal::Restamp { above: time(4) }),
+            Outcome::Refused(Refusal::HomeElsewhere { home: dc(2) }),
+            Outcome::Refused(Refusal::TookTooLong),
+            Outcome::Upload(UploadOutcome::Completed {
                 stamp: stamp(1, 1),
                 etag: "x-1".to_owned(),
                 size: 9,
                 version: VersionId::Null,
                 checksums: Vec::new(),
-            },
+            }),
         ]),
         Response::Remote(RemoteOutcome::Rejected { cursor, reason: "no".to_owned() }),
         Response::Closed(time(4)),
         Response::Done,
-        Response::Stable { more: true },
+        Response::Progress { more: true },
     ];
     for response in responses {
         assert_eq!(Response::decode(&response.encode()).unwrap(), response);

@@ -9,7 +9,10 @@ use crate::kv::WriteSet;
 use crate::queries::version_row;
 use crate::rows::{VersionId, VersionKind, VersionMode};
 use crate::testing::{BUCKET, Group, annotate, delete, delete_in, key, put, put_in, remove};
-use crate::{BucketSettings, Change, Command, Operation, Outcome, VersionListQuery, list_versions};
+use crate::{
+    BucketOperation, BucketOutcome, BucketSettings, Change, Command, Operation, Outcome, VersionListQuery,
+    list_versions,
+};
 
 const KEYS: [&str; 5] = ["a", "a/b", "b", "c", "d"];
 const DATACENTERS: u8 = 3;
@@ -302,12 +305,14 @@ fn a_late_correction_removes_no_tombstone_that_is_still_needed() {
 #[test]
 fn catalog_rows_are_compared_only_by_their_replicated_content() {
     let (mut here, mut there) = (Group::catalog(1), Group::catalog(2));
-    let create = |name: &str| Operation::CreateBucket {
-        name: name.parse().unwrap(),
-        settings: BucketSettings::default(),
-        owner: "owner".to_owned(),
+    let create = |name: &str| {
+        Operation::Bucket(BucketOperation::Create {
+            name: name.parse().unwrap(),
+            settings: BucketSettings::default(),
+            owner: "owner".to_owned(),
+        })
     };
-    assert!(matches!(here.propose(create("photos")), Outcome::BucketCreated { .. }));
+    assert!(matches!(here.propose(create("photos")), Outcome::Bucket(BucketOutcome::Created { .. })));
     there.propose(create("photos"));
     there.propose(create("films"));
     assert_eq!(compare(&here, &there), []);

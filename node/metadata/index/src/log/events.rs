@@ -313,9 +313,9 @@ mod tests {
 
     fn trim_all(group: &mut Group) {
         let times = StableTimes { meta: time(u64::MAX), data: time(u64::MAX), settled: time(u64::MAX) };
-        while group.apply(&Command::Stable(times)) == (Response::Stable { more: true }) {}
+        while group.apply(&Command::Stable(times)) == (Response::Progress { more: true }) {}
         while group.apply(&Command::TrimLog { origin: dc(1), through: place(u64::MAX) })
-            == (Response::Stable { more: true })
+            == (Response::Progress { more: true })
         {}
     }
 

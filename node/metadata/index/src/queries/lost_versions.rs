@@ -292,9 +292,9 @@ impl LostBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Operation, Outcome};
+    use crate::command::{ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal};
     use crate::rows::VersionMode;
-    use crate::testing::{BUCKET, Group, delete, key, put, put_in};
+    use crate::testing::{BUCKET, Group, dc, delete, key, put, put_in};
 
     /// Returns an `is_lost` function that is true for the chunks that `testing::chunk` builds from these numbers.
     fn losing(numbers: &[u64]) -> impl Fn(&ChunkRef) -> bool + use<> {
@@ -304,7 +304,7 @@ mod tests {
 
     fn fall_backs(group: &mut Group, lost: &[u64]) -> Vec<Outcome> {
         let page = lost_versions(&group.kv, None, usize::MAX, &losing(lost)).unwrap();
-        let operations: Vec<Operation> = page.versions.iter().map(Operation::fall_back).collect();
+        let operations: Vec<Operation> = page.versions.iter().map(|lost| Operation::fall_back(lost, dc(1))).collect();
         operations.into_iter().map(|operation| group.propose(operation)).collect()
     }
 
@@ -357,10 +357,10 @@ mod tests {
         let lost: Vec<u64> = (2..SUPERSEDED_MAX as u64 + 9).collect();
         for number in &lost {
             let mut append = put("k", *number);
-            let Operation::Put { body, .. } = &mut append else { unreachable!() };
+            let Operation::Object(ObjectOperation::Put { body, .. }) = &mut append else { unreachable!() };
             body.chunks.insert(0, kept);
             body.mark_shared();
-            assert!(matches!(group.propose(append), Outcome::Stored { .. }));
+            assert!(matches!(group.propose(append), Outcome::Object(ObjectOutcome::Stored { .. })));
         }
         assert_eq!(fall_backs(&mut group, &lost).len(), 1);
         assert_eq!(etag(&group, "k"), numbered(1));
@@ -415,7 +415,10 @@ mod tests {
         group.propose(put("k", 1));
         let page = lost_versions(&group.kv, None, usize::MAX, &losing(&[1])).unwrap();
         group.propose(put("k", 2));
-        assert_eq!(group.propose(Operation::fall_back(&page.versions[0])), Outcome::NoSuchVersion);
+        assert_eq!(
+            group.propose(Operation::fall_back(&page.versions[0], dc(1))),
+            Outcome::Refused(Refusal::NoSuchVersion)
+        );
         assert_eq!(etag(&group, "k"), numbered(2));
     }
 

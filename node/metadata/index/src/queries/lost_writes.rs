@@ -86,7 +86,7 @@ pub fn reverted_writes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Operation, Outcome};
+    use crate::command::{ObjectOutcome, Operation, Outcome, Refusal};
     use crate::queries::lost_versions::lost_versions;
     use crate::rows::Row;
     use crate::testing::{BUCKET, Group, dc, key, put, stamp};
@@ -101,8 +101,11 @@ mod tests {
         let is_lost = |chunk: &crate::ChunkRef| !kept.body().unwrap().chunks.contains(chunk);
         let found = lost_versions(&group.kv, None, usize::MAX, &is_lost).unwrap().versions;
         for lost in &found {
-            assert!(matches!(group.propose(Operation::revert_lost(lost, dc(1))), Outcome::Stored { .. }));
-            assert_eq!(group.propose(Operation::revert_lost(lost, dc(3))), Outcome::NoSuchVersion);
+            assert!(matches!(
+                group.propose(Operation::fall_back(lost, dc(1))),
+                Outcome::Object(ObjectOutcome::Stored { .. })
+            ));
+            assert_eq!(group.propose(Operation::fall_back(lost, dc(3))), Outcome::Refused(Refusal::NoSuchVersion));
         }
         let first = reverted_writes(&group.kv, dc(1), None, 1).unwrap();
         let rest = reverted_writes(&group.kv, dc(1), Some(&first[0].0), 10).unwrap();

@@ -85,15 +85,17 @@ fn search(
 mod tests {
     use super::*;
     use crate::testing::{Group, body, chunk, put};
-    use crate::{ObjectBody, Operation};
+    use crate::{ObjectBody, ObjectOperation, Operation};
 
     #[test]
     fn the_owner_of_a_needle_is_found_inside_a_run_of_chunks() {
         let mut group = Group::new(1);
         for (name, first, whole_before) in [("a", 10, 0), ("b", 20, 2)] {
-            let Operation::Put { bucket, key, mode, condition, .. } = put(name, first) else { unreachable!() };
+            let Operation::Object(ObjectOperation::Put { bucket, key, mode, condition, .. }) = put(name, first) else {
+                unreachable!()
+            };
             let run = ObjectBody { chunks: vec![crate::ChunkRef { whole_before, ..chunk(first, 100) }], ..body(first) };
-            group.propose(Operation::Put { bucket, key, mode, body: run, condition });
+            group.propose(ObjectOperation::Put { bucket, key, mode, body: run, condition });
         }
         let fids = [10, 11, 22, 23].map(|number| chunk(number, 100).fid);
         let wanted = fids.map(|fid| (fid.volume, fid.key)).into();

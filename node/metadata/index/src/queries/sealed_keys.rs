@@ -77,16 +77,18 @@ pub fn sealed_objects(kv: &dyn KvRead, wanted: &dyn Fn(&[u8]) -> bool) -> Result
 mod tests {
     use super::*;
     use crate::testing::{Group, body, put};
-    use crate::{Attributes, ObjectBody, Operation};
+    use crate::{Attributes, ObjectBody, ObjectOperation, Operation};
 
     #[test]
     fn objects_and_superseded_versions_are_found_by_their_sealed_key() {
         let mut group = Group::new(1);
         let mut write = |name: &str, number: u64, method: EncryptionMethod| {
-            let Operation::Put { bucket, key, mode, condition, .. } = put(name, number) else { unreachable!() };
+            let Operation::Object(ObjectOperation::Put { bucket, key, mode, condition, .. }) = put(name, number) else {
+                unreachable!()
+            };
             let encryption = Some(Box::new(Encryption { method, sealed_key: vec![number as u8], places: Vec::new() }));
             let body = ObjectBody { attributes: Attributes { encryption, ..Attributes::default() }, ..body(number) };
-            group.propose(Operation::Put { bucket, key, mode, body, condition });
+            group.propose(ObjectOperation::Put { bucket, key, mode, body, condition });
         };
         let managed = || EncryptionMethod::Managed { version: 1 };
         write("a", 1, managed());

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a disk is stored under a random name, so it never merges with another one. Discriminants are on disk.
 
-use meridian_types::{BucketId, BucketName, Incarnation, Timestamp};
+use meridian_types::{BucketName, Incarnation};
 use serde::{Deserialize, Serialize};
 
-use crate::rows::catalog_rows::{BucketRow, BucketSettings, DocumentKind};
+use crate::rows::catalog_rows::{BucketRow, DocumentKind};
 use crate::rows::{Row, row};
 
 /// The key of a disk's descriptor. Only nodes write it.
@@ -62,14 +62,6 @@ pub enum DiskPass {
     Descriptor,
     /// Copies an inherited object, which changes nothing that the disk shows.
     Inherited,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum DiskChange {
-    /// Catalog only. The outcome is `BucketCreated`, or `TookTooLong` after `deadline`.
-    Create { own_name: BucketName, label: DiskLabel, settings: BucketSettings, owner: String, deadline: Timestamp },
-    /// The outcome is `Stored`, with a stamp above all earlier writes, or `GenerationEnded`.
-    Fence { bucket: BucketId, generation: u64, writer: DiskWriter },
 }
 
 row!(DiskLabel, DiskLabel, 1);

@@ -3,10 +3,10 @@
 //! Invariants: the row of a fork is stored under a name that no other bucket has, so it never merges with another one
 //! and is never replaced. Only `state` ever changes, and only forwards.
 
-use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
+use meridian_types::{BucketId, BucketName, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::rows::catalog_rows::{BucketRow, BucketSettings, DocumentKind};
+use crate::rows::catalog_rows::{BucketRow, DocumentKind};
 use crate::rows::moment::{HoldId, Moment, Protection};
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, row};
 
@@ -56,15 +56,6 @@ pub(crate) struct NameClaim {
     pub(crate) turn: NameTurn,
     pub(crate) created: Stamp,
     pub(crate) own_name: BucketName,
-}
-
-/// Discriminants are on disk.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum ForkChange {
-    /// Catalog only. The outcome is `BucketCreated`, or `TookTooLong` after `deadline`, when the hold may be removed.
-    Create { fork: Box<Fork>, settings: BucketSettings, owner: String, deadline: Timestamp },
-    /// Like `Operation::Withdraw` of a delete marker, but also in a deleted bucket and outside of its home.
-    DropMarker { bucket: BucketId, key: ObjectKey, marker: Stamp },
 }
 
 row!(Fork, Fork, 1);

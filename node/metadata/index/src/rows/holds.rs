@@ -95,17 +95,6 @@ pub struct Recording {
     pub everywhere: Option<Timestamp>,
 }
 
-/// An operation on holds. The outcome is `BucketUpdated`, `NoSuchBucket` or `HoldRefused`. Discriminants are on disk.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HoldOperation {
-    /// `grace_ms` is the window that every bucket has. With `is_by_admin`, the change may use the reserved rows.
-    Change { bucket: BucketId, grace_ms: u64, is_by_admin: bool, change: HoldChange },
-    /// Drops the rows that have ceased to count at the time `at` of `holds-arrive-first`. It is not replicated.
-    Purge { bucket: BucketId, grace_ms: u64, at: Timestamp },
-    /// Sets the times that are not set yet.
-    Record(Recording),
-}
-
 /// Discriminants are on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldChange {

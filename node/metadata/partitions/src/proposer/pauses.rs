@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use meridian_index::Operation;
+use meridian_index::{ObjectOperation, Operation, UploadOperation};
 use meridian_types::{BucketId, PartitionId, Planted, Timestamp};
 use tokio::time::Instant;
 
@@ -45,13 +45,16 @@ impl Pauses {
         if self.running.is_empty() || Planted::SnapshotWithoutPause.is_enabled() {
             return false;
         }
-        match operation.untraced() {
-            Operation::Put { bucket, .. }
-            | Operation::Delete { bucket, .. }
-            | Operation::CreateUpload { bucket, .. }
-            | Operation::PutPart { bucket, .. }
-            | Operation::CompleteUpload { bucket, .. } => self.running.iter().any(|pause| pause.bucket == *bucket),
-            Operation::Edit(edit) => self.running.iter().any(|pause| pause.bucket == edit.bucket),
+        match operation {
+            Operation::Object(ObjectOperation::Put { bucket, .. } | ObjectOperation::Delete { bucket, .. })
+            | Operation::Upload(
+                UploadOperation::Create { bucket, .. }
+                | UploadOperation::PutPart { bucket, .. }
+                | UploadOperation::Complete { bucket, .. },
+            ) => self.running.iter().any(|pause| pause.bucket == *bucket),
+            Operation::Object(ObjectOperation::Edit(edit)) => {
+                self.running.iter().any(|pause| pause.bucket == edit.bucket)
+            }
             _ => true,
         }
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meridian_env::{ClockConfig, SystemClock};
-use meridian_index::{Condition, IndexMachine, ObjectBody, VersionMode};
+use meridian_index::{
+    Condition, IndexMachine, ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, VersionMode,
+};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
 use meridian_store::{GroupId, SharedMemory, Store};
 use meridian_types::{BucketId, ClusterId, Incarnation, NodeId, Sequence};
@@ -72,17 +74,28 @@ impl Fixture {
         let caller = Caller { reply, deadline: Instant::now() + Duration::from_secs(20), _share: share };
         let body = ObjectBody { etag: "d41d8cd98f00b204e9800998ecf8427e".to_owned(), ..ObjectBody::default() };
         let (bucket, key) = (BucketId([7; 16]), key.parse().unwrap());
-        let operation = Operation::Put { bucket, key, mode: VersionMode::Null, body, condition: Condition::None };
+        let operation = Operation::Object(ObjectOperation::Put {
+            bucket,
+            key,
+            mode: VersionMode::Null,
+            body,
+            condition: Condition::None,
+        });
         let request = meridian_env::entropy::request_id();
-        let work =
-            Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max: Timestamp::ZERO, size: 100, caller }));
+        let work = Work::Local(Box::new(Waiting {
+            request,
+            draft: operation.into(),
+            chunk_stamp_max: Timestamp::ZERO,
+            size: 100,
+            caller,
+        }));
         self.queue.try_send(work).map_err(|_| "queue").unwrap();
         response
     }
 
     async fn put(&self, key: &str) -> Result<Timestamp, MetaError> {
         self.enqueue(key).await.unwrap().map(|outcome| match outcome {
-            Outcome::Stored { stamp, .. } => stamp.timestamp,
+            Outcome::Object(ObjectOutcome::Stored { stamp, .. }) => stamp.timestamp,
             other => panic!("{other:?}"),
         })
     }
@@ -114,7 +127,9 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
 
     let responses: Vec<_> = (0..10).map(|number| fixture.enqueue(&format!("after/{number}"))).collect();
     for response in responses {
-        assert!(matches!(response.await.unwrap(), Ok(Outcome::Stored { stamp, .. }) if stamp.timestamp > above));
+        assert!(
+            matches!(response.await.unwrap(), Ok(Outcome::Object(ObjectOutcome::Stored { stamp, .. })) if stamp.timestamp > above)
+        );
     }
     let log = fixture.log();
     assert_eq!(log.len(), 11, "each request must be logged exactly once");
@@ -174,7 +189,9 @@ async fn a_write_is_stamped_above_the_snapshot_unless_the_pause_has_lapsed() {
         assert!(fixture.queue.try_send(Work::Resume { bucket, began, at, reply }).is_ok());
         assert!(began > before);
         assert_eq!(resumed.await.unwrap().is_err(), lapses);
-        assert!(matches!(write.await.unwrap(), Ok(Outcome::Stored { stamp, .. }) if stamp.timestamp > at));
+        assert!(
+            matches!(write.await.unwrap(), Ok(Outcome::Object(ObjectOutcome::Stored { stamp, .. })) if stamp.timestamp > at)
+        );
     }
     fixture.end().await;
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use meridian_env::{ClockConfig, HybridClock};
 use meridian_index::query;
+use meridian_index::{ObjectOutcome, Outcome};
 use meridian_partitions::{GroupMembers, MetaConfig};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
 use meridian_store::{GroupId, SharedMemory, Store};
@@ -84,7 +85,7 @@ async fn put_until_stored(meta: &Meta, partition: PartitionId, key: &str) {
     let stored = async {
         loop {
             match meta.propose(partition, request, put(key), Timestamp::ZERO).await {
-                Ok(Outcome::Stored { .. }) => return,
+                Ok(Outcome::Object(ObjectOutcome::Stored { .. })) => return,
                 Ok(other) => panic!("{other:?}"),
                 Err(MetaError::Stopped | MetaError::Damaged { .. }) => panic!("moving a replica failed a write"),
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_env::{ClockConfig, HybridClock, SystemClock, entropy};
-use meridian_index::{Condition, ObjectBody, Operation, Outcome, VersionMode, queries};
+use meridian_index::{Condition, ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, VersionMode, queries};
 use meridian_partitions::{Meta, MetaConfig, MetaError};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
 use meridian_replicator::LogEntry;
@@ -122,12 +122,18 @@ pub fn put(key: &str) -> Operation {
         key.parse().unwrap(),
         ObjectBody { etag: "d41d8cd98f00b204e9800998ecf8427e".to_owned(), ..ObjectBody::default() },
     );
-    Operation::Put { bucket: bucket(), key, mode: VersionMode::Null, body, condition: Condition::None }
+    Operation::Object(ObjectOperation::Put {
+        bucket: bucket(),
+        key,
+        mode: VersionMode::Null,
+        body,
+        condition: Condition::None,
+    })
 }
 
 pub fn stamp_of(outcome: Outcome) -> Stamp {
     match outcome {
-        Outcome::Stored { stamp, .. } => stamp,
+        Outcome::Object(ObjectOutcome::Stored { stamp, .. }) => stamp,
         other => panic!("{other:?}"),
     }
 }

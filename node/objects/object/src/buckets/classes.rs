@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyStorage, is_compressed_already};
 use meridian_index::{
-    Attributes, BucketRow, ClassList, ClassRow, ClassSettings, Compression, DocumentKind, Operation, Outcome,
+    Attributes, BucketRow, CatalogOperation, ClassList, ClassRow, ClassSettings, Compression, DocumentKind, Outcome,
     STANDARD_CLASS, SettingChange, is_class_name, query,
 };
 use meridian_rows::{ObjectError, meta_error, unexpected};
@@ -105,10 +105,10 @@ impl Buckets {
             return Ok(settings);
         }
         let (name, seen) = (name.to_owned(), known.map(|row| row.updated));
-        let operation = Operation::PutClass { name, settings: settings.clone(), seen };
+        let operation = CatalogOperation::PutClass { name, settings: settings.clone(), seen };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::UserStored => Ok(settings),
-            Outcome::UserRefused(_) => Err(ObjectError::Busy("the class was changed at the same time")),
+            Outcome::Class(Ok(())) => Ok(settings),
+            Outcome::Class(Err(_)) => Err(ObjectError::Busy("the class was changed at the same time")),
             outcome => Err(unexpected("a change of a class", &outcome)),
         }
     }

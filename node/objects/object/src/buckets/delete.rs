@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, Operation, Outcome, WriteFreezeOutcome};
+use meridian_index::{BucketOperation, BucketOutcome, BucketRow, Outcome, WriteFreezeOutcome};
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::BucketName;
 use tokio::time::Instant;
@@ -71,10 +71,10 @@ impl Deleting {
             self.write_freezing.give_up().await;
             return Err(error);
         }
-        let operation = Operation::DeleteBucket { name: name.clone(), bucket: self.bucket.id };
+        let operation = BucketOperation::Delete { name: name.clone(), bucket: self.bucket.id };
         let proposed = self.write_freezing.commit(operation).await;
         let error = match proposed.outcome {
-            Ok(Outcome::BucketDeleted) => return Ok(()),
+            Ok(Outcome::Bucket(BucketOutcome::Deleted)) => return Ok(()),
             Ok(outcome) => refusal(&outcome, name).unwrap_or_else(|| unexpected("a deletion", &outcome)),
             Err(error) => error,
         };

@@ -3,7 +3,8 @@
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
-    BucketRow, BucketSettings, ClassSettings, DiskChange, DiskLabel, DocumentKind, Operation, Outcome, STANDARD_CLASS,
+    BucketOutcome, BucketRow, BucketSettings, ClassSettings, DiskLabel, DiskOperation, DocumentKind, Operation,
+    Outcome, STANDARD_CLASS,
 };
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, PartitionId, Scope, Timestamp};
@@ -25,10 +26,10 @@ impl Buckets {
         self.check_new_disk(&label, &settings).await?;
         let (name, own_name) = (label.name.clone(), BucketName::of_disk(entropy::secret()));
         let (owner, deadline) = (owner.to_owned(), Timestamp::MAX);
-        let creation = Box::new(DiskChange::Create { own_name: own_name.clone(), label, settings, owner, deadline });
+        let creation = Box::new(DiskOperation::Create { own_name: own_name.clone(), label, settings, owner, deadline });
         match self.rows.propose(PartitionId::CATALOG, Operation::Disk(creation), Timestamp::ZERO).await.outcome? {
-            Outcome::BucketCreated { existed: false, .. } => Ok(own_name),
-            Outcome::BucketCreated { .. } => Err(ObjectError::BucketAlreadyExists(name)),
+            Outcome::Bucket(BucketOutcome::Created { existed: false, .. }) => Ok(own_name),
+            Outcome::Bucket(BucketOutcome::Created { .. }) => Err(ObjectError::BucketAlreadyExists(name)),
             outcome => Err(refusal(&outcome, &name).unwrap_or_else(|| unexpected("a creation", &outcome))),
         }
     }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
 use meridian_index::{
-    BucketRow, BucketSettings, DiskChange, DiskLabel, DocumentKind, Fork, ForkChange, ForkState, HoldKind, HoldRow,
-    NameTurn, Operation, Outcome, SettingChange, query,
+    BucketOutcome, BucketRow, BucketSettings, DiskLabel, DiskOperation, DocumentKind, Fork, ForkOperation, ForkState,
+    HoldKind, HoldRow, NameTurn, Operation, Outcome, SettingChange, query,
 };
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, PartitionId, Timestamp};
@@ -99,8 +99,10 @@ impl Buckets {
             Err(error) => (Err(error), true),
         };
         let error = match outcome {
-            Ok(Outcome::BucketCreated { bucket, .. }) if bucket == id => return self.fork_row(id).await.map(Arc::new),
-            Ok(Outcome::BucketCreated { .. }) => ObjectError::BucketAlreadyExists(name.clone()),
+            Ok(Outcome::Bucket(BucketOutcome::Created { bucket, .. })) if bucket == id => {
+                return self.fork_row(id).await.map(Arc::new);
+            }
+            Ok(Outcome::Bucket(BucketOutcome::Created { .. })) => ObjectError::BucketAlreadyExists(name.clone()),
             Ok(outcome) => refusal(&outcome, name).unwrap_or_else(|| unexpected("a fork", &outcome)),
             Err(error) => error,
         };
@@ -147,10 +149,10 @@ impl Buckets {
         let (owner, deadline) = (parent.owner.clone(), hold.created.timestamp.plus_ms(CREATION_MS_MAX));
         if let Some(label) = disk {
             settings.documents.insert(DocumentKind::Fork, fork.document());
-            let creation = DiskChange::Create { own_name: fork.own_name, label, settings, owner, deadline };
+            let creation = DiskOperation::Create { own_name: fork.own_name, label, settings, owner, deadline };
             return Ok(Operation::Disk(Box::new(creation)));
         }
-        Ok(Operation::Fork(Box::new(ForkChange::Create { fork, settings, owner, deadline })))
+        Ok(Operation::Fork(Box::new(ForkOperation::Create { fork, settings, owner, deadline })))
     }
 
     /// The current row of a fork, which may be deleted.

@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, BucketSettings, Operation, Outcome, SettingChange, queries, query};
+use meridian_index::{
+    BucketOperation, BucketOutcome, BucketRow, BucketSettings, Outcome, SettingChange, queries, query,
+};
 use meridian_replicator::OriginCursor;
 use meridian_rows::{ObjectError, WriteFreezeReport, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
@@ -95,7 +97,7 @@ impl Buckets {
         }
         super::disks::refuse(&row)?;
         self.check_home(Self::default_class(&row), home).await?;
-        let change = Operation::ChangeBucket { bucket: row.id, change: SettingChange::Home(home) };
+        let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(home) };
         self.agree_on_home(name, row.id, home, change).await?;
         self.bucket_row_linearizable(name).await
     }
@@ -116,9 +118,9 @@ impl Buckets {
         };
         self.check_home(settings.document(meridian_index::DocumentKind::StorageClass), settings.home).await?;
         let (id, home) = (BucketId::derive(name, deletions), settings.home);
-        let create = Operation::CreateBucket { name: name.clone(), settings, owner: owner.to_owned() };
+        let create = BucketOperation::Create { name: name.clone(), settings, owner: owner.to_owned() };
         let existed = match self.agree_on_home(name, id, home, create).await? {
-            Outcome::BucketCreated { existed, .. } => existed,
+            Outcome::Bucket(BucketOutcome::Created { existed, .. }) => existed,
             outcome => return Err(unexpected("a creation", &outcome)),
         };
         let bucket = self.bucket_row_linearizable(name).await?;
@@ -132,7 +134,7 @@ impl Buckets {
         name: &BucketName,
         bucket: BucketId,
         home: Option<DatacenterId>,
-        change: Operation,
+        change: BucketOperation,
     ) -> Result<Outcome, ObjectError> {
         let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
@@ -145,7 +147,7 @@ impl Buckets {
         write_freezing: WriteFreezeCoordinator,
         (name, bucket): (&BucketName, BucketId),
         home: Option<DatacenterId>,
-        change: Operation,
+        change: BucketOperation,
     ) -> Result<Outcome, ObjectError> {
         let (name, buckets) = (name.clone(), self.clone());
         let work = async move {
@@ -162,7 +164,7 @@ impl Buckets {
                 }
             };
             let outcome = match write_freezing.commit_after(change, seen).await.outcome {
-                Ok(outcome @ (Outcome::BucketUpdated | Outcome::BucketCreated { .. })) => outcome,
+                Ok(outcome @ Outcome::Bucket(BucketOutcome::Updated | BucketOutcome::Created { .. })) => outcome,
                 Ok(outcome) => {
                     write_freezing.give_up().await;
                     return Err(refusal(&outcome, &name).unwrap_or_else(|| unexpected("a move", &outcome)));

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use meridian_boxed::boxed;
 use meridian_env::block_in_place;
-use meridian_index::{Operation, Outcome, RemoteChange, RemoteLocation, RemoteRow, is_remote_name, queries, query};
+use meridian_index::{
+    CatalogOperation, Outcome, RemoteChange, RemoteLocation, RemoteRow, is_remote_name, queries, query,
+};
 use meridian_remote::{RemoteSettings, Remotes, Traffic, probe};
 use meridian_rows::{ObjectError, index_error, unexpected};
 use meridian_sigv4::key_version;
@@ -211,10 +213,11 @@ impl Buckets {
     }
 
     async fn put_remote(&self, name: &str, seen: Option<&RemoteRow>, change: RemoteChange) -> Result<(), ObjectError> {
-        let operation = Operation::PutRemote { name: name.to_owned(), change, seen: seen.map(RemoteRow::updated) };
+        let operation =
+            CatalogOperation::PutRemote { name: name.to_owned(), change, seen: seen.map(RemoteRow::updated) };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::UserStored => Ok(()),
-            Outcome::UserRefused(_) => Err(ObjectError::Busy("the remote was changed at the same time")),
+            Outcome::RemoteStore(Ok(())) => Ok(()),
+            Outcome::RemoteStore(Err(_)) => Err(ObjectError::Busy("the remote was changed at the same time")),
             outcome => Err(unexpected("a change of a remote", &outcome)),
         }
     }

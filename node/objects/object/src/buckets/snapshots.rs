@@ -10,7 +10,7 @@ use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
     BucketRow, HOLDS_MAX, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Moment,
-    Operation, Outcome, Schedule, is_snapshot_name, query, snapshot_name_length_max,
+    Operation, Outcome, Refusal, Schedule, is_snapshot_name, query, snapshot_name_length_max,
 };
 use meridian_rows::{ObjectError, meta_error, unexpected};
 use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
@@ -267,10 +267,11 @@ impl Buckets {
         let (grace_ms, is_by_admin) = (self.grace_ms(), self.is_by_admin);
         let operation = Operation::Hold(Box::new(HoldOperation::Change { bucket, grace_ms, is_by_admin, change }));
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::BucketUpdated => Ok(Ok(())),
-            Outcome::HoldRefused(refusal) => Ok(Err(refusal)),
-            Outcome::NoSuchBucket => Ok(Err(HoldRefusal::NotFound)),
-            Outcome::Incomplete => Err(ObjectError::unavailable("this datacenter is still copying its catalog")),
+            Outcome::Hold(result) => Ok(result),
+            Outcome::Refused(Refusal::NoSuchBucket) => Ok(Err(HoldRefusal::NotFound)),
+            Outcome::Refused(Refusal::Incomplete) => {
+                Err(ObjectError::unavailable("this datacenter is still copying its catalog"))
+            }
             outcome => Err(unexpected("a change of a hold", &outcome)),
         }
     }

@@ -13,7 +13,9 @@ use futures::future::try_join_all;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::query::Query;
-use meridian_index::{BucketHome, Operation, SettingChange, WriteFreezeAttempt, queries, query};
+use meridian_index::{
+    BucketHome, BucketOperation, RecoveryOperation, SettingChange, WriteFreezeAttempt, queries, query,
+};
 use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_rows::{ObjectError, index_error, meta_error};
 use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, PartitionId, Planted, RequestId, Timestamp};
@@ -54,7 +56,7 @@ impl Buckets {
                          has taken over since, that one stays the home";
             return if is_left_out { Err(ObjectError::unavailable(doubt)) } else { Ok(None) };
         }
-        let change = Operation::ChangeBucket { bucket: row.id, change: SettingChange::Home(Some(own)) };
+        let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(Some(own)) };
         self.run_move(attempt, (name, row.id), Some(own), change).await?;
         Ok(is_left_out.then_some(old))
     }
@@ -76,7 +78,10 @@ impl Buckets {
             )));
         }
         let mark = |partition| async move {
-            self.rows.propose(partition, Operation::ExpectLateWrites { bucket, from }, Timestamp::ZERO).await.outcome
+            self.rows
+                .propose(partition, RecoveryOperation::ExpectLateWrites { bucket, from }, Timestamp::ZERO)
+                .await
+                .outcome
         };
         try_join_all(partitions().map(mark)).await?;
         Ok(rows.iter().filter_map(|row| Some(row.home?.changed.timestamp)).max().unwrap_or(Timestamp::ZERO))

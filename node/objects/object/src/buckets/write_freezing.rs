@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
-use meridian_index::{BucketHome, Operation, WriteFreezeAttempt, WriteFreezeOutcome, query};
+use meridian_index::{BucketHome, BucketOperation, Draft, WriteFreezeAttempt, WriteFreezeOutcome, query};
 use meridian_partitions::Meta;
 use meridian_replicator::OriginCursor;
 use meridian_rows::{ObjectError, Proposed, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, meta_error};
@@ -185,17 +185,16 @@ impl WriteFreezeCoordinator {
     }
 
     /// Commits the agreed change in the catalog, if this attempt still holds its write freeze.
-    pub(super) async fn commit(&self, operation: Operation) -> Proposed {
+    pub(super) async fn commit(&self, operation: BucketOperation) -> Proposed {
         self.commit_after(operation, Timestamp::ZERO).await
     }
 
     /// Like `commit`, with a stamp above `seen`.
-    pub(super) async fn commit_after(&self, operation: Operation, seen: Timestamp) -> Proposed {
-        let (bucket, attempt, operation) = (self.bucket, self.attempt, Box::new(operation));
-        let operation = Operation::UnderWriteFreeze { bucket, attempt, operation };
+    pub(super) async fn commit_after(&self, operation: BucketOperation, seen: Timestamp) -> Proposed {
+        let draft = Draft::under_write_freeze(operation, self.bucket, self.attempt);
         // Tests can stop the node here: all members are frozen, and nothing is decided yet.
         stop_point("bucket-agreed").await;
-        let proposed = self.buckets.rows.propose(PartitionId::CATALOG, operation, seen).await;
+        let proposed = self.buckets.rows.propose(PartitionId::CATALOG, draft, seen).await;
         // Tests can stop the node here: the outcome is decided, but not reported yet.
         stop_point("bucket-decided").await;
         proposed

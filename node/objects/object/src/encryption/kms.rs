@@ -16,7 +16,7 @@ use std::time::Duration;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::{
-    KmsKeyChange, KmsKeyRow, Operation, Outcome, UserRefusal, is_kms_key_id, kms_key_row, kms_key_rows, query,
+    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Outcome, is_kms_key_id, kms_key_row, kms_key_rows, query,
 };
 use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, unexpected};
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
@@ -142,10 +142,10 @@ impl Kms {
         }
         let keys = self.kms_keys().await?;
         if keys.iter().any(|key| key.id == id) {
-            return Err(refused(id, UserRefusal::Exists));
+            return Err(refused(id, KmsKeyRefusal::Exists));
         }
         if keys.len() >= KMS_KEYS_MAX {
-            return Err(refused(id, UserRefusal::TooMany));
+            return Err(refused(id, KmsKeyRefusal::TooMany));
         }
         self.propose_kms(id, KmsKeyChange::Create).await?;
         Ok(KmsKey::new(id))
@@ -167,7 +167,7 @@ impl Kms {
 
     #[boxed]
     async fn change_kms_key(&self, id: &str, change: KmsKeyChange) -> Result<KmsKey, ObjectError> {
-        let missing = || refused(id, UserRefusal::NotFound);
+        let missing = || refused(id, KmsKeyRefusal::NotFound);
         self.adopt_kms_key(id).await?.ok_or_else(missing)?;
         self.propose_kms(id, change).await?;
         self.kms_key(id).await?.ok_or_else(missing)
@@ -261,10 +261,10 @@ impl Kms {
         if !self.has_kms_level() {
             self.rows.require_level(KMS_CATALOG_LEVEL, "keep KMS keys in the catalog").await?;
         }
-        let operation = Operation::ChangeKmsKey { id: id.to_owned(), change };
+        let operation = CatalogOperation::ChangeKmsKey { id: id.to_owned(), change };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::UserStored => Ok(()),
-            Outcome::UserRefused(refusal) => Err(refused(id, refusal)),
+            Outcome::KmsKey(Ok(())) => Ok(()),
+            Outcome::KmsKey(Err(refusal)) => Err(refused(id, refusal)),
             outcome => Err(unexpected("a change of a KMS key", &outcome)),
         }
     }
@@ -310,13 +310,13 @@ impl Worker for ListedKeys {
     }
 }
 
-fn refused(id: &str, refusal: UserRefusal) -> ObjectError {
+fn refused(id: &str, refusal: KmsKeyRefusal) -> ObjectError {
     let (code, message) = match refusal {
-        UserRefusal::Exists => (
+        KmsKeyRefusal::Exists => (
             "KMS.AlreadyExistsException",
             format!("key {id} already exists; give it a new version with `meridian kms rotate`"),
         ),
-        UserRefusal::TooMany => ("KMS.LimitExceededException", format!("key {id}: too many keys or versions")),
+        KmsKeyRefusal::TooMany => ("KMS.LimitExceededException", format!("key {id}: too many keys or versions")),
         _ => ("KMS.NotFoundException", format!("there is no key {id}; see `meridian kms list`")),
     };
     ObjectError::Refused { code, message }

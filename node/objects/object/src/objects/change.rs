@@ -5,8 +5,10 @@
 //! state machine (`apply`) decides whether the object's locks allow the change.
 
 use meridian_boxed::boxed;
-use meridian_index::{Attributes, BucketRow, Change, Condition, Operation, Outcome, VersionId, Wanted};
-use meridian_rows::{DERIVED_LEVEL, ObjectError, VersionName, expiry_in, refusal, unexpected};
+use meridian_index::{
+    Attributes, BucketRow, Change, Condition, ObjectOperation, ObjectOutcome, Outcome, Refusal, VersionId, Wanted,
+};
+use meridian_rows::{ObjectError, VersionName, expiry_in, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, ObjectKey, Timestamp};
 
@@ -108,17 +110,16 @@ impl Objects {
         let (version, read) = (version.map(|_| found.info.version), found.info.stamp);
         let (partition, missing) = (self.rows.partition(bucket.id, &key), key.clone());
         let was_checked = self.rows.trace().has_authorized_reads() || *preconditions != Preconditions::default();
-        let operation = if was_checked && found.there.is_none() && self.parts.control.feature_level() >= DERIVED_LEVEL {
-            Operation::AnnotateRead { bucket: bucket.id, key, version, change, bypass_governance, read }
-        } else {
-            Operation::Annotate { bucket: bucket.id, key, version, change, bypass_governance }
-        };
+        let read = (was_checked && found.there.is_none()).then_some(read);
+        let operation = ObjectOperation::Annotate { bucket: bucket.id, key, version, change, bypass_governance, read };
         match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Annotated { version } => {
+            Outcome::Object(ObjectOutcome::Annotated { version }) => {
                 Ok(Some(ChangeOutcome { version: shown_version(bucket, version), etag, last_modified_unix_ms }))
             }
-            Outcome::PreconditionFailed => Ok(None),
-            Outcome::NoSuchVersion => Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: missing }),
+            Outcome::Refused(Refusal::PreconditionFailed) => Ok(None),
+            Outcome::Refused(Refusal::NoSuchVersion) => {
+                Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: missing })
+            }
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }
     }

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, Condition, Operation, Outcome, VersionId, query};
+use meridian_index::{
+    BucketRow, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, VersionId,
+    query,
+};
 use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
@@ -84,9 +87,13 @@ impl Objects {
         written: Timestamp,
     ) -> Result<Outcome, ObjectError> {
         let outcome = self.rows.propose(partition, removal.clone(), Timestamp::ZERO).await.outcome?;
-        let is_absent = matches!(outcome, Outcome::Deleted { existed: false, marker: false, .. });
+        let is_absent =
+            matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: false, marker: false, .. }));
         let ahead_ms = written.unix_ms().saturating_sub(self.rows.now_unix_ms());
-        let Operation::DeleteVersion { bucket, key, version, condition: Condition::None, .. } = &removal else {
+        let Operation::Object(ObjectOperation::DeleteVersion {
+            bucket, key, version, condition: Condition::None, ..
+        }) = &removal
+        else {
             return Ok(outcome);
         };
         if !is_absent || ahead_ms > VERSION_AHEAD_MS_MAX {
@@ -128,12 +135,24 @@ impl Objects {
         let (mode, bucket_id) = (self.buckets.removal_mode(bucket, &key).await?, bucket.id);
         let condition = self.buckets.fork_condition(bucket, &key, condition).await?;
         let operation = match version {
-            None => Operation::Delete { bucket: bucket_id, key, mode, condition },
-            // `RemoveImported` prevents the import from copying the version again when it next scans the source store.
+            None => Operation::Object(ObjectOperation::Delete { bucket: bucket_id, key, mode, condition }),
+            // This operation prevents the import from copying the version again when it next scans the source store.
             Some(version) if is_importing(bucket) && (version == VersionId::Null || version.is_imported()) => {
-                Operation::RemoveImported { bucket: bucket_id, key, version, condition, bypass_governance }
+                Operation::Import(ImportOperation::Remove {
+                    bucket: bucket_id,
+                    key,
+                    version,
+                    condition,
+                    bypass_governance,
+                })
             }
-            Some(version) => Operation::DeleteVersion { bucket: bucket_id, key, version, condition, bypass_governance },
+            Some(version) => Operation::Object(ObjectOperation::DeleteVersion {
+                bucket: bucket_id,
+                key,
+                version,
+                condition,
+                bypass_governance,
+            }),
         };
         let outcome = match version {
             Some(id @ VersionId::Stamp(written))
@@ -144,15 +163,15 @@ impl Objects {
             _ => self.propose_write(partition, operation, Timestamp::ZERO).await.outcome?,
         };
         match outcome {
-            Outcome::Deleted { stamp, existed, version, marker } => {
+            Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version, marker }) => {
                 let version = version.and_then(|version| shown_version(bucket, version));
                 Ok(DeleteOutcome { stamp, existed, version, marker: marker && !hides_markers })
             }
-            Outcome::NoSuchVersion => {
+            Outcome::Refused(Refusal::NoSuchVersion) => {
                 let stamp = Stamp::new(Timestamp::ZERO, self.rows.datacenter());
                 Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false })
             }
-            Outcome::PreconditionFailed => Err(ObjectError::PreconditionFailed("If-Match")),
+            Outcome::Refused(Refusal::PreconditionFailed) => Err(ObjectError::PreconditionFailed("If-Match")),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a delete", &outcome))),
         }
     }

@@ -7,8 +7,9 @@ use futures::future::{join_all, try_join_all};
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
-    Attributes, BucketRow, BucketSettings, Condition, DESCRIPTOR_KEY, DiskBucket, DiskChange, DiskLabel, DiskPass,
-    DiskWriter, DocumentKind, HoldRow, ListQuery, ObjectBody, Operation, Outcome, RESCUE_PREFIX, VersionMode, query,
+    Attributes, BucketOperation, BucketOutcome, BucketRow, BucketSettings, Condition, DESCRIPTOR_KEY, DiskBucket,
+    DiskLabel, DiskOperation, DiskPass, DiskWriter, DocumentKind, Draft, HoldRow, ListQuery, ObjectBody,
+    ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
 };
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VDISK_LEVEL};
@@ -179,7 +180,10 @@ impl DiskBuckets {
             (Attributes { user_metadata, ..Attributes::default() }, Default::default());
         let body = ObjectBody { size: 0, etag: etag.clone(), attributes, chunks, parts, checksums, annotations: None };
         let (partition, mode) = (self.objects.rows().partition(disk.id, &key), disk.settings.version_mode());
-        let put = DiskPass::Descriptor.admit(Operation::Put { bucket: disk.id, key, mode, body, condition });
+        let put = Draft::with_pass(
+            ObjectOperation::Put { bucket: disk.id, key, mode, body, condition },
+            Some(DiskPass::Descriptor),
+        );
         let stamp = self.commit(disk, partition, put, above.max(disk.created.timestamp)).await?;
         Ok(DiskDescriptor { bytes: bytes.to_vec(), etag, stamp, is_inherited: false })
     }
@@ -210,9 +214,14 @@ impl DiskBuckets {
             return Err(ObjectError::Refused { code: "OperationAborted", message });
         }
         let (fence, mut commits) =
-            (Operation::Disk(Box::new(DiskChange::Fence { bucket: disk.id, generation, writer })), Vec::new());
+            (Operation::Disk(Box::new(DiskOperation::Fence { bucket: disk.id, generation, writer })), Vec::new());
         for partition in 0..self.objects.partitions() {
-            commits.push(self.commit(disk, PartitionId(partition), fence.clone(), Timestamp::from_raw(generation)));
+            commits.push(self.commit(
+                disk,
+                PartitionId(partition),
+                fence.clone().into(),
+                Timestamp::from_raw(generation),
+            ));
         }
         let mut results = join_all(commits).await;
         // `GenerationEnded` promises that every fence is at least this high, so any other error goes first.
@@ -296,10 +305,10 @@ impl DiskBuckets {
 
     /// Needs no write freeze: no other datacenter has an open fence, and the id is never used again.
     async fn delete_bucket(&self, disk: &BucketRow) -> Result<(), ObjectError> {
-        let deletion = Operation::DeleteBucket { name: disk.name.clone(), bucket: disk.id };
+        let deletion = BucketOperation::Delete { name: disk.name.clone(), bucket: disk.id };
         match self.objects.rows().propose(PartitionId::CATALOG, deletion, Timestamp::ZERO).await.outcome? {
             // The descriptor goes last, because a disk without one looks like a new one.
-            Outcome::BucketDeleted | Outcome::BucketGone => {
+            Outcome::Bucket(BucketOutcome::Deleted) | Outcome::Refused(Refusal::BucketGone) => {
                 self.delete(disk, DiskPass::Descriptor, descriptor_key(), Timestamp::ZERO).await
             }
             outcome => Err(refusal(&outcome, &disk.name).unwrap_or_else(|| unexpected("a deletion", &outcome))),
@@ -314,19 +323,21 @@ impl DiskBuckets {
         above: Timestamp,
     ) -> Result<(), ObjectError> {
         let partition = self.objects.rows().partition(disk.id, &key);
-        let delete = Operation::Delete { bucket: disk.id, key, mode: VersionMode::Null, condition: Condition::None };
-        self.commit(disk, partition, pass.admit(delete), above).await.map(drop)
+        let delete =
+            ObjectOperation::Delete { bucket: disk.id, key, mode: VersionMode::Null, condition: Condition::None };
+        self.commit(disk, partition, Draft::with_pass(delete, Some(pass)), above).await.map(drop)
     }
 
     async fn commit(
         &self,
         disk: &BucketRow,
         partition: PartitionId,
-        operation: Operation,
+        draft: Draft,
         above: Timestamp,
     ) -> Result<Stamp, ObjectError> {
-        match self.objects.rows().propose(partition, operation, above).await.outcome? {
-            Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } => Ok(stamp),
+        match self.objects.rows().propose(partition, draft, above).await.outcome? {
+            Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
+            | Outcome::DiskFenced { stamp } => Ok(stamp),
             outcome => Err(refusal(&outcome, &disk.name).unwrap_or_else(|| unexpected("a change of a disk", &outcome))),
         }
     }

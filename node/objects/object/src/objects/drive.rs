@@ -16,7 +16,7 @@ use std::time::Duration;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{
-    Attributes, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, VersionId, VersionKind,
+    Attributes, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
@@ -239,8 +239,8 @@ impl Objects {
         let rows = self.rows.traced(&RequestTrace::default());
         let operation = Operation::Drive { bucket: bucket.id, key: key.clone(), read, step };
         match rows.propose(rows.partition(bucket.id, key), operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Annotated { .. } => Ok(true),
-            Outcome::PreconditionFailed => Ok(false),
+            Outcome::DriveChanged => Ok(true),
+            Outcome::Refused(Refusal::PreconditionFailed) => Ok(false),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a cloud drive", &outcome))),
         }
     }

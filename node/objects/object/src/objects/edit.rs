@@ -17,7 +17,7 @@ use meridian_cipher::DataKey;
 use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
-    EncryptionMethod, KeyPlace, ObjectBody, ObjectVersion, Operation, Wanted, plan_edit, query,
+    EncryptionMethod, KeyPlace, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
 };
 use meridian_rows::ObjectError;
 use meridian_types::limits::{OBJECT_SIZE_MAX, PART_SIZE_MAX};
@@ -198,7 +198,7 @@ impl Objects {
             let edit = Box::new(Edit { bucket: bucket.id, key: key.clone(), mode, read, body, upload });
             let (partition, stored) =
                 (self.rows.partition(bucket.id, &key), ProposedChunks::new(&self.parts.chunks, stored));
-            stored_version(self.rows.propose(partition, Operation::Edit(edit), seen).await, stored, bucket)?
+            stored_version(self.rows.propose(partition, ObjectOperation::Edit(edit), seen).await, stored, bucket)?
         } else {
             // In a cloud drive, the stamp also changes when the object is cached.
             let condition = match bucket.settings.is_drive() {

@@ -7,8 +7,8 @@ pub(super) mod upkeep;
 use meridian_boxed::boxed;
 use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, Fork, ListQuery, ListedObject, ObjectBody, Operation, Original,
-    Outcome, VersionId, VersionMode,
+    Attributes, BucketRow, Checksum, Condition, Draft, Fork, ImportOperation, ListQuery, ListedObject, ObjectBody,
+    ObjectOutcome, Original, Outcome, Refusal, VersionId, VersionMode,
 };
 use meridian_rows::{ObjectError, VersionName, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey};
@@ -111,11 +111,10 @@ impl Objects {
             return now.map(drop);
         }
         let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body)), Condition::None);
-        let operation = Operation::Import { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
-        let operation =
-            if bucket.id.is_disk() { meridian_index::DiskPass::Inherited.admit(operation) } else { operation };
-        let proposed = self.rows.propose(self.rows.partition(bucket.id, key), operation, seen).await;
-        if matches!(proposed.outcome, Ok(Outcome::Stored { .. })) {
+        let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
+        let draft = Draft::with_pass(operation, bucket.id.is_disk().then_some(meridian_index::DiskPass::Inherited));
+        let proposed = self.rows.propose(self.rows.partition(bucket.id, key), draft, seen).await;
+        if matches!(proposed.outcome, Ok(Outcome::Object(ObjectOutcome::Stored { .. }))) {
             chunks.committed();
             return Ok(());
         }
@@ -123,7 +122,7 @@ impl Objects {
             chunks.discard();
         }
         match proposed.outcome? {
-            Outcome::PreconditionFailed => match self.shown_inherited(bucket, key).await? {
+            Outcome::Refused(Refusal::PreconditionFailed) => match self.shown_inherited(bucket, key).await? {
                 None => Ok(()),
                 Some(_) => Err(ObjectError::Busy("a lost write of this key has just been reverted")),
             },

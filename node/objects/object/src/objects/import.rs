@@ -12,8 +12,8 @@ use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_index::query::{self, Which};
 use meridian_index::{
-    Attributes, BucketRow, Condition, ObjectBody, ObjectVersion, Operation, Original, Outcome, PartSize, VersionId,
-    VersionKind, VersionMode, imported_place,
+    Attributes, BucketRow, Condition, ImportOperation, ObjectBody, ObjectOutcome, ObjectVersion, Original, Outcome,
+    PartSize, Refusal, VersionId, VersionKind, VersionMode, imported_place,
 };
 use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
@@ -141,14 +141,14 @@ impl Objects {
         let original =
             Box::new(Original { modified_ms: Some(modified_ms), version_id: version_id.clone(), restored_at: None });
         let condition = Condition::None;
-        let operation = Operation::Import { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
+        let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
         let proposed = self.rows.propose(partition, operation, seen).await;
         let outcome = match proposed.outcome {
-            Ok(Outcome::Stored { .. }) => {
+            Ok(Outcome::Object(ObjectOutcome::Stored { .. })) => {
                 proposed_chunks.committed();
                 return Ok(ImportOutcome::Stored);
             }
-            Ok(Outcome::PreconditionFailed) => Ok(ImportOutcome::Kept),
+            Ok(Outcome::Refused(Refusal::PreconditionFailed)) => Ok(ImportOutcome::Kept),
             Ok(outcome) => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("an import", &outcome))),
             Err(error) => Err(error),
         };
@@ -278,11 +278,11 @@ impl Objects {
     /// another datacenter, that write wins over this removal.
     async fn withdraw(&self, bucket: &BucketRow, key: &ObjectKey, row: &ObjectVersion) -> Result<bool, ObjectError> {
         let (version, stamp) = (row.version, row.stamp);
-        let operation = Operation::Withdraw { bucket: bucket.id, key: key.clone(), version, stamp };
+        let operation = ImportOperation::Withdraw { bucket: bucket.id, key: key.clone(), version, stamp };
         let partition = self.rows.partition(bucket.id, key);
         match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Deleted { .. } => Ok(true),
-            Outcome::PreconditionFailed | Outcome::NoSuchVersion => Ok(false),
+            Outcome::Object(ObjectOutcome::Deleted { .. }) => Ok(true),
+            Outcome::Refused(Refusal::PreconditionFailed | Refusal::NoSuchVersion) => Ok(false),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a removal", &outcome))),
         }
     }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, DocumentKind, Encryption, ObjectBody, Operation, Outcome,
-    SettingChange, VersionId, query,
+    Attributes, BucketRow, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation, ObjectOutcome,
+    Outcome, SettingChange, VersionId, query,
 };
 use meridian_rows::{EXPIRY_METADATA, ObjectError, Proposed, expires_unix_ms, refusal, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
@@ -230,8 +230,8 @@ impl Objects {
             }
         };
         let operation =
-            Operation::Put { bucket: bucket.id, key, mode: bucket.settings.version_mode(), body, condition };
-        stored_version(self.propose_write(partition, operation, chunk_stamp_max).await, chunks, bucket)
+            ObjectOperation::Put { bucket: bucket.id, key, mode: bucket.settings.version_mode(), body, condition };
+        stored_version(self.propose_write(partition, operation.into(), chunk_stamp_max).await, chunks, bucket)
     }
 }
 
@@ -243,7 +243,7 @@ pub(super) fn stored_version(
     bucket: &BucketRow,
 ) -> Result<(Stamp, VersionId, bool), ObjectError> {
     let error = match proposed.outcome {
-        Ok(Outcome::Stored { stamp, version, replaced }) => {
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced })) => {
             chunks.committed();
             return Ok((stamp, version, replaced));
         }

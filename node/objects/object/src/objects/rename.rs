@@ -18,8 +18,8 @@ use meridian_boxed::boxed;
 use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
-    Attributes, BucketRow, Condition, LoanDecision, ObjectBody, ObjectVersion, OldName, Operation, Outcome,
-    VersionMode, directly_after, query,
+    Attributes, BucketRow, Condition, LoanDecision, LoanOutcome, ObjectBody, ObjectOperation, ObjectOutcome,
+    ObjectVersion, OldName, Operation, Outcome, Refusal, RenameOperation, VersionMode, directly_after, query,
 };
 use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, is_importing, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
@@ -149,7 +149,7 @@ impl Objects {
                 if let Some(stale) = copy.take() {
                     stale.chunks.discard();
                 }
-                (version, Operation::LendChunks { bucket, key, version, to })
+                (version, RenameOperation::LendChunks { bucket, key, version, to })
             } else {
                 let current = self.copy_current(rename, copy).await?;
                 if Planted::RenameIsCopyAndDelete.is_enabled() {
@@ -157,10 +157,10 @@ impl Objects {
                 }
                 let (read, chunks) = (current.version, current.body.chunks.clone());
                 let mode = self.buckets.removal_mode(from_bucket, &key).await?;
-                (read, Operation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
+                (read, RenameOperation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
             };
             match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-                Outcome::Lent { at: Some(lent) } => {
+                Outcome::Loan(LoanOutcome::Lent { at: lent }) => {
                     let loan = Loan { partition, bucket, key: request.from.clone(), version, lent };
                     if let Some(renamed) = self.take(rename, &loan, copy).await? {
                         return Ok(renamed);
@@ -168,7 +168,7 @@ impl Objects {
                 }
                 // The object was replaced meanwhile, or it is lent to another rename. That rename ends soon unless its
                 // coordinator has failed.
-                Outcome::NoSuchVersion | Outcome::Lent { at: None } => {}
+                Outcome::Refused(Refusal::NoSuchVersion | Refusal::BeingRenamed) => {}
                 outcome => {
                     return Err(refusal(&outcome, &from_bucket.name).unwrap_or_else(|| unexpected("a loan", &outcome)));
                 }
@@ -184,11 +184,12 @@ impl Objects {
         let (source, target) = (self.rows.partition(bucket, &from), self.rows.partition(bucket, &to));
         let (etag, seen) = (copy.body.etag.clone(), greatest_stamp(&copy.body.chunks));
         copy.chunks.committed();
-        let put = Operation::Put { bucket, key: to, mode, body: copy.body, condition };
-        let Outcome::Stored { stamp, .. } = self.rows.propose(target, put, seen).await.outcome? else {
+        let put = ObjectOperation::Put { bucket, key: to, mode, body: copy.body, condition };
+        let Outcome::Object(ObjectOutcome::Stored { stamp, .. }) = self.rows.propose(target, put, seen).await.outcome?
+        else {
             return Err(ObjectError::Busy("the new name was refused"));
         };
-        let delete = Operation::Delete { bucket, key: from, mode, condition: Condition::None };
+        let delete = ObjectOperation::Delete { bucket, key: from, mode, condition: Condition::None };
         self.rows.propose(source, delete, seen).await.outcome?;
         Ok(RenameOutcome { etag, stamp, is_copied: true })
     }
@@ -274,8 +275,9 @@ impl Objects {
         };
         let chunks = copy.take().map(|copy| copy.chunks);
         let taken = self.rows.propose(target, operation, seen).await.outcome.and_then(|outcome| match outcome {
-            Outcome::Stored { stamp, .. } | Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Ok(stamp),
-            Outcome::LoanDecided(_) => Err(ObjectError::Busy("the rename took too long")),
+            Outcome::Object(ObjectOutcome::Stored { stamp, .. })
+            | Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(stamp))) => Ok(stamp),
+            Outcome::Loan(LoanOutcome::Decided(_)) => Err(ObjectError::Busy("the rename took too long")),
             outcome => {
                 Err(refusal(&outcome, &rename.to_bucket.name).unwrap_or_else(|| unexpected("a rename", &outcome)))
             }
@@ -351,9 +353,11 @@ impl Objects {
             (Some(_), _) => {
                 let old = OldName { key: loan.key.clone(), version: directly_after(&version), origin: version.origin };
                 let (mode, from) = (to_bucket.settings.version_mode(), Box::new((from_bucket.id, old)));
-                Operation::TakeCopy { bucket, key, mode, body, condition, name, from }
+                Operation::Rename(RenameOperation::TakeCopy { bucket, key, mode, body, condition, name, from })
             }
-            (None, Some(old_names)) => Operation::TakeChunks { bucket, key, body, condition, name, old_names },
+            (None, Some(old_names)) => {
+                Operation::Rename(RenameOperation::TakeChunks { bucket, key, body, condition, name, old_names })
+            }
             (None, None) => return Ok(None),
         };
         Ok(Some((operation, etag, seen)))

@@ -13,7 +13,9 @@ pub(super) mod worker;
 
 use meridian_boxed::boxed;
 use meridian_chunks::{ProposedChunks, greatest_stamp};
-use meridian_index::{Attributes, BucketRow, Condition, EncryptionMethod, Operation, Outcome, query};
+use meridian_index::{
+    Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, ObjectOutcome, Outcome, Refusal, query,
+};
 use meridian_rows::{DERIVED_LEVEL, ObjectError, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
@@ -64,18 +66,20 @@ impl Objects {
         let operation = if bucket.settings.is_drive() {
             // A derived write could lose against an eviction in another datacenter.
             let condition = Condition::Matches(meridian_index::Wanted::stamped(read));
-            Operation::Put { bucket: bucket.id, key, mode, body, condition }
+            ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }
         } else {
-            Operation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read }
+            ObjectOperation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read }
         };
         let proposed = self.rows.propose(partition, operation, seen).await;
         let error = match proposed.outcome {
-            Ok(Outcome::Stored { stamp, version, replaced }) => {
+            Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced })) => {
                 chunks.committed();
                 let version = shown_version(&bucket, version);
                 return Ok(PutOutcome { etag, stamp, version, size, checksums, replaced, encryption });
             }
-            Ok(Outcome::PreconditionFailed) => ObjectError::PreconditionFailed("the key was written meanwhile"),
+            Ok(Outcome::Refused(Refusal::PreconditionFailed)) => {
+                ObjectError::PreconditionFailed("the key was written meanwhile")
+            }
             Ok(outcome) => refusal(&outcome, &bucket.name).ok_or_else(|| unexpected("a restore", &outcome))?,
             Err(error) => error,
         };

@@ -4,7 +4,9 @@
 
 use meridian_boxed::boxed;
 use meridian_chunks::{CopyError, ProposedChunks, greatest_stamp};
-use meridian_index::{BucketRow, ListChange, NewList, ObjectVersion, Operation, Outcome, query};
+use meridian_index::{
+    BucketRow, ListChange, NewList, ObjectOperation, ObjectOutcome, ObjectVersion, Outcome, Refusal, query,
+};
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::{ObjectKey, Planted};
 
@@ -46,13 +48,13 @@ impl Objects {
         }
         let change =
             ListChange::new(bucket.id, key.clone(), version, NewList::Copy { class: target.class.clone(), list });
-        let proposed = self.rows.propose(partition, Operation::Transition(change), seen).await;
+        let proposed = self.rows.propose(partition, ObjectOperation::Transition(change), seen).await;
         let outcome = match proposed.outcome {
-            Ok(Outcome::Stored { .. }) => {
+            Ok(Outcome::Object(ObjectOutcome::Stored { .. })) => {
                 chunks.committed();
                 return Ok(true);
             }
-            Ok(Outcome::NoSuchVersion | Outcome::Lent { .. } | Outcome::Frozen) => Ok(false),
+            Ok(Outcome::Refused(Refusal::NoSuchVersion | Refusal::BeingRenamed | Refusal::Frozen)) => Ok(false),
             Ok(other) => Err(CopyError::Source(
                 refusal(&other, &bucket.name).unwrap_or_else(|| unexpected("a transition", &other)),
             )),

@@ -13,8 +13,8 @@ use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Operation, Outcome, Part, PartChoice,
-    UploadChecksum, UploadRow, VersionId, query,
+    Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Outcome, Part, PartChoice, Refusal,
+    UploadChecksum, UploadOperation, UploadOutcome, UploadRow, VersionId, query,
 };
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::limits::PART_SIZE_MAX;
@@ -183,9 +183,9 @@ impl Objects {
         self.buckets.check_class(&attributes).await?;
         self.buckets.storage(&bucket, &mut attributes).await?;
         let partition = self.rows.partition(bucket.id, &key);
-        let operation = Operation::CreateUpload { bucket: bucket.id, key, upload, attributes, initiated, checksum };
+        let operation = UploadOperation::Create { bucket: bucket.id, key, upload, attributes, initiated, checksum };
         match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::UploadCreated => Ok(CreateUploadOutcome { upload, initiated, encryption }),
+            Outcome::Upload(UploadOutcome::Created) => Ok(CreateUploadOutcome { upload, initiated, encryption }),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a create", &outcome))),
         }
     }
@@ -316,7 +316,7 @@ impl Objects {
         let parts = parts.into_iter().map(|part| PartChoice { number: part.number, etag: part.etag }).collect();
         // Propose even if the upload's row is missing. A repeated Complete finds no row, but the partition still
         // returns the result of the first Complete (upload-has-one-datacenter).
-        let operation = Operation::CompleteUpload {
+        let operation = UploadOperation::Complete {
             bucket: bucket.id,
             key: key.clone(),
             upload,
@@ -329,11 +329,11 @@ impl Objects {
         // This partition's clock already advanced past those chunks when the parts were stored, so `Timestamp::ZERO` is
         // enough as the lower bound.
         match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Completed { stamp, etag, size, version, checksums } => {
+            Outcome::Upload(UploadOutcome::Completed { stamp, etag, size, version, checksums }) => {
                 let version = shown_version(&bucket, version);
                 Ok(CompleteOutcome { etag, stamp, version, size, checksums, encryption })
             }
-            Outcome::PreconditionFailed => {
+            Outcome::Refused(Refusal::PreconditionFailed) => {
                 // If the object is missing, report `NoSuchKey` instead of `PreconditionFailed`.
                 self.check_condition_early(&bucket, &key, &condition).await?;
                 Err(ObjectError::PreconditionFailed("the object is not in the required state"))
@@ -356,9 +356,9 @@ impl Objects {
         let bucket = self.buckets.bucket_row(bucket).await?;
         self.check_upload_here(upload)?;
         let partition = self.rows.partition(bucket.id, key);
-        let operation = Operation::AbortUpload { bucket: bucket.id, key: key.clone(), upload };
+        let operation = UploadOperation::Abort { bucket: bucket.id, key: key.clone(), upload };
         match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Aborted => Ok(()),
+            Outcome::Upload(UploadOutcome::Aborted) => Ok(()),
             outcome => Err(upload_refusal(&outcome, &bucket, key.clone(), upload, "an abort")),
         }
     }
@@ -493,10 +493,10 @@ impl Objects {
         let chunks = ProposedChunks::new(&self.parts.chunks, part.chunks.clone());
         let chunk_stamp_max = greatest_stamp(&part.chunks);
         let partition = self.rows.partition(bucket.id, &key);
-        let operation = Operation::PutPart { bucket: bucket.id, key: key.clone(), upload, number, part };
+        let operation = UploadOperation::PutPart { bucket: bucket.id, key: key.clone(), upload, number, part };
         let proposed = self.rows.propose(partition, operation, chunk_stamp_max).await;
         let error = match proposed.outcome {
-            Ok(Outcome::PartStored) => {
+            Ok(Outcome::Upload(UploadOutcome::PartStored)) => {
                 chunks.committed();
                 return Ok(());
             }
@@ -527,7 +527,7 @@ fn upload_refusal(
     operation: &'static str,
 ) -> ObjectError {
     match outcome {
-        Outcome::NoSuchUpload => ObjectError::NoSuchUpload { key, upload },
+        Outcome::Upload(UploadOutcome::NoSuchUpload) => ObjectError::NoSuchUpload { key, upload },
         outcome => refusal(outcome, &bucket.name).unwrap_or_else(|| unexpected(operation, outcome)),
     }
 }

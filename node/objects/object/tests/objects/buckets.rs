@@ -30,7 +30,7 @@ async fn buckets_are_created_once_and_belong_to_their_owner() {
     let names: Vec<_> = stack.objects.buckets().list_buckets().await.unwrap().into_iter().map(|row| row.name).collect();
     assert_eq!(names.iter().map(BucketName::as_str).collect::<Vec<_>>(), ["another", "mine"]);
     let settings = BucketSettings { code: Some("010".parse().unwrap()), ..BucketSettings::default() };
-    stack.objects.buckets().update_bucket(&name, settings.clone()).await.unwrap();
+    stack.objects.buckets().change_bucket(&name, meridian_index::SettingChange::Code(settings.code)).await.unwrap();
     assert_eq!(stack.objects.buckets().head_bucket(&name).await.unwrap().settings, settings);
     // The write is refused, because a single node can't satisfy this replica code. Redundancy is never silently
     // reduced.

@@ -2,7 +2,7 @@
 //! (home-takes-all-writes). In these tests the local datacenter is real, and the others are simulated.
 
 use crate::stack::{PARTITIONS, Stack, delete_item, here, key};
-use meridian_index::{Condition, ObjectBody, Operation, Outcome, VersionMode};
+use meridian_index::{Condition, ObjectBody, ObjectOperation, Operation, Outcome, Refusal, VersionMode};
 use meridian_object::{
     Ack, BucketSettings, CreateUploadRequest, ObjectError, RequestTrace, WriteFreezePosition, WriteFreezeReport,
 };
@@ -58,16 +58,16 @@ async fn writes_are_rejected_while_the_home_is_in_another_datacenter() {
     assert!(is_elsewhere(stack.objects.create_upload(upload).await));
     assert_eq!(stack.get(&name, "k").await.unwrap(), b"x", "reads must still work");
     // A write may have read the bucket's row before the home moved. The state machine (`apply`) refuses such a write.
-    let operation = Operation::Put {
+    let operation = Operation::Object(ObjectOperation::Put {
         bucket: id,
         key: key("late"),
         mode: VersionMode::Null,
         body: ObjectBody::default(),
         condition: Condition::None,
-    };
+    });
     let partition = partition_of(id, &key("late"), PARTITIONS);
     let late = stack.meta.propose(partition, RequestId([9; 16]), operation, Timestamp::ZERO).await.unwrap();
-    assert_eq!(late, Outcome::HomeElsewhere { home: there() });
+    assert_eq!(late, Outcome::Refused(Refusal::HomeElsewhere { home: there() }));
 
     stack.objects.buckets().set_home(&name, Some(here())).await.unwrap();
     assert_eq!(stack.objects.buckets().home_elsewhere(&name), None);

@@ -6,7 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::stack::{Stack, here};
-use meridian_index::{BucketHome, Operation, Outcome, WriteFreezeAttempt, WriteFreezeOutcome, queries};
+use meridian_index::{
+    BucketHome, BucketOperation, BucketOutcome, Draft, ObjectOperation, Operation, Outcome, Refusal,
+    WriteFreezeAttempt, WriteFreezeOutcome, queries,
+};
 use meridian_object::{ObjectError, SettingChange, WriteFreezeStep, freeze_bucket};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, RequestId, Stamp, Timestamp};
 use meridian_workers::Workers;
@@ -59,10 +62,10 @@ async fn a_deletion_whose_coordinator_crashed_is_abandoned() {
     let lifting = keep_lifting(&stack);
     put_once_lifted(&stack, &name).await.unwrap();
     // The coordinator's commit was in progress when the coordinator failed, and arrives now.
-    let delete = Box::new(Operation::DeleteBucket { name: name.clone(), bucket: id });
-    let operation = Operation::UnderWriteFreeze { bucket: id, attempt: own_attempt(), operation: delete };
+    let delete = BucketOperation::Delete { name: name.clone(), bucket: id };
+    let operation = Draft::under_write_freeze(delete, id, own_attempt());
     let late = stack.meta.propose(PartitionId::CATALOG, RequestId([8; 16]), operation, Timestamp::ZERO).await;
-    assert_eq!(late.unwrap(), Outcome::Frozen);
+    assert_eq!(late.unwrap(), Outcome::Refused(Refusal::Frozen));
     assert_eq!(stack.get(&name, "k").await.unwrap(), b"x");
     lifting.stop();
     stack.stop().await;
@@ -75,10 +78,10 @@ async fn a_committed_move_is_applied_to_every_partition() {
     let name = stack.bucket("moved").await;
     let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     leave_behind(&stack, id).await;
-    let change = Box::new(Operation::ChangeBucket { bucket: id, change: SettingChange::Home(Some(there())) });
-    let operation = Operation::UnderWriteFreeze { bucket: id, attempt: own_attempt(), operation: change };
+    let change = BucketOperation::Change { bucket: id, change: SettingChange::Home(Some(there())) };
+    let operation = Draft::under_write_freeze(change, id, own_attempt());
     let committed = stack.meta.propose(PartitionId::CATALOG, RequestId([8; 16]), operation, Timestamp::ZERO).await;
-    assert_eq!(committed.unwrap(), Outcome::BucketUpdated);
+    assert_eq!(committed.unwrap(), Outcome::Bucket(BucketOutcome::Updated));
     let lifting = keep_lifting(&stack);
     // Propose directly to the partitions. A normal write would not reach them: it is refused first, because the catalog
     // names another datacenter as the bucket's home.
@@ -88,12 +91,14 @@ async fn a_committed_move_is_applied_to_every_partition() {
         let partition = meridian_types::partition_of(id, &key, crate::stack::PARTITIONS);
         loop {
             let (mode, condition) = (meridian_index::VersionMode::Null, meridian_index::Condition::None);
-            let delete = Operation::Delete { bucket: id, key: key.clone(), mode, condition };
+            let delete = Operation::Object(ObjectOperation::Delete { bucket: id, key: key.clone(), mode, condition });
             let request = meridian_env::entropy::request_id();
             match stack.meta.propose(partition, request, delete, Timestamp::ZERO).await.unwrap() {
-                Outcome::Frozen => assert!(started.elapsed() < WAIT, "the write freeze is not lifted"),
+                Outcome::Refused(Refusal::Frozen) => {
+                    assert!(started.elapsed() < WAIT, "the write freeze is not lifted")
+                }
                 outcome => {
-                    assert_eq!(outcome, Outcome::HomeElsewhere { home: there() });
+                    assert_eq!(outcome, Outcome::Refused(Refusal::HomeElsewhere { home: there() }));
                     break;
                 }
             }

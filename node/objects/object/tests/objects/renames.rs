@@ -1,6 +1,6 @@
 //! Tests that renames are atomic, and copy no bytes where they need not.
 
-use meridian_object::{BucketSettings, Condition, ObjectError, RenameOutcome, RenameRequest, Versioning};
+use meridian_object::{Condition, ObjectError, RenameOutcome, RenameRequest, Versioning};
 use meridian_types::BucketName;
 
 use crate::stack::{Stack, key};
@@ -49,8 +49,8 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
 /// A bucket in which renames leave the bytes in place, and one in which they copy them.
 async fn buckets(stack: &Stack) -> [BucketName; 2] {
     let buckets = [stack.bucket("plain").await, stack.bucket("versioned").await];
-    let settings = BucketSettings { versioning: Versioning::Enabled, ..BucketSettings::default() };
-    stack.objects.buckets().update_bucket(&buckets[1], settings).await.unwrap();
+    let change = meridian_index::SettingChange::Versioning(Versioning::Enabled);
+    stack.objects.buckets().change_bucket(&buckets[1], change).await.unwrap();
     buckets
 }
 

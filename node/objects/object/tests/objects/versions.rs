@@ -1,18 +1,17 @@
 //! Tests versions, tags and object locks on a complete single-node stack.
 
 use crate::stack::{PARTITIONS, Stack, collect, delete_item, get_request, key, pattern, put_request};
-use meridian_index::{Condition, ObjectBody, Operation, Original, VersionMode};
+use meridian_index::{Condition, ImportOperation, ObjectBody, Operation, Original, VersionMode};
 use meridian_object::{
-    Attributes, BucketSettings, Change, ChangeRequest, CopyRequest, CopySource, DefaultRetention, DeleteItem,
-    Directive, GetRequest, ListVersionsRequest, ObjectError, ObjectLock, PutRequest, Retention, RetentionMode,
-    VersionId, VersionName, Versioning,
+    Attributes, Change, ChangeRequest, CopyRequest, CopySource, DefaultRetention, DeleteItem, Directive, GetRequest,
+    ListVersionsRequest, ObjectError, ObjectLock, PutRequest, Retention, RetentionMode, VersionId, VersionName,
+    Versioning,
 };
 use meridian_types::{BucketName, RequestId, Timestamp, partition_of};
 use tempfile::tempdir;
 
 async fn set(stack: &Stack, bucket: &BucketName, versioning: Versioning) {
-    let settings = BucketSettings { versioning, ..BucketSettings::default() };
-    stack.objects.buckets().update_bucket(bucket, settings).await.unwrap();
+    stack.objects.buckets().change_bucket(bucket, meridian_index::SettingChange::Versioning(versioning)).await.unwrap();
 }
 
 async fn read(stack: &Stack, bucket: &BucketName, version: Option<VersionId>) -> Result<Vec<u8>, ObjectError> {
@@ -118,7 +117,7 @@ async fn imported_versions_are_found_by_their_original_id() {
     let bucket = stack.bucket("imported").await;
     set(&stack, &bucket, Versioning::Enabled).await;
     let id = stack.objects.buckets().head_bucket(&bucket).await.unwrap().id;
-    let operation = Operation::Import {
+    let operation = Operation::Import(ImportOperation::Put {
         bucket: id,
         key: key("k"),
         mode: VersionMode::Versioned,
@@ -129,7 +128,7 @@ async fn imported_versions_are_found_by_their_original_id() {
             restored_at: None,
         }),
         condition: Condition::None,
-    };
+    });
     let partition = partition_of(id, &key("k"), PARTITIONS);
     stack.meta.propose(partition, RequestId([9; 16]), operation, Timestamp::ZERO).await.unwrap();
     let newest = stack.put(&bucket, "k", b"new").await.unwrap().version.unwrap();
@@ -185,12 +184,9 @@ async fn default_retention_applies_to_writes_and_copies() {
     let stack = Stack::start(directory.path()).await;
     let (bucket, plain) = (stack.bucket("locked").await, stack.bucket("plain").await);
     let mode = RetentionMode::Governance;
-    let settings = BucketSettings {
-        versioning: Versioning::Enabled,
-        object_lock: Some(ObjectLock { default: Some(DefaultRetention { mode, days: 1, years: 0 }) }),
-        ..BucketSettings::default()
-    };
-    stack.objects.buckets().update_bucket(&bucket, settings).await.unwrap();
+    set(&stack, &bucket, Versioning::Enabled).await;
+    let lock = ObjectLock { default: Some(DefaultRetention { mode, days: 1, years: 0 }) };
+    stack.objects.buckets().change_bucket(&bucket, meridian_index::SettingChange::ObjectLock(lock)).await.unwrap();
     let version = stack.put(&bucket, "k", b"locked").await.unwrap().version.unwrap();
     let retention = stack.objects.head(get_request(&bucket, "k")).await.unwrap().info.attributes.retention.unwrap();
     assert_eq!(retention.mode, mode);

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use meridian_env::entropy;
-use meridian_index::{Change, GUARD_LOCKS_LEVEL, Operation, query};
+use meridian_index::{Change, GUARD_LOCKS_LEVEL, ImportOperation, ObjectOperation, Operation, UploadOperation, query};
 use meridian_types::{PartitionId, Timestamp};
 use tokio::time::Instant;
 
@@ -30,12 +30,14 @@ const OLDER_RELEASE: &str = "some nodes run an older release, with which another
 /// Whether an operation sets or lifts a lock.
 pub(super) fn changes_locks(operation: &Operation) -> bool {
     match operation {
-        Operation::Put { body, .. } => body.attributes.has_lock(),
-        Operation::Edit(edit) => edit.body.attributes.has_lock(),
-        Operation::Import { body, .. } => body.as_ref().is_some_and(|body| body.attributes.has_lock()),
+        Operation::Object(ObjectOperation::Put { body, .. }) => body.attributes.has_lock(),
+        Operation::Object(ObjectOperation::Edit(edit)) => edit.body.attributes.has_lock(),
+        Operation::Import(ImportOperation::Put { body, .. }) => {
+            body.as_ref().is_some_and(|body| body.attributes.has_lock())
+        }
         Operation::Restore(step) => step.write().is_some_and(|write| write.retention.is_some()),
-        Operation::CreateUpload { attributes, .. } => attributes.has_lock(),
-        Operation::Annotate { change, .. } | Operation::AnnotateRead { change, .. } => {
+        Operation::Upload(UploadOperation::Create { attributes, .. }) => attributes.has_lock(),
+        Operation::Object(ObjectOperation::Annotate { change, .. }) => {
             matches!(change, Change::Retention(_) | Change::LegalHold(_))
         }
         _ => false,

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use meridian_boxed::boxed;
 use meridian_env::{Backoff, entropy};
-use meridian_index::{Operation, Outcome, query};
+use meridian_index::{
+    Draft, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, RenameOperation, RestoreOutcome, UploadOutcome,
+    query,
+};
 use meridian_partitions::MetaError;
 use meridian_traces::Traced;
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
@@ -25,8 +28,6 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// At this level or higher, every datacenter understands derived changes (`derived-follows-read`) and guarded retries.
 pub const DERIVED_LEVEL: FeatureLevel = FeatureLevel(3);
-/// From this level on, log entries may name their requests.
-const REQUESTERS_LEVEL: FeatureLevel = FeatureLevel(7);
 
 /// The result of a proposal.
 pub struct Proposed {
@@ -37,44 +38,49 @@ pub struct Proposed {
 }
 
 impl Rows {
-    /// Proposes `operation`. `seen` is the greatest stamp among the pieces of object data (chunks) that it refers to.
+    /// Proposes an operation. `seen` is the greatest stamp among the pieces of object data (chunks) that it refers to.
     /// The mutation gets a greater stamp (closed-before-watermark).
+    pub fn propose(
+        &self,
+        partition: PartitionId,
+        draft: impl Into<Draft>,
+        seen: Timestamp,
+    ) -> impl Future<Output = Proposed> {
+        self.propose_draft(partition, draft.into(), seen)
+    }
+
     #[boxed]
-    pub async fn propose(&self, partition: PartitionId, operation: Operation, seen: Timestamp) -> Proposed {
-        match operation.untraced() {
-            Operation::Put { body, .. } => self.trace.note_chunks(&body.chunks),
-            Operation::Edit(edit) => self.trace.note_chunks(&edit.body.chunks),
-            Operation::TakeChunks { body, .. }
-            | Operation::TakeCopy { body, .. }
-            | Operation::ReplaceRead { body, .. } => self.trace.note_chunks(&body.chunks),
+    async fn propose_draft(&self, partition: PartitionId, mut draft: Draft, seen: Timestamp) -> Proposed {
+        let operation = &draft.operation;
+        match operation {
+            Operation::Object(ObjectOperation::Put { body, .. }) => self.trace.note_chunks(&body.chunks),
+            Operation::Object(ObjectOperation::Edit(edit)) => self.trace.note_chunks(&edit.body.chunks),
+            Operation::Rename(RenameOperation::TakeChunks { body, .. } | RenameOperation::TakeCopy { body, .. })
+            | Operation::Object(ObjectOperation::ReplaceRead { body, .. }) => self.trace.note_chunks(&body.chunks),
             _ => {}
         }
         if let Err(refusal) = self.check_writable() {
             return Proposed { outcome: Err(refusal), certain: true };
         }
         // Boxed, so that this rare step does not enlarge the future of every write.
-        if changes_locks(&operation)
+        if changes_locks(operation)
             && let Err(failure) = Box::pin(self.admit_lock(partition)).await
         {
             return Proposed { outcome: Err(failure), certain: true };
         }
-        if operation.endangered_version().is_some() && self.is_time_in_doubt() {
-            match Box::pin(self.is_still_locked(&operation)).await {
+        // Virtual disks have no locks.
+        if draft.pass.is_none() && operation.endangered_version().is_some() && self.is_time_in_doubt() {
+            match Box::pin(self.is_still_locked(operation)).await {
                 Ok(false) => {}
-                refused => return Proposed { outcome: refused.map(|_| Outcome::Locked), certain: true },
+                refused => {
+                    return Proposed { outcome: refused.map(|_| Outcome::Refused(Refusal::Locked)), certain: true };
+                }
             }
         }
-        let operation = match self.trace.requester().filter(|_| self.node.others.feature_level() >= REQUESTERS_LEVEL) {
-            Some(requester) => Operation::Requested { requester, operation: Box::new(operation) },
-            None => operation,
-        };
+        draft.requester = self.trace.requester();
         let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
-        let operation = match span.trace_context() {
-            // The entry of a sampled write carries the trace to the other datacenters.
-            Some(trace) => Operation::Traced { trace, operation: Box::new(operation) },
-            None => operation,
-        };
+        draft.trace = span.trace_context();
         let request = entropy::request_id();
         let deadline = Instant::now() + PROPOSE_WAIT;
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
@@ -82,12 +88,8 @@ impl Rows {
         loop {
             // An attempt that was applied has a stamp above `seen`. The partition refuses the retry if it may have
             // forgotten such an attempt, because two rows would then have the same chunks.
-            let is_guarded = !certain && seen > Timestamp::ZERO && self.node.others.feature_level() >= DERIVED_LEVEL;
-            let sent = match is_guarded {
-                true => Operation::Repeated { above: seen, operation: Box::new(operation.clone()) },
-                false => operation.clone(),
-            };
-            let attempt = self.node.meta.propose(partition, request, sent, seen);
+            draft.retry_above = (!certain && seen > Timestamp::ZERO).then_some(seen);
+            let attempt = self.node.meta.propose(partition, request, draft.clone(), seen);
             let error = match tokio::time::timeout_at(deadline, attempt).await {
                 Ok(Ok(outcome)) => {
                     self.note_outcome(partition, &outcome).await;
@@ -118,11 +120,15 @@ impl Rows {
     /// is added.
     async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
-            Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } | Outcome::Completed { stamp, .. } => {
+            Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
+            | Outcome::Upload(UploadOutcome::Completed { stamp, .. })
+            | Outcome::DiskFenced { stamp } => {
                 self.trace.note_entry(partition, *stamp, self.node.datacenter);
             }
             // Uploads are not replicated (upload-has-one-datacenter), so there is no stamp to record.
-            Outcome::PartStored | Outcome::UploadCreated | Outcome::Aborted => {}
+            Outcome::Upload(UploadOutcome::PartStored | UploadOutcome::Created | UploadOutcome::Aborted) => {}
+            // Neither is the fence of a restore.
+            Outcome::Restore(RestoreOutcome::Ended) => {}
             _ => {
                 // This outcome has no stamp, so record the state of the whole partition.
                 match self.query(partition, query::LastStamps { own: self.node.datacenter }).await {

@@ -6,25 +6,31 @@ use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::Outcome;
+use crate::command::{BucketOutcome, ForkOperation, Outcome, Refusal};
 use crate::rows::catalog_rows::{BucketRow, DocumentKind};
-use crate::rows::fork::{Fork, ForkChange, NameClaim, NameTurn};
+use crate::rows::fork::{Fork, NameClaim, NameTurn};
 use crate::rows::{Row, VersionId};
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {
-    pub(in crate::apply) fn change_fork(&mut self, stamp: Stamp, change: ForkChange) -> Result<Outcome, MachineError> {
+    pub(in crate::apply) fn change_fork(
+        &mut self,
+        stamp: Stamp,
+        change: ForkOperation,
+    ) -> Result<Outcome, MachineError> {
         match change {
-            ForkChange::DropMarker { bucket, key, marker } => {
+            ForkOperation::DropMarker { bucket, key, marker } => {
                 self.withdraw_row(stamp, (bucket, key), VersionId::Null, marker)
             }
-            ForkChange::Create { deadline, .. } if stamp.timestamp > deadline => Ok(Outcome::TookTooLong),
-            ForkChange::Create { mut fork, mut settings, owner, .. } => {
+            ForkOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
+                Ok(Outcome::Refused(Refusal::TookTooLong))
+            }
+            ForkOperation::Create { mut fork, mut settings, owner, .. } => {
                 let known = queries::bucket(self.view, &fork.name)?;
                 let twin = queries::stored_bucket(self.view, &fork.own_name)?.map(|stored| stored.row);
                 let buckets = known.as_ref().map_or(0, |row| row.deletions);
                 if let Some(row) = known.filter(BucketRow::is_active).or(twin) {
-                    return Ok(Outcome::BucketCreated { bucket: row.id, existed: true });
+                    return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: row.id, existed: true }));
                 }
                 fork.turn = match queries::read(self.view, &keys::name_claim(&fork.name))? {
                     Some(NameClaim { turn, .. }) => {

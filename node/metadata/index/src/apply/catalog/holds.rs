@@ -7,10 +7,10 @@ use meridian_types::{BucketId, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Outcome};
+use crate::command::{HoldOperation, Mutation, Outcome, Refusal};
 use crate::holds::{BucketHolds, CONFIRM_MS_MAX, passed, recording};
 use crate::rows::Row;
-use crate::rows::holds::{HOLDS_MAX, HoldChange, HoldKind, HoldOperation, HoldRefusal, HoldRow, Recording};
+use crate::rows::holds::{HOLDS_MAX, HoldChange, HoldKind, HoldRefusal, HoldRow, Recording};
 use crate::rows::moment::{HoldId, Moment};
 use crate::{keys, queries};
 
@@ -45,7 +45,7 @@ impl Apply<'_, '_> {
                 self.view.put(keys::RECORDING.to_vec(), row.to_record());
             }
         }
-        Ok(Outcome::BucketUpdated)
+        Ok(Outcome::Hold(Ok(())))
     }
 
     fn change_holds(
@@ -60,7 +60,7 @@ impl Apply<'_, '_> {
         let (bucket_name, owner) = match (queries::bucket_by_id(self.view, bucket)?, holds.latest()) {
             (Some(row), _) => (row.name, row.owner),
             (None, Some(row)) => (row.bucket_name.clone(), row.owner.clone()),
-            (None, None) => return Ok(Outcome::NoSuchBucket),
+            (None, None) => return Ok(Outcome::Refused(Refusal::NoSuchBucket)),
         };
         let new = |id, kind| HoldRow {
             id,
@@ -116,7 +116,7 @@ impl Apply<'_, '_> {
             self.append_log(stamp, Mutation::Holds(rows.clone()).encode());
         }
         rows.iter().for_each(|row| self.view.put(keys::hold(bucket, row.id), row.to_record()));
-        Ok(result.map_or_else(Outcome::HoldRefused, |()| Outcome::BucketUpdated))
+        Ok(Outcome::Hold(result))
     }
 
     /// Merges a row of another datacenter. If it is missing although its creation was applied, it was purged.

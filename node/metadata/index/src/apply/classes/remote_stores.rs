@@ -1,14 +1,13 @@
-//! Creates and changes the rows of remote stores in the catalog. The outcomes are those of changes of users.
+//! Creates and changes the rows of remote stores in the catalog.
 
 use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Outcome};
+use crate::command::{Mutation, Outcome, RowRefusal};
 use crate::keys;
 use crate::queries::remote_rows::{RemoteChange, RemoteRow, is_remote_name, remote_row};
 use crate::rows::Row;
-use crate::rows::user_rows::UserRefusal;
 
 impl Apply<'_, '_> {
     /// Changes the row if it has the stamp `seen`, or if there is none and `seen` is `None`.
@@ -21,7 +20,7 @@ impl Apply<'_, '_> {
     ) -> Result<Outcome, MachineError> {
         let (known, sealed_at) = (remote_row(self.view, &name)?, (stamp, stamp));
         if known.as_ref().map(RemoteRow::updated) != seen {
-            return Ok(Outcome::UserRefused(UserRefusal::Exists));
+            return Ok(Outcome::RemoteStore(Err(RowRefusal::Changed)));
         }
         let row = match (change, known) {
             (RemoteChange::Add { location, sealed }, None) if is_remote_name(&name) => {
@@ -35,10 +34,10 @@ impl Apply<'_, '_> {
                 RemoteRow { sealed, sealed_at: (row.sealed_at.0, stamp), ..row }
             }
             (RemoteChange::Remove, Some(row)) => RemoteRow { is_removed: true, decided: stamp, ..row },
-            _ => return Ok(Outcome::UserRefused(UserRefusal::Malformed)),
+            _ => return Ok(Outcome::RemoteStore(Err(RowRefusal::Malformed))),
         };
         self.append_log(stamp, Mutation::Remote(row.clone()).encode());
-        self.place_remote(row).map(|()| Outcome::UserStored)
+        self.place_remote(row).map(|()| Outcome::RemoteStore(Ok(())))
     }
 
     /// Merges a row of any datacenter with the stored row of the same name.
@@ -54,7 +53,7 @@ mod tests {
     use super::*;
     use crate::queries::compared_rows::ComparedRow;
     use crate::testing::{Group, stamp};
-    use crate::{ClassList, Operation, RemoteLocation, kms_key_rows, queries};
+    use crate::{CatalogOperation, ClassList, RemoteLocation, kms_key_rows, queries};
 
     fn at(url: &str) -> RemoteLocation {
         RemoteLocation { url: url.to_owned(), endpoint: None }
@@ -62,7 +61,8 @@ mod tests {
 
     fn change(group: &mut Group, change: RemoteChange) -> bool {
         let seen = remote_row(&group.kv, "r").unwrap().map(|row| row.updated());
-        group.propose(Operation::PutRemote { name: "r".to_owned(), change, seen }) == Outcome::UserStored
+        group.propose(CatalogOperation::PutRemote { name: "r".to_owned(), change, seen })
+            == Outcome::RemoteStore(Ok(()))
     }
 
     #[test]

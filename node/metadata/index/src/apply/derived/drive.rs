@@ -11,12 +11,12 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Outcome};
+use crate::command::{Mutation, Outcome, Refusal};
 use crate::queries;
 use crate::queries::derived::{derived_at, directly_after};
 use crate::rows::attributes::Stamped;
 use crate::rows::drive::{DriveStep, RemoteCopy};
-use crate::rows::{IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, VersionId, VersionKind, VersionMode};
+use crate::rows::{IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, VersionKind, VersionMode};
 
 /// A row is forgotten only when its stamp is this old. So a released tombstone is this far below the settled time.
 const FORGET_AGE_MS: u64 = 5_000;
@@ -25,8 +25,8 @@ const FORGET_AGE_MS: u64 = 5_000;
 const ROOM_MS: u64 = 1_000;
 
 impl Apply<'_, '_> {
-    /// The outcome is `Annotated`, or `PreconditionFailed` if the key's row does not have the stamp `read`, or if the
-    /// step is not allowed yet.
+    /// The outcome is `DriveChanged`, or `PreconditionFailed` if the key's row does not have the stamp `read`, or if
+    /// the step is not allowed yet.
     pub(in crate::apply) fn drive_step(
         &mut self,
         stamp: Stamp,
@@ -34,22 +34,21 @@ impl Apply<'_, '_> {
         read: Option<Stamp>,
         step: DriveStep,
     ) -> Result<Outcome, MachineError> {
-        const DONE: Outcome = Outcome::Annotated { version: VersionId::Null };
         // A home restricts only the writes of clients. A deleted bucket stays frozen.
-        if self.refusal(bucket)? == Some(Outcome::Frozen) && step != DriveStep::Purge {
-            return Ok(Outcome::Frozen);
+        if self.refusal(bucket)? == Some(Outcome::Refused(Refusal::Frozen)) && step != DriveStep::Purge {
+            return Ok(Outcome::Refused(Refusal::Frozen));
         }
         let existing = queries::null_version(self.view, bucket, &key)?;
         if existing.as_ref().map(|row| row.stamp) != read {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         if let DriveStep::Confirm(_) | DriveStep::Resend = step {
             let Some(row) = existing.clone().and_then(|row| confirmed(row, stamp, step)) else {
-                return Ok(Outcome::PreconditionFailed);
+                return Ok(Outcome::Refused(Refusal::PreconditionFailed));
             };
             let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
             self.append_log(stamp, mutation.encode());
-            return self.place(bucket, &key, row, existing).map(|()| DONE);
+            return self.place(bucket, &key, row, existing).map(|()| Outcome::DriveChanged);
         }
         let times = queries::stable(self.view)?;
         // No client has written this early, so the time serves until the first stable time is known.
@@ -64,7 +63,7 @@ impl Apply<'_, '_> {
         };
         let is_stable = position.timestamp <= times.meta.max(settled) || step == DriveStep::Purge;
         if !is_in_time || !is_stable || position >= stamp {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         if Planted::CacheChangeIsNewWrite.is_enabled() {
             position = derived_at(Timestamp::from_raw(stamp.timestamp.raw() - 1));
@@ -72,14 +71,18 @@ impl Apply<'_, '_> {
         // With a mark, the key falls back to the row without bytes if the new ones are lost with a datacenter.
         let mark = matches!(step, DriveStep::Fill { .. }).then(Vec::new);
         let Some((kind, modified_ms)) = successor(existing, stamp, step) else {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         };
         let original = Box::new(match modified_ms {
             Some(_) => Original { modified_ms, version_id: None, restored_at: None },
             None => Original::withdrawn(),
         });
         let row = ObjectVersion { kind, original: Some(original), ..self.removal(stamp, position, VersionMode::Null) };
-        Ok(if self.write_derived(stamp, (bucket, key), row, mark)? { DONE } else { Outcome::TooLarge })
+        Ok(if self.write_derived(stamp, (bucket, key), row, mark)? {
+            Outcome::DriveChanged
+        } else {
+            Outcome::Refused(Refusal::TooLarge)
+        })
     }
 }
 

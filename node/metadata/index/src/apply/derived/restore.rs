@@ -10,32 +10,36 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 use super::mode_after;
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::Outcome;
+use crate::command::{ObjectOutcome, Outcome, Refusal, RestoreOperation, RestoreOutcome};
 use crate::error::IndexError;
 use crate::queries::derived::derived_at;
 use crate::queries::derived::restore::{is_changed_since, last_job, object_at};
 use crate::queries::history::owns_chunks;
 use crate::rows::locks::Bypass;
 use crate::rows::moment::restore::{
-    RESTORE_START_MS_MAX, RestoreContent, RestoreFence, RestoreJob, RestorePhase, RestoreStep, RestoreWrite,
+    RESTORE_START_MS_MAX, RestoreContent, RestoreFence, RestoreJob, RestorePhase, RestoreWrite,
 };
 use crate::rows::{IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, Row, VersionId, VersionKind, VersionMode};
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {
-    pub(in crate::apply) fn restore_step(&mut self, stamp: Stamp, step: RestoreStep) -> Result<Outcome, MachineError> {
+    pub(in crate::apply) fn restore_step(
+        &mut self,
+        stamp: Stamp,
+        step: RestoreOperation,
+    ) -> Result<Outcome, MachineError> {
         match step {
-            RestoreStep::Job(job) => self.put_restore_job(stamp, &job),
-            RestoreStep::Write(write) => match self.restore_key(stamp, *write) {
+            RestoreOperation::Job(job) => self.put_restore_job(stamp, &job),
+            RestoreOperation::Write(write) => match self.restore_key(stamp, *write) {
                 // A full copy has begun since the key was compared. Nothing has been written.
-                Err(MachineError::Index(IndexError::NoHistory(_))) => Ok(Outcome::Incomplete),
+                Err(MachineError::Index(IndexError::NoHistory(_))) => Ok(Outcome::Refused(Refusal::Incomplete)),
                 outcome => outcome,
             },
-            RestoreStep::Fence { bucket, started } => {
+            RestoreOperation::Fence { bucket, started } => {
                 if !self.is_restore_fenced(bucket, started)? {
                     self.view.put(keys::restore_fence(bucket), RestoreFence(started).to_record());
                 }
-                Ok(Outcome::Aborted)
+                Ok(Outcome::Restore(RestoreOutcome::Ended))
             }
         }
     }
@@ -50,39 +54,39 @@ impl Apply<'_, '_> {
         // Holds without a job are removed after a while.
         let is_late = is_new && stamp.timestamp.ms_since(job.started) > RESTORE_START_MS_MAX;
         if is_late || job.revision != last.map_or(0, |last| last.revision) + 1 {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let has_ended = job.phase == RestorePhase::Ended;
         self.view.delete(keys::restore_job(job.bucket, !has_ended));
         self.view.put(keys::restore_job(job.bucket, has_ended), job.to_record());
-        Ok(Outcome::BucketUpdated)
+        Ok(Outcome::Restore(RestoreOutcome::JobStored))
     }
 
     fn restore_key(&mut self, stamp: Stamp, write: RestoreWrite) -> Result<Outcome, MachineError> {
         let RestoreWrite { bucket, key, mode, started, began, retention, content, drops_acl } = write;
         if self.is_restore_fenced(bucket, started)? {
-            return Ok(Outcome::Aborted);
+            return Ok(Outcome::Restore(RestoreOutcome::Ended));
         }
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
         if is_changed_since(self.view, bucket, &key, &began)? {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         let current = queries::object_row(self.view, bucket, &key)?;
         let mode = current.as_ref().map_or(mode, |current| mode_after(current, mode));
         if let Some(current) = &current {
             if self.is_lent(bucket, &key, current.stamp)? {
-                return Ok(Outcome::Lent { at: None });
+                return Ok(Outcome::Refused(Refusal::BeingRenamed));
             }
             if mode != VersionMode::Versioned && self.is_locked(current, stamp, Bypass::Nothing)? {
-                return Ok(Outcome::Locked);
+                return Ok(Outcome::Refused(Refusal::Locked));
             }
         }
         let object = match content {
             RestoreContent::Absent => None,
             RestoreContent::Copy { list, .. } if self.is_behind_horizon(&list.chunks) => {
-                return Ok(Outcome::TookTooLong);
+                return Ok(Outcome::Refused(Refusal::TookTooLong));
             }
             RestoreContent::Copy { body, class, list } => Some((class, list, *body)),
             RestoreContent::Held(moment) => {
@@ -91,13 +95,13 @@ impl Apply<'_, '_> {
                     Some((held, body)) if self.may_restore_in_place((bucket, &key), held)? => {
                         Some((body.class_now().map(str::to_owned), body.list(), body.clone()))
                     }
-                    _ => return Ok(Outcome::NoSuchVersion),
+                    _ => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
                 }
             }
         };
         let (version, position) = self.restored_position(stamp, (bucket, &key), current.as_ref(), mode)?;
         if position >= stamp {
-            return Ok(Outcome::TookTooLong); // the next attempt has a greater stamp
+            return Ok(Outcome::Refused(Refusal::TookTooLong)); // the next attempt has a greater stamp
         }
         let kind = if mode == VersionMode::Null { VersionKind::Tombstone } else { VersionKind::DeleteMarker };
         let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
@@ -122,9 +126,13 @@ impl Apply<'_, '_> {
             }
         }
         if row.chunks().len() > CHUNKS_IN_ROW_MAX || !self.write_derived(stamp, (bucket, key), row, None)? {
-            return Ok(Outcome::TooLarge);
+            return Ok(Outcome::Refused(Refusal::TooLarge));
         }
-        Ok(Outcome::Stored { stamp, version, replaced: current.is_some_and(|current| current.kind.is_visible()) })
+        Ok(Outcome::Object(ObjectOutcome::Stored {
+            stamp,
+            version,
+            replaced: current.is_some_and(|current| current.kind.is_visible()),
+        }))
     }
 
     /// Whether this datacenter and incarnation wrote the chunks of `held`, and they still belong to the key.

@@ -9,17 +9,22 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::queries::bucket_rows::disk;
 use crate::rows::Row;
-use crate::rows::disk::{DESCRIPTOR_KEY, DiskChange, DiskFence, DiskPass, DiskWriter};
-use crate::{DocumentKind, Operation, Outcome, SettingChange, SettingName, VersionId, keys, queries};
+use crate::rows::disk::{DESCRIPTOR_KEY, DiskFence, DiskPass, DiskWriter};
+use crate::{
+    BucketOperation, BucketOutcome, DiskOperation, DocumentKind, ImportOperation, ObjectOperation, Operation, Outcome,
+    RecoveryOperation, Refusal, RenameOperation, SettingChange, SettingName, UploadOperation, keys, queries,
+};
 
 impl Apply<'_, '_> {
-    pub(super) fn change_disk(&mut self, stamp: Stamp, change: DiskChange) -> Result<Outcome, MachineError> {
+    pub(super) fn change_disk(&mut self, stamp: Stamp, change: DiskOperation) -> Result<Outcome, MachineError> {
         match change {
-            DiskChange::Create { deadline, .. } if stamp.timestamp > deadline => Ok(Outcome::TookTooLong),
-            DiskChange::Create { own_name, mut label, mut settings, owner, .. } => {
+            DiskOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
+                Ok(Outcome::Refused(Refusal::TookTooLong))
+            }
+            DiskOperation::Create { own_name, mut label, mut settings, owner, .. } => {
                 label.turn = match disk(self.view, &label.name)? {
                     Some(known) if known.row.is_active() => {
-                        return Ok(Outcome::BucketCreated { bucket: known.row.id, existed: true });
+                        return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: known.row.id, existed: true }));
                     }
                     Some(deleted) => deleted.label.turn + 1,
                     None => 0,
@@ -27,19 +32,19 @@ impl Apply<'_, '_> {
                 settings.documents.insert(DocumentKind::Disk, label.document());
                 self.create_bucket(stamp, own_name, settings.without_home(), owner)
             }
-            DiskChange::Fence { bucket, generation, writer } => {
+            DiskOperation::Fence { bucket, generation, writer } => {
                 let (place, new) = (keys::disk_fence(bucket), self.fence_of(generation, writer));
                 if let Some(old) = queries::read::<DiskFence>(self.view, &place)? {
                     // Writes of the host may have been lost with the old incarnation. A node repeats its work.
                     let least =
                         if old.incarnation == new.incarnation { old.writer } else { old.writer.max(DiskWriter::Node) };
                     if (generation, writer) < (old.generation, least) {
-                        return Ok(Outcome::GenerationEnded);
+                        return Ok(Outcome::Refused(Refusal::GenerationEnded));
                     }
                 }
                 self.view.put(place, new.to_record());
                 self.stamped(stamp);
-                Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced: false })
+                Ok(Outcome::DiskFenced { stamp })
             }
         }
     }
@@ -56,9 +61,9 @@ impl Apply<'_, '_> {
     ) -> Result<Option<Outcome>, MachineError> {
         let Some(bucket) = operation.guarded_bucket().filter(|bucket| bucket.is_disk()) else { return Ok(None) };
         let key = match operation {
-            Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
+            Operation::Object(ObjectOperation::Put { key, .. } | ObjectOperation::Delete { key, .. }) => Some(key),
             Operation::Restore(step) => step.write().map(|write| &write.key),
-            Operation::Import { .. } if pass == Some(DiskPass::Inherited) => return Ok(None),
+            Operation::Import(ImportOperation::Put { .. }) if pass == Some(DiskPass::Inherited) => return Ok(None),
             _ => None,
         };
         Ok(match (pass, key.map(|key| key.as_str() == DESCRIPTOR_KEY)) {
@@ -66,17 +71,11 @@ impl Apply<'_, '_> {
             (Some(DiskPass::Generation(generation, writer @ (DiskWriter::Host | DiskWriter::Node))), Some(false)) => {
                 let is_current =
                     queries::read(self.view, &keys::disk_fence(bucket))? == Some(self.fence_of(generation, writer));
-                (!is_current && !Planted::FenceIgnored.is_enabled()).then_some(Outcome::GenerationEnded)
+                (!is_current && !Planted::FenceIgnored.is_enabled())
+                    .then_some(Outcome::Refused(Refusal::GenerationEnded))
             }
-            _ => Some(Outcome::NotForDisks),
+            _ => Some(Outcome::Refused(Refusal::NotForDisks)),
         })
-    }
-}
-
-impl DiskPass {
-    /// The operation to propose.
-    pub fn admit(self, operation: Operation) -> Operation {
-        Operation::OnDisk { pass: self, operation: Box::new(operation) }
     }
 }
 
@@ -84,57 +83,48 @@ impl Operation {
     /// The bucket for which this operation needs a pass, if it is a disk. Each new operation must be listed here.
     fn guarded_bucket(&self) -> Option<BucketId> {
         match self {
-            Self::Put { bucket, .. }
-            | Self::Delete { bucket, .. }
-            | Self::CreateUpload { bucket, .. }
-            | Self::PutPart { bucket, .. }
-            | Self::CompleteUpload { bucket, .. }
-            | Self::AbortUpload { bucket, .. }
-            | Self::UpdateBucket { bucket, .. }
-            | Self::DeleteVersion { bucket, .. }
-            | Self::Annotate { bucket, .. }
-            | Self::AnnotateRead { bucket, .. }
-            | Self::UnderWriteFreeze { bucket, .. }
-            | Self::Import { bucket, .. }
-            | Self::RemoveImported { bucket, .. }
-            | Self::LendChunks { bucket, .. }
-            | Self::TakeChunksV1 { bucket, .. }
-            | Self::TakeChunks { bucket, .. }
-            | Self::EndLoan { bucket, .. }
-            | Self::Withdraw { bucket, .. }
-            | Self::RemoveOldName { bucket, .. }
-            | Self::DeleteRead { bucket, .. }
-            | Self::RemoveRead { bucket, .. }
-            | Self::ReplaceRead { bucket, .. }
-            | Self::ClaimName { bucket, .. }
-            | Self::TakeCopy { bucket, .. }
-            | Self::RemoveCopiedName { bucket, .. }
-            | Self::RestoreCopiedName { bucket, .. }
-            | Self::ExpectLateWrites { bucket, .. }
-            | Self::Drive { bucket, .. } => Some(*bucket),
-            Self::ChangeBucket { bucket, change } => (!suits_disks(change)).then_some(*bucket),
-            Self::Transition(change) => Some(change.bucket),
-            Self::Edit(edit) => Some(edit.bucket),
+            Self::Object(
+                ObjectOperation::Put { bucket, .. }
+                | ObjectOperation::Delete { bucket, .. }
+                | ObjectOperation::DeleteVersion { bucket, .. }
+                | ObjectOperation::Annotate { bucket, .. }
+                | ObjectOperation::DeleteRead { bucket, .. }
+                | ObjectOperation::RemoveRead { bucket, .. }
+                | ObjectOperation::ReplaceRead { bucket, .. },
+            )
+            | Self::Upload(
+                UploadOperation::Create { bucket, .. }
+                | UploadOperation::PutPart { bucket, .. }
+                | UploadOperation::Complete { bucket, .. }
+                | UploadOperation::Abort { bucket, .. },
+            )
+            | Self::Rename(
+                RenameOperation::LendChunks { bucket, .. }
+                | RenameOperation::ClaimName { bucket, .. }
+                | RenameOperation::TakeChunks { bucket, .. }
+                | RenameOperation::TakeCopy { bucket, .. }
+                | RenameOperation::EndLoan { bucket, .. }
+                | RenameOperation::RemoveOldName { bucket, .. }
+                | RenameOperation::RemoveCopiedName { bucket, .. }
+                | RenameOperation::RestoreCopiedName { bucket, .. },
+            )
+            | Self::Import(
+                ImportOperation::Put { bucket, .. }
+                | ImportOperation::Remove { bucket, .. }
+                | ImportOperation::Withdraw { bucket, .. },
+            )
+            | Self::Drive { bucket, .. }
+            | Self::Recovery(RecoveryOperation::ExpectLateWrites { bucket, .. }) => Some(*bucket),
+            Self::Object(ObjectOperation::Edit(edit)) => Some(edit.bucket),
+            Self::Object(ObjectOperation::Transition(change)) => Some(change.bucket),
             Self::Restore(step) => step.write().map(|write| write.bucket),
+            Self::Bucket(BucketOperation::Change { bucket, change }) => (!suits_disks(change)).then_some(*bucket),
             // These remove only rows whose bytes are lost, and markers that hide nothing.
-            Self::FallBack { .. } | Self::RevertLost { .. } | Self::Fork(_) => None,
-            // A client's DeleteBucket is `UnderWriteFreeze`.
-            Self::DeleteBucket { .. }
-            | Self::CreateBucket { .. }
-            | Self::ChangeUser { .. }
-            | Self::ChangeGroup { .. }
-            | Self::ChangeDatacenter { .. }
-            | Self::DecideLoan { .. }
-            | Self::ChangeKmsKey { .. }
-            | Self::PutClass { .. }
-            | Self::PutRemote { .. }
-            | Self::Traced { .. }
-            | Self::Requested { .. }
-            | Self::Repeated { .. }
-            | Self::OnDisk { .. }
-            | Self::GuardLocks
-            | Self::Hold(_)
-            | Self::Disk(_) => None,
+            Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
+            // A client's DeleteBucket has a write freeze, which no disk allows.
+            Self::Bucket(BucketOperation::Create { .. } | BucketOperation::Delete { .. }) => None,
+            Self::GuardLocks => None,
+            Self::Rename(RenameOperation::DecideLoan { .. }) | Self::Disk(_) | Self::Hold(_) | Self::Catalog(_) => None,
         }
     }
 }

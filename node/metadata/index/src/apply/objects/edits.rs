@@ -11,7 +11,7 @@ use meridian_types::{Planted, Stamp};
 use super::New;
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Edit, Outcome};
+use crate::command::{Edit, ObjectOutcome, Outcome, Refusal};
 use crate::queries::old_names::editable;
 use crate::rows::VersionKind;
 use crate::rows::chunks::ChunkRef;
@@ -26,7 +26,7 @@ impl Apply<'_, '_> {
         let base = editable(self.view, (self.datacenter(), self.state.incarnation), bucket, &key)?;
         let Some(base) = base.filter(|row| row.change_stamps() == read || Planted::EditUnconditional.is_enabled())
         else {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         };
         let (mut adopted, mut unused) = (Vec::new(), Vec::new());
         if let Some((upload, numbers)) = &upload {
@@ -36,12 +36,12 @@ impl Apply<'_, '_> {
             (adopted, unused) = parts.into_iter().partition(|(_, part)| part.chunks.iter().any(is_named));
             // The upload may have ended, or a part may have been sent again. Its chunks are then being reclaimed.
             if !adopted.iter().map(|(number, _)| number).eq(numbers) {
-                return Ok(Outcome::PreconditionFailed);
+                return Ok(Outcome::Refused(Refusal::PreconditionFailed));
             }
         }
         let known = base.chunks().iter().chain(adopted.iter().flat_map(|(_, part)| &part.chunks));
         if self.is_behind_horizon(&outside_of(known, &body.chunks)) {
-            return Ok(Outcome::TookTooLong);
+            return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         body.mark_shared();
         let (new, before) = (New::of(mode, VersionKind::Object(body)), self.before(bucket, &key)?);
@@ -56,7 +56,7 @@ impl Apply<'_, '_> {
             }
             self.drop_upload(stamp, bucket, &key, upload, unused)?;
         }
-        Ok(Outcome::Stored { stamp, version: mode.version_id(stamp), replaced: true })
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version: mode.version_id(stamp), replaced: true }))
     }
 }
 
@@ -76,7 +76,9 @@ mod tests {
     use super::*;
     use crate::query::Query;
     use crate::testing::{BUCKET, Group, annotate, chunk, create_upload, dc, key, put, remove, upload_id};
-    use crate::{Change, Command, ObjectBody, Operation, Part, VersionMode, query};
+    use crate::{
+        Change, Command, ObjectBody, ObjectOperation, Part, RenameOperation, UploadOperation, VersionMode, query,
+    };
 
     fn written() -> Group {
         let mut group = Group::new(1);
@@ -91,7 +93,7 @@ mod tests {
     }
 
     fn propose(group: &mut Group, edit: Edit) -> Outcome {
-        group.propose(Operation::Edit(Box::new(edit)))
+        group.propose(ObjectOperation::Edit(Box::new(edit)))
     }
 
     fn is_renamed_in_place(group: &Group) -> bool {
@@ -107,7 +109,7 @@ mod tests {
             |group| drop(group.apply(&Command::RaiseIncarnation { to: Incarnation(7) })),
             |group| {
                 let version = group.object("k").unwrap().stamp;
-                group.propose(Operation::LendChunks { bucket: BUCKET, key: key("k"), version, to: key("l") });
+                group.propose(RenameOperation::LendChunks { bucket: BUCKET, key: key("k"), version, to: key("l") });
             },
             |group| {
                 let first = std::mem::replace(group, Group::new(2));
@@ -118,7 +120,7 @@ mod tests {
             let mut group = written();
             let edit = append(&group, chunk(2, 5));
             change(&mut group);
-            assert_eq!(propose(&mut group, edit), Outcome::PreconditionFailed);
+            assert_eq!(propose(&mut group, edit), Outcome::Refused(Refusal::PreconditionFailed));
         }
     }
 
@@ -128,8 +130,8 @@ mod tests {
         group.apply(&Command::Close(old.stamp.plus_ms(100_000)));
         group.apply(&Command::RaiseHorizon { to: old.stamp });
         let (late, edit) = (append(&group, old), append(&group, ChunkRef { stamp: old.stamp.next(), ..old }));
-        assert_eq!(propose(&mut group, late), Outcome::TookTooLong);
-        assert!(matches!(propose(&mut group, edit), Outcome::Stored { .. }));
+        assert_eq!(propose(&mut group, late), Outcome::Refused(Refusal::TookTooLong));
+        assert!(matches!(propose(&mut group, edit), Outcome::Object(ObjectOutcome::Stored { .. })));
         other.pull(&group);
         assert!(other.object("k").unwrap().body().is_some_and(|body| body.shares_chunks() && body.chunks.len() == 2));
         assert!(!is_renamed_in_place(&group));
@@ -140,7 +142,9 @@ mod tests {
         let mut group = written();
         assert!(is_renamed_in_place(&group));
         let edit = Edit { mode: VersionMode::Versioned, ..append(&group, chunk(2, 5)) };
-        let Outcome::Stored { version, .. } = propose(&mut group, edit) else { panic!("it was refused") };
+        let Outcome::Object(ObjectOutcome::Stored { version, .. }) = propose(&mut group, edit) else {
+            panic!("it was refused")
+        };
         group.propose(remove("k", version));
         assert!(!is_renamed_in_place(&group));
     }
@@ -152,12 +156,12 @@ mod tests {
         for (number, needle) in [(1, 10), (2, 20), (1, 11)] {
             let (etag, chunks) = (String::new(), vec![chunk(needle, 5)]);
             let part = Part { size: 5, etag, chunks, stored: Timestamp::ZERO, checksums: Vec::new() };
-            group.propose(Operation::PutPart { bucket: BUCKET, key: key("k"), upload, number, part });
+            group.propose(UploadOperation::PutPart { bucket: BUCKET, key: key("k"), upload, number, part });
         }
         let [replaced, edit] =
             [10, 11].map(|it| Edit { upload: Some((upload, vec![1])), ..append(&group, chunk(it, 5)) });
-        assert_eq!(propose(&mut group, replaced), Outcome::PreconditionFailed);
-        assert!(matches!(propose(&mut group, edit), Outcome::Stored { .. }));
+        assert_eq!(propose(&mut group, replaced), Outcome::Refused(Refusal::PreconditionFailed));
+        assert!(matches!(propose(&mut group, edit), Outcome::Object(ObjectOutcome::Stored { .. })));
         // The queue has the replaced part, the unused part and the old version.
         assert_eq!([b'u', b'p', b'q'].map(|letter| group.rows_of(letter).len()), [0, 0, 3]);
     }

@@ -16,7 +16,7 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::locks::is_same;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Outcome};
+use crate::command::{Mutation, ObjectOutcome, Outcome, Refusal};
 use crate::kv::{KvRead, Step};
 use crate::queries::derived::directly_after;
 use crate::queries::lost_versions::versions_superseded_by;
@@ -35,34 +35,38 @@ impl Apply<'_, '_> {
         let ListChange { bucket, key, version, read, to } = change;
         // The home may not store the class. No condition of a client depends on a transition.
         match self.refusal(bucket)? {
-            None | Some(Outcome::HomeElsewhere { .. }) => {}
+            None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
             Some(refusal) => return Ok(refusal),
         }
         let is_read = |row: &ObjectVersion| row.list_name() == read || Planted::TransitionUnconditional.is_enabled();
         let is_later = read.0 < stamp && read.1 < Some(stamp);
         let existing = queries::version_row(self.view, bucket, &key, version)?;
         let Some(existing) = existing.filter(|row| row.kind.is_visible() && is_read(row) && is_later) else {
-            return Ok(Outcome::NoSuchVersion);
+            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
         let mut row = existing.clone();
         match to {
-            NewList::Copy { .. } if self.is_lent(bucket, &key, row.stamp)? => return Ok(Outcome::Lent { at: None }),
-            NewList::Copy { list, .. } if self.is_behind_horizon(&list.chunks) => return Ok(Outcome::TookTooLong),
+            NewList::Copy { .. } if self.is_lent(bucket, &key, row.stamp)? => {
+                return Ok(Outcome::Refused(Refusal::BeingRenamed));
+            }
+            NewList::Copy { list, .. } if self.is_behind_horizon(&list.chunks) => {
+                return Ok(Outcome::Refused(Refusal::TookTooLong));
+            }
             NewList::Copy { class, list } => row.set_list(stamp, Some(&class), list),
             NewList::Earlier => match earlier_list(self.view, (bucket, &key), &row)?.map(|queued| queued.row) {
                 Some(ReclaimRow::Version(ObjectVersion { kind: VersionKind::Object(earlier), .. })) => {
                     row.set_list(stamp, earlier.class_now(), earlier.list());
                 }
-                _ => return Ok(Outcome::NoSuchVersion),
+                _ => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             },
         }
         let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
         if row.chunks().len() > CHUNKS_IN_ROW_MAX || encoded.len() > MUTATION_SIZE_MAX {
-            return Ok(Outcome::TooLarge);
+            return Ok(Outcome::Refused(Refusal::TooLarge));
         }
         self.append_log(stamp, encoded);
         self.place(bucket, &key, row, Some(existing))?;
-        Ok(Outcome::Stored { stamp, version, replaced: false })
+        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: false }))
     }
 
     /// Gives `incoming` and the stored copies of its version the latest of their lists. `existing` is the stored row.

@@ -10,8 +10,9 @@ use crate::testing::{
     BUCKET, Group, attempt, dc, delete, delete_in, home, key, place, put, put_in, remove, time, upload_id,
 };
 use crate::{
-    BucketSettings, COPY_END, Command, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, ObjectVersion, Operation,
-    Outcome, Profile, Response, Stored, UserChange, VersionKind, VersionMode, queries,
+    BucketOperation, BucketOutcome, BucketSettings, COPY_END, CatalogOperation, Command, CopiedPart, CopiedRow,
+    CopyPhase, CopyReason, CopyRow, ObjectOutcome, ObjectVersion, Operation, Outcome, Profile, Refusal, Response,
+    Stored, UserChange, VersionKind, VersionMode, queries,
 };
 
 const BEGAN: Timestamp = Timestamp::from_raw(7_000);
@@ -58,12 +59,12 @@ pub(super) fn copy(group: &mut Group, source: &Group, reason: CopyReason) {
 
 fn cut(group: &mut Group, origin: u8, through: u64) {
     let command = Command::CutLog { origin: dc(origin), through: place(through) };
-    while group.apply(&command) == (Response::Stable { more: true }) {}
+    while group.apply(&command) == (Response::Progress { more: true }) {}
 }
 
 pub(super) fn settle(group: &mut Group, through: Timestamp) {
     let times = StableTimes { meta: through, data: through, settled: through };
-    while group.apply(&Command::Stable(times)) == (Response::Stable { more: true }) {}
+    while group.apply(&Command::Stable(times)) == (Response::Progress { more: true }) {}
 }
 
 fn visible(group: &Group) -> Vec<String> {
@@ -85,7 +86,7 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     a.pull(&b);
 
     start(&mut c, CopyReason::Joining);
-    assert_eq!(c.propose(put("d", 9)), Outcome::Incomplete);
+    assert_eq!(c.propose(put("d", 9)), Outcome::Refused(Refusal::Incomplete));
     assert_eq!(c.apply(&Command::Close(time(500))), Response::Closed(Timestamp::ZERO));
     while !merge_part(&mut c, &b, 200).has_all_rows() {
         assert_eq!(c.cursor(1).position.sequence, Sequence::ZERO, "a cursor moved before the last row");
@@ -100,9 +101,9 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     // The copy is complete, so both datacenters can accept writes. The new datacenter has also copied the setting that
     // makes `b` the bucket's home. So it refuses writes to this bucket until the setting is removed.
     b.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
-    assert_eq!(c.propose(put("d", 9)), Outcome::HomeElsewhere { home: dc(2) });
+    assert_eq!(c.propose(put("d", 9)), Outcome::Refused(Refusal::HomeElsewhere { home: dc(2) }));
     c.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
-    assert!(matches!(c.propose(put("d", 9)), Outcome::Stored { .. }));
+    assert!(matches!(c.propose(put("d", 9)), Outcome::Object(ObjectOutcome::Stored { .. })));
     b.propose(delete("b"));
     c.pull(&b);
     b.pull(&c);
@@ -137,7 +138,10 @@ fn after_a_long_disconnection_rows_are_merged_and_deleted_objects_do_not_reappea
 
     start(&mut b, CopyReason::AwayTooLong);
     merge_part(&mut b, &a, 1);
-    assert!(matches!(b.propose(put("x", 7)), Outcome::Stored { .. }), "b must serve during the copy");
+    assert!(
+        matches!(b.propose(put("x", 7)), Outcome::Object(ObjectOutcome::Stored { .. })),
+        "b must serve during the copy"
+    );
     while !merge_part(&mut b, &a, 1).has_all_rows() {}
     end(&mut b);
     copy(&mut a, &b, CopyReason::AwayTooLong);
@@ -236,7 +240,7 @@ fn a_lost_datacenter_gets_the_end_of_its_own_log_back() {
     new.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Logs });
     assert_eq!(new.head_of(dc(1)).position, c.cursor(1).position);
     assert_eq!(visible(&new), visible(&c));
-    assert!(matches!(new.propose(put("c", 6)), Outcome::Stored { .. }));
+    assert!(matches!(new.propose(put("c", 6)), Outcome::Object(ObjectOutcome::Stored { .. })));
     let LogPosition { incarnation, sequence, .. } = new.head_of(dc(1)).position;
     assert_eq!((incarnation, sequence), (Incarnation(3), Sequence(6)));
     c.pull(&new);
@@ -309,22 +313,26 @@ fn multipart_uploads_are_not_copied() {
 #[test]
 fn the_catalog_is_copied_with_users_and_deleted_buckets() {
     let (mut a, mut c) = (Group::catalog(1), Group::catalog(3));
-    let create = |name: &str| Operation::CreateBucket {
-        name: name.parse().unwrap(),
-        settings: BucketSettings::default(),
-        owner: "root".to_owned(),
+    let create = |name: &str| {
+        Operation::Bucket(BucketOperation::Create {
+            name: name.parse().unwrap(),
+            settings: BucketSettings::default(),
+            owner: "root".to_owned(),
+        })
     };
-    let Outcome::BucketCreated { bucket, .. } = a.propose(create("photos")) else { panic!("no bucket") };
-    a.propose(Operation::DeleteBucket { name: "photos".parse().unwrap(), bucket });
+    let Outcome::Bucket(BucketOutcome::Created { bucket, .. }) = a.propose(create("photos")) else {
+        panic!("no bucket")
+    };
+    a.propose(BucketOperation::Delete { name: "photos".parse().unwrap(), bucket });
     a.propose(create("photos"));
     let profile = Profile { id: "AIDA1".to_owned(), ..Profile::default() };
     let change = UserChange::Create { profile, access_key: None };
-    assert_eq!(a.propose(Operation::ChangeUser { name: "ann".to_owned(), change }), Outcome::UserStored);
+    assert_eq!(a.propose(CatalogOperation::ChangeUser { name: "ann".to_owned(), change }), Outcome::User(Ok(())));
     copy(&mut c, &a, CopyReason::Joining);
     assert_eq!(queries::buckets(&c.kv).unwrap(), queries::buckets(&a.kv).unwrap());
     assert_eq!(queries::users(&c.kv).unwrap(), queries::users(&a.kv).unwrap());
     assert!(queries::is_deleted(&c.kv, bucket).unwrap());
-    assert!(matches!(c.propose(create("more")), Outcome::BucketCreated { existed: false, .. }));
+    assert!(matches!(c.propose(create("more")), Outcome::Bucket(BucketOutcome::Created { existed: false, .. })));
     let refused = c.apply(&Command::Adopt(Box::new(part(&Group::new(1), &Bytes::new(), 1))));
     assert_eq!(copied(refused).0.unwrap().phase, CopyPhase::Done);
 }

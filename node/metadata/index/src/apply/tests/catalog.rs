@@ -4,8 +4,8 @@ use meridian_types::{BucketId, BucketName};
 
 use crate::testing::{Group, stamp};
 use crate::{
-    BucketSettings, BucketState, ConflictRow, DocumentKind, ObjectLock, Operation, Outcome, SettingChange, SettingName,
-    VersionMode, Versioning, queries,
+    BucketOperation, BucketOutcome, BucketSettings, BucketState, ConflictRow, DocumentKind, ObjectLock, Operation,
+    Outcome, Refusal, SettingChange, SettingName, VersionMode, Versioning, queries,
 };
 
 fn name() -> BucketName {
@@ -14,7 +14,7 @@ fn name() -> BucketName {
 
 fn create_as(owner: &str, versioning: Versioning) -> Operation {
     let settings = BucketSettings { versioning, ..BucketSettings::default() };
-    Operation::CreateBucket { name: name(), settings, owner: owner.to_owned() }
+    Operation::Bucket(BucketOperation::Create { name: name(), settings, owner: owner.to_owned() })
 }
 
 fn create() -> Operation {
@@ -28,8 +28,8 @@ fn id(deletions: u32) -> BucketId {
 #[test]
 fn bucket_creation_is_idempotent_and_the_bucket_is_found_by_name_and_id() {
     let mut catalog = Group::catalog(1);
-    assert_eq!(catalog.propose(create()), Outcome::BucketCreated { bucket: id(0), existed: false });
-    assert_eq!(catalog.propose(create()), Outcome::BucketCreated { bucket: id(0), existed: true });
+    assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(0), existed: false }));
+    assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(0), existed: true }));
     assert_eq!(catalog.rows_of(b'l').len(), 1);
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.id, row.owner.as_str(), row.created, row.deletions), (id(0), "alice", stamp(1, 1), 0));
@@ -41,20 +41,19 @@ fn bucket_creation_is_idempotent_and_the_bucket_is_found_by_name_and_id() {
 #[test]
 fn a_deleted_bucket_keeps_its_row_and_a_recreated_bucket_gets_a_new_id() {
     let mut catalog = Group::catalog(1);
-    let delete = |bucket| Operation::DeleteBucket { name: name(), bucket };
-    assert_eq!(catalog.propose(delete(id(0))), Outcome::NoSuchBucket);
+    let delete = |bucket| Operation::Bucket(BucketOperation::Delete { name: name(), bucket });
+    assert_eq!(catalog.propose(delete(id(0))), Outcome::Refused(Refusal::NoSuchBucket));
     catalog.propose(create());
-    assert_eq!(catalog.propose(delete(id(1))), Outcome::BucketGone);
-    assert_eq!(catalog.propose(delete(id(0))), Outcome::BucketDeleted);
-    assert_eq!(catalog.propose(delete(id(0))), Outcome::BucketGone);
+    assert_eq!(catalog.propose(delete(id(1))), Outcome::Refused(Refusal::BucketGone));
+    assert_eq!(catalog.propose(delete(id(0))), Outcome::Bucket(BucketOutcome::Deleted));
+    assert_eq!(catalog.propose(delete(id(0))), Outcome::Refused(Refusal::BucketGone));
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.state, row.deletions, row.id), (BucketState::Deleted, 1, id(0)));
     assert!(queries::buckets(&catalog.kv).unwrap().is_empty());
-    let settings = BucketSettings::default();
-    assert_eq!(catalog.propose(Operation::UpdateBucket { bucket: id(0), settings }), Outcome::BucketGone);
+    assert_eq!(catalog.propose(document(DocumentKind::Policy, "policy")), Outcome::Refused(Refusal::BucketGone));
 
-    assert_eq!(catalog.propose(create()), Outcome::BucketCreated { bucket: id(1), existed: false });
-    assert_eq!(catalog.propose(delete(id(0))), Outcome::BucketGone);
+    assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(1), existed: false }));
+    assert_eq!(catalog.propose(delete(id(0))), Outcome::Refused(Refusal::BucketGone));
     assert_eq!(queries::bucket_by_id(&catalog.kv, id(0)).unwrap(), None, "the name has a later bucket");
     assert!(queries::bucket_by_id(&catalog.kv, id(1)).unwrap().is_some_and(|row| row.is_active()));
 
@@ -104,9 +103,9 @@ fn settings_change_and_replicate() {
     a.propose(create());
     b.pull(&a);
     let settings = BucketSettings { versioning: Versioning::Enabled, ..BucketSettings::default() };
-    let update = |bucket| Operation::UpdateBucket { bucket, settings: settings.clone() };
-    assert_eq!(b.propose(update(id(7))), Outcome::NoSuchBucket);
-    assert_eq!(b.propose(update(id(0))), Outcome::BucketUpdated);
+    let update = |bucket| BucketOperation::Change { bucket, change: SettingChange::Versioning(Versioning::Enabled) };
+    assert_eq!(b.propose(update(id(7))), Outcome::Refused(Refusal::NoSuchBucket));
+    assert_eq!(b.propose(update(id(0))), Outcome::Bucket(BucketOutcome::Updated));
     a.pull(&b);
     let row = queries::bucket(&a.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings, row.created, row.updated), (settings.clone(), stamp(1, 1), stamp(2, 2)));
@@ -115,7 +114,7 @@ fn settings_change_and_replicate() {
 
 fn document(kind: DocumentKind, text: &str) -> Operation {
     let text = (!text.is_empty()).then(|| text.to_owned());
-    Operation::ChangeBucket { bucket: id(0), change: SettingChange::Document(kind, text) }
+    Operation::Bucket(BucketOperation::Change { bucket: id(0), change: SettingChange::Document(kind, text) })
 }
 
 #[test]
@@ -123,7 +122,7 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     a.propose(create());
     b.pull(&a);
-    assert_eq!(a.propose(document(DocumentKind::Policy, "policy of a")), Outcome::BucketUpdated);
+    assert_eq!(a.propose(document(DocumentKind::Policy, "policy of a")), Outcome::Bucket(BucketOutcome::Updated));
     a.propose(document(DocumentKind::Cors, "cors of a"));
     b.propose(document(DocumentKind::Policy, "policy of b"));
     b.propose(document(DocumentKind::Tagging, "tags of b"));
@@ -154,11 +153,11 @@ fn a_revision_applies_only_to_the_document_it_was_based_on() {
     catalog.propose(create());
     let mut revise = |read: Option<&str>, text: &str| {
         let (kind, read, text) = (DocumentKind::Tagging, read.map(str::to_owned), Some(text.to_owned()));
-        catalog.propose(Operation::ChangeBucket { bucket: id(0), change: SettingChange::Revision { kind, read, text } })
+        catalog.propose(BucketOperation::Change { bucket: id(0), change: SettingChange::Revision { kind, read, text } })
     };
-    assert_eq!(revise(None, "a"), Outcome::BucketUpdated);
-    assert_eq!(revise(None, "b"), Outcome::PreconditionFailed);
-    assert_eq!(revise(Some("a"), "a b"), Outcome::BucketUpdated);
+    assert_eq!(revise(None, "a"), Outcome::Bucket(BucketOutcome::Updated));
+    assert_eq!(revise(None, "b"), Outcome::Refused(Refusal::PreconditionFailed));
+    assert_eq!(revise(Some("a"), "a b"), Outcome::Bucket(BucketOutcome::Updated));
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!(row.settings.document(DocumentKind::Tagging), Some("a b"));
 }
@@ -169,7 +168,10 @@ fn setting_an_object_lock_keeps_the_other_settings() {
     catalog.propose(create());
     catalog.propose(document(DocumentKind::Policy, "p"));
     for change in [SettingChange::Versioning(Versioning::Enabled), SettingChange::ObjectLock(ObjectLock::default())] {
-        assert_eq!(catalog.propose(Operation::ChangeBucket { bucket: id(0), change }), Outcome::BucketUpdated);
+        assert_eq!(
+            catalog.propose(BucketOperation::Change { bucket: id(0), change }),
+            Outcome::Bucket(BucketOutcome::Updated)
+        );
     }
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings.versioning, row.settings.object_lock), (Versioning::Enabled, Some(ObjectLock::default())));
@@ -185,7 +187,10 @@ fn object_lock_keeps_versions_despite_a_concurrent_versioning_suspension() {
         SettingChange::ObjectLock(ObjectLock::default()),
         SettingChange::Versioning(Versioning::Suspended),
     ] {
-        assert_eq!(catalog.propose(Operation::ChangeBucket { bucket: id(0), change }), Outcome::BucketUpdated);
+        assert_eq!(
+            catalog.propose(BucketOperation::Change { bucket: id(0), change }),
+            Outcome::Bucket(BucketOutcome::Updated)
+        );
     }
     let settings = queries::bucket(&catalog.kv, &name()).unwrap().unwrap().settings;
     assert_eq!(settings.version_mode(), VersionMode::Versioned);
@@ -196,8 +201,8 @@ fn a_recreated_bucket_does_not_inherit_settings() {
     let mut catalog = Group::catalog(1);
     catalog.propose(create());
     catalog.propose(document(DocumentKind::Policy, "p"));
-    catalog.propose(Operation::DeleteBucket { name: name(), bucket: id(0) });
-    assert_eq!(catalog.propose(document(DocumentKind::Policy, "q")), Outcome::BucketGone);
+    catalog.propose(BucketOperation::Delete { name: name(), bucket: id(0) });
+    assert_eq!(catalog.propose(document(DocumentKind::Policy, "q")), Outcome::Refused(Refusal::BucketGone));
     catalog.propose(create());
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert!(row.settings.documents.is_empty() && row.changes.is_empty());

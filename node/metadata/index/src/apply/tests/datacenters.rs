@@ -4,7 +4,8 @@ use meridian_types::{Incarnation, Stamp};
 
 use crate::testing::{Group, dc, put, stamp};
 use crate::{
-    DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Operation, Outcome, RemoteOutcome, queries,
+    CatalogOperation, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Operation, Outcome, Refusal,
+    RemoteOutcome, queries,
 };
 
 fn row(id: u8, name: &str, state: DatacenterState) -> DatacenterRow {
@@ -13,18 +14,18 @@ fn row(id: u8, name: &str, state: DatacenterState) -> DatacenterRow {
 }
 
 fn change(row: DatacenterRow, before: Option<Stamp>) -> Operation {
-    Operation::ChangeDatacenter { row: Box::new(row), before }
+    Operation::Catalog(CatalogOperation::ChangeDatacenter { row: Box::new(row), before })
 }
 
 fn refused(refusal: DatacenterRefusal) -> Outcome {
-    Outcome::DatacenterRefused(refusal)
+    Outcome::Datacenter(Err(refusal))
 }
 
 #[test]
 fn datacenter_rows_are_replicated_and_a_change_must_name_the_previous_stamp() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     let joining = row(4, "dc-d", DatacenterState::Joining);
-    assert_eq!(a.propose(change(joining.clone(), None)), Outcome::DatacenterStored);
+    assert_eq!(a.propose(change(joining.clone(), None)), Outcome::Datacenter(Ok(())));
     let stored = queries::datacenter(&a.kv, dc(4)).unwrap().unwrap();
     assert_eq!(stored, DatacenterRow { changed: stamp(1, 1), ..joining.clone() });
     b.pull(&a);
@@ -32,7 +33,7 @@ fn datacenter_rows_are_replicated_and_a_change_must_name_the_previous_stamp() {
 
     let member = DatacenterRow { state: DatacenterState::Member, ..joining.clone() };
     assert_eq!(b.propose(change(member.clone(), None)), refused(DatacenterRefusal::Changed));
-    assert_eq!(b.propose(change(member, Some(stored.changed))), Outcome::DatacenterStored);
+    assert_eq!(b.propose(change(member, Some(stored.changed))), Outcome::Datacenter(Ok(())));
     a.pull(&b);
     assert_eq!(queries::datacenters(&a.kv).unwrap(), queries::datacenters(&b.kv).unwrap());
     assert_eq!(queries::datacenter(&a.kv, dc(4)).unwrap().unwrap().state, DatacenterState::Member);
@@ -46,14 +47,14 @@ fn a_forgotten_datacenter_stays_forgotten_and_its_name_is_not_used_again() {
     let ends = [].into();
     let forgotten = Some(ForgottenAt { incarnation: Incarnation(2), ends });
     let gone = DatacenterRow { forgotten, ..row(3, "dc-c", DatacenterState::Forgotten) };
-    assert_eq!(a.propose(change(gone.clone(), None)), Outcome::DatacenterStored);
+    assert_eq!(a.propose(change(gone.clone(), None)), Outcome::Datacenter(Ok(())));
     // `b` does not know that dc-c is forgotten, and changes its row with a later stamp. The loop only advances the
     // stamps of `b`.
     for _ in 0..3 {
         b.propose(change(row(9, "dc-x", DatacenterState::Joining), None));
     }
     let leaving = row(3, "dc-c", DatacenterState::Leaving);
-    assert_eq!(b.propose(change(leaving.clone(), None)), Outcome::DatacenterStored);
+    assert_eq!(b.propose(change(leaving.clone(), None)), Outcome::Datacenter(Ok(())));
     a.pull(&b);
     b.pull(&a);
     for group in [&a, &b] {
@@ -69,12 +70,12 @@ fn a_forgotten_datacenter_stays_forgotten_and_its_name_is_not_used_again() {
 fn only_the_catalog_stores_datacenter_rows() {
     let mut partition = Group::new(1);
     let joining = row(4, "dc-d", DatacenterState::Joining);
-    assert_eq!(partition.propose(change(joining.clone(), None)), Outcome::Misdirected);
+    assert_eq!(partition.propose(change(joining.clone(), None)), Outcome::Refused(Refusal::Misdirected));
     let malformed =
         DatacenterRow { forgotten: Some(ForgottenAt { incarnation: Incarnation(0), ends: [].into() }), ..joining };
     let mut catalog = Group::catalog(1);
     assert_eq!(catalog.propose(change(malformed, None)), refused(DatacenterRefusal::Malformed));
-    assert_eq!(catalog.propose(put("x", 1)), Outcome::Misdirected);
+    assert_eq!(catalog.propose(put("x", 1)), Outcome::Refused(Refusal::Misdirected));
     let mut other = Group::catalog(2);
     assert!(matches!(other.deliver(catalog.batch(&other.cursor(1), 9)), RemoteOutcome::Applied(_)));
 }

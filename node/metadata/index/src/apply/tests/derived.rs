@@ -6,8 +6,9 @@ use meridian_types::{PartitionId, Stamp, Timestamp};
 use crate::queries;
 use crate::testing::{BUCKET, Group, annotate, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
-    Change, ChunkRef, Command, Condition, EventKind, LoanName, OldName, Operation, Original, Outcome, Proposal,
-    REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after, lost_versions,
+    Change, ChunkRef, Command, Condition, Draft, EventKind, ImportOperation, LoanName, LoanOutcome, ObjectOperation,
+    ObjectOutcome, OldName, Operation, Original, Outcome, Proposal, REQUESTS_REMEMBERED_MAX, Refusal, RenameOperation,
+    UploadOperation, VersionId, VersionKind, VersionMode, directly_after, lost_versions,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
@@ -42,17 +43,22 @@ fn shown(group: &Group, name: &str) -> Option<u64> {
 }
 
 fn expiry(group: &Group, mode: VersionMode) -> Operation {
-    Operation::DeleteRead { bucket: BUCKET, key: key("k"), mode, read: group.row("k").unwrap().stamp }
+    Operation::Object(ObjectOperation::DeleteRead {
+        bucket: BUCKET,
+        key: key("k"),
+        mode,
+        read: group.row("k").unwrap().stamp,
+    })
 }
 
 fn expire(group: &mut Group, mode: VersionMode) {
     wait(group);
     let outcome = group.propose(expiry(group, mode));
-    assert!(matches!(outcome, Outcome::Deleted { existed: true, .. }), "{outcome:?}");
+    assert!(matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })), "{outcome:?}");
 }
 
 fn removal(version: VersionId, read: Stamp) -> Operation {
-    Operation::RemoveRead { bucket: BUCKET, key: key("k"), version, read }
+    Operation::Object(ObjectOperation::RemoveRead { bucket: BUCKET, key: key("k"), version, read })
 }
 
 fn reclaimable(group: &mut Group, through: Timestamp) -> usize {
@@ -82,7 +88,7 @@ fn an_expiry_changes_nothing_after_a_newer_write() {
         let (mut a, _) = pair(mode);
         let stale = expiry(&a, mode);
         a.propose(put_in(mode, "k", 2));
-        assert_eq!((a.propose(stale), shown(&a, "k")), (Outcome::PreconditionFailed, Some(2)));
+        assert_eq!((a.propose(stale), shown(&a, "k")), (Outcome::Refused(Refusal::PreconditionFailed), Some(2)));
     }
 }
 
@@ -129,7 +135,8 @@ fn the_bytes_of_an_expired_version_stay_until_every_datacenter_has_the_expiry() 
 fn a_tag_that_arrives_after_an_expiry_does_not_free_the_bytes_earlier() {
     let original = Box::new(Original { modified_ms: Some(1_500_000_000_000), version_id: None, restored_at: None });
     let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body(1))), Condition::None);
-    let import = Operation::Import { bucket: BUCKET, key: key("k"), mode, body, original, condition };
+    let import =
+        Operation::Import(ImportOperation::Put { bucket: BUCKET, key: key("k"), mode, body, original, condition });
     for write in [put("k", 1), import] {
         for mode in [VersionMode::Null, VersionMode::Suspended] {
             let (mut a, mut b) = (group(1, 0), group(2, 0));
@@ -170,7 +177,7 @@ fn the_expiry_of_an_imported_version_loses_against_an_older_write() {
         let original = Box::new(Original { modified_ms: Some(1_500_000_000_000), version_id: None, restored_at: None });
         let (body, condition) = (Some(Box::new(body(1))), Condition::None);
         let null = VersionMode::Null;
-        a.propose(Operation::Import { bucket: BUCKET, key: key("k"), mode: null, body, original, condition });
+        a.propose(ImportOperation::Put { bucket: BUCKET, key: key("k"), mode: null, body, original, condition });
         expire(&mut a, mode);
         assert_eq!(shown(&a, "k"), None);
         let marker = a.row("k").filter(|row| row.kind == VersionKind::DeleteMarker);
@@ -193,7 +200,7 @@ fn the_removal_of_a_null_version_loses_against_a_write_that_it_has_not_seen() {
         b.propose(put_in(VersionMode::Suspended, "k", 2));
         wait(&mut a);
         let read = queries::version_row(&a.kv, BUCKET, &key("k"), VersionId::Null).unwrap().unwrap().stamp;
-        assert!(matches!(a.propose(removal(VersionId::Null, read)), Outcome::Deleted { .. }));
+        assert!(matches!(a.propose(removal(VersionId::Null, read)), Outcome::Object(ObjectOutcome::Deleted { .. })));
         heal(&mut a, &mut b);
         assert_eq!((shown(&a, "k"), shown(&b, "k")), (Some(2), Some(2)));
     }
@@ -205,16 +212,23 @@ fn a_version_that_has_become_current_again_is_not_removed() {
     let old = a.row("k").unwrap();
     a.propose(delete_in(VersionMode::Versioned, "k"));
     let marker = a.row("k").unwrap();
-    assert_eq!(a.propose(removal(marker.version, marker.stamp)), Outcome::PreconditionFailed, "it hides a version");
+    assert_eq!(
+        a.propose(removal(marker.version, marker.stamp)),
+        Outcome::Refused(Refusal::PreconditionFailed),
+        "it hides a version"
+    );
     a.propose(remove("k", marker.version));
-    assert_eq!((a.propose(removal(old.version, old.stamp)), shown(&a, "k")), (Outcome::PreconditionFailed, Some(1)));
+    assert_eq!(
+        (a.propose(removal(old.version, old.stamp)), shown(&a, "k")),
+        (Outcome::Refused(Refusal::PreconditionFailed), Some(1))
+    );
 }
 
 fn restore(group: &mut Group, number: u64) {
     wait(group);
     let (read, body) = (group.row("k").unwrap().stamp, Box::new(body(number)));
-    let operation = Operation::ReplaceRead { bucket: BUCKET, key: key("k"), mode: VersionMode::Null, body, read };
-    assert!(matches!(group.propose(operation), Outcome::Stored { .. }));
+    let operation = ObjectOperation::ReplaceRead { bucket: BUCKET, key: key("k"), mode: VersionMode::Null, body, read };
+    assert!(matches!(group.propose(operation), Outcome::Object(ObjectOutcome::Stored { .. })));
 }
 
 #[test]
@@ -244,20 +258,20 @@ fn a_key_falls_back_if_the_bytes_of_a_restore_are_lost() {
 
 fn claim(group: &mut Group, mode: VersionMode) -> Outcome {
     let (read, to, chunks) = (group.row("k").unwrap().stamp, (BUCKET, key("new")), body(5).chunks);
-    group.propose(Operation::ClaimName { bucket: BUCKET, key: key("k"), mode, read, to, chunks })
+    group.propose(RenameOperation::ClaimName { bucket: BUCKET, key: key("k"), mode, read, to, chunks })
 }
 
 /// Renames `k` to `new`, whose partition it returns. The copy is object 5.
 fn rename(old: &mut Group, mode: VersionMode) -> Group {
     wait(old);
     let (mut new, row) = (group(old.machine.datacenter.get(), 1), old.row("k").unwrap());
-    let Outcome::Lent { at: Some(lent) } = claim(old, mode) else { panic!("the claim was refused") };
-    assert_eq!(claim(old, mode), Outcome::Lent { at: None }, "a version was claimed twice");
+    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = claim(old, mode) else { panic!("the claim was refused") };
+    assert_eq!(claim(old, mode), Outcome::Refused(Refusal::BeingRenamed), "a version was claimed twice");
     new.apply(&Command::Close(lent.timestamp));
     let from = Box::new((BUCKET, OldName { key: key("k"), version: directly_after(&row), origin: row.origin }));
     let (body, condition, name) = (Box::new(body(5)), Condition::None, LoanName { from: PartitionId(0), lent });
-    new.propose(Operation::TakeCopy { bucket: BUCKET, key: key("new"), mode, body, condition, name, from });
-    old.propose(Operation::EndLoan { bucket: BUCKET, key: key("k"), version: row.stamp, lent, is_taken: true });
+    new.propose(RenameOperation::TakeCopy { bucket: BUCKET, key: key("new"), mode, body, condition, name, from });
+    old.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key("k"), version: row.stamp, lent, is_taken: true });
     assert_eq!((shown(old, "k"), shown(&new, "new")), (None, Some(5)));
     new
 }
@@ -269,7 +283,10 @@ fn lose(group: &mut Group, numbers: &[u64]) {
     loop {
         let page = lost_versions(&group.kv, after.as_deref(), 1, &is_lost).unwrap();
         for lost in &page.versions {
-            assert!(matches!(group.propose(Operation::fall_back(lost)), Outcome::Stored { .. }));
+            assert!(matches!(
+                group.propose(Operation::fall_back(lost, dc(1))),
+                Outcome::Object(ObjectOutcome::Stored { .. })
+            ));
         }
         after = page.next;
         if after.is_none() {
@@ -371,7 +388,13 @@ fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
         only_new.pull(&new);
         let open = queries::open_renames(&only_new.kv, dc(2), (Timestamp::ZERO, Timestamp::MAX), 9).unwrap();
         let (name, chunks) = (&open[0].row.old_names[0], open[0].row.chunks.clone());
-        a.propose(Operation::RemoveCopiedName { bucket: BUCKET, key: key("k"), mode, after: name.version, chunks });
+        a.propose(RenameOperation::RemoveCopiedName {
+            bucket: BUCKET,
+            key: key("k"),
+            mode,
+            after: name.version,
+            chunks,
+        });
         assert!(shown(&a, "k").is_none() && queries::removed_at(&a.kv, BUCKET, name).unwrap().is_some());
     }
 }
@@ -380,11 +403,12 @@ fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
 fn a_copy_does_not_disturb_a_concurrent_rename_without_a_copy() {
     let (mut a, mut b) = pair(VersionMode::Null);
     let version = a.row("k").unwrap().stamp;
-    let lend = Operation::LendChunks { bucket: BUCKET, key: key("k"), version, to: key("other") };
-    let Outcome::Lent { at: Some(lent) } = a.propose(lend) else { panic!("the loan was refused") };
+    let lend =
+        Operation::Rename(RenameOperation::LendChunks { bucket: BUCKET, key: key("k"), version, to: key("other") });
+    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = a.propose(lend) else { panic!("the loan was refused") };
     rename(&mut b, VersionMode::Null);
     a.pull(&b);
-    a.propose(Operation::EndLoan { bucket: BUCKET, key: key("k"), version, lent, is_taken: true });
+    a.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key("k"), version, lent, is_taken: true });
     lose(&mut a, &[5]);
     assert_eq!(shown(&a, "k"), None, "two names have the same bytes");
     let row = &queries::superseded_after(&a.kv, None, Timestamp::MAX, 1).unwrap()[0];
@@ -394,18 +418,19 @@ fn a_copy_does_not_disturb_a_concurrent_rename_without_a_copy() {
 
 /// Applies `first`, and then so many other requests that the partition forgets it. Returns its retry.
 fn forgotten(group: &mut Group, first: Operation) -> Proposal {
-    let (above, proposal) = (group.greatest(), group.proposal(first.clone()));
+    let (above, proposal) = (group.greatest(), group.proposal(first));
     let outcome = group.submit(proposal.clone());
-    let retry = Proposal { operation: Operation::Repeated { above, operation: Box::new(first) }, ..proposal };
+    let retry = Proposal { retry_above: Some(above), ..proposal };
     assert_eq!(group.submit(retry.clone()), outcome, "a remembered request must get its first outcome");
     let base = group.greatest().raw();
-    let absent =
-        Operation::Delete { bucket: BUCKET, key: key("x"), mode: VersionMode::Null, condition: Condition::Absent };
-    let others = (1..=REQUESTS_REMEMBERED_MAX).map(|number| Proposal {
-        request: request(1000 + number),
-        stamp: Stamp::new(time(base + number), dc(1)),
-        operation: absent.clone(),
+    let absent = Operation::Object(ObjectOperation::Delete {
+        bucket: BUCKET,
+        key: key("x"),
+        mode: VersionMode::Null,
+        condition: Condition::Absent,
     });
+    let others = (1..=REQUESTS_REMEMBERED_MAX)
+        .map(|number| Proposal::new(request(1000 + number), Stamp::new(time(base + number), dc(1)), absent.clone()));
     group.apply(&Command::Local(others.collect()));
     wait(group);
     Proposal { stamp: Stamp::new(group.greatest().next(), dc(1)), ..retry }
@@ -416,9 +441,9 @@ fn the_retry_of_a_forgotten_put_is_refused() {
     let mut group = group(1, 0);
     let retry = forgotten(&mut group, put("k", 1));
     group.propose(delete("k"));
-    assert_eq!((group.submit(retry), shown(&group, "k")), (Outcome::TookTooLong, None));
-    let recent = Operation::Repeated { above: group.greatest(), operation: Box::new(put("k", 2)) };
-    assert!(matches!(group.propose(recent), Outcome::Stored { .. }));
+    assert_eq!((group.submit(retry), shown(&group, "k")), (Outcome::Refused(Refusal::TookTooLong), None));
+    let recent = Draft { retry_above: Some(group.greatest()), ..put("k", 2).into() };
+    assert!(matches!(group.propose(recent), Outcome::Object(ObjectOutcome::Stored { .. })));
 }
 
 #[test]
@@ -428,11 +453,11 @@ fn the_retry_of_a_forgotten_part_is_refused() {
     let part = |number| {
         let crate::ObjectBody { size, etag, chunks, checksums, .. } = body(number);
         let part = crate::Part { size, etag, chunks, stored: time(5), checksums };
-        Operation::PutPart { bucket: BUCKET, key: key("k"), upload, number: 1, part }
+        Operation::Upload(UploadOperation::PutPart { bucket: BUCKET, key: key("k"), upload, number: 1, part })
     };
     let retry = forgotten(&mut group, part(1));
     group.propose(part(2));
-    assert_eq!(group.submit(retry), Outcome::TookTooLong);
+    assert_eq!(group.submit(retry), Outcome::Refused(Refusal::TookTooLong));
 }
 
 #[test]
@@ -440,10 +465,17 @@ fn a_checked_change_applies_only_to_the_version_that_was_read() {
     let (mut a, _) = pair(VersionMode::Null);
     let annotate = |read| {
         let change = Change::Acl(Some("public".to_owned()));
-        Operation::AnnotateRead { bucket: BUCKET, key: key("k"), version: None, change, bypass_governance: false, read }
+        Operation::Object(ObjectOperation::Annotate {
+            bucket: BUCKET,
+            key: key("k"),
+            version: None,
+            change,
+            bypass_governance: false,
+            read: Some(read),
+        })
     };
     let read = a.row("k").unwrap().stamp;
-    assert_eq!(a.propose(annotate(read)), Outcome::Annotated { version: VersionId::Null });
+    assert_eq!(a.propose(annotate(read)), Outcome::Object(ObjectOutcome::Annotated { version: VersionId::Null }));
     a.propose(put_in(VersionMode::Null, "k", 2));
-    assert_eq!(a.propose(annotate(read)), Outcome::PreconditionFailed);
+    assert_eq!(a.propose(annotate(read)), Outcome::Refused(Refusal::PreconditionFailed));
 }

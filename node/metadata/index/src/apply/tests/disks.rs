@@ -8,8 +8,8 @@ use crate::rows::Row;
 use crate::rows::disk::DiskFence;
 use crate::testing::{Group, body, key};
 use crate::{
-    BucketSettings, Command, Condition, DiskChange, DiskLabel, DiskPass, DiskWriter, Operation, Outcome, SettingChange,
-    VersionMode, Versioning,
+    BucketOperation, BucketOutcome, BucketSettings, Command, Condition, DiskLabel, DiskOperation, DiskPass, DiskWriter,
+    Draft, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, SettingChange, VersionMode, Versioning,
 };
 
 fn own_name(number: u8) -> BucketName {
@@ -26,27 +26,39 @@ fn label() -> DiskLabel {
 
 fn create(number: u8) -> Operation {
     let (own_name, settings, deadline) = (own_name(number), BucketSettings::default(), Timestamp::MAX);
-    Operation::Disk(Box::new(DiskChange::Create { own_name, label: label(), settings, owner: "ann".into(), deadline }))
+    Operation::Disk(Box::new(DiskOperation::Create {
+        own_name,
+        label: label(),
+        settings,
+        owner: "ann".into(),
+        deadline,
+    }))
 }
 
 fn put(name: &str) -> Operation {
-    Operation::Put { bucket: id(), key: key(name), mode: VersionMode::Null, body: body(1), condition: Condition::None }
+    Operation::Object(ObjectOperation::Put {
+        bucket: id(),
+        key: key(name),
+        mode: VersionMode::Null,
+        body: body(1),
+        condition: Condition::None,
+    })
 }
 
-fn passes(group: &mut Group, operation: Operation) -> bool {
+fn passes(group: &mut Group, operation: impl Into<Draft>) -> bool {
     match group.propose(operation) {
-        Outcome::Stored { .. } => true,
-        Outcome::GenerationEnded => false,
+        Outcome::Object(ObjectOutcome::Stored { .. }) | Outcome::DiskFenced { .. } => true,
+        Outcome::Refused(Refusal::GenerationEnded) => false,
         other => panic!("{other:?}"),
     }
 }
 
 fn fences(group: &mut Group, generation: u64, writer: DiskWriter) -> bool {
-    passes(group, Operation::Disk(Box::new(DiskChange::Fence { bucket: id(), generation, writer })))
+    passes(group, Operation::Disk(Box::new(DiskOperation::Fence { bucket: id(), generation, writer })))
 }
 
 fn writes(group: &mut Group, generation: u64, writer: DiskWriter) -> bool {
-    passes(group, DiskPass::Generation(generation, writer).admit(put("l/1")))
+    passes(group, Draft::with_pass(put("l/1"), Some(DiskPass::Generation(generation, writer))))
 }
 
 #[test]
@@ -74,15 +86,15 @@ fn a_generation_belongs_to_one_datacenter_and_incarnation() {
 #[test]
 fn a_pass_opens_only_its_own_keys() {
     let group = &mut Group::new(1);
-    assert!(fences(group, 5, Host) && passes(group, DiskPass::Descriptor.admit(put("disk"))));
+    assert!(fences(group, 5, Host) && passes(group, Draft::with_pass(put("disk"), Some(DiskPass::Descriptor))));
     for operation in [
-        put("l/1"),
-        put("disk"),
-        DiskPass::Generation(5, Host).admit(put("disk")),
-        DiskPass::Descriptor.admit(put("l/1")),
-        DiskPass::Inherited.admit(put("l/1")),
+        put("l/1").into(),
+        put("disk").into(),
+        Draft::with_pass(put("disk"), Some(DiskPass::Generation(5, Host))),
+        Draft::with_pass(put("l/1"), Some(DiskPass::Descriptor)),
+        Draft::with_pass(put("l/1"), Some(DiskPass::Inherited)),
     ] {
-        assert_eq!(group.propose(operation), Outcome::NotForDisks);
+        assert_eq!(group.propose(operation), Outcome::Refused(Refusal::NotForDisks));
     }
 }
 
@@ -91,15 +103,15 @@ fn concurrent_disks_never_merge_and_the_loser_never_gets_the_name() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     let names = |group: &Group| disks(&group.kv).unwrap().into_iter().map(|disk| disk.name).collect::<Vec<_>>();
     a.propose(create(1));
-    assert_eq!(a.propose(create(3)), Outcome::BucketCreated { bucket: id(), existed: true });
+    assert_eq!(a.propose(create(3)), Outcome::Bucket(BucketOutcome::Created { bucket: id(), existed: true }));
     b.propose(create(2));
     a.pull(&b);
     b.pull(&a);
     assert_eq!(names(&a), [own_name(2), label().name]);
     assert_eq!(names(&b), names(&a));
     let change = SettingChange::Versioning(Versioning::Enabled);
-    assert_eq!(a.propose(Operation::ChangeBucket { bucket: id(), change }), Outcome::NotForDisks);
-    a.propose(Operation::DeleteBucket { name: own_name(1), bucket: id() });
+    assert_eq!(a.propose(BucketOperation::Change { bucket: id(), change }), Outcome::Refused(Refusal::NotForDisks));
+    a.propose(BucketOperation::Delete { name: own_name(1), bucket: id() });
     assert_eq!(names(&a), [own_name(2)]);
     a.propose(create(4));
     b.pull(&a);

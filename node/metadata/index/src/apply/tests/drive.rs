@@ -14,7 +14,7 @@ fn group() -> Group {
 
 fn step(group: &mut Group, step: DriveStep) -> bool {
     let read = group.row("k").map(|row| row.stamp);
-    matches!(group.propose(Operation::Drive { bucket: BUCKET, key: key("k"), read, step }), Outcome::Annotated { .. })
+    group.propose(Operation::Drive { bucket: BUCKET, key: key("k"), read, step }) == Outcome::DriveChanged
 }
 
 /// Ten seconds pass, and everything becomes stable.

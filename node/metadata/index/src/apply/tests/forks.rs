@@ -7,8 +7,9 @@ use crate::rows::Row;
 use crate::rows::fork::NameClaim;
 use crate::testing::{BUCKET, Group, annotate, attempt, body, key, put, put_if, stamp, time, version};
 use crate::{
-    BucketRow, BucketSettings, Change, Command, Condition, DocumentKind, Fork, ForkChange, ForkState, HoldId, Moment,
-    NameTurn, Operation, Outcome, Protection, SettingChange, VersionKind, VersionMode, queries,
+    BucketOperation, BucketOutcome, BucketRow, BucketSettings, Change, Command, Condition, DocumentKind, Fork,
+    ForkOperation, ForkState, HoldId, Moment, NameTurn, ObjectOperation, ObjectOutcome, Operation, Outcome, Protection,
+    Refusal, SettingChange, VersionKind, VersionMode, queries,
 };
 
 fn name() -> BucketName {
@@ -31,11 +32,15 @@ fn fork(number: u8) -> Fork {
 
 fn create_fork(number: u8, deadline: Timestamp) -> Operation {
     let (fork, settings) = (Box::new(fork(number)), BucketSettings::default());
-    Operation::Fork(Box::new(ForkChange::Create { fork, settings, owner: "ann".into(), deadline }))
+    Operation::Fork(Box::new(ForkOperation::Create { fork, settings, owner: "ann".into(), deadline }))
 }
 
 fn create_bucket() -> Operation {
-    Operation::CreateBucket { name: name(), settings: BucketSettings::default(), owner: "ann".into() }
+    Operation::Bucket(BucketOperation::Create {
+        name: name(),
+        settings: BucketSettings::default(),
+        owner: "ann".into(),
+    })
 }
 
 fn holder(catalog: &Group) -> Option<BucketId> {
@@ -45,16 +50,19 @@ fn holder(catalog: &Group) -> Option<BucketId> {
 #[test]
 fn the_later_of_two_forks_keeps_its_own_name_for_ever() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
-    assert_eq!(a.propose(create_fork(1, Timestamp::ZERO)), Outcome::TookTooLong);
+    assert_eq!(a.propose(create_fork(1, Timestamp::ZERO)), Outcome::Refused(Refusal::TookTooLong));
     a.propose(create_fork(1, Timestamp::MAX));
     b.propose(create_fork(2, Timestamp::MAX));
     let (first, second) = (holder(&a).unwrap(), holder(&b).unwrap());
-    assert_eq!(a.propose(create_bucket()), Outcome::BucketCreated { bucket: first, existed: true });
+    assert_eq!(a.propose(create_bucket()), Outcome::Bucket(BucketOutcome::Created { bucket: first, existed: true }));
     assert_eq!(queries::bucket(&a.kv, &fork(1).own_name).unwrap(), None, "a bucket has one name");
     let change = SettingChange::Document(DocumentKind::Cors, Some("rules".into()));
-    b.propose(Operation::ChangeBucket { bucket: second, change });
+    b.propose(BucketOperation::Change { bucket: second, change });
     a.pull(&b);
-    assert_eq!(a.propose(Operation::DeleteBucket { name: name(), bucket: first }), Outcome::BucketDeleted);
+    assert_eq!(
+        a.propose(BucketOperation::Delete { name: name(), bucket: first }),
+        Outcome::Bucket(BucketOutcome::Deleted)
+    );
     b.pull(&a);
     for catalog in [&a, &b] {
         assert_eq!(holder(catalog), None);
@@ -79,11 +87,11 @@ proptest! {
                     let create = if step == 0 { create_fork(number, Timestamp::MAX) } else { create_bucket() };
                     let outcome = catalog.propose(create);
                     let bucket = holder(catalog).unwrap();
-                    assert_eq!(outcome, Outcome::BucketCreated { bucket, existed: false });
+                    assert_eq!(outcome, Outcome::Bucket(BucketOutcome::Created { bucket, existed: false }));
                     forks.extend((step == 0).then_some(bucket));
                 }
                 (2, Some(bucket)) => {
-                    catalog.propose(Operation::DeleteBucket { name: name(), bucket });
+                    catalog.propose(BucketOperation::Delete { name: name(), bucket });
                     forks.retain(|id| *id != bucket);
                 }
                 _ => catalog.pull(&other),
@@ -106,18 +114,30 @@ proptest! {
 fn conditions_see_the_inherited_object_until_the_fork_has_a_row() {
     let (mut group, object) = (Group::new(1), version(stamp(1, 2), 1, &[], VersionKind::Object(body(1))));
     let (absent, etag) = (Condition::Absent.inheriting(&object), Condition::Etag(body(1).etag).inheriting(&object));
-    assert_eq!(group.propose(put_if("a", 2, absent.clone())), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(put_if("a", 2, etag.clone())), Outcome::Stored { .. }));
-    assert_eq!(group.propose(put_if("a", 3, etag.clone())), Outcome::PreconditionFailed);
+    assert_eq!(group.propose(put_if("a", 2, absent.clone())), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(group.propose(put_if("a", 2, etag.clone())), Outcome::Object(ObjectOutcome::Stored { .. })));
+    assert_eq!(group.propose(put_if("a", 3, etag.clone())), Outcome::Refused(Refusal::PreconditionFailed));
 
-    let delete =
-        |condition| Operation::Delete { bucket: BUCKET, key: key("b"), mode: VersionMode::Suspended, condition };
-    assert_eq!(group.propose(delete(Condition::Etag("x".into()).inheriting(&object))), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(delete(etag.clone())), Outcome::Deleted { existed: true, marker: true, .. }));
+    let delete = |condition| {
+        Operation::Object(ObjectOperation::Delete {
+            bucket: BUCKET,
+            key: key("b"),
+            mode: VersionMode::Suspended,
+            condition,
+        })
+    };
+    assert_eq!(
+        group.propose(delete(Condition::Etag("x".into()).inheriting(&object))),
+        Outcome::Refused(Refusal::PreconditionFailed)
+    );
+    assert!(matches!(
+        group.propose(delete(etag.clone())),
+        Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: true, .. })
+    ));
     let again = group.propose(delete(Condition::None.inheriting(&object)));
-    assert!(matches!(again, Outcome::Deleted { existed: false, marker: true, .. }));
-    assert_eq!(group.propose(put_if("b", 4, etag)), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(put_if("b", 4, absent)), Outcome::Stored { .. }));
+    assert!(matches!(again, Outcome::Object(ObjectOutcome::Deleted { existed: false, marker: true, .. })));
+    assert_eq!(group.propose(put_if("b", 4, etag)), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(group.propose(put_if("b", 4, absent)), Outcome::Object(ObjectOutcome::Stored { .. })));
 }
 
 #[test]
@@ -128,7 +148,7 @@ fn markers_are_dropped_in_a_frozen_bucket_and_objects_are_not() {
     group.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 1), raised: true });
     for text in ["a", "b"] {
         let marker = group.row(text).unwrap().stamp;
-        group.propose(Operation::Fork(Box::new(ForkChange::DropMarker { bucket: BUCKET, key: key(text), marker })));
+        group.propose(Operation::Fork(Box::new(ForkOperation::DropMarker { bucket: BUCKET, key: key(text), marker })));
     }
     peer.pull(&group);
     assert_eq!(peer.row("a").unwrap().kind, VersionKind::Tombstone);

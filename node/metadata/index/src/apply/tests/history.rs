@@ -17,9 +17,9 @@ use crate::rows::history::{ChangeRow, Recording, Role};
 use crate::testing::{BUCKET, Group, annotate, body, chunk, dc, delete, key, put, request, stamp, time, version};
 use crate::{
     Activity, Change, ChunkList, ChunkRef, Command, Condition, CopyReason, HistoryHead, HistoryStep, HoldId,
-    IndexError, ListChange, ListQuery, ListedVersion, LiveChunks, Moment, NewList, ObjectBody, ObjectVersion,
-    Operation, Original, Outcome, Proposal, Protection, Response, VersionKind, VersionListQuery, VersionMode, keys,
-    queries,
+    ImportOperation, IndexError, ListChange, ListQuery, ListedVersion, LiveChunks, Moment, NewList, ObjectBody,
+    ObjectOperation, ObjectOutcome, ObjectVersion, Operation, Original, Outcome, Proposal, Protection, Response,
+    VersionKind, VersionListQuery, VersionMode, keys, queries,
 };
 
 type Needles = BTreeSet<(VolumeId, NeedleKey)>;
@@ -30,7 +30,7 @@ fn ms(ms: u64) -> Timestamp {
 
 /// Returns whether the step was applied.
 fn step(group: &mut Group, step: HistoryStep) -> bool {
-    group.apply(&Command::History(Box::new(step))) == Response::Stable { more: false }
+    group.apply(&Command::History(Box::new(step))) == Response::Progress { more: false }
 }
 
 fn commit(group: &mut Group, steps: Vec<HistoryStep>) {
@@ -46,7 +46,7 @@ fn recording(datacenter: u8) -> Group {
 
 fn write(group: &mut Group, at: u64, operation: Operation) -> Outcome {
     let stamp = Stamp::new(ms(at), group.machine.datacenter);
-    group.submit(Proposal { request: request(1000 + at), stamp, operation })
+    group.submit(Proposal::new(request(1000 + at), stamp, operation))
 }
 
 /// A partition that has applied the operations at the times 1, 2 and so on.
@@ -63,7 +63,7 @@ fn tag(name: &str, value: u8) -> Operation {
 fn import(name: &str, body: ObjectBody) -> Operation {
     let (body, original) = (Some(Box::new(body)), Box::new(Original { modified_ms: Some(5), ..Original::default() }));
     let (mode, condition) = (VersionMode::Null, Condition::None);
-    Operation::Import { bucket: BUCKET, key: key(name), mode, body, original, condition }
+    Operation::Import(ImportOperation::Put { bucket: BUCKET, key: key(name), mode, body, original, condition })
 }
 
 fn protection(floor: u64, holds: &[u8]) -> Protection {
@@ -197,7 +197,10 @@ fn a_kept_loser_keeps_the_needles_that_it_shares() {
     let mut body = ObjectBody { chunks: vec![chunk(1, 1), chunk(2, 1)], ..body(2) };
     body.mark_shared();
     let (mode, condition) = (VersionMode::Null, Condition::None);
-    let mut group = after([put("a", 1), Operation::Put { bucket: BUCKET, key: key("a"), mode, body, condition }]);
+    let mut group = after([
+        put("a", 1),
+        Operation::Object(ObjectOperation::Put { bucket: BUCKET, key: key("a"), mode, body, condition }),
+    ]);
     let mut other = recording(2);
     write(&mut other, 3, put("a", 3));
     group.pull(&other);
@@ -226,7 +229,12 @@ fn an_import_after_a_released_delete_is_shown() {
 }
 
 fn expire(name: &str, written: u64, mode: VersionMode) -> Operation {
-    Operation::DeleteRead { bucket: BUCKET, key: key(name), mode, read: Stamp::new(ms(written), dc(1)) }
+    Operation::Object(ObjectOperation::DeleteRead {
+        bucket: BUCKET,
+        key: key(name),
+        mode,
+        read: Stamp::new(ms(written), dc(1)),
+    })
 }
 
 #[test]
@@ -283,7 +291,10 @@ fn a_transition_during_a_copy_is_not_dated_back() {
         let row = writer.object("a").unwrap();
         let list = ChunkList { chunks: body(9).chunks, first_fids: vec![row.chunks()[0].fid] };
         let change = ListChange::new(BUCKET, key("a"), &row, NewList::Copy { class: "COLD".into(), list });
-        assert!(matches!(write(&mut writer, 5, Operation::Transition(change)), Outcome::Stored { .. }));
+        assert!(matches!(
+            write(&mut writer, 5, Operation::Object(ObjectOperation::Transition(change))),
+            Outcome::Object(ObjectOutcome::Stored { .. })
+        ));
         write(&mut writer, 6, put("a", 6));
         while !is_done {
             is_done = merge_part(&mut second, &writer, 1).has_all_rows();

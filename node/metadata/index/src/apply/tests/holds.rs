@@ -8,12 +8,13 @@ use crate::holds::{omits_write, protections};
 use crate::rows::Row;
 use crate::testing::{BUCKET, Group, dc, put, stamp, time};
 use crate::{
-    BucketHolds, Command, ComparedRow, CopiedPart, CopyReason, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation,
-    HoldRefusal, HoldRow, Moment, Mutation, Operation, Outcome, Recording, Schedule, is_snapshot_name, keys, queries,
+    BucketHolds, BucketOperation, Command, ComparedRow, CopiedPart, CopyReason, HoldChange, HoldId, HoldKind, HoldLoss,
+    HoldOperation, HoldRefusal, HoldRow, Moment, Mutation, Operation, Outcome, Recording, Schedule, is_snapshot_name,
+    keys, queries,
 };
 
 const GRACE_MS: u64 = 60_000;
-const DONE: Outcome = Outcome::BucketUpdated;
+const DONE: Outcome = Outcome::Hold(Ok(()));
 
 fn second(count: u64) -> Timestamp {
     Timestamp::ZERO.plus_ms(count * 1000)
@@ -32,7 +33,7 @@ fn id(number: u8) -> HoldId {
 }
 
 fn create(group: &mut Group, owner: &str) {
-    group.propose(Operation::CreateBucket { name: name(), settings: Default::default(), owner: owner.to_owned() });
+    group.propose(BucketOperation::Create { name: name(), settings: Default::default(), owner: owner.to_owned() });
 }
 
 /// A catalog with the bucket, at second 1,000.
@@ -98,7 +99,7 @@ fn users_cannot_use_up_the_rows_of_administrators() {
             number += 1;
             let id = HoldId(u128::from(number).to_be_bytes());
             let set = HoldChange::SetWindow { id, window_ms: Some(GRACE_MS + number) };
-            let expected = if count < 256 { DONE } else { Outcome::HoldRefused(HoldRefusal::TooMany) };
+            let expected = if count < 256 { DONE } else { Outcome::Hold(Err(HoldRefusal::TooMany)) };
             assert_eq!(change_as(&mut group, is_by_admin, set), expected);
         }
     }
@@ -124,7 +125,7 @@ fn a_window_does_not_reach_back_and_outlasts_its_shortening() {
 #[test]
 fn a_hold_is_confirmed_only_while_its_moment_is_protected() {
     let mut a = catalog(1);
-    let unprotected = Outcome::HoldRefused(HoldRefusal::Unprotected);
+    let unprotected = Outcome::Hold(Err(HoldRefusal::Unprotected));
     assert_eq!(hold(&mut a, 1, HoldKind::Restore, 500, Timestamp::MAX), unprotected);
     assert_eq!(hold(&mut a, 2, HoldKind::Restore, 0, second(0)), unprotected, "nothing was recorded then");
     assert_eq!(hold(&mut a, 3, HoldKind::Restore, 500, second(500)), DONE, "a cut has stopped reclaim");
@@ -161,7 +162,7 @@ fn a_lock_wins_against_a_delete_that_has_not_seen_it() {
 fn the_later_snapshot_of_a_name_keeps_its_suffix() {
     let (mut a, mut b) = (catalog(1), catalog(2));
     assert_eq!([snapshot(&mut a, 1, "one"), snapshot(&mut b, 2, "one")], [DONE, DONE]);
-    assert_eq!(snapshot(&mut a, 3, "one"), Outcome::HoldRefused(HoldRefusal::NameTaken));
+    assert_eq!(snapshot(&mut a, 3, "one"), Outcome::Hold(Err(HoldRefusal::NameTaken)));
     a.pull(&b);
     let names = |group: &Group| holds(group).moments().filter_map(HoldRow::name).collect::<Vec<_>>();
     assert_eq!(names(&a), ["one", "one-02020202"]);
@@ -198,7 +199,7 @@ fn a_removed_hold_counts_for_a_while_and_does_not_return_after_its_purge() {
 fn holds_survive_the_reuse_of_the_name_and_a_full_copy() {
     let (mut a, mut new) = (catalog(1), Group::catalog(2));
     snapshot(&mut a, 1, "one");
-    a.propose(Operation::DeleteBucket { name: name(), bucket: bucket() });
+    a.propose(BucketOperation::Delete { name: name(), bucket: bucket() });
     create(&mut a, "bob");
     assert_eq!(hold(&mut a, 2, HoldKind::Fork { fork: BUCKET }, 1000, Timestamp::MAX), DONE);
     assert_eq!(holds(&a).latest().unwrap().owner, "ann");
@@ -309,7 +310,7 @@ fn holds_have_fixed_bytes() {
         (row.to_record(), keys::hold(row.bucket, row.id), ["01".repeat(16), "02".repeat(16)]);
     let body = format!("{}03616263016f00017300050102040006010701010009000101070100", ids.concat());
     assert_eq!(hex::encode(&record[..record.len() - 4]), format!("af01{body}"));
-    assert_eq!(hex::encode(Mutation::Holds(vec![row.clone()]).encode()), format!("011001{body}"));
+    assert_eq!(hex::encode(Mutation::Holds(vec![row.clone()]).encode()), format!("010a01{body}"));
     assert_eq!(hex::encode(&place), format!("670080{}{}", ids[1], ids[0]));
     assert_eq!(ComparedRow::decode(&place, &record).unwrap(), ComparedRow::Hold(Box::new(row)));
     record[5] ^= 1;

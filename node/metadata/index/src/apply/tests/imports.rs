@@ -3,15 +3,15 @@
 use crate::rows::imported_place;
 use crate::testing::{BUCKET, Group, annotate, body, delete_in, key, put_in, time};
 use crate::{
-    Change, Command, Condition, Operation, Original, Outcome, VersionId, VersionKind, VersionListQuery, VersionMode,
-    queries,
+    Change, Command, Condition, ImportOperation, ObjectOutcome, Operation, Original, Outcome, Refusal, VersionId,
+    VersionKind, VersionListQuery, VersionMode, queries,
 };
 
 const MODIFIED_MS: u64 = 1_500_000_000_123;
 const SUSPENDED: VersionMode = VersionMode::Suspended;
 
 fn import(mode: VersionMode, number: u64, modified_ms: u64) -> Operation {
-    Operation::Import {
+    Operation::Import(ImportOperation::Put {
         bucket: BUCKET,
         key: key("a"),
         mode,
@@ -22,7 +22,7 @@ fn import(mode: VersionMode, number: u64, modified_ms: u64) -> Operation {
             restored_at: None,
         }),
         condition: Condition::None,
-    }
+    })
 }
 
 fn at(modified_ms: u64, rank: u16) -> VersionMode {
@@ -52,8 +52,14 @@ fn imported_versions_keep_their_order_and_are_older_than_all_client_writes() {
     // Import the versions out of order, and each of them twice.
     for (rank, number, time) in [(1, 3, 7), (1, 1, 5), (2, 4, 7), (1, 2, 6)] {
         let mode = at(MODIFIED_MS + time, rank);
-        assert!(matches!(one.propose(import(mode, number, MODIFIED_MS + time)), Outcome::Stored { .. }));
-        assert_eq!(one.propose(import(mode, number, MODIFIED_MS + time)), Outcome::PreconditionFailed);
+        assert!(matches!(
+            one.propose(import(mode, number, MODIFIED_MS + time)),
+            Outcome::Object(ObjectOutcome::Stored { .. })
+        ));
+        assert_eq!(
+            one.propose(import(mode, number, MODIFIED_MS + time)),
+            Outcome::Refused(Refusal::PreconditionFailed)
+        );
     }
     one.propose(import(VersionMode::Null, 0, MODIFIED_MS));
     two.pull(&one);
@@ -68,14 +74,25 @@ fn imported_versions_keep_their_order_and_are_older_than_all_client_writes() {
 #[test]
 fn an_import_updates_an_object_until_a_client_changes_the_object() {
     let mut one = group(1);
-    let stored = |outcome| matches!(outcome, Outcome::Stored { .. });
+    let stored = |outcome| matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. }));
     assert!(stored(one.propose(import(VersionMode::Null, 1, MODIFIED_MS))));
     assert!(stored(one.propose(import(VersionMode::Null, 2, MODIFIED_MS + 1))), "a change must be imported");
-    assert_eq!(one.propose(import(VersionMode::Null, 2, MODIFIED_MS + 1)), Outcome::PreconditionFailed);
+    assert_eq!(
+        one.propose(import(VersionMode::Null, 2, MODIFIED_MS + 1)),
+        Outcome::Refused(Refusal::PreconditionFailed)
+    );
     one.propose(annotate("a", None, Change::LegalHold(false)));
-    assert_eq!(one.propose(import(VersionMode::Null, 3, MODIFIED_MS + 2)), Outcome::PreconditionFailed, "annotated");
+    assert_eq!(
+        one.propose(import(VersionMode::Null, 3, MODIFIED_MS + 2)),
+        Outcome::Refused(Refusal::PreconditionFailed),
+        "annotated"
+    );
     one.propose(delete_in(SUSPENDED, "a"));
-    assert_eq!(one.propose(import(VersionMode::Null, 3, MODIFIED_MS + 2)), Outcome::PreconditionFailed, "deleted");
+    assert_eq!(
+        one.propose(import(VersionMode::Null, 3, MODIFIED_MS + 2)),
+        Outcome::Refused(Refusal::PreconditionFailed),
+        "deleted"
+    );
     assert_eq!(one.object("a"), None);
 }
 
@@ -84,7 +101,10 @@ fn a_write_in_another_datacenter_wins_over_a_later_import() {
     let (mut one, mut two) = (group(1), group(2));
     two.propose(put_in(SUSPENDED, "a", 5));
     one.apply(&Command::Close(time(1 << 61)));
-    assert!(matches!(one.propose(import(VersionMode::Null, 1, MODIFIED_MS)), Outcome::Stored { .. }));
+    assert!(matches!(
+        one.propose(import(VersionMode::Null, 1, MODIFIED_MS)),
+        Outcome::Object(ObjectOutcome::Stored { .. })
+    ));
     one.pull(&two);
     two.pull(&one);
     for group in [&one, &two] {
@@ -101,13 +121,17 @@ fn a_version_that_a_client_removed_is_never_imported_again() {
     let version = VersionId::Stamp(imported_place(MODIFIED_MS, 1));
     one.propose(import(mode, 1, MODIFIED_MS));
     let (bucket, key_a, condition) = (BUCKET, key("a"), Condition::None);
-    let remove = Operation::RemoveImported { bucket, key: key_a, version, condition, bypass_governance: false };
-    assert!(matches!(one.propose(remove.clone()), Outcome::Deleted { existed: true, marker: false, .. }));
-    assert_eq!(one.propose(remove), Outcome::NoSuchVersion);
+    let remove =
+        Operation::Import(ImportOperation::Remove { bucket, key: key_a, version, condition, bypass_governance: false });
+    assert!(matches!(
+        one.propose(remove.clone()),
+        Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: false, .. })
+    ));
+    assert_eq!(one.propose(remove), Outcome::Refused(Refusal::NoSuchVersion));
     two.pull(&one);
     for group in [&mut one, &mut two] {
         release_all(group);
-        assert_eq!(group.propose(import(mode, 1, MODIFIED_MS)), Outcome::PreconditionFailed);
+        assert_eq!(group.propose(import(mode, 1, MODIFIED_MS)), Outcome::Refused(Refusal::PreconditionFailed));
         assert_eq!(listed(group), []);
         let row = queries::version_row(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap();
         assert_eq!(row.kind, VersionKind::Tombstone);
@@ -116,22 +140,29 @@ fn a_version_that_a_client_removed_is_never_imported_again() {
 
 fn withdraw(group: &Group, version: VersionId) -> Operation {
     let stamp = queries::version_row(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap().stamp;
-    Operation::Withdraw { bucket: BUCKET, key: key("a"), version, stamp }
+    Operation::Import(ImportOperation::Withdraw { bucket: BUCKET, key: key("a"), version, stamp })
 }
 
 fn release_all(group: &mut Group) {
     let all = time(u64::MAX >> 1);
     let times = meridian_replicator::StableTimes { meta: all, data: all, settled: all };
-    while group.apply(&Command::Stable(times)) == (crate::Response::Stable { more: true }) {}
+    while group.apply(&Command::Stable(times)) == (crate::Response::Progress { more: true }) {}
 }
 
 #[test]
 fn a_write_in_another_datacenter_wins_over_a_later_removal_by_an_import() {
     let removals: [fn(&mut Group); 2] = [
         // An imported object. The import removes it when the source store no longer has the object.
-        |group| assert!(matches!(group.propose(import(VersionMode::Null, 1, MODIFIED_MS)), Outcome::Stored { .. })),
+        |group| {
+            assert!(matches!(
+                group.propose(import(VersionMode::Null, 1, MODIFIED_MS)),
+                Outcome::Object(ObjectOutcome::Stored { .. })
+            ))
+        },
         // A delete marker. The import removes it when the import has ended and the marker is no longer needed.
-        |group| assert!(matches!(group.propose(delete_in(SUSPENDED, "a")), Outcome::Deleted { .. })),
+        |group| {
+            assert!(matches!(group.propose(delete_in(SUSPENDED, "a")), Outcome::Object(ObjectOutcome::Deleted { .. })))
+        },
     ];
     for prepare in removals {
         let (mut one, mut two) = (group(1), group(2));
@@ -140,8 +171,8 @@ fn a_write_in_another_datacenter_wins_over_a_later_removal_by_an_import() {
         two.propose(put_in(SUSPENDED, "a", 5));
         one.apply(&Command::Close(time(1 << 62)));
         let removal = withdraw(&one, VersionId::Null);
-        assert!(matches!(one.propose(removal.clone()), Outcome::Deleted { .. }));
-        assert_eq!((one.object("a"), one.propose(removal)), (None, Outcome::NoSuchVersion));
+        assert!(matches!(one.propose(removal.clone()), Outcome::Object(ObjectOutcome::Deleted { .. })));
+        assert_eq!((one.object("a"), one.propose(removal)), (None, Outcome::Refused(Refusal::NoSuchVersion)));
         one.pull(&two);
         two.pull(&one);
         for group in [&one, &two] {
@@ -155,9 +186,9 @@ fn a_version_that_an_import_removed_can_be_imported_again() {
     for mode in [VersionMode::Null, at(MODIFIED_MS, 1)] {
         let (mut one, version) = (group(1), mode.version_id(crate::testing::stamp(1, 1)));
         for _ in 0..2 {
-            assert!(matches!(one.propose(import(mode, 1, MODIFIED_MS)), Outcome::Stored { .. }));
+            assert!(matches!(one.propose(import(mode, 1, MODIFIED_MS)), Outcome::Object(ObjectOutcome::Stored { .. })));
             let removal = withdraw(&one, version);
-            assert!(matches!(one.propose(removal), Outcome::Deleted { existed: true, .. }));
+            assert!(matches!(one.propose(removal), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })));
             assert_eq!(listed(&one), []);
         }
         release_all(&mut one);
@@ -175,10 +206,10 @@ fn an_import_removes_nothing_that_clients_have_changed() {
     one.propose(import(VersionMode::Null, 1, MODIFIED_MS));
     let removal = withdraw(&one, VersionId::Null);
     one.propose(annotate("a", None, Change::LegalHold(false)));
-    assert_eq!(one.propose(removal), Outcome::PreconditionFailed);
+    assert_eq!(one.propose(removal), Outcome::Refused(Refusal::PreconditionFailed));
     one.propose(put_in(SUSPENDED, "a", 5));
     let removal = withdraw(&one, VersionId::Null);
-    assert_eq!(one.propose(removal), Outcome::PreconditionFailed);
+    assert_eq!(one.propose(removal), Outcome::Refused(Refusal::PreconditionFailed));
     assert!(one.object("a").is_some());
 }
 
@@ -190,7 +221,7 @@ fn imported_at_finds_all_versions_with_the_same_modification_time() {
     }
     let version = VersionId::Stamp(imported_place(MODIFIED_MS + 5, 1));
     let (bucket, key_a, condition) = (BUCKET, key("a"), Condition::None);
-    one.propose(Operation::RemoveImported { bucket, key: key_a, version, condition, bypass_governance: false });
+    one.propose(ImportOperation::Remove { bucket, key: key_a, version, condition, bypass_governance: false });
     let found = queries::imported_at(&one.kv, BUCKET, &key("a"), MODIFIED_MS + 5).unwrap();
     let mut kinds: Vec<_> = found.iter().map(|row| (row.kind.is_visible(), row.is_imported())).collect();
     kinds.sort();

@@ -3,10 +3,12 @@
 use crate::queries::compared_rows::ComparedRow;
 use crate::rows::Row;
 use crate::testing::{Group, stamp};
-use crate::{KmsKeyChange, KmsKeyRow, Mutation, Operation, Outcome, UserRefusal, keys, kms_key_row, queries};
+use crate::{
+    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Mutation, Operation, Outcome, keys, kms_key_row, queries,
+};
 
 fn change(catalog: &mut Group, change: KmsKeyChange) -> Outcome {
-    catalog.propose(Operation::ChangeKmsKey { id: "k".to_owned(), change })
+    catalog.propose(CatalogOperation::ChangeKmsKey { id: "k".to_owned(), change })
 }
 
 fn state(catalog: &Group) -> (u32, bool) {
@@ -17,9 +19,9 @@ fn state(catalog: &Group) -> (u32, bool) {
 #[test]
 fn only_an_operator_enables_a_disabled_kms_key() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
-    assert_eq!(change(&mut a, KmsKeyChange::Rotate), Outcome::UserRefused(UserRefusal::NotFound));
-    assert_eq!(change(&mut a, KmsKeyChange::Adopt { versions: 1, disabled: true }), Outcome::UserStored);
-    assert_eq!(change(&mut a, KmsKeyChange::Create), Outcome::UserRefused(UserRefusal::Exists));
+    assert_eq!(change(&mut a, KmsKeyChange::Rotate), Outcome::KmsKey(Err(KmsKeyRefusal::NotFound)));
+    assert_eq!(change(&mut a, KmsKeyChange::Adopt { versions: 1, disabled: true }), Outcome::KmsKey(Ok(())));
+    assert_eq!(change(&mut a, KmsKeyChange::Create), Outcome::KmsKey(Err(KmsKeyRefusal::Exists)));
     change(&mut b, KmsKeyChange::Create);
     change(&mut b, KmsKeyChange::Rotate);
     a.pull(&b);
@@ -35,8 +37,9 @@ fn only_an_operator_enables_a_disabled_kms_key() {
     assert_eq!([state(&a), state(&b)], [(3, false); 2], "an old file has overridden the operator");
     assert_eq!(kms_key_row(&a.kv, "k").unwrap(), kms_key_row(&b.kv, "k").unwrap());
     assert!(queries::groups(&a.kv).unwrap().is_empty());
-    let malformed = Operation::ChangeKmsKey { id: "a b".to_owned(), change: KmsKeyChange::Create };
-    assert_eq!(a.propose(malformed), Outcome::UserRefused(UserRefusal::Malformed));
+    let malformed =
+        Operation::Catalog(CatalogOperation::ChangeKmsKey { id: "a b".to_owned(), change: KmsKeyChange::Create });
+    assert_eq!(a.propose(malformed), Outcome::KmsKey(Err(KmsKeyRefusal::Malformed)));
 }
 
 #[test]
@@ -45,10 +48,13 @@ fn kms_keys_have_fixed_bytes() {
     let row = KmsKeyRow { id: "k".to_owned(), versions: 2, disabled: true, decided: Some(at), updated: at };
     let record = row.to_record();
     assert_eq!(hex::encode(&record[..record.len() - 4]), "9201016b020101ac0201ac0201");
-    assert_eq!(hex::encode(Mutation::KmsKey(row.clone()).encode()), "010c016b020101ac0201ac0201");
+    assert_eq!(hex::encode(Mutation::KmsKey(row.clone()).encode()), "010d016b020101ac0201ac0201");
     let change = KmsKeyChange::Adopt { versions: 2, disabled: true };
-    let operation = postcard::to_extend(&Operation::ChangeKmsKey { id: "k".to_owned(), change }, Vec::new());
-    assert_eq!(hex::encode(operation.unwrap()), "24016b030201");
+    let operation = postcard::to_extend(
+        &Operation::Catalog(CatalogOperation::ChangeKmsKey { id: "k".to_owned(), change }),
+        Vec::new(),
+    );
+    assert_eq!(hex::encode(operation.unwrap()), "0b02016b030201");
     assert_eq!(keys::kms_key("k"), b"g\0k");
     assert_eq!(ComparedRow::decode(b"g\0k", &record).unwrap(), ComparedRow::KmsKey(Box::new(row)));
 }

@@ -11,22 +11,23 @@ use crate::testing::{
     BUCKET, Group, attempt, body, chunk, dc, delete, key, place, put, put_if, request, seen, stamp, time,
 };
 use crate::{
-    Command, Condition, Mutation, Operation, Outcome, Proposal, ReclaimRow, Response, VersionId, VersionKind,
-    VersionMode, keys, queries,
+    BucketOperation, Command, Condition, Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal,
+    ReclaimRow, Refusal, Response, VersionId, VersionKind, VersionMode, keys, queries,
 };
 
 fn proposal(number: u64, stamp: Stamp, operation: Operation) -> Proposal {
-    Proposal { request: request(number), stamp, operation }
+    Proposal::new(request(number), stamp, operation)
 }
 
 fn deleted(stamp: Stamp, existed: bool) -> Outcome {
-    Outcome::Deleted { stamp, existed, version: None, marker: false }
+    Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: None, marker: false })
 }
 
 #[test]
 fn a_put_is_readable_and_logged() {
     let mut group = Group::new(1);
-    let stored = Outcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: false };
+    let stored =
+        Outcome::Object(ObjectOutcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: false });
     assert_eq!(group.propose(put("a", 1)), stored);
     let row = group.object("a").unwrap();
     assert_eq!((row.body().unwrap(), row.origin, &row.cursors), (&body(1), place(1), &seen(&[])));
@@ -48,7 +49,7 @@ fn overwrites_and_deletes_retain_the_superseded_row() {
     let mut group = Group::new(1);
     group.propose(put("a", 1));
     let first = group.row("a").unwrap();
-    assert!(matches!(group.propose(put("a", 2)), Outcome::Stored { replaced: true, .. }));
+    assert!(matches!(group.propose(put("a", 2)), Outcome::Object(ObjectOutcome::Stored { replaced: true, .. })));
     let second = group.row("a").unwrap();
     assert_eq!(group.propose(delete("a")), deleted(stamp(3, 1), true));
     assert_eq!(group.object("a"), None);
@@ -82,9 +83,9 @@ fn refusals_are_deduplicated_like_other_outcomes() {
     let mut group = Group::new(1);
     group.submit(proposal(1, stamp(1, 1), put("a", 1)));
     let refused = proposal(2, stamp(2, 1), put_if("a", 2, Condition::Absent));
-    assert_eq!(group.submit(refused.clone()), Outcome::PreconditionFailed);
+    assert_eq!(group.submit(refused.clone()), Outcome::Refused(Refusal::PreconditionFailed));
     group.submit(proposal(3, stamp(3, 1), delete("a")));
-    assert_eq!(group.submit(Proposal { stamp: stamp(4, 1), ..refused }), Outcome::PreconditionFailed);
+    assert_eq!(group.submit(Proposal { stamp: stamp(4, 1), ..refused }), Outcome::Refused(Refusal::PreconditionFailed));
     assert_eq!(group.object("a"), None);
 }
 
@@ -94,10 +95,16 @@ fn proposals_with_a_stale_stamp_are_stamped_again() {
     group.submit(proposal(1, stamp(11, 1), put("a", 1)));
     let before = group.kv.clone();
     let stale = proposal(2, stamp(10, 1), put("a", 2));
-    assert_eq!(group.submit(stale.clone()), Outcome::Restamp { above: time(11) });
-    assert_eq!(group.submit(Proposal { stamp: stamp(11, 1), ..stale.clone() }), Outcome::Restamp { above: time(11) });
+    assert_eq!(group.submit(stale.clone()), Outcome::Refused(Refusal::Restamp { above: time(11) }));
+    assert_eq!(
+        group.submit(Proposal { stamp: stamp(11, 1), ..stale.clone() }),
+        Outcome::Refused(Refusal::Restamp { above: time(11) })
+    );
     assert_eq!(group.kv, before);
-    assert!(matches!(group.submit(Proposal { stamp: stamp(12, 1), ..stale }), Outcome::Stored { .. }));
+    assert!(matches!(
+        group.submit(Proposal { stamp: stamp(12, 1), ..stale }),
+        Outcome::Object(ObjectOutcome::Stored { .. })
+    ));
 }
 
 #[test]
@@ -106,8 +113,14 @@ fn a_stamp_at_or_below_the_closed_timestamp_is_refused() {
     assert_eq!(group.apply(&Command::Close(time(50))), Response::Closed(time(50)));
     assert_eq!(group.apply(&Command::Close(time(40))), Response::Closed(time(50)));
     assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap().closed, time(50));
-    assert_eq!(group.submit(proposal(1, stamp(50, 1), put("a", 1))), Outcome::Restamp { above: time(50) });
-    assert!(matches!(group.submit(proposal(1, stamp(51, 1), put("a", 1))), Outcome::Stored { .. }));
+    assert_eq!(
+        group.submit(proposal(1, stamp(50, 1), put("a", 1))),
+        Outcome::Refused(Refusal::Restamp { above: time(50) })
+    );
+    assert!(matches!(
+        group.submit(proposal(1, stamp(51, 1), put("a", 1))),
+        Outcome::Object(ObjectOutcome::Stored { .. })
+    ));
 }
 
 #[test]
@@ -119,8 +132,14 @@ fn a_command_returns_one_outcome_per_proposal() {
         proposal(3, stamp(6, 1), put_if("a", 3, Condition::Absent)),
         proposal(1, stamp(7, 1), put("a", 4)),
     ];
-    let stored = Outcome::Stored { stamp: stamp(5, 1), version: VersionId::Null, replaced: false };
-    let wanted = vec![stored.clone(), Outcome::Restamp { above: time(5) }, Outcome::PreconditionFailed, stored];
+    let stored =
+        Outcome::Object(ObjectOutcome::Stored { stamp: stamp(5, 1), version: VersionId::Null, replaced: false });
+    let wanted = vec![
+        stored.clone(),
+        Outcome::Refused(Refusal::Restamp { above: time(5) }),
+        Outcome::Refused(Refusal::PreconditionFailed),
+        stored,
+    ];
     assert_eq!(group.apply(&Command::Local(proposals)), Response::Local(wanted));
 }
 
@@ -128,41 +147,57 @@ fn a_command_returns_one_outcome_per_proposal() {
 fn conditions_are_checked_against_the_current_object() {
     let mut group = Group::new(1);
     let etag = |number| Condition::Etag(body(number).etag);
-    assert_eq!(group.propose(put_if("a", 1, etag(1))), Outcome::PreconditionFailed);
-    assert_eq!(group.propose(put_if("a", 1, Condition::Etag("*".to_owned()))), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(put_if("a", 1, Condition::Absent)), Outcome::Stored { .. }));
-    assert_eq!(group.propose(put_if("a", 2, Condition::Absent)), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(put_if("a", 2, etag(1))), Outcome::Stored { .. }));
-    assert_eq!(group.propose(put_if("a", 3, etag(1))), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(put_if("a", 4, Condition::Etag("*".to_owned()))), Outcome::Stored { .. }));
-    let remove = |condition| Operation::Delete { bucket: BUCKET, key: key("a"), mode: VersionMode::Null, condition };
-    assert_eq!(group.propose(remove(etag(3))), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(remove(etag(4))), Outcome::Deleted { existed: true, .. }));
-    assert!(matches!(group.propose(put_if("a", 5, Condition::Absent)), Outcome::Stored { replaced: false, .. }));
+    assert_eq!(group.propose(put_if("a", 1, etag(1))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert_eq!(
+        group.propose(put_if("a", 1, Condition::Etag("*".to_owned()))),
+        Outcome::Refused(Refusal::PreconditionFailed)
+    );
+    assert!(matches!(group.propose(put_if("a", 1, Condition::Absent)), Outcome::Object(ObjectOutcome::Stored { .. })));
+    assert_eq!(group.propose(put_if("a", 2, Condition::Absent)), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(group.propose(put_if("a", 2, etag(1))), Outcome::Object(ObjectOutcome::Stored { .. })));
+    assert_eq!(group.propose(put_if("a", 3, etag(1))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(
+        group.propose(put_if("a", 4, Condition::Etag("*".to_owned()))),
+        Outcome::Object(ObjectOutcome::Stored { .. })
+    ));
+    let remove = |condition| {
+        Operation::Object(ObjectOperation::Delete { bucket: BUCKET, key: key("a"), mode: VersionMode::Null, condition })
+    };
+    assert_eq!(group.propose(remove(etag(3))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(group.propose(remove(etag(4))), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })));
+    assert!(matches!(
+        group.propose(put_if("a", 5, Condition::Absent)),
+        Outcome::Object(ObjectOutcome::Stored { replaced: false, .. })
+    ));
 }
 
 #[test]
 fn versions_are_kept_and_the_greatest_stamp_is_current() {
     let mut group = Group::new(1);
-    let versioned = |number| Operation::Put {
-        bucket: BUCKET,
-        key: key("a"),
-        mode: VersionMode::Versioned,
-        body: body(number),
-        condition: Condition::None,
+    let versioned = |number| {
+        Operation::Object(ObjectOperation::Put {
+            bucket: BUCKET,
+            key: key("a"),
+            mode: VersionMode::Versioned,
+            body: body(number),
+            condition: Condition::None,
+        })
     };
     let etag = |group: &Group| group.object("a").map(|version| version.body().unwrap().etag.clone());
     group.propose(put("a", 1));
     assert!(matches!(
         group.propose(versioned(2)),
-        Outcome::Stored { version: VersionId::Stamp(_), replaced: true, .. }
+        Outcome::Object(ObjectOutcome::Stored { version: VersionId::Stamp(_), replaced: true, .. })
     ));
     group.propose(versioned(3));
     assert_eq!(etag(&group), Some(body(3).etag));
     let (mode, condition) = (VersionMode::Versioned, Condition::None);
-    group.propose(Operation::Delete { bucket: BUCKET, key: key("a"), mode, condition });
+    group.propose(ObjectOperation::Delete { bucket: BUCKET, key: key("a"), mode, condition });
     assert_eq!((etag(&group), group.row("a").unwrap().kind), (None, VersionKind::DeleteMarker));
-    assert!(matches!(group.propose(put_if("a", 4, Condition::Absent)), Outcome::Stored { replaced: false, .. }));
+    assert!(matches!(
+        group.propose(put_if("a", 4, Condition::Absent)),
+        Outcome::Object(ObjectOutcome::Stored { replaced: false, .. })
+    ));
     assert_eq!(etag(&group), Some(body(4).etag));
     assert_eq!(group.rows_of(b'o').len(), 4, "expected the null version and three others");
     assert_eq!(group.rows_of(b'q').len(), 1, "only the null version may be superseded");
@@ -177,16 +212,16 @@ fn a_frozen_bucket_refuses_mutations_until_the_write_freeze_ends() {
         assert_eq!(group.apply(&write_freeze(true)), Response::Done);
     }
     assert!(queries::is_frozen(&group.kv, BUCKET).unwrap());
-    assert_eq!(group.propose(put("a", 2)), Outcome::Frozen);
-    assert_eq!(group.propose(delete("a")), Outcome::Frozen);
+    assert_eq!(group.propose(put("a", 2)), Outcome::Refused(Refusal::Frozen));
+    assert_eq!(group.propose(delete("a")), Outcome::Refused(Refusal::Frozen));
     let (bucket, mode) = (BucketId([1; 16]), VersionMode::Null);
-    let elsewhere = Operation::Put { bucket, key: key("a"), mode, body: body(1), condition: Condition::None };
-    assert!(matches!(group.propose(elsewhere), Outcome::Stored { .. }));
+    let elsewhere = ObjectOperation::Put { bucket, key: key("a"), mode, body: body(1), condition: Condition::None };
+    assert!(matches!(group.propose(elsewhere), Outcome::Object(ObjectOutcome::Stored { .. })));
     for _ in 0..2 {
         group.apply(&write_freeze(false));
     }
     assert_eq!(queries::state(&group.kv).unwrap().write_freezes, 0);
-    assert!(matches!(group.propose(delete("a")), Outcome::Deleted { existed: true, .. }));
+    assert!(matches!(group.propose(delete("a")), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })));
 }
 
 #[test]
@@ -204,11 +239,14 @@ fn a_bucket_with_only_tombstones_is_empty() {
 #[test]
 fn misdirected_proposals_are_rejected() {
     let mut group = Group::new(1);
-    assert_eq!(group.submit(proposal(1, stamp(1, 2), put("a", 1))), Outcome::Misdirected);
-    assert_eq!(Group::catalog(1).propose(put("a", 1)), Outcome::Misdirected);
+    assert_eq!(group.submit(proposal(1, stamp(1, 2), put("a", 1))), Outcome::Refused(Refusal::Misdirected));
+    assert_eq!(Group::catalog(1).propose(put("a", 1)), Outcome::Refused(Refusal::Misdirected));
     let (name, owner) = ("photos".parse().unwrap(), String::new());
     let settings = crate::BucketSettings::default();
-    assert_eq!(group.propose(Operation::CreateBucket { name, settings, owner }), Outcome::Misdirected);
+    assert_eq!(
+        group.propose(BucketOperation::Create { name, settings, owner }),
+        Outcome::Refused(Refusal::Misdirected)
+    );
     assert!(group.kv.rows().is_empty());
 }
 
@@ -218,8 +256,8 @@ fn objects_with_too_many_chunks_are_neither_stored_nor_logged() {
     let mut large = body(1);
     large.chunks = vec![chunk(1, 1); meridian_types::limits::CHUNKS_IN_ROW_MAX + 1];
     let (mode, condition) = (VersionMode::Null, Condition::None);
-    let outcome = group.propose(Operation::Put { bucket: BUCKET, key: key("a"), mode, body: large, condition });
-    assert_eq!(outcome, Outcome::TooLarge);
+    let outcome = group.propose(ObjectOperation::Put { bucket: BUCKET, key: key("a"), mode, body: large, condition });
+    assert_eq!(outcome, Outcome::Refused(Refusal::TooLarge));
     assert_eq!((group.row("a"), group.rows_of(b'l').len()), (None, 0));
 }
 
@@ -269,10 +307,10 @@ fn remembered_requests_are_bounded() {
     group.kv.apply(WriteSet::from([(keys::STATE.to_vec(), Some(state.to_record().into()))]));
     assert_eq!(
         group.submit(first.clone()),
-        Outcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: false }
+        Outcome::Object(ObjectOutcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: false })
     );
     let last = RequestId([9; 16]);
-    group.submit(Proposal { request: last, stamp: stamp(2, 1), operation: put("b", 1) });
+    group.submit(Proposal::new(last, stamp(2, 1), put("b", 1)));
     assert_eq!(group.kv.get(&keys::request(first.request)).unwrap(), None, "the oldest must be forgotten");
     assert!(group.kv.get(&keys::request(last)).unwrap().is_some());
     assert_eq!((group.rows_of(b'i').len(), group.rows_of(b'j').len()), (1, 1));
@@ -298,7 +336,7 @@ fn conflict_rows_are_bounded() {
 fn the_entry_of_a_sampled_write_carries_its_trace() {
     let mut group = Group::new(1);
     let trace = TraceContext { trace: [1; 16], span: [2; 8] };
-    group.propose(Operation::Traced { trace, operation: Box::new(put("a", 1)) });
+    group.propose(Draft { trace: Some(trace), ..put("a", 1).into() });
     group.propose(put("b", 2));
     let entries = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 9, usize::MAX).unwrap();
     let traces: Vec<_> = entries.iter().map(|entry| LogEntry::decode(entry).unwrap().trace).collect();
@@ -307,7 +345,4 @@ fn the_entry_of_a_sampled_write_carries_its_trace() {
     let mut other = Group::new(2);
     other.pull(&group);
     assert_eq!(other.object("a"), group.object("a"));
-    let nested = Operation::Traced { trace, operation: Box::new(put("c", 3)) };
-    let outcome = group.propose(Operation::Traced { trace, operation: Box::new(nested) });
-    assert_eq!(outcome, Outcome::Misdirected);
 }

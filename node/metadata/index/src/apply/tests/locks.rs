@@ -5,8 +5,8 @@ use meridian_types::Timestamp;
 
 use crate::testing::{BUCKET, Group, annotate, body, delete, key, put, put_in, remove};
 use crate::{
-    Change, Command, Condition, ConflictRow, LostWrite, Operation, Outcome, Retention, RetentionMode, VersionId,
-    VersionMode, queries,
+    Change, Command, Condition, ConflictRow, ImportOperation, LoanOutcome, LostWrite, ObjectOperation, ObjectOutcome,
+    Operation, Outcome, Refusal, RenameOperation, Retention, RetentionMode, VersionId, VersionMode, queries,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -34,19 +34,19 @@ fn locks() -> [Change; 3] {
 
 fn stored(group: &mut Group, operation: Operation) -> VersionId {
     match group.propose(operation) {
-        Outcome::Stored { version, .. } => version,
+        Outcome::Object(ObjectOutcome::Stored { version, .. }) => version,
         other => panic!("{other:?}"),
     }
 }
 
 fn bypass(version: VersionId) -> Operation {
     let (bucket, key, condition) = (BUCKET, key("a"), Condition::None);
-    Operation::DeleteVersion { bucket, key, version, condition, bypass_governance: true }
+    Operation::Object(ObjectOperation::DeleteVersion { bucket, key, version, condition, bypass_governance: true })
 }
 
 fn deletes(group: &mut Group, operation: Operation) {
     let outcome = group.propose(operation);
-    assert!(matches!(outcome, Outcome::Deleted { .. }), "{outcome:?}");
+    assert!(matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { .. })), "{outcome:?}");
 }
 
 /// Makes the next stamps of a datacenter later than those of datacenters that have waited for less.
@@ -102,7 +102,10 @@ fn a_version_that_was_written_with_a_lock_outlives_a_removal_that_came_before_it
         let (mut body, until_unix_ms) = (body(1), Timestamp::ZERO.unix_ms() + until_ms);
         body.attributes.retention = Some(Retention { mode: RetentionMode::Compliance, until_unix_ms });
         let (mode, condition) = (VersionMode::Versioned, Condition::None);
-        let version = stored(&mut a, Operation::Put { bucket: BUCKET, key: key("a"), mode, body, condition });
+        let version = stored(
+            &mut a,
+            Operation::Object(ObjectOperation::Put { bucket: BUCKET, key: key("a"), mode, body, condition }),
+        );
         assert!(!a.object("a").unwrap().body().unwrap().is_annotated());
         wait(&mut b, 10);
         deletes(&mut b, remove("a", version));
@@ -139,7 +142,7 @@ fn every_lock_outlives_concurrent_removals_and_keeps_concurrent_tags() {
                 // The release of the removals must not touch the version.
                 let now = group.greatest();
                 group.apply(&Command::Stable(StableTimes { meta: now, data: now, settled: now }));
-                assert_eq!(group.propose(remove("a", version)), Outcome::Locked);
+                assert_eq!(group.propose(remove("a", version)), Outcome::Refused(Refusal::Locked));
             }
         }
     }
@@ -176,7 +179,7 @@ fn a_removal_must_have_seen_the_locks_of_all_datacenters() {
     deletes(&mut b, bypass(version));
     for mut group in after_every_order(&[a, b, c]) {
         check_kept(&group);
-        assert_eq!(group.propose(bypass(version)), Outcome::Locked);
+        assert_eq!(group.propose(bypass(version)), Outcome::Refused(Refusal::Locked));
     }
 }
 
@@ -191,7 +194,7 @@ fn lifting_a_lock_does_not_revive_a_removal_that_has_lost() {
     c.propose(annotate("a", None, Change::LegalHold(false)));
     // `b` now knows of the hold and its end, but has not applied the entry that set the hold.
     b.pull(&c);
-    assert_eq!(b.propose(remove("a", version)), Outcome::Locked, "the removal would lose");
+    assert_eq!(b.propose(remove("a", version)), Outcome::Refused(Refusal::Locked), "the removal would lose");
     for mut group in after_every_order(&[a, b, c]) {
         check_kept(&group);
         deletes(&mut group, remove("a", version));
@@ -231,9 +234,14 @@ fn no_local_change_replaces_or_alters_a_locked_version() {
             crate::testing::delete_in(suspended, "a"),
             remove("a", VersionId::Null),
             annotate("a", None, Change::Metadata(Vec::new())),
-            Operation::LendChunks { bucket: BUCKET, key: key("a"), version: locked.stamp, to: key("b") },
+            Operation::Rename(RenameOperation::LendChunks {
+                bucket: BUCKET,
+                key: key("a"),
+                version: locked.stamp,
+                to: key("b"),
+            }),
         ] {
-            assert_eq!(group.propose(change.clone()), Outcome::Locked, "{change:?}");
+            assert_eq!(group.propose(change.clone()), Outcome::Refused(Refusal::Locked), "{change:?}");
             assert_eq!(group.row("a").as_ref(), Some(&locked));
         }
     }
@@ -273,9 +281,9 @@ fn a_version_that_outlives_its_rename_is_known_to_share_its_chunks() {
     b.propose(annotate("a", None, Change::LegalHold(true)));
     assert!(!queries::may_share_chunks(&b.kv, BUCKET).unwrap());
     let (bucket, version) = (BUCKET, a.row("a").unwrap().stamp);
-    let lent = a.propose(Operation::LendChunks { bucket, key: key("a"), version, to: key("b") });
-    let Outcome::Lent { at: Some(lent) } = lent else { panic!("{lent:?}") };
-    a.propose(Operation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true });
+    let lent = a.propose(RenameOperation::LendChunks { bucket, key: key("a"), version, to: key("b") });
+    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = lent else { panic!("{lent:?}") };
+    a.propose(RenameOperation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true });
     for group in after_every_order(&[a, b, c]) {
         check_kept(&group);
         assert!(queries::may_share_chunks(&group.kv, BUCKET).unwrap());
@@ -291,7 +299,14 @@ fn the_proposer_recognises_what_a_retention_forbids() {
         let mut body = Box::new(body(number));
         body.attributes.retention = retention(RetentionMode::Compliance);
         let original = Box::new(crate::Original { modified_ms: Some(number), version_id: None, restored_at: None });
-        Operation::Import { bucket, key: key("a"), mode, body: Some(body), original, condition: Condition::None }
+        Operation::Import(ImportOperation::Put {
+            bucket,
+            key: key("a"),
+            mode,
+            body: Some(body),
+            original,
+            condition: Condition::None,
+        })
     };
     stored(&mut group, import(1));
     let row = group.object("a").unwrap();
@@ -302,13 +317,13 @@ fn the_proposer_recognises_what_a_retention_forbids() {
         bypass(version),
         annotate("a", None, Change::Retention(None)),
         annotate("a", None, Change::Metadata(Vec::new())),
-        Operation::Withdraw { bucket, key: key("a"), version, stamp: row.stamp },
-        Operation::DeleteRead { bucket, key: key("a"), mode, read: row.stamp },
-        Operation::LendChunks { bucket, key: key("a"), version: row.stamp, to: key("b") },
+        Operation::Import(ImportOperation::Withdraw { bucket, key: key("a"), version, stamp: row.stamp }),
+        Operation::Object(ObjectOperation::DeleteRead { bucket, key: key("a"), mode, read: row.stamp }),
+        Operation::Rename(RenameOperation::LendChunks { bucket, key: key("a"), version: row.stamp, to: key("b") }),
     ] {
         let end_ms = Timestamp::ZERO.unix_ms() + HOUR_MS;
         assert!(operation.endangered_version().is_some(), "{operation:?}");
         assert!(operation.is_locked_at(&row, end_ms - 1) && !operation.is_locked_at(&row, end_ms), "{operation:?}");
-        assert_eq!(group.propose(operation), Outcome::Locked);
+        assert_eq!(group.propose(operation), Outcome::Refused(Refusal::Locked));
     }
 }

@@ -6,7 +6,7 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
 
-use crate::command::{Command, Condition, Operation, Outcome};
+use crate::command::{Command, Condition, LoanOutcome, ObjectOutcome, Operation, Outcome, Refusal, RenameOperation};
 use crate::queries;
 use crate::queries::moves::{LoanDecision, LoanName};
 use crate::rows::attributes::Change;
@@ -14,11 +14,11 @@ use crate::testing::{BUCKET, Group, annotate, attempt, dc, delete, key, put};
 
 fn lend(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {
     let version = group.row(from).unwrap().stamp;
-    (version, group.propose(Operation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) }))
+    (version, group.propose(RenameOperation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) }))
 }
 
 fn lent(outcome: Outcome) -> LoanName {
-    let Outcome::Lent { at: Some(lent) } = outcome else { panic!("{outcome:?}") };
+    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = outcome else { panic!("{outcome:?}") };
     LoanName { from: PartitionId(0), lent }
 }
 
@@ -26,11 +26,11 @@ fn take(group: &mut Group, source: &Group, from: &str, to: &str, name: LoanName)
     let version = source.row(from).unwrap();
     let old_names = queries::old_names(&source.kv, dc(1), &key(from), &version).unwrap().unwrap();
     let (body, condition) = (Box::new(version.body().unwrap().clone()), Condition::None);
-    group.propose(Operation::TakeChunks { bucket: BUCKET, key: key(to), body, condition, name, old_names })
+    group.propose(RenameOperation::TakeChunks { bucket: BUCKET, key: key(to), body, condition, name, old_names })
 }
 
 fn end(group: &mut Group, from: &str, version: Stamp, name: LoanName, is_taken: bool) -> Outcome {
-    group.propose(Operation::EndLoan { bucket: BUCKET, key: key(from), version, lent: name.lent, is_taken })
+    group.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key(from), version, lent: name.lent, is_taken })
 }
 
 /// Counts the chunks that would be deleted if the rows in the reclaim queue were reclaimed now.
@@ -52,11 +52,18 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     let etag = old.row("a").unwrap().body().unwrap().etag.clone();
     let (version, outcome) = lend(&mut old, "a", "b");
     let name = lent(outcome);
-    assert!(matches!(lend(&mut old, "a", "c").1, Outcome::Lent { at: None }), "a version was lent twice");
-    assert!(matches!(take(&mut new, &old, "a", "b", name), Outcome::Stored { replaced: false, .. }));
+    assert!(matches!(lend(&mut old, "a", "c").1, Outcome::Refused(Refusal::BeingRenamed)), "a version was lent twice");
+    assert!(matches!(
+        take(&mut new, &old, "a", "b", name),
+        Outcome::Object(ObjectOutcome::Stored { replaced: false, .. })
+    ));
     assert!(old.object("a").is_some() && new.object("b").is_some());
-    assert_eq!(end(&mut old, "a", version, name, true), Outcome::LoanEnded);
-    assert_eq!(end(&mut old, "a", version, name, true), Outcome::LoanEnded, "a retry must change nothing");
+    assert_eq!(end(&mut old, "a", version, name, true), Outcome::Loan(LoanOutcome::Ended));
+    assert_eq!(
+        end(&mut old, "a", version, name, true),
+        Outcome::Loan(LoanOutcome::Ended),
+        "a retry must change nothing"
+    );
     assert!(old.object("a").is_none() && queries::open_loans(&old.kv, 1).unwrap().is_empty());
     assert_eq!(new.object("b").unwrap().body().unwrap().etag, etag);
     assert_eq!(dead_chunks(&mut old), 0);
@@ -89,11 +96,11 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     let (name, chunks) = (rename.row.old_names[0].clone(), rename.row.chunks.clone());
     assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), None);
 
-    let remove = Operation::RemoveOldName { bucket: BUCKET, name: name.clone(), chunks };
-    assert_eq!(other_old.propose(remove.clone()), Outcome::LoanEnded);
+    let remove = Operation::Rename(RenameOperation::RemoveOldName { bucket: BUCKET, name: name.clone(), chunks });
+    assert_eq!(other_old.propose(remove.clone()), Outcome::Loan(LoanOutcome::Ended));
     let removed_at = queries::removed_at(&other_old.kv, BUCKET, &name).unwrap();
     assert!(other_old.object("a").is_none() && removed_at.is_some());
-    assert_eq!(other_old.propose(remove), Outcome::LoanEnded);
+    assert_eq!(other_old.propose(remove), Outcome::Loan(LoanOutcome::Ended));
     assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
     assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
     // The first datacenter was only cut off, and now reconnects. Both datacenters have removed the old name, and the
@@ -115,9 +122,9 @@ fn only_the_incarnation_that_wrote_a_version_renames_it() {
     let (mut writer, mut other) = (Group::new(1), Group::new(2));
     writer.propose(put("a", 1));
     other.pull(&writer);
-    assert_eq!(lend(&mut other, "a", "b").1, Outcome::NoSuchVersion);
+    assert_eq!(lend(&mut other, "a", "b").1, Outcome::Refused(Refusal::NoSuchVersion));
     writer.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
-    assert_eq!(lend(&mut writer, "a", "b").1, Outcome::NoSuchVersion);
+    assert_eq!(lend(&mut writer, "a", "b").1, Outcome::Refused(Refusal::NoSuchVersion));
     writer.propose(put("a", 2));
     lent(lend(&mut writer, "a", "b").1);
 }
@@ -128,12 +135,14 @@ fn an_object_has_a_limited_number_of_old_names() {
     group.propose(put("0", 1));
     let rename = |group: &mut Group, number: usize| {
         let (from, to) = (number.to_string(), (number + 1).to_string());
-        let (version, Outcome::Lent { at: Some(lent) }) = lend(group, &from, &to) else { return false };
+        let (version, Outcome::Loan(LoanOutcome::Lent { at: lent })) = lend(group, &from, &to) else {
+            return false;
+        };
         let (row, name) = (group.row(&from).unwrap(), LoanName { from: PartitionId(0), lent });
         let old_names = queries::old_names(&group.kv, dc(1), &key(&from), &row).unwrap().unwrap();
         let (body, condition) = (Box::new(row.body().unwrap().clone()), Condition::None);
-        group.propose(Operation::TakeChunks { bucket: BUCKET, key: key(&to), body, condition, name, old_names });
-        end(group, &from, version, name, true) == Outcome::LoanEnded
+        group.propose(RenameOperation::TakeChunks { bucket: BUCKET, key: key(&to), body, condition, name, old_names });
+        end(group, &from, version, name, true) == Outcome::Loan(LoanOutcome::Ended)
     };
     assert_eq!((0..20).take_while(|number| rename(&mut group, *number)).count(), 16);
     let stamps = open_renames(&group).iter().map(|rename| rename.stamp).collect();
@@ -160,8 +169,8 @@ fn a_rename_that_was_given_up_can_not_happen_later() {
     old.propose(put("a", 1));
     let (version, outcome) = lend(&mut old, "a", "b");
     let name = lent(outcome);
-    let not_taken = Outcome::LoanDecided(LoanDecision::NotTaken);
-    assert_eq!(new.propose(Operation::DecideLoan { name }), not_taken);
+    let not_taken = Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken));
+    assert_eq!(new.propose(RenameOperation::DecideLoan { name }), not_taken);
     assert_eq!(take(&mut new, &old, "a", "b", name), not_taken);
     old.propose(delete("a"));
     assert_eq!(dead_chunks(&mut old), 0, "lent chunks must not be deleted");
@@ -178,19 +187,21 @@ fn a_late_request_for_a_loan_decision_never_gets_a_wrong_outcome() {
         old.propose(put(from, 1));
         names.push(lent(lend(&mut old, from, "c").1));
     }
-    let Outcome::Stored { stamp: taken, .. } = take(&mut new, &old, "a", "c", names[0]) else { panic!("refused") };
+    let Outcome::Object(ObjectOutcome::Stored { stamp: taken, .. }) = take(&mut new, &old, "a", "c", names[0]) else {
+        panic!("refused")
+    };
     let behind = old.greatest().max(new.greatest()).next();
     new.apply(&Command::RaiseHorizon { to: behind });
     forget(&mut new);
-    let decide = |new: &mut Group, name| new.propose(Operation::DecideLoan { name });
-    assert_eq!(decide(&mut new, names[0]), Outcome::LoanDecided(LoanDecision::Taken(taken)));
-    assert_eq!(take(&mut new, &old, "b", "c", names[1]), Outcome::TookTooLong);
-    assert_eq!(decide(&mut new, names[1]), Outcome::LoanDecided(LoanDecision::NotTaken));
+    let decide = |new: &mut Group, name| new.propose(RenameOperation::DecideLoan { name });
+    assert_eq!(decide(&mut new, names[0]), Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(taken))));
+    assert_eq!(take(&mut new, &old, "b", "c", names[1]), Outcome::Refused(Refusal::TookTooLong));
+    assert_eq!(decide(&mut new, names[1]), Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)));
     // After a month the decision about the loan is no longer kept, so its outcome is unknown.
     new.apply(&Command::RaiseHorizon { to: behind.plus_ms(31 * 24 * 3_600_000) });
     forget(&mut new);
     assert!(new.rows_of(b'A').is_empty());
-    assert_eq!(decide(&mut new, names[0]), Outcome::LoanDecided(LoanDecision::Forgotten));
+    assert_eq!(decide(&mut new, names[0]), Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)));
 }
 
 #[test]
@@ -205,7 +216,7 @@ fn a_loan_can_end_while_its_bucket_is_frozen() {
         }
         old.propose(delete("a"));
         old.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 9), raised: true });
-        assert_eq!(end(&mut old, "a", version, name, is_taken), Outcome::LoanEnded);
+        assert_eq!(end(&mut old, "a", version, name, is_taken), Outcome::Loan(LoanOutcome::Ended));
         assert!(queries::open_loans(&old.kv, 1).unwrap().is_empty());
         assert_eq!(dead_chunks(&mut old), usize::from(!is_taken));
     }

@@ -10,18 +10,18 @@ use crate::testing::{
     BUCKET, Group, body, create_upload, dc, delete, key, place, put, put_in, remove, time, upload_id,
 };
 use crate::{
-    Command, Condition, ListQuery, Operation, Outcome, PartChoice, Response, VersionId, VersionKind, VersionMode,
-    queries,
+    Command, Condition, ListQuery, ObjectOperation, ObjectOutcome, Operation, Outcome, PartChoice, Refusal, Response,
+    UploadOperation, UploadOutcome, VersionId, VersionKind, VersionMode, queries,
 };
 
 fn stable(group: &mut Group, through: u64) {
     let times = StableTimes { meta: time(through), data: time(through), settled: time(through) };
-    while group.apply(&Command::Stable(times)) == (Response::Stable { more: true }) {}
+    while group.apply(&Command::Stable(times)) == (Response::Progress { more: true }) {}
 }
 
 fn trim(group: &mut Group, origin: u8, through: u64) -> bool {
     match group.apply(&Command::TrimLog { origin: dc(origin), through: place(through) }) {
-        Response::Stable { more } => more,
+        Response::Progress { more } => more,
         other => panic!("unexpected response to TrimLog: {other:?}"),
     }
 }
@@ -92,12 +92,12 @@ fn chunks_of_a_repeated_part_are_live_after_its_upload_is_completed() {
         for number in numbers {
             let (etag, chunks) = (etag.clone(), body(*number).chunks);
             let part = crate::Part { size: 9, etag, chunks, stored: time(1), checksums: Vec::new() };
-            group.propose(Operation::PutPart { bucket: BUCKET, key: key("a"), upload, number: 1, part });
+            group.propose(UploadOperation::PutPart { bucket: BUCKET, key: key("a"), upload, number: 1, part });
         }
         let (parts, condition, checksums) = (vec![PartChoice { number: 1, etag }], Condition::None, Vec::new());
         let complete =
-            Operation::CompleteUpload { bucket: BUCKET, key: key("a"), upload, parts, mode, condition, checksums };
-        assert!(matches!(group.propose(complete), Outcome::Completed { .. }));
+            UploadOperation::Complete { bucket: BUCKET, key: key("a"), upload, parts, mode, condition, checksums };
+        assert!(matches!(group.propose(complete), Outcome::Upload(UploadOutcome::Completed { .. })));
         let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
         assert_eq!(rows.len(), 2 * (numbers.len() - 2));
         let chunk = body(1).chunks[0].fid;
@@ -203,25 +203,25 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
     let part = |number: u16| {
         let (etag, chunks) = ("0".repeat(32), body(u64::from(number)).chunks);
         let part = crate::Part { size: 9, etag, chunks, stored: time(1), checksums: Vec::new() };
-        Operation::PutPart { bucket: BUCKET, key: key("b"), upload, number, part }
+        Operation::Upload(UploadOperation::PutPart { bucket: BUCKET, key: key("b"), upload, number, part })
     };
     group.propose(put("a", 1));
     group.propose(create_upload("b", upload));
-    assert_eq!(group.propose(part(2)), Outcome::PartStored);
+    assert_eq!(group.propose(part(2)), Outcome::Upload(UploadOutcome::PartStored));
     for to in [needles, time(5)] {
         assert_eq!(group.apply(&Command::RaiseHorizon { to }), Response::Done);
         assert_eq!(queries::horizon(&group.kv).unwrap(), needles, "the horizon must never move back");
     }
-    assert_eq!(group.propose(put("a", 3)), Outcome::TookTooLong);
-    assert_eq!(group.propose(part(4)), Outcome::TookTooLong);
-    assert!(matches!(group.propose(delete("a")), Outcome::Deleted { existed: true, .. }));
+    assert_eq!(group.propose(put("a", 3)), Outcome::Refused(Refusal::TookTooLong));
+    assert_eq!(group.propose(part(4)), Outcome::Refused(Refusal::TookTooLong));
+    assert!(matches!(group.propose(delete("a")), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })));
 
     // Parts that are already stored may be completed into an object even if they are older than the horizon.
     let parts = vec![PartChoice { number: 2, etag: "0".repeat(32) }];
     let (mode, condition, checksums) = (VersionMode::Null, Condition::None, Vec::new());
     let complete =
-        Operation::CompleteUpload { bucket: BUCKET, key: key("b"), upload, parts, mode, condition, checksums };
-    assert!(matches!(group.propose(complete), Outcome::Completed { .. }));
+        UploadOperation::Complete { bucket: BUCKET, key: key("b"), upload, parts, mode, condition, checksums };
+    assert!(matches!(group.propose(complete), Outcome::Upload(UploadOutcome::Completed { .. })));
 
     // The deleted object is still in the reclaim queue, so its needles also count as used.
     let mut used = Vec::new();
@@ -230,12 +230,12 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
 
     let mut chunk = body(5).chunks[0];
     chunk.stamp = needles.next();
-    let young = Operation::Put {
+    let young = ObjectOperation::Put {
         bucket: BUCKET,
         key: key("a"),
         mode: VersionMode::Null,
         body: crate::ObjectBody { chunks: vec![chunk], ..body(5) },
         condition: Condition::None,
     };
-    assert!(matches!(group.propose(young), Outcome::Stored { .. }));
+    assert!(matches!(group.propose(young), Outcome::Object(ObjectOutcome::Stored { .. })));
 }

@@ -10,8 +10,8 @@ use crate::testing::{
     BUCKET, Group, attempt, body, chunk, create_upload, dc, delete, key, put, put_if, seen, stamp, time, upload_id,
 };
 use crate::{
-    Command, Condition, ConflictRow, LostWrite, Mutation, Operation, Outcome, Part, PartChoice, ReclaimRow,
-    RemoteOutcome, VersionKind, VersionMode, queries,
+    BucketOperation, Command, Condition, ConflictRow, LostWrite, Mutation, ObjectOutcome, Operation, Outcome, Part,
+    PartChoice, ReclaimRow, Refusal, RemoteOutcome, UploadOperation, UploadOutcome, VersionKind, VersionMode, queries,
 };
 
 #[test]
@@ -36,7 +36,7 @@ fn an_empty_batch_advances_only_the_closed_timestamp() {
     a.apply(&Command::Close(time(70)));
     b.pull(&a);
     assert_eq!(b.cursor(1), Cursor { position: LogPosition::start(dc(1)), applied_through: time(70) });
-    assert!(matches!(b.propose(put("x", 1)), Outcome::Stored { .. }));
+    assert!(matches!(b.propose(put("x", 1)), Outcome::Object(ObjectOutcome::Stored { .. })));
     assert_eq!(b.greatest(), time(1), "a remote closed timestamp must not raise local stamps");
 }
 
@@ -66,7 +66,7 @@ fn writes_after_a_merge_get_greater_stamps() {
     b.pull(&a);
     let mut proposal = b.proposal(put("x", 2));
     proposal.stamp = stamp(50, 2); // a slow clock
-    assert_eq!(b.submit(proposal.clone()), Outcome::Restamp { above: time(101) });
+    assert_eq!(b.submit(proposal.clone()), Outcome::Refused(Refusal::Restamp { above: time(101) }));
     proposal.stamp = stamp(102, 2);
     b.submit(proposal);
     a.pull(&b);
@@ -164,7 +164,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
     let bucket = |group: &mut Group| {
         let (name, owner) = ("photos".parse().unwrap(), String::new());
         let settings = crate::BucketSettings::default();
-        group.propose(crate::Operation::CreateBucket { name, settings, owner });
+        group.propose(BucketOperation::Create { name, settings, owner });
         let found = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 1, usize::MAX).unwrap();
         LogEntry::decode(&found[0]).unwrap().mutation
     };
@@ -244,14 +244,15 @@ fn recovering_the_completion_of_an_upload_moves_its_parts_to_the_object() {
             stored: time(3),
             checksums: Vec::new(),
         };
-        a.propose(Operation::PutPart { bucket: BUCKET, key: key("x"), upload, number, part });
+        a.propose(UploadOperation::PutPart { bucket: BUCKET, key: key("x"), upload, number, part });
     }
     let mut last = a.clone();
     let parts = vec![PartChoice { number: 1, etag: format!("{:032x}", 1) }];
     let (mode, condition, checksums) = (VersionMode::Null, Condition::None, Vec::new());
     let key = key("x");
-    let complete = Operation::CompleteUpload { bucket: BUCKET, key, upload, parts, mode, condition, checksums };
-    assert!(matches!(a.propose(complete), Outcome::Completed { .. }));
+    let complete =
+        Operation::Upload(UploadOperation::Complete { bucket: BUCKET, key, upload, parts, mode, condition, checksums });
+    assert!(matches!(a.propose(complete), Outcome::Upload(UploadOutcome::Completed { .. })));
     b.pull(&a);
     let own = last.head_of(dc(1));
     last.deliver(b.batch(&Cursor { position: own.position, applied_through: own.closed }, 99));

@@ -8,7 +8,7 @@ use meridian_replicator::StableTimes;
 use crate::apply::RELEASES_IN_COMMAND_MAX;
 use crate::kv::WriteSet;
 use crate::testing::{BUCKET, Group, dc, delete, key, put, put_if, time};
-use crate::{Command, Condition, Outcome, Response, VersionKind, keys, queries};
+use crate::{Command, Condition, ObjectOutcome, Outcome, Response, VersionKind, keys, queries};
 
 fn stable(meta: u64, data: u64, settled: u64) -> StableTimes {
     StableTimes { meta: time(meta), data: time(data), settled: time(settled) }
@@ -16,7 +16,7 @@ fn stable(meta: u64, data: u64, settled: u64) -> StableTimes {
 
 fn release(group: &mut Group, times: StableTimes) -> bool {
     match group.apply(&Command::Stable(times)) {
-        Response::Stable { more } => more,
+        Response::Progress { more } => more,
         other => panic!("unexpected response to stable times: {other:?}"),
     }
 }
@@ -37,7 +37,11 @@ fn tombstones_are_kept_until_the_settled_time_reaches_them() {
     assert_eq!((group.row("a"), tombstones(&group)), (None, 0));
     assert_eq!(
         group.propose(put_if("a", 3, Condition::Absent)),
-        Outcome::Stored { stamp: crate::testing::stamp(3, 1), version: crate::VersionId::Null, replaced: false }
+        Outcome::Object(ObjectOutcome::Stored {
+            stamp: crate::testing::stamp(3, 1),
+            version: crate::VersionId::Null,
+            replaced: false
+        })
     );
 }
 

@@ -6,14 +6,19 @@ use proptest::prelude::{ProptestConfig, prop, prop_assert, prop_assert_eq, propt
 use super::adopt::{copy, settle};
 use crate::testing::{BUCKET, Group, annotate, body, delete, key, put};
 use crate::{
-    Change, ChunkList, ChunkRef, Command, CopyReason, ListChange, NewList, ObjectVersion, Operation, Outcome,
-    VersionMode, queries,
+    Change, ChunkList, ChunkRef, Command, CopyReason, ListChange, NewList, ObjectOperation, ObjectOutcome,
+    ObjectVersion, Operation, Outcome, Refusal, RenameOperation, VersionMode, queries,
 };
 
 /// Gives `row` the chunks of `body(number)`.
 fn transition(row: &ObjectVersion, number: u64) -> Operation {
     let list = ChunkList { chunks: body(number).chunks, first_fids: Vec::from_iter(row.body().unwrap().first_fid()) };
-    Operation::Transition(ListChange::new(BUCKET, key("a"), row, NewList::Copy { class: "C".to_owned(), list }))
+    Operation::Object(ObjectOperation::Transition(ListChange::new(
+        BUCKET,
+        key("a"),
+        row,
+        NewList::Copy { class: "C".to_owned(), list },
+    )))
 }
 
 fn queued(group: &Group) -> Vec<ChunkRef> {
@@ -33,11 +38,11 @@ fn a_transition_is_refused_after_another_one_during_a_rename_and_behind_the_hori
     let (mut moved, row) = written();
     let (mut lent, mut late) = (moved.clone(), moved.clone());
     moved.propose(transition(&row, 2));
-    assert_eq!(moved.propose(transition(&row, 3)), Outcome::NoSuchVersion);
-    lent.propose(Operation::LendChunks { bucket: BUCKET, key: key("a"), version: row.stamp, to: key("b") });
-    assert_eq!(lent.propose(transition(&row, 2)), Outcome::Lent { at: None });
+    assert_eq!(moved.propose(transition(&row, 3)), Outcome::Refused(Refusal::NoSuchVersion));
+    lent.propose(RenameOperation::LendChunks { bucket: BUCKET, key: key("a"), version: row.stamp, to: key("b") });
+    assert_eq!(lent.propose(transition(&row, 2)), Outcome::Refused(Refusal::BeingRenamed));
     late.apply(&Command::RaiseHorizon { to: Timestamp::MAX });
-    assert_eq!(late.propose(transition(&row, 2)), Outcome::TookTooLong);
+    assert_eq!(late.propose(transition(&row, 2)), Outcome::Refused(Refusal::TookTooLong));
 }
 
 #[test]
@@ -45,9 +50,14 @@ fn a_restored_list_leaves_the_queue_of_every_datacenter() {
     let ((mut a, row), mut b) = (written(), Group::new(2));
     a.propose(transition(&row, 2));
     copy(&mut b, &a, CopyReason::DisksLost);
-    let undo = Operation::Transition(ListChange::new(BUCKET, key("a"), &b.object("a").unwrap(), NewList::Earlier));
+    let undo = Operation::Object(ObjectOperation::Transition(ListChange::new(
+        BUCKET,
+        key("a"),
+        &b.object("a").unwrap(),
+        NewList::Earlier,
+    )));
     b.propose(undo.clone());
-    assert_eq!(b.propose(undo), Outcome::NoSuchVersion);
+    assert_eq!(b.propose(undo), Outcome::Refused(Refusal::NoSuchVersion));
     a.pull(&b);
     for group in [a, b] {
         assert_eq!((group.object("a").unwrap().chunks(), queued(&group)), (row.chunks(), body(2).chunks));
@@ -85,7 +95,7 @@ proptest! {
                 (2, _) => annotate("a", None, Change::Tags(Vec::new())),
                 (3, _) => annotate("a", None, Change::LegalHold(true)),
                 (4, Some(ObjectVersion { stamp: read, .. })) => {
-                    Operation::DeleteRead { bucket: BUCKET, key: key("a"), mode: VersionMode::Null, read }
+                    ObjectOperation::DeleteRead { bucket: BUCKET, key: key("a"), mode: VersionMode::Null, read }.into()
                 }
                 (5..9, Some(row)) => transition(&row, number),
                 _ => {
@@ -94,7 +104,7 @@ proptest! {
                     continue;
                 }
             };
-            if matches!(groups[at].propose(operation), Outcome::Stored { .. }) {
+            if matches!(groups[at].propose(operation), Outcome::Object(ObjectOutcome::Stored { .. })) {
                 made.push((at, number));
             }
         }

@@ -7,7 +7,7 @@ use meridian_types::{Sequence, UploadId};
 use crate::testing::{BUCKET, Group, attempt, chunk, create_upload, dc, key, put, stamp, time, upload_id};
 use crate::{
     Checksum, ChecksumAlgorithm, ChunkRef, Command, Condition, Operation, Outcome, Part, PartChoice, PartSize,
-    ReclaimRow, VersionId, VersionMode, queries,
+    ReclaimRow, Refusal, UploadOperation, UploadOutcome, VersionId, VersionMode, queries,
 };
 
 fn part(number: u64, size: u64) -> Part {
@@ -22,7 +22,7 @@ fn part(number: u64, size: u64) -> Part {
 }
 
 fn put_part(upload: UploadId, number: u16, part: Part) -> Operation {
-    Operation::PutPart { bucket: BUCKET, key: key("k"), upload, number, part }
+    Operation::Upload(UploadOperation::PutPart { bucket: BUCKET, key: key("k"), upload, number, part })
 }
 
 fn complete(upload: UploadId, parts: &[(u16, u64)]) -> Operation {
@@ -33,7 +33,15 @@ fn complete_if(upload: UploadId, parts: &[(u16, u64)], condition: Condition) -> 
     let choice = |(number, etag): &(u16, u64)| PartChoice { number: *number, etag: format!("{etag:032X}") };
     let parts = parts.iter().map(choice).collect();
     let (mode, checksums) = (VersionMode::Null, vec![whole_checksum()]);
-    Operation::CompleteUpload { bucket: BUCKET, key: key("k"), upload, parts, mode, condition, checksums }
+    Operation::Upload(UploadOperation::Complete {
+        bucket: BUCKET,
+        key: key("k"),
+        upload,
+        parts,
+        mode,
+        condition,
+        checksums,
+    })
 }
 
 fn whole_checksum() -> Checksum {
@@ -41,16 +49,16 @@ fn whole_checksum() -> Checksum {
 }
 
 fn abort(upload: UploadId) -> Operation {
-    Operation::AbortUpload { bucket: BUCKET, key: key("k"), upload }
+    Operation::Upload(UploadOperation::Abort { bucket: BUCKET, key: key("k"), upload })
 }
 
 /// A group with an upload of parts 1 (large), 2 (large), 3 (small), 5 (small).
 fn uploading() -> (Group, UploadId) {
     let (mut group, upload) = (Group::new(1), upload_id(1, 7));
-    assert_eq!(group.propose(create_upload("k", upload)), Outcome::UploadCreated);
+    assert_eq!(group.propose(create_upload("k", upload)), Outcome::Upload(UploadOutcome::Created));
     for (number, size) in [(1, PART_SIZE_MIN), (2, PART_SIZE_MIN + 1), (3, 10), (5, 20)] {
         let outcome = group.propose(put_part(upload, number, part(u64::from(number), size)));
-        assert_eq!(outcome, Outcome::PartStored);
+        assert_eq!(outcome, Outcome::Upload(UploadOutcome::PartStored));
     }
     (group, upload)
 }
@@ -76,13 +84,13 @@ fn completed_uploads_consist_of_the_selected_parts() {
     let (etag, size) = (format!("{}-3", hex::encode(md5s.finalize())), 2 * PART_SIZE_MIN + 21);
     assert_eq!(
         outcome,
-        Outcome::Completed {
+        Outcome::Upload(UploadOutcome::Completed {
             stamp: stamp(6, 1),
             etag: etag.clone(),
             size,
             version: VersionId::Null,
             checksums: vec![whole_checksum()],
-        }
+        })
     );
 
     let object = group.object("k").unwrap();
@@ -120,11 +128,11 @@ fn the_largest_object_fits_in_a_row_and_a_log_entry() {
             ChunkRef { whole_before: rest as u8, ..chunk(u64::from(number) << 41, (size % whole) as u32) },
         ];
         let part = Part { chunks, ..part(u64::from(number), size) };
-        assert_eq!(group.propose(put_part(upload, number, part)), Outcome::PartStored);
+        assert_eq!(group.propose(put_part(upload, number, part)), Outcome::Upload(UploadOutcome::PartStored));
     }
     let choices: Vec<(u16, u64)> = numbers.map(|number| (number, u64::from(number))).collect();
     let outcome = group.propose(complete(upload, &choices));
-    assert!(matches!(outcome, Outcome::Completed { size: OBJECT_SIZE_MAX, .. }), "{outcome:?}");
+    assert!(matches!(outcome, Outcome::Upload(UploadOutcome::Completed { size: OBJECT_SIZE_MAX, .. })), "{outcome:?}");
     let object = group.object("k").unwrap();
     let chunks: usize = object.body().unwrap().chunks.iter().map(ChunkRef::count).sum();
     assert!(chunks as u64 >= OBJECT_SIZE_MAX / whole, "{chunks} chunks");
@@ -134,7 +142,7 @@ fn the_largest_object_fits_in_a_row_and_a_log_entry() {
 fn repeated_completion_returns_the_same_response() {
     let (mut group, upload) = uploading();
     let outcome = group.propose(complete(upload, &[(1, 1)]));
-    assert!(matches!(outcome, Outcome::Completed { .. }));
+    assert!(matches!(outcome, Outcome::Upload(UploadOutcome::Completed { .. })));
     group.propose(put("k", 99));
     assert_eq!(group.propose(complete(upload, &[(1, 1)])), outcome);
     group.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 1), raised: true });
@@ -147,14 +155,14 @@ fn repeated_completion_returns_the_same_response() {
 fn the_first_of_complete_and_abort_wins() {
     let (mut group, upload) = uploading();
     let mut other = group.clone();
-    assert!(matches!(group.propose(complete(upload, &[(1, 1)])), Outcome::Completed { .. }));
-    assert_eq!(group.propose(abort(upload)), Outcome::NoSuchUpload);
+    assert!(matches!(group.propose(complete(upload, &[(1, 1)])), Outcome::Upload(UploadOutcome::Completed { .. })));
+    assert_eq!(group.propose(abort(upload)), Outcome::Upload(UploadOutcome::NoSuchUpload));
     assert!(group.object("k").is_some());
 
-    assert_eq!(other.propose(abort(upload)), Outcome::Aborted);
-    assert_eq!(other.propose(complete(upload, &[(1, 1)])), Outcome::NoSuchUpload);
-    assert_eq!(other.propose(put_part(upload, 1, part(1, 1))), Outcome::NoSuchUpload);
-    assert_eq!(other.propose(abort(upload)), Outcome::NoSuchUpload);
+    assert_eq!(other.propose(abort(upload)), Outcome::Upload(UploadOutcome::Aborted));
+    assert_eq!(other.propose(complete(upload, &[(1, 1)])), Outcome::Upload(UploadOutcome::NoSuchUpload));
+    assert_eq!(other.propose(put_part(upload, 1, part(1, 1))), Outcome::Upload(UploadOutcome::NoSuchUpload));
+    assert_eq!(other.propose(abort(upload)), Outcome::Upload(UploadOutcome::NoSuchUpload));
     assert_eq!((other.object("k"), queued_parts(&other).len()), (None, 4));
     assert_eq!((other.rows_of(b'u').len(), other.rows_of(b'p').len()), (0, 0));
 }
@@ -163,22 +171,28 @@ fn the_first_of_complete_and_abort_wins() {
 fn invalid_part_lists_are_rejected_with_the_part_number() {
     let (mut group, upload) = uploading();
     let wanted: [(&[(u16, u64)], Outcome); 7] = [
-        (&[], Outcome::InvalidPart(0)),
-        (&[(2, 2), (1, 1)], Outcome::InvalidPartOrder),
-        (&[(1, 1), (1, 1)], Outcome::InvalidPartOrder),
-        (&[(1, 1), (4, 4)], Outcome::InvalidPart(4)),
-        (&[(1, 2)], Outcome::InvalidPart(1)),
-        (&[(1, 1), (3, 3), (5, 5)], Outcome::PartTooSmall(3)),
-        (&[(3, 3), (5, 5)], Outcome::PartTooSmall(3)),
+        (&[], Outcome::Upload(UploadOutcome::InvalidPart(0))),
+        (&[(2, 2), (1, 1)], Outcome::Upload(UploadOutcome::InvalidPartOrder)),
+        (&[(1, 1), (1, 1)], Outcome::Upload(UploadOutcome::InvalidPartOrder)),
+        (&[(1, 1), (4, 4)], Outcome::Upload(UploadOutcome::InvalidPart(4))),
+        (&[(1, 2)], Outcome::Upload(UploadOutcome::InvalidPart(1))),
+        (&[(1, 1), (3, 3), (5, 5)], Outcome::Upload(UploadOutcome::PartTooSmall(3))),
+        (&[(3, 3), (5, 5)], Outcome::Upload(UploadOutcome::PartTooSmall(3))),
     ];
     for (parts, outcome) in wanted {
         assert_eq!(group.propose(complete(upload, parts)), outcome, "{parts:?}");
     }
     group.propose(put("k", 1));
-    assert_eq!(group.propose(complete_if(upload, &[(1, 1)], Condition::Absent)), Outcome::PreconditionFailed);
+    assert_eq!(
+        group.propose(complete_if(upload, &[(1, 1)], Condition::Absent)),
+        Outcome::Refused(Refusal::PreconditionFailed)
+    );
     assert_eq!((group.rows_of(b'p').len(), group.rows_of(b'l').len()), (4, 1));
-    assert_eq!(group.propose(complete(upload_id(1, 8), &[(1, 1)])), Outcome::NoSuchUpload);
-    assert!(matches!(group.propose(complete(upload, &[(3, 3)])), Outcome::Completed { size: 10, .. }));
+    assert_eq!(group.propose(complete(upload_id(1, 8), &[(1, 1)])), Outcome::Upload(UploadOutcome::NoSuchUpload));
+    assert!(matches!(
+        group.propose(complete(upload, &[(3, 3)])),
+        Outcome::Upload(UploadOutcome::Completed { size: 10, .. })
+    ));
 }
 
 #[test]
@@ -188,9 +202,12 @@ fn a_reuploaded_part_replaces_the_previous_one() {
     assert_eq!(queued_parts(&group), [(3, part(3, 10))]);
     let parts = queries::parts(&group.kv, BUCKET, &key("k"), upload, 1, 2).unwrap();
     assert_eq!(parts, [(2, part(2, PART_SIZE_MIN + 1)), (3, part(33, 11))]);
-    assert_eq!(group.propose(complete(upload, &[(3, 3)])), Outcome::InvalidPart(3));
+    assert_eq!(group.propose(complete(upload, &[(3, 3)])), Outcome::Upload(UploadOutcome::InvalidPart(3)));
     for number in [0, 10_001] {
-        assert_eq!(group.propose(put_part(upload, number, part(1, 1))), Outcome::InvalidPart(number));
+        assert_eq!(
+            group.propose(put_part(upload, number, part(1, 1))),
+            Outcome::Upload(UploadOutcome::InvalidPart(number))
+        );
     }
     assert!(queries::parts(&group.kv, BUCKET, &key("k"), upload, u16::MAX, 9).unwrap().is_empty());
 }
@@ -199,8 +216,8 @@ fn a_reuploaded_part_replaces_the_previous_one() {
 fn retrying_a_part_upload_does_not_reclaim_the_part() {
     let (mut group, upload) = uploading();
     let proposal = group.proposal(put_part(upload, 9, part(9, 9)));
-    assert_eq!(group.submit(proposal.clone()), Outcome::PartStored);
-    assert_eq!(group.submit(proposal), Outcome::PartStored);
+    assert_eq!(group.submit(proposal.clone()), Outcome::Upload(UploadOutcome::PartStored));
+    assert_eq!(group.submit(proposal), Outcome::Upload(UploadOutcome::PartStored));
     assert!(queued_parts(&group).is_empty());
 }
 
@@ -208,16 +225,16 @@ fn retrying_a_part_upload_does_not_reclaim_the_part() {
 fn a_write_freeze_refuses_uploads_but_allows_aborts() {
     let (mut group, upload) = uploading();
     group.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 1), raised: true });
-    assert_eq!(group.propose(create_upload("k", upload_id(1, 8))), Outcome::Frozen);
-    assert_eq!(group.propose(put_part(upload, 1, part(1, 1))), Outcome::Frozen);
-    assert_eq!(group.propose(complete(upload, &[(1, 1)])), Outcome::Frozen);
+    assert_eq!(group.propose(create_upload("k", upload_id(1, 8))), Outcome::Refused(Refusal::Frozen));
+    assert_eq!(group.propose(put_part(upload, 1, part(1, 1))), Outcome::Refused(Refusal::Frozen));
+    assert_eq!(group.propose(complete(upload, &[(1, 1)])), Outcome::Refused(Refusal::Frozen));
     assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), "a bucket with only uploads must be empty");
-    assert_eq!(group.propose(abort(upload)), Outcome::Aborted);
+    assert_eq!(group.propose(abort(upload)), Outcome::Upload(UploadOutcome::Aborted));
 }
 
 #[test]
 fn uploads_of_another_datacenter_are_rejected() {
-    assert_eq!(Group::new(1).propose(create_upload("k", upload_id(2, 1))), Outcome::Misdirected);
+    assert_eq!(Group::new(1).propose(create_upload("k", upload_id(2, 1))), Outcome::Refused(Refusal::Misdirected));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use crate::testing::{Group, stamp};
 use crate::{
-    AccessKey, GroupChange, MemberKind, Operation, Outcome, Profile, REGISTERS_MAX, Register, Secret, UserChange,
-    UserRefusal, merge_user, present, queries,
+    AccessKey, CatalogOperation, GroupChange, MemberKind, Operation, Outcome, Profile, REGISTERS_MAX, Register, Secret,
+    UserChange, UserRefusal, merge_user, present, queries,
 };
 
 fn key(text: &str) -> AccessKey {
@@ -11,7 +11,7 @@ fn key(text: &str) -> AccessKey {
 }
 
 fn change(name: &str, change: UserChange) -> Operation {
-    Operation::ChangeUser { name: name.to_owned(), change }
+    Operation::Catalog(CatalogOperation::ChangeUser { name: name.to_owned(), change })
 }
 
 fn create(name: &str, access_key: &str) -> Operation {
@@ -32,14 +32,14 @@ fn holder(catalog: &Group, key: &str) -> Option<String> {
 }
 
 fn refused(refusal: UserRefusal) -> Outcome {
-    Outcome::UserRefused(refusal)
+    Outcome::User(Err(refusal))
 }
 
 #[test]
 fn a_user_is_found_by_access_key_until_the_key_or_the_user_is_deleted() {
     let mut catalog = Group::catalog(1);
-    assert_eq!(catalog.propose(create("bob", "K1")), Outcome::UserStored);
-    assert_eq!(catalog.propose(add_key("bob", "K2")), Outcome::UserStored);
+    assert_eq!(catalog.propose(create("bob", "K1")), Outcome::User(Ok(())));
+    assert_eq!(catalog.propose(add_key("bob", "K2")), Outcome::User(Ok(())));
     assert_eq!(queries::user(&catalog.kv, "bob").unwrap().unwrap().updated, stamp(2, 1));
     assert_eq!((holder(&catalog, "K1"), holder(&catalog, "K")), (Some("bob".to_owned()), None));
     assert_eq!((holder(&catalog, ""), holder(&catalog, "K1\0b")), (None, None));
@@ -64,7 +64,7 @@ fn a_resealed_access_key_does_not_undo_a_concurrent_delete() {
     one.propose(create("bob", "K1"));
     let row = |catalog: &Group| queries::user(&catalog.kv, "bob").unwrap().unwrap();
     let shared = row(&one);
-    assert_eq!(one.propose(reseal("secret of K1", "new")), Outcome::UserStored);
+    assert_eq!(one.propose(reseal("secret of K1", "new")), Outcome::User(Ok(())));
     let resealed = row(&one);
     assert_eq!(resealed.access_keys["K1"].value.as_ref().unwrap().secret_key, Secret("new".to_owned()));
     assert_eq!(one.propose(reseal("secret of K1", "newer")), refused(UserRefusal::NoSuchAccessKey), "it has changed");
@@ -86,10 +86,10 @@ fn names_ids_addresses_and_access_keys_are_unique() {
         |id: &str, email: &str| Profile { id: id.to_owned(), email: Some(email.to_owned()), ..Profile::default() };
     let make = |name: &str, profile| change(name, UserChange::Create { profile, access_key: None });
     assert_eq!(catalog.propose(make("al", profile("id-bob", "a@x"))), refused(UserRefusal::IdTaken));
-    assert_eq!(catalog.propose(make("al", profile("id-al", "a@x"))), Outcome::UserStored);
+    assert_eq!(catalog.propose(make("al", profile("id-al", "a@x"))), Outcome::User(Ok(())));
     assert_eq!(catalog.propose(make("cy", profile("id-cy", "a@x"))), refused(UserRefusal::EmailTaken));
     let renamed = Profile { display_name: "Al".to_owned(), ..profile("other", "al@x") };
-    assert_eq!(catalog.propose(change("al", UserChange::Profile(renamed))), Outcome::UserStored);
+    assert_eq!(catalog.propose(change("al", UserChange::Profile(renamed))), Outcome::User(Ok(())));
     let al = queries::user(&catalog.kv, "al").unwrap().unwrap();
     assert_eq!((al.profile.id.as_str(), al.profile.display_name.as_str()), ("id-al", "Al"), "the id changed");
     for bad in [create("", "K8"), create("a\0", "K8"), create("a", "")] {
@@ -105,7 +105,7 @@ fn a_new_user_inherits_nothing_from_a_deleted_user_of_the_same_name() {
     let policy = UserChange::Policy { name: "p".to_owned(), document: Some("{}".to_owned()) };
     catalog.propose(change("bob", policy));
     catalog.propose(change("bob", UserChange::Delete));
-    assert_eq!(catalog.propose(create("bob", "K2")), Outcome::UserStored);
+    assert_eq!(catalog.propose(create("bob", "K2")), Outcome::User(Ok(())));
     let bob = queries::user(&catalog.kv, "bob").unwrap().unwrap();
     assert_eq!(present(&bob.access_keys).map(|(key, _)| key).collect::<Vec<_>>(), ["K2"]);
     assert_eq!(present(&bob.policies).count(), 0);
@@ -145,20 +145,20 @@ fn groups_grant_policies_and_must_exist_to_be_joined() {
     a.propose(create("bob", "K"));
     let join = |group: &str| change("bob", UserChange::Group { name: group.to_owned(), member: true });
     assert_eq!(a.propose(join("ops")), refused(UserRefusal::NoSuchGroup));
-    let group = |change| Operation::ChangeGroup { name: "ops".to_owned(), change };
-    assert_eq!(a.propose(group(GroupChange::Create)), Outcome::UserStored);
+    let group = |change| Operation::Catalog(CatalogOperation::ChangeGroup { name: "ops".to_owned(), change });
+    assert_eq!(a.propose(group(GroupChange::Create)), Outcome::User(Ok(())));
     assert_eq!(a.propose(group(GroupChange::Create)), refused(UserRefusal::Exists));
     let policy =
         |document: Option<&str>| GroupChange::Policy { name: "p".to_owned(), document: document.map(str::to_owned) };
     assert_eq!(a.propose(group(policy(None))), refused(UserRefusal::NoSuchPolicy));
-    assert_eq!(a.propose(group(policy(Some("{}")))), Outcome::UserStored);
-    assert_eq!(a.propose(join("ops")), Outcome::UserStored);
+    assert_eq!(a.propose(group(policy(Some("{}")))), Outcome::User(Ok(())));
+    assert_eq!(a.propose(join("ops")), Outcome::User(Ok(())));
     b.pull(&a);
     let bob = queries::user(&b.kv, "bob").unwrap().unwrap();
     assert_eq!(present(&bob.groups).map(|(group, _)| group).collect::<Vec<_>>(), ["ops"]);
     let ops = queries::group(&b.kv, "ops").unwrap().unwrap();
     assert_eq!(present(&ops.policies).collect::<Vec<_>>(), [("p", &"{}".to_owned())]);
-    assert_eq!(b.propose(group(GroupChange::Delete)), Outcome::UserStored);
+    assert_eq!(b.propose(group(GroupChange::Delete)), Outcome::User(Ok(())));
     a.pull(&b);
     assert!(queries::groups(&a.kv).unwrap().is_empty());
 }
@@ -168,7 +168,7 @@ fn users_have_a_bounded_number_of_registers() {
     let mut catalog = Group::catalog(1);
     catalog.propose(create("bob", "K0"));
     for number in 1..REGISTERS_MAX {
-        assert_eq!(catalog.propose(add_key("bob", &format!("K{number}"))), Outcome::UserStored);
+        assert_eq!(catalog.propose(add_key("bob", &format!("K{number}"))), Outcome::User(Ok(())));
     }
     assert_eq!(catalog.propose(add_key("bob", "one more")), refused(UserRefusal::TooMany));
 }
@@ -189,14 +189,14 @@ fn member(row: &str, account: &str, name: &str, kind: MemberKind) -> Operation {
 fn member_names_are_unique_within_an_account_only() {
     let mut catalog = Group::catalog(1);
     let user = MemberKind::User;
-    assert_eq!(catalog.propose(member("A1", "acme", "Ann", user)), Outcome::UserStored);
+    assert_eq!(catalog.propose(member("A1", "acme", "Ann", user)), Outcome::User(Ok(())));
     assert_eq!(catalog.propose(member("A2", "acme", "ann", user)), refused(UserRefusal::Exists));
-    assert_eq!(catalog.propose(member("A2", "acme", "ann", MemberKind::Role)), Outcome::UserStored);
-    assert_eq!(catalog.propose(member("A3", "other", "ann", user)), Outcome::UserStored);
-    assert_eq!(catalog.propose(member("A4", "acme", "bob", user)), Outcome::UserStored);
+    assert_eq!(catalog.propose(member("A2", "acme", "ann", MemberKind::Role)), Outcome::User(Ok(())));
+    assert_eq!(catalog.propose(member("A3", "other", "ann", user)), Outcome::User(Ok(())));
+    assert_eq!(catalog.propose(member("A4", "acme", "bob", user)), Outcome::User(Ok(())));
     let renamed = Profile { display_name: "ANN".to_owned(), path: "/".to_owned(), ..Profile::default() };
     assert_eq!(catalog.propose(change("A4", UserChange::Profile(renamed.clone()))), refused(UserRefusal::Exists));
-    assert_eq!(catalog.propose(change("A1", UserChange::Profile(renamed))), Outcome::UserStored);
+    assert_eq!(catalog.propose(change("A1", UserChange::Profile(renamed))), Outcome::User(Ok(())));
     let ann = queries::user(&catalog.kv, "A1").unwrap().unwrap();
     assert_eq!((ann.profile.display_name.as_str(), ann.account()), ("ANN", "acme"), "the account changed");
     assert_eq!(queries::users(&catalog.kv).unwrap().len(), 3, "a role must not be listed as a user");
@@ -210,15 +210,15 @@ fn an_account_member_can_join_groups_and_have_policies_attached_and_detached() {
     a.propose(member("G1", "acme", "ops", MemberKind::Group));
     let attach = |attached| change("A1", UserChange::Attach { arn: "arn:p".to_owned(), attached });
     assert_eq!(a.propose(attach(false)), refused(UserRefusal::NoSuchPolicy));
-    assert_eq!(a.propose(attach(true)), Outcome::UserStored);
+    assert_eq!(a.propose(attach(true)), Outcome::User(Ok(())));
     let join = |group: &str| change("A1", UserChange::Group { name: group.to_owned(), member: true });
     assert_eq!(a.propose(join("A1")), refused(UserRefusal::NoSuchGroup));
-    assert_eq!(a.propose(join("G1")), Outcome::UserStored);
+    assert_eq!(a.propose(join("G1")), Outcome::User(Ok(())));
     b.pull(&a);
     let ann = queries::user(&b.kv, "A1").unwrap().unwrap();
     assert_eq!(present(&ann.attached).map(|(arn, ())| arn).collect::<Vec<_>>(), ["arn:p"]);
     assert_eq!(present(&ann.groups).map(|(group, ())| group).collect::<Vec<_>>(), ["G1"]);
-    assert_eq!(b.propose(attach(false)), Outcome::UserStored);
+    assert_eq!(b.propose(attach(false)), Outcome::User(Ok(())));
     a.pull(&b);
     assert_eq!(present(&queries::user(&a.kv, "A1").unwrap().unwrap().attached).count(), 0);
 }

@@ -4,8 +4,9 @@ use meridian_types::Stamp;
 
 use crate::testing::{BUCKET, Group, annotate, body, delete, delete_in, key, put, put_in, remove, stamp, time};
 use crate::{
-    Change, Command, Condition, ListQuery, Mutation, ObjectVersion, Operation, Original, Outcome, ReclaimRow,
-    RemoteOutcome, Retention, RetentionMode, VersionId, VersionKind, VersionListQuery, VersionMode, Wanted, queries,
+    Change, Command, Condition, ImportOperation, ListQuery, Mutation, ObjectOperation, ObjectOutcome, ObjectVersion,
+    Operation, Original, Outcome, ReclaimRow, Refusal, RemoteOutcome, Retention, RetentionMode, VersionId, VersionKind,
+    VersionListQuery, VersionMode, Wanted, queries,
 };
 
 const ENABLED: VersionMode = VersionMode::Versioned;
@@ -13,7 +14,7 @@ const SUSPENDED: VersionMode = VersionMode::Suspended;
 
 fn stored(group: &mut Group, operation: Operation) -> VersionId {
     match group.propose(operation) {
-        Outcome::Stored { version, .. } => version,
+        Outcome::Object(ObjectOutcome::Stored { version, .. }) => version,
         other => panic!("{other:?}"),
     }
 }
@@ -39,14 +40,20 @@ fn suspended_versioning_replaces_and_deletes_the_null_version() {
     assert_eq!(etag(&group), Some(body(2).etag));
     let outcome = group.propose(delete_in(SUSPENDED, "a"));
     assert!(
-        matches!(outcome, Outcome::Deleted { existed: true, version: Some(VersionId::Null), marker: true, .. }),
+        matches!(
+            outcome,
+            Outcome::Object(ObjectOutcome::Deleted { existed: true, version: Some(VersionId::Null), marker: true, .. })
+        ),
         "{outcome:?}"
     );
     assert_eq!((etag(&group), group.row("a").unwrap().kind), (None, VersionKind::DeleteMarker));
     assert_eq!(group.rows_of(b'o').len(), 2, "the marker must replace the null version");
     assert_eq!(queued(&group).len(), 1);
     let outcome = group.propose(remove("a", VersionId::Null));
-    assert!(matches!(outcome, Outcome::Deleted { existed: false, marker: true, .. }), "{outcome:?}");
+    assert!(
+        matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: false, marker: true, .. })),
+        "{outcome:?}"
+    );
     assert_eq!(group.object("a").unwrap().version, kept, "the version below the marker must be current");
 }
 
@@ -56,9 +63,8 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
     let first = stored(&mut group, put_in(ENABLED, "a", 1));
     let second = stored(&mut group, put_in(ENABLED, "a", 2));
     let outcome = group.propose(remove("a", second));
-    assert!(
-        matches!(outcome, Outcome::Deleted { existed: true, marker: false, version, .. } if version == Some(second))
-    );
+    assert!(matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: false, version, .. })
+            if version == Some(second)));
     assert_eq!(etag(&group), Some(body(1).etag));
     assert_eq!(queries::object_version(&group.kv, BUCKET, &key("a"), second).unwrap(), None);
     assert_eq!(queued(&group), [second.stamp().unwrap()]);
@@ -66,9 +72,15 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
     assert_eq!(group.object("a"), None);
     assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
     let rows = group.rows_of(b'o').len();
-    assert!(matches!(group.propose(remove("a", first)), Outcome::Deleted { existed: false, .. }), "again");
+    assert!(
+        matches!(group.propose(remove("a", first)), Outcome::Object(ObjectOutcome::Deleted { existed: false, .. })),
+        "again"
+    );
     let future = VersionId::Stamp(stamp(u64::MAX - 1, 2));
-    assert!(matches!(group.propose(remove("a", future)), Outcome::Deleted { existed: false, .. }));
+    assert!(matches!(
+        group.propose(remove("a", future)),
+        Outcome::Object(ObjectOutcome::Deleted { existed: false, .. })
+    ));
     assert_eq!(group.rows_of(b'o').len(), rows, "a version that can't exist needs no tombstone");
 }
 
@@ -76,17 +88,19 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
 fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
     const MODIFIED_MS: u64 = 1_500_000_000_123; // before the earliest possible stamp
     let (mut one, mut two) = (Group::new(1), Group::new(2));
-    let import = |number, id: &str, has_body: bool| Operation::Import {
-        bucket: BUCKET,
-        key: key("a"),
-        mode: ENABLED,
-        body: has_body.then(|| Box::new(body(number))),
-        original: Box::new(Original {
-            modified_ms: Some(MODIFIED_MS + number),
-            version_id: Some(id.to_owned()),
-            restored_at: None,
-        }),
-        condition: Condition::None,
+    let import = |number, id: &str, has_body: bool| {
+        Operation::Import(ImportOperation::Put {
+            bucket: BUCKET,
+            key: key("a"),
+            mode: ENABLED,
+            body: has_body.then(|| Box::new(body(number))),
+            original: Box::new(Original {
+                modified_ms: Some(MODIFIED_MS + number),
+                version_id: Some(id.to_owned()),
+                restored_at: None,
+            }),
+            condition: Condition::None,
+        })
     };
     let first = stored(&mut one, import(1, "first", true));
     let marker = stored(&mut one, import(2, "marker", false));
@@ -112,15 +126,20 @@ fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
     }
     // Conditions compare the time that clients see.
     let at = |ms: u64| Wanted { last_modified_unix_s: Some(ms / 1000), ..Wanted::default() };
-    let removal = |wanted| Operation::DeleteVersion {
-        bucket: BUCKET,
-        key: key("a"),
-        version: last,
-        condition: Condition::Matches(wanted),
-        bypass_governance: false,
+    let removal = |wanted| {
+        Operation::Object(ObjectOperation::DeleteVersion {
+            bucket: BUCKET,
+            key: key("a"),
+            version: last,
+            condition: Condition::Matches(wanted),
+            bypass_governance: false,
+        })
     };
-    assert_eq!(one.propose(removal(at(MODIFIED_MS + 5000))), Outcome::PreconditionFailed);
-    assert!(matches!(one.propose(removal(at(MODIFIED_MS))), Outcome::Deleted { existed: true, .. }));
+    assert_eq!(one.propose(removal(at(MODIFIED_MS + 5000))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(
+        one.propose(removal(at(MODIFIED_MS))),
+        Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })
+    ));
     two.pull(&one);
     assert!(two.row("a").unwrap().version == marker);
     assert_eq!(queries::imported_version(&two.kv, BUCKET, &key("a"), "last").unwrap(), None);
@@ -158,35 +177,54 @@ fn a_version_deletion_that_arrives_before_its_version_still_applies() {
 fn conditional_deletes_check_their_version_and_succeed_if_it_is_missing() {
     let mut group = Group::new(1);
     let version = stored(&mut group, put_in(ENABLED, "a", 1));
-    let with = |condition| Operation::Delete { bucket: BUCKET, key: key("a"), mode: ENABLED, condition };
-    let of_version = |condition| Operation::DeleteVersion {
-        bucket: BUCKET,
-        key: key("a"),
-        version,
-        condition,
-        bypass_governance: false,
+    let with = |condition| {
+        Operation::Object(ObjectOperation::Delete { bucket: BUCKET, key: key("a"), mode: ENABLED, condition })
+    };
+    let of_version = |condition| {
+        Operation::Object(ObjectOperation::DeleteVersion {
+            bucket: BUCKET,
+            key: key("a"),
+            version,
+            condition,
+            bypass_governance: false,
+        })
     };
     let size = |size| Condition::Matches(Wanted { size: Some(size), ..Wanted::default() });
     let etag = |number| Condition::Etag(body(number).etag);
-    assert_eq!(group.propose(with(etag(2))), Outcome::PreconditionFailed);
-    assert_eq!(group.propose(with(size(5))), Outcome::PreconditionFailed);
-    assert_eq!(group.propose(of_version(etag(2))), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(with(size(1001))), Outcome::Deleted { existed: true, marker: true, .. }));
+    assert_eq!(group.propose(with(etag(2))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert_eq!(group.propose(with(size(5))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert_eq!(group.propose(of_version(etag(2))), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(
+        group.propose(with(size(1001))),
+        Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: true, .. })
+    ));
     let rows = group.rows_of(b'o').len();
-    assert!(matches!(group.propose(with(etag(2))), Outcome::Deleted { existed: false, version: None, .. }));
+    assert!(matches!(
+        group.propose(with(etag(2))),
+        Outcome::Object(ObjectOutcome::Deleted { existed: false, version: None, .. })
+    ));
     assert_eq!(group.rows_of(b'o').len(), rows);
-    assert!(matches!(group.propose(of_version(etag(1))), Outcome::Deleted { existed: true, .. }));
+    assert!(matches!(
+        group.propose(of_version(etag(1))),
+        Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })
+    ));
 }
 
 #[test]
 fn annotations_change_one_version_and_not_its_data() {
     let mut group = Group::new(1);
     let tags = |text: &str| Change::Tags(vec![(text.to_owned(), String::new())]);
-    assert_eq!(group.propose(annotate("a", None, tags("x"))), Outcome::NoSuchVersion);
+    assert_eq!(group.propose(annotate("a", None, tags("x"))), Outcome::Refused(Refusal::NoSuchVersion));
     let first = stored(&mut group, put_in(ENABLED, "a", 1));
     let second = stored(&mut group, put_in(ENABLED, "a", 2));
-    assert_eq!(group.propose(annotate("a", None, tags("x"))), Outcome::Annotated { version: second });
-    assert_eq!(group.propose(annotate("a", Some(first), tags("y"))), Outcome::Annotated { version: first });
+    assert_eq!(
+        group.propose(annotate("a", None, tags("x"))),
+        Outcome::Object(ObjectOutcome::Annotated { version: second })
+    );
+    assert_eq!(
+        group.propose(annotate("a", Some(first), tags("y"))),
+        Outcome::Object(ObjectOutcome::Annotated { version: first })
+    );
     let read = |version| {
         let row = queries::object_version(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap();
         (row.stamp, row.body().unwrap().attributes_now().tags[0].0.clone(), row.body().unwrap().chunks.clone())
@@ -195,7 +233,11 @@ fn annotations_change_one_version_and_not_its_data() {
     assert_eq!(read(first), (first.stamp().unwrap(), "y".to_owned(), body(1).chunks));
     assert!(queued(&group).is_empty(), "an annotation must not queue bytes for reclaim");
     group.propose(delete_in(ENABLED, "a"));
-    assert_eq!(group.propose(annotate("a", None, tags("z"))), Outcome::NoSuchVersion, "a delete marker");
+    assert_eq!(
+        group.propose(annotate("a", None, tags("z"))),
+        Outcome::Refused(Refusal::NoSuchVersion),
+        "a delete marker"
+    );
 }
 
 #[test]
@@ -233,25 +275,31 @@ fn locked_versions_can_not_be_deleted_but_can_be_hidden_by_a_marker() {
     let version = stored(&mut group, put_in(ENABLED, "a", 1));
     let hour = 3_600_000;
     group.propose(annotate("a", None, lock(RetentionMode::Governance, unix_ms(0) + hour)));
-    assert_eq!(group.propose(remove("a", version)), Outcome::Locked);
-    assert_eq!(group.propose(annotate("a", None, Change::Retention(None))), Outcome::Locked);
-    assert!(matches!(group.propose(delete_in(ENABLED, "a")), Outcome::Deleted { marker: true, .. }));
+    assert_eq!(group.propose(remove("a", version)), Outcome::Refused(Refusal::Locked));
+    assert_eq!(group.propose(annotate("a", None, Change::Retention(None))), Outcome::Refused(Refusal::Locked));
+    assert!(matches!(
+        group.propose(delete_in(ENABLED, "a")),
+        Outcome::Object(ObjectOutcome::Deleted { marker: true, .. })
+    ));
     group.propose(annotate("a", Some(version), Change::LegalHold(true)));
-    let bypass = Operation::DeleteVersion {
+    let bypass = ObjectOperation::DeleteVersion {
         bucket: BUCKET,
         key: key("a"),
         version,
         condition: Condition::None,
         bypass_governance: true,
     };
-    assert_eq!(group.propose(bypass.clone()), Outcome::Locked, "a legal hold");
+    assert_eq!(group.propose(bypass.clone()), Outcome::Refused(Refusal::Locked), "a legal hold");
     group.propose(annotate("a", Some(version), Change::LegalHold(false)));
     group.propose(annotate("a", Some(version), lock(RetentionMode::Governance, unix_ms(0) + 2 * hour)));
     let after = meridian_types::Timestamp::from_unix_ms(unix_ms(0) + 3 * hour);
     let mut later = group.clone();
     later.apply(&Command::Close(after));
-    assert!(matches!(later.propose(remove("a", version)), Outcome::Deleted { existed: true, .. }), "lock expired");
-    assert!(matches!(group.propose(bypass), Outcome::Deleted { existed: true, .. }), "a bypass");
+    assert!(
+        matches!(later.propose(remove("a", version)), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })),
+        "lock expired"
+    );
+    assert!(matches!(group.propose(bypass), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })), "a bypass");
 }
 
 #[test]
@@ -260,12 +308,17 @@ fn compliance_retention_is_never_shortened_not_even_by_a_merge() {
     let mut compliant = body(1);
     let (mode, until_unix_ms) = (RetentionMode::Compliance, unix_ms(0) + 1000);
     compliant.attributes.retention = Some(Retention { mode, until_unix_ms });
-    let put =
-        Operation::Put { bucket: BUCKET, key: key("a"), mode: ENABLED, body: compliant, condition: Condition::None };
+    let put = Operation::Object(ObjectOperation::Put {
+        bucket: BUCKET,
+        key: key("a"),
+        mode: ENABLED,
+        body: compliant,
+        condition: Condition::None,
+    });
     let version = stored(&mut a, put);
     b.pull(&a);
     let annotated = |until| annotate("a", None, lock(mode, until));
-    assert_eq!(a.propose(annotated(until_unix_ms - 1)), Outcome::Locked);
+    assert_eq!(a.propose(annotated(until_unix_ms - 1)), Outcome::Refused(Refusal::Locked));
     a.propose(annotated(until_unix_ms + 500));
     b.propose(annotated(until_unix_ms + 1));
     b.propose(annotated(until_unix_ms + 2));
@@ -274,7 +327,7 @@ fn compliance_retention_is_never_shortened_not_even_by_a_merge() {
     for group in [&mut a, &mut b] {
         let retention = group.object("a").unwrap().body().unwrap().attributes_now().retention;
         assert_eq!(retention, Some(Retention { mode, until_unix_ms: until_unix_ms + 500 }));
-        assert_eq!(group.propose(remove("a", version)), Outcome::Locked);
+        assert_eq!(group.propose(remove("a", version)), Outcome::Refused(Refusal::Locked));
     }
 }
 
@@ -310,23 +363,33 @@ fn a_replicated_annotation_or_deletion_must_refer_to_an_older_version() {
 fn changes_conditional_on_a_stamp_affect_only_that_write() {
     let mut group = Group::new(1);
     let only = |stamp| Condition::Matches(Wanted::stamped(stamp));
-    let expire = |mode, stamp| Operation::Delete { bucket: BUCKET, key: key("a"), mode, condition: only(stamp) };
-    let removal = |version, stamp| Operation::DeleteVersion {
-        bucket: BUCKET,
-        key: key("a"),
-        version,
-        condition: only(stamp),
-        bypass_governance: false,
+    let expire = |mode, stamp| {
+        Operation::Object(ObjectOperation::Delete { bucket: BUCKET, key: key("a"), mode, condition: only(stamp) })
+    };
+    let removal = |version, stamp| {
+        Operation::Object(ObjectOperation::DeleteVersion {
+            bucket: BUCKET,
+            key: key("a"),
+            version,
+            condition: only(stamp),
+            bypass_governance: false,
+        })
     };
     group.propose(put("a", 1));
     let seen = group.row("a").unwrap().stamp;
     group.propose(put("a", 2));
-    assert_eq!(group.propose(expire(VersionMode::Null, seen)), Outcome::PreconditionFailed);
+    assert_eq!(group.propose(expire(VersionMode::Null, seen)), Outcome::Refused(Refusal::PreconditionFailed));
     let seen = group.row("a").unwrap().stamp;
-    assert!(matches!(group.propose(expire(SUSPENDED, seen)), Outcome::Deleted { existed: true, marker: true, .. }));
+    assert!(matches!(
+        group.propose(expire(SUSPENDED, seen)),
+        Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: true, .. })
+    ));
     // The null version is now a delete marker. A condition can match a marker by its stamp too.
     let marker = group.row("a").unwrap().stamp;
-    assert_eq!(group.propose(removal(VersionId::Null, seen)), Outcome::PreconditionFailed);
-    assert!(matches!(group.propose(removal(VersionId::Null, marker)), Outcome::Deleted { marker: true, .. }));
+    assert_eq!(group.propose(removal(VersionId::Null, seen)), Outcome::Refused(Refusal::PreconditionFailed));
+    assert!(matches!(
+        group.propose(removal(VersionId::Null, marker)),
+        Outcome::Object(ObjectOutcome::Deleted { marker: true, .. })
+    ));
     assert_eq!(group.object("a"), None);
 }

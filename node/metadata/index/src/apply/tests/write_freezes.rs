@@ -12,8 +12,8 @@ use crate::keys;
 use crate::kv::{KvError, KvRead, MemoryKv, Visit, WriteSet};
 use crate::testing::{BUCKET, Group, attempt, dc, put};
 use crate::{
-    ATTEMPTS_MAX, BucketSettings, Command, Operation, Outcome, Response, SettingChange, WriteFreezeAttempt,
-    WriteFreezeOutcome, queries,
+    ATTEMPTS_MAX, BucketOperation, BucketOutcome, BucketSettings, Command, Draft, ObjectOutcome, Operation, Outcome,
+    Refusal, Response, SettingChange, WriteFreezeAttempt, WriteFreezeOutcome, queries,
 };
 
 fn name() -> BucketName {
@@ -28,16 +28,20 @@ fn write_freeze(group: &mut Group, bucket: BucketId, attempt: WriteFreezeAttempt
     group.apply(&Command::WriteFreeze { bucket, attempt, raised })
 }
 
-fn under(bucket: BucketId, attempt: WriteFreezeAttempt, operation: Operation) -> Operation {
-    Operation::UnderWriteFreeze { bucket, attempt, operation: Box::new(operation) }
+fn under(bucket: BucketId, attempt: WriteFreezeAttempt, operation: Operation) -> Draft {
+    Draft::under_write_freeze(operation, bucket, attempt)
 }
 
 fn create() -> Operation {
-    Operation::CreateBucket { name: name(), settings: BucketSettings::default(), owner: "alice".to_owned() }
+    Operation::Bucket(BucketOperation::Create {
+        name: name(),
+        settings: BucketSettings::default(),
+        owner: "alice".to_owned(),
+    })
 }
 
 fn delete(bucket: BucketId) -> Operation {
-    Operation::DeleteBucket { name: name(), bucket }
+    Operation::Bucket(BucketOperation::Delete { name: name(), bucket })
 }
 
 fn outcome(catalog: &Group, bucket: BucketId, number: u64) -> WriteFreezeOutcome {
@@ -60,7 +64,7 @@ fn concurrent_attempts_end_only_their_own_write_freezes() {
     assert!(is_frozen_after(2, 7, false));
     assert!(is_frozen_after(2, 8, false), "an unknown attempt must lift no freeze");
     assert!(!is_frozen_after(2, 6, false));
-    assert!(matches!(group.propose(put("k", 1)), Outcome::Stored { .. }));
+    assert!(matches!(group.propose(put("k", 1)), Outcome::Object(ObjectOutcome::Stored { .. })));
 }
 
 #[test]
@@ -86,16 +90,16 @@ fn the_catalog_reports_the_outcome_of_an_attempt() {
     }
     // The entry that moves the bucket's home also ends the attempt, and the outcome includes the new home.
     let change = SettingChange::Home(Some(dc(2)));
-    let moved = under(id(0), attempt(1, 1), Operation::ChangeBucket { bucket: id(0), change });
-    assert_eq!(catalog.propose(moved), Outcome::BucketUpdated);
+    let moved = under(id(0), attempt(1, 1), Operation::Bucket(BucketOperation::Change { bucket: id(0), change }));
+    assert_eq!(catalog.propose(moved), Outcome::Bucket(BucketOutcome::Updated));
     let home = queries::bucket(&catalog.kv, &name()).unwrap().unwrap().home();
     assert!(home.is_some_and(|home| home.datacenter == Some(dc(2))));
     assert_eq!(outcome(&catalog, id(0), 1), WriteFreezeOutcome::Over { home });
     // An abandoned attempt cannot commit, however late its proposal arrives.
     write_freeze(&mut catalog, id(0), attempt(1, 2), false);
-    assert_eq!(catalog.propose(under(id(0), attempt(1, 2), delete(id(0)))), Outcome::Frozen);
+    assert_eq!(catalog.propose(under(id(0), attempt(1, 2), delete(id(0)))), Outcome::Refused(Refusal::Frozen));
     assert_eq!(outcome(&catalog, id(0), 2), WriteFreezeOutcome::Over { home });
-    assert_eq!(catalog.propose(under(id(0), attempt(1, 3), delete(id(0)))), Outcome::BucketDeleted);
+    assert_eq!(catalog.propose(under(id(0), attempt(1, 3), delete(id(0)))), Outcome::Bucket(BucketOutcome::Deleted));
     for number in 1..=3 {
         assert_eq!(outcome(&catalog, id(0), number), WriteFreezeOutcome::Deleted);
     }
@@ -113,7 +117,7 @@ fn a_deleted_bucket_is_reported_as_deleted_even_if_its_successor_arrives_first()
     b.propose(create());
     b.propose(delete(id(0)));
     a.pull(&b);
-    assert_eq!(a.propose(create()), Outcome::BucketCreated { bucket: id(1), existed: false });
+    assert_eq!(a.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(1), existed: false }));
     c.pull(&a);
     c.pull(&b);
     assert!(queries::is_deleted(&c.kv, id(0)).unwrap() && !queries::is_deleted(&c.kv, id(1)).unwrap());
@@ -128,11 +132,11 @@ fn a_change_under_a_write_freeze_applies_only_to_the_frozen_bucket() {
     // this name.
     catalog.propose(create());
     catalog.propose(delete(id(0)));
-    assert_eq!(catalog.propose(under(id(0), attempt(1, 1), create())), Outcome::Frozen);
+    assert_eq!(catalog.propose(under(id(0), attempt(1, 1), create())), Outcome::Refused(Refusal::Frozen));
     assert!(!queries::bucket(&catalog.kv, &name()).unwrap().unwrap().is_active());
     catalog.propose(create());
     write_freeze(&mut catalog, id(0), attempt(1, 2), true);
-    assert_eq!(catalog.propose(under(id(0), attempt(1, 2), delete(id(1)))), Outcome::Misdirected);
+    assert_eq!(catalog.propose(under(id(0), attempt(1, 2), delete(id(1)))), Outcome::Refused(Refusal::Misdirected));
     assert!(queries::bucket(&catalog.kv, &name()).unwrap().unwrap().is_active());
 }
 
@@ -203,7 +207,7 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     // the index of open freezes, and the freeze's row.
     write_freeze(&mut group, BUCKET, attempt(2, 1), true);
     assert_eq!(look(&group), (1, 3));
-    assert_eq!(group.propose(put("k", 1)), Outcome::Frozen);
+    assert_eq!(group.propose(put("k", 1)), Outcome::Refused(Refusal::Frozen));
     write_freeze(&mut group, BUCKET, attempt(2, 1), false);
     assert_eq!(look(&group), (0, 1));
     // A datacenter that has not applied the deletion yet tries to delete the bucket again, and gives up. The first

@@ -3,7 +3,7 @@
 use super::planning::{BackupAttempt, BackupNews, BackupScope};
 use super::*;
 use crate::testing::{BUCKET, Group, dc, key, place, put};
-use crate::{Command, Response};
+use crate::{Command, Operation, RecoveryOperation, Response};
 
 fn scope() -> BackupScope {
     let (deletes, is_write_back, is_inherited) = (false, false, false);
@@ -24,8 +24,8 @@ fn run(group: &mut Group, now_ms: u64, mut attempts: Vec<BackupAttempt>) -> Vec<
     let mut news = || BackupNews { now_ms, attempts: std::mem::take(&mut attempts), ..BackupNews::default() };
     while let Some(step) = scope().plan(&group.kv, news()).unwrap() {
         let command = Command::StepBackup { backup: 7, step: Some(Box::new(step)) };
-        assert_eq!(group.apply(&command), Response::Stable { more: false });
-        assert_eq!(group.apply(&command), Response::Stable { more: true }, "a step applies once");
+        assert_eq!(group.apply(&command), Response::Progress { more: false });
+        assert_eq!(group.apply(&command), Response::Progress { more: true }, "a step applies once");
     }
     let due = scope().due(&group.kv, now_ms, 100).unwrap();
     due.into_iter().map(|(key, entry)| BackupAttempt { key, entry, began_ms: now_ms, left: None }).collect()
@@ -72,7 +72,8 @@ fn a_gap_is_compared_page_by_page_and_a_dropped_backup_confirms_nothing() {
     let mut group = Group::new(1);
     run(&mut group, 0, Vec::new());
     (0..1200).for_each(|number| drop(group.propose(put(&format!("k{number}"), number))));
-    while group.apply(&Command::CutLog { origin: dc(1), through: place(1199) }) == (Response::Stable { more: true }) {}
+    while group.apply(&Command::CutLog { origin: dc(1), through: place(1199) }) == (Response::Progress { more: true }) {
+    }
     assert_eq!(backlog(&group.kv, &scope()).unwrap().oldest_ms, Some(0));
     let (mut attempts, mut seen) = (run(&mut group, 0, Vec::new()), std::collections::BTreeSet::new());
     while !attempts.is_empty() {
@@ -82,7 +83,7 @@ fn a_gap_is_compared_page_by_page_and_a_dropped_backup_confirms_nothing() {
     assert_eq!(seen.len(), 1200);
     (0..600).for_each(|number| drop(group.propose(put(&format!("k{number}"), 2000 + number))));
     run(&mut group, 0, Vec::new());
-    while group.apply(&Command::StepBackup { backup: 7, step: None }) == (Response::Stable { more: true }) {
+    while group.apply(&Command::StepBackup { backup: 7, step: None }) == (Response::Progress { more: true }) {
         assert!(!is_confirmed(&group, "k0"));
     }
     assert!(progress(&group.kv, 7).unwrap().is_none() && scope().due(&group.kv, 0, 9).unwrap().is_empty());
@@ -97,10 +98,16 @@ fn the_removal_of_a_lost_version_differs_from_that_of_a_client_in_every_datacent
         let attempts = run(&mut here, 0, Vec::new());
         assert!(run(&mut here, 0, attempts).is_empty());
         let ObjectVersion { version, stamp: lost, .. } = here.object("a").unwrap();
-        let revert =
-            crate::Operation::RevertLost { bucket: BUCKET, key: key("a"), version, lost, to: None, lost_with: dc(3) };
+        let revert = Operation::Recovery(RecoveryOperation::FallBack {
+            bucket: BUCKET,
+            key: key("a"),
+            version,
+            lost,
+            to: None,
+            lost_with: Some(dc(3)),
+        });
         let group = if remover == 0 { &mut here } else { &mut there };
-        group.propose(if is_lost { revert.marked_as_fall_back() } else { crate::testing::remove("a", version) });
+        group.propose(if is_lost { revert.marked_as_fall_back() } else { crate::testing::remove("a", version).into() });
         here.pull(&there);
         assert_eq!(may_follow_loss(&here.kv, &scope(), &key("a")).unwrap(), is_lost, "before the log is read");
         assert_eq!(run(&mut here, 0, Vec::new())[0].entry.follows_loss, is_lost);

@@ -91,8 +91,10 @@ pub fn count_lost(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{BUCKET, Group, body, chunk, delete, key, put};
-    use crate::{Command, Condition, Encryption, EncryptionMethod, HistoryStep, Operation, VersionMode};
+    use crate::testing::{BUCKET, Group, body, chunk, dc, delete, key, put};
+    use crate::{
+        Command, Condition, Encryption, EncryptionMethod, HistoryStep, ObjectOperation, Operation, VersionMode,
+    };
 
     fn recording() -> Group {
         let mut group = Group::new(1);
@@ -121,7 +123,7 @@ mod tests {
             }
             assert_eq!(counts, [0, 1, 1, 2, 2, 0]);
             for lost in crate::lost_versions(&group.kv, None, 9, &is_lost).unwrap().versions {
-                group.propose(Operation::fall_back(&lost));
+                group.propose(Operation::fall_back(&lost, dc(1)));
             }
             keepers.push(keeper_after(&mut group, delete("other")));
         }
@@ -133,7 +135,7 @@ mod tests {
         let method = EncryptionMethod::Managed { version: 1 };
         body.attributes.encryption = Some(Box::new(Encryption { method, sealed_key: vec![7], places: Vec::new() }));
         let (mode, condition) = (VersionMode::Null, Condition::None);
-        group.propose(Operation::Put { bucket: BUCKET, key: key("k"), mode, body, condition });
+        group.propose(ObjectOperation::Put { bucket: BUCKET, key: key("k"), mode, body, condition });
         group.propose(put("k", 2));
         let at = group.greatest();
         group.apply(&Command::Stable(meridian_replicator::StableTimes { meta: at, data: at, settled: at }));

@@ -10,8 +10,8 @@ use meridian_types::BucketId;
 
 use crate::testing::{BUCKET, Group, body, chunk, create_upload, delete_in, key, put_in, remove, time, upload_id};
 use crate::{
-    Command, Condition, Operation, Outcome, Part, PartChoice, Response, Stored, Usage, VersionListQuery, VersionMode,
-    list_versions, queries,
+    Command, Condition, ObjectOperation, Operation, Outcome, Part, PartChoice, Refusal, Response, Stored,
+    UploadOperation, Usage, VersionListQuery, VersionMode, list_versions, queries,
 };
 
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "b"];
@@ -45,18 +45,20 @@ fn step(group: &mut Group, random: &mut Random, is_versioned: bool, number: u64)
             remove(chosen.key.as_str(), chosen.row.version)
         }
         7 => create_upload(text, upload),
-        8 | 9 => Operation::PutPart { bucket, key, upload, number: part_number, part: part(number) },
+        8 | 9 => {
+            Operation::Upload(UploadOperation::PutPart { bucket, key, upload, number: part_number, part: part(number) })
+        }
         10 => {
             let parts = queries::parts(&group.kv, BUCKET, &key, upload, 0, usize::MAX).unwrap();
             let Some((number, part)) = parts.last() else { return };
             let parts = vec![PartChoice { number: *number, etag: part.etag.clone() }];
             let (condition, checksums) = (Condition::None, Vec::new());
-            Operation::CompleteUpload { bucket, key, upload, parts, mode, condition, checksums }
+            Operation::Upload(UploadOperation::Complete { bucket, key, upload, parts, mode, condition, checksums })
         }
-        _ => Operation::AbortUpload { bucket, key, upload },
+        _ => Operation::Upload(UploadOperation::Abort { bucket, key, upload }),
     };
     let outcome = group.propose(operation);
-    assert!(!matches!(outcome, Outcome::Misdirected | Outcome::Restamp { .. }), "{outcome:?}");
+    assert!(!matches!(outcome, Outcome::Refused(Refusal::Misdirected | Refusal::Restamp { .. })), "{outcome:?}");
 }
 
 /// What a client finds in the bucket.
@@ -107,7 +109,7 @@ fn run(seed: u64) -> u64 {
         }
     }
     for group in &mut groups {
-        while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Stable { more: true }) {}
+        while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Progress { more: true }) {}
         assert_eq!(queries::is_usage_counted(&group.kv), Ok(true));
         // Tombstones are removed once every datacenter has them. Their removal must not change the counts.
         let at = group.greatest();
@@ -133,7 +135,7 @@ fn a_partition_written_by_an_earlier_release_is_counted_in_bounded_steps() {
     }
     assert_eq!(queries::usage(&group.kv).unwrap().len(), 0);
     let mut steps = 0;
-    while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Stable { more: true }) {
+    while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Progress { more: true }) {
         assert_eq!((queries::is_usage_counted(&group.kv), queries::miscounted(&group.kv)), (Ok(false), Ok(None)));
         steps += 1;
     }
@@ -141,7 +143,7 @@ fn a_partition_written_by_an_earlier_release_is_counted_in_bounded_steps() {
     let usage = queries::bucket_usage(&group.kv, BUCKET).unwrap();
     assert_eq!((usage.objects, usage.versions.count), (Stored { count: 4, bytes: 4010 }, 8));
     let before = group.kv.clone();
-    assert_eq!(group.apply(&Command::CountUsage { rows_max: 3 }), Response::Stable { more: false });
+    assert_eq!(group.apply(&Command::CountUsage { rows_max: 3 }), Response::Progress { more: false });
     assert_eq!(group.kv, before, "counting again changed the rows");
 }
 
@@ -151,7 +153,7 @@ fn equal_keys_of_two_buckets_are_counted_in_both() {
     let other = BucketId([0xb8; 16]);
     for bucket in [BUCKET, other] {
         let (key, mode, condition) = (key("a"), VersionMode::Null, Condition::None);
-        group.propose(Operation::Put { bucket, key, mode, body: body(1), condition });
+        group.propose(ObjectOperation::Put { bucket, key, mode, body: body(1), condition });
     }
     group.apply(&Command::CountUsage { rows_max: 9 });
     for bucket in [BUCKET, other] {

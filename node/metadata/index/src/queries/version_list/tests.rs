@@ -8,7 +8,7 @@ use proptest::prelude::{Strategy, prop_assert_eq, proptest};
 
 use super::{VersionListQuery, list_versions};
 use crate::testing::{BUCKET, Group, delete, delete_in, key, put, put_in, remove};
-use crate::{Outcome, VersionId, VersionMode, queries};
+use crate::{ObjectOutcome, Outcome, VersionId, VersionMode, queries};
 
 const KEYS: [&str; 5] = ["a", "a/b", "a/c", "a\u{1}", "b"];
 
@@ -47,15 +47,17 @@ fn run(steps: &[(usize, u8)]) -> (Group, Model) {
             },
         };
         match group.propose(operation) {
-            Outcome::Stored { stamp, version, .. } => {
+            Outcome::Object(ObjectOutcome::Stored { stamp, version, .. }) => {
                 model.drop_version(text, version);
                 model.live.insert((text, Reverse(stamp)), (version, false));
             }
-            Outcome::Deleted { stamp, version: Some(version), .. } if *step < 7 => {
+            Outcome::Object(ObjectOutcome::Deleted { stamp, version: Some(version), .. }) if *step < 7 => {
                 model.drop_version(text, version);
                 model.live.insert((text, Reverse(stamp)), (version, true));
             }
-            Outcome::Deleted { version, .. } => model.drop_version(text, version.unwrap_or(VersionId::Null)),
+            Outcome::Object(ObjectOutcome::Deleted { version, .. }) => {
+                model.drop_version(text, version.unwrap_or(VersionId::Null))
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -80,27 +80,10 @@ pub(crate) struct RestoreFence(pub(crate) Timestamp);
 row!(RestoreJob, RestoreJobRow, 1);
 row!(RestoreFence, RestoreFenceRow, 1);
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestoreStep {
-    /// Catalog only. The outcome is `BucketUpdated`, or `PreconditionFailed` unless the job has the next revision.
-    Job(Box<RestoreJob>),
-    /// The outcome is `Stored`; `PreconditionFailed` if the key has changed since `began`; `NoSuchVersion` if the
-    /// chunks must be copied; `Aborted` after the fence; or a refusal that any write can get.
-    Write(Box<RestoreWrite>),
-    /// Ends the writes of a restore, before its holds are removed. The outcome is `Aborted`.
-    Fence { bucket: BucketId, started: Timestamp },
-}
-
 impl RestoreJob {
     /// The generation in which the job restores a virtual disk. Its `to` is then `SNAPSHOT@GENERATION`.
     pub fn generation(&self) -> Option<u64> {
         self.to.split_once('@')?.1.parse().ok()
-    }
-}
-
-impl RestoreStep {
-    pub fn write(&self) -> Option<&RestoreWrite> {
-        if let Self::Write(write) = self { Some(write) } else { None }
     }
 }
 

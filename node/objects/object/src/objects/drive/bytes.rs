@@ -163,7 +163,7 @@ impl DriveBytes {
         let operation = Operation::Drive { bucket: bucket.id, key: info.key.clone(), read: Some(info.stamp), step };
         let proposed = objects.rows.propose(objects.rows.partition(bucket.id, &info.key), operation, seen).await;
         match proposed.outcome {
-            Ok(Outcome::Annotated { .. }) => stored.committed(),
+            Ok(Outcome::DriveChanged) => stored.committed(),
             _ if proposed.certain => stored.discard(),
             _ => {}
         }

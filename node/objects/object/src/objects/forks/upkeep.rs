@@ -11,8 +11,9 @@ use futures::future::try_join_all;
 use meridian_env::Backoff;
 use meridian_index::query::{self, Query, Which};
 use meridian_index::{
-    BucketRow, ChunkRef, DocumentKind, Fork, ForkChange, ForkState, HoldId, HoldKind, HoldRow, ListQuery, Moment,
-    Operation, Outcome, SettingChange, SettingName, VersionKind, VersionListQuery,
+    BucketOperation, BucketOutcome, BucketRow, ChunkRef, DocumentKind, Fork, ForkOperation, ForkState, HoldId,
+    HoldKind, HoldRow, ListQuery, Moment, Operation, Outcome, Refusal, SettingChange, SettingName, VersionKind,
+    VersionListQuery,
 };
 use meridian_rows::{ObjectError, index_error, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
@@ -162,9 +163,10 @@ impl ForkUpkeep {
     async fn set_state(&self, bucket: BucketId, fork: Fork, state: ForkState) -> Result<(), ObjectError> {
         let (read, text) = (Some(fork.document()), Some(Fork { state, ..fork.clone() }.document()));
         let change = SettingChange::Revision { kind: DocumentKind::Fork, read, text };
-        let operation = Operation::ChangeBucket { bucket, change };
+        let operation = BucketOperation::Change { bucket, change };
         match self.objects.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::BucketUpdated | Outcome::BucketGone | Outcome::PreconditionFailed => Ok(()),
+            Outcome::Bucket(BucketOutcome::Updated)
+            | Outcome::Refused(Refusal::BucketGone | Refusal::PreconditionFailed) => Ok(()),
             outcome => Err(refusal(&outcome, &fork.name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }
     }
@@ -184,7 +186,7 @@ impl ForkUpkeep {
         let mut drops = Vec::new();
         for version in page.versions {
             if version.row.kind == VersionKind::DeleteMarker && version.row.stamp.timestamp <= arrived {
-                let change = ForkChange::DropMarker { bucket, key: version.key, marker: version.row.stamp };
+                let change = ForkOperation::DropMarker { bucket, key: version.key, marker: version.row.stamp };
                 let operation = Operation::Fork(Box::new(change));
                 drops.push(
                     async move { rows.propose(PartitionId(partition), operation, Timestamp::ZERO).await.outcome },

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use meridian_index::{LoanDecision, LoanName, OpenLoan, Operation, Outcome, queries};
+use meridian_index::{LoanDecision, LoanName, LoanOutcome, OpenLoan, Outcome, RenameOperation, queries};
 use meridian_rows::{ObjectError, Rows, index_error, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, Timestamp};
 use meridian_workers::Workers;
@@ -33,11 +33,11 @@ impl Loan {
     /// decided yet, it now decides that the chunks were not taken. If the object was renamed, returns its stamp under
     /// the new key.
     pub(super) async fn settle(&self, rows: &Rows, target: PartitionId) -> Result<Option<Stamp>, ObjectError> {
-        let decide = Operation::DecideLoan { name: self.name() };
+        let decide = RenameOperation::DecideLoan { name: self.name() };
         let taken = match rows.propose(target, decide, Timestamp::ZERO).await.outcome? {
-            Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Some(stamp),
-            Outcome::LoanDecided(LoanDecision::NotTaken) => None,
-            Outcome::LoanDecided(LoanDecision::Forgotten) => {
+            Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(stamp))) => Some(stamp),
+            Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)) => None,
+            Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)) => {
                 tracing::warn!(key = %self.key, "the outcome of a rename is no longer stored; its loan stays");
                 return Ok(None);
             }
@@ -56,10 +56,10 @@ impl Loan {
     /// if the object was not renamed.
     pub(super) async fn end(&self, rows: &Rows, taken: Option<Stamp>) -> Result<(), ObjectError> {
         let Loan { partition, bucket, ref key, version, lent } = *self;
-        let end = Operation::EndLoan { bucket, key: key.clone(), version, lent, is_taken: taken.is_some() };
+        let end = RenameOperation::EndLoan { bucket, key: key.clone(), version, lent, is_taken: taken.is_some() };
         let seen = taken.map_or(Timestamp::ZERO, |taken| taken.timestamp);
         match rows.propose(partition, end, seen).await.outcome? {
-            Outcome::LoanEnded => Ok(()),
+            Outcome::Loan(LoanOutcome::Ended) => Ok(()),
             outcome => Err(unexpected("the end of a rename", &outcome)),
         }
     }

@@ -4,8 +4,8 @@
 
 use meridian_boxed::boxed;
 use meridian_index::{
-    BucketRow, HoldId, HoldKind, HoldRow, Operation, Outcome, RestoreJob, RestorePhase, RestoreProgress, RestoreStep,
-    query,
+    BucketRow, HoldId, HoldKind, HoldRow, Operation, Outcome, Refusal, RestoreJob, RestoreOperation, RestoreOutcome,
+    RestorePhase, RestoreProgress, query,
 };
 use meridian_rows::{ObjectError, is_importing, unexpected};
 use meridian_types::{BucketId, HISTORY_LEVEL, ObjectKey, PartitionId, Timestamp};
@@ -322,13 +322,13 @@ impl Restores {
     pub(super) async fn save(&self, job: &mut RestoreJob) -> Result<bool, ObjectError> {
         job.progress.updated_ms = self.objects.now_unix_ms();
         let next = RestoreJob { revision: job.revision + 1, ..job.clone() };
-        let step = Operation::Restore(Box::new(RestoreStep::Job(Box::new(next))));
+        let step = Operation::Restore(Box::new(RestoreOperation::Job(Box::new(next))));
         match self.objects.rows.propose(PartitionId::CATALOG, step, Timestamp::ZERO).await.outcome? {
-            Outcome::BucketUpdated => {
+            Outcome::Restore(RestoreOutcome::JobStored) => {
                 job.revision += 1;
                 Ok(true)
             }
-            Outcome::PreconditionFailed => Ok(false),
+            Outcome::Refused(Refusal::PreconditionFailed) => Ok(false),
             outcome => Err(unexpected("the progress of a restore", &outcome)),
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use meridian_chunks::{CopyError, ProposedChunks, greatest_stamp};
 use meridian_index::{
-    Attributes, BucketRow, DiskPass, DiskWriter, DocumentKind, ObjectBody, Operation, Outcome, RestoreContent,
-    RestoreJob, RestoreStep, RestoreWrite, query,
+    Attributes, BucketRow, DiskPass, DiskWriter, DocumentKind, Draft, ObjectBody, ObjectOutcome, Operation, Outcome,
+    Refusal, RestoreContent, RestoreJob, RestoreOperation, RestoreOutcome, RestoreWrite, query,
 };
 use meridian_policy::Acl;
 use meridian_rows::{ObjectError, refusal, unexpected};
@@ -69,30 +69,37 @@ impl<'w> KeyWriter<'w> {
         let (outcome, done) = match wanted.from.as_ref().and_then(|row| Some((row.stamp, row.body()?))) {
             None => (self.write(wanted, RestoreContent::Absent).await?, KeyOutcome::Deleted),
             Some((stamp, body)) => {
-                let (mut outcome, mut copied_bytes) = (Outcome::NoSuchVersion, 0);
+                let (mut outcome, mut copied_bytes) = (Outcome::Refused(Refusal::NoSuchVersion), 0);
                 let is_own = wanted.stored_in == self.bucket.id && stamp.datacenter == objects.datacenter();
                 if is_own && objects.parts.chunks.check_present(&body.chunks).await.is_ok() {
                     outcome = self.write(wanted, RestoreContent::Held(self.job.target.1.clone())).await?;
                 }
-                if outcome == Outcome::NoSuchVersion {
+                if outcome == Outcome::Refused(Refusal::NoSuchVersion) {
                     outcome = Box::pin(self.copy(wanted, body.clone())).await?;
-                    copied_bytes = if matches!(outcome, Outcome::Stored { .. }) { body.size } else { 0 };
+                    copied_bytes =
+                        if matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. })) { body.size } else { 0 };
                 }
                 (outcome, KeyOutcome::Restored { copied_bytes })
             }
         };
         let refused = || refusal(&outcome, &self.bucket.name).unwrap_or_else(|| unexpected("a restore", &outcome));
         match outcome {
-            Outcome::Stored { .. } => Ok(done),
+            Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(done),
             // The change may be an earlier attempt of this restore.
-            Outcome::PreconditionFailed => {
+            Outcome::Refused(Refusal::PreconditionFailed) => {
                 let now = objects.rows.row(self.bucket.id, key, query::Which::Current).await;
                 let now = now.map_err(CopyError::Target)?;
                 Ok(if are_equivalent(wanted.from.as_ref(), now.as_ref()) { done } else { KeyOutcome::Kept })
             }
-            Outcome::Locked | Outcome::TooLarge | Outcome::GenerationEnded => Err(CopyError::Source(refused())),
-            Outcome::Lent { .. } => Err(CopyError::Source(ObjectError::unavailable("the object is being renamed"))),
-            Outcome::Aborted => Err(CopyError::Target(ObjectError::unavailable("the restore has ended"))),
+            Outcome::Refused(Refusal::Locked | Refusal::TooLarge | Refusal::GenerationEnded) => {
+                Err(CopyError::Source(refused()))
+            }
+            Outcome::Refused(Refusal::BeingRenamed) => {
+                Err(CopyError::Source(ObjectError::unavailable("the object is being renamed")))
+            }
+            Outcome::Restore(RestoreOutcome::Ended) => {
+                Err(CopyError::Target(ObjectError::unavailable("the restore has ended")))
+            }
             _ => Err(CopyError::Target(refused())),
         }
     }
@@ -103,7 +110,7 @@ impl<'w> KeyWriter<'w> {
         let _turn = self.copies.acquire().await;
         let changed = query::ChangedSince { bucket: bucket.id, key: key.clone(), moment: self.job.began.1.clone() };
         if objects.rows.query(objects.rows.partition(bucket.id, key), changed).await.map_err(CopyError::Target)? {
-            return Ok(Outcome::PreconditionFailed);
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         if let Some(encryption) = body.attributes.encryption.clone().filter(|_| wanted.stored_in != bucket.id) {
             let (keys, buckets) = (&objects.parts.data_keys, (wanted.stored_in, bucket.id));
@@ -155,19 +162,16 @@ impl<'w> KeyWriter<'w> {
             drops_acl: acl.is_some_and(|acl| is_blocked(bucket, &acl)),
         };
         let seen = newest.max(write.began.of(rows.datacenter()));
-        let operation = Operation::Restore(Box::new(RestoreStep::Write(Box::new(write))));
-        let operation = match self.job.generation() {
-            Some(generation) => DiskPass::Generation(generation, DiskWriter::Node).admit(operation),
-            None => operation,
-        };
-        let proposed = rows.propose(rows.partition(bucket.id, key), operation, seen).await;
+        let operation = Operation::Restore(Box::new(RestoreOperation::Write(Box::new(write))));
+        let pass = self.job.generation().map(|generation| DiskPass::Generation(generation, DiskWriter::Node));
+        let proposed = rows.propose(rows.partition(bucket.id, key), Draft::with_pass(operation, pass), seen).await;
         match (chunks, &proposed.outcome) {
-            (Some(chunks), Ok(Outcome::Stored { .. })) => chunks.committed(),
+            (Some(chunks), Ok(Outcome::Object(ObjectOutcome::Stored { .. }))) => chunks.committed(),
             (Some(chunks), _) if proposed.certain => chunks.discard(),
             _ => {}
         }
         match proposed.outcome {
-            Err(ObjectError::MetadataTooLarge) => Ok(Outcome::TooLarge),
+            Err(ObjectError::MetadataTooLarge) => Ok(Outcome::Refused(Refusal::TooLarge)),
             outcome => outcome.map_err(CopyError::Target),
         }
     }

@@ -10,8 +10,8 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesOrdered;
 use meridian_index::{
-    HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob, RestorePhase, RestoreProgress,
-    RestoreStep, query,
+    HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob, RestoreOperation, RestoreOutcome,
+    RestorePhase, RestoreProgress, query,
 };
 use meridian_rows::{ObjectError, meta_error, unexpected};
 use meridian_types::{BucketId, HISTORY_LEVEL, ObjectKey, PartitionId, Timestamp};
@@ -178,12 +178,13 @@ impl Restores {
     pub(super) async fn end(&self, job: &mut RestoreJob) -> Result<(), ObjectError> {
         let (rows, mut fences) = (&self.objects.rows, Vec::new());
         for partition in 0..rows.partitions() {
-            let fence = Operation::Restore(Box::new(RestoreStep::Fence { bucket: job.bucket, started: job.started }));
+            let fence =
+                Operation::Restore(Box::new(RestoreOperation::Fence { bucket: job.bucket, started: job.started }));
             fences.push(rows.propose(PartitionId(partition), fence, Timestamp::ZERO));
         }
         for proposed in join_all(fences).await {
             match proposed.outcome? {
-                Outcome::Aborted => {}
+                Outcome::Restore(RestoreOutcome::Ended) => {}
                 outcome => return Err(unexpected("the end of a restore", &outcome)),
             }
         }

@@ -8,11 +8,13 @@ use crate::queries::derived::restore::{last_job, object_at, open_jobs};
 use crate::rows::Row;
 use crate::rows::history::HistoryStep;
 use crate::rows::moment::restore::RestoreFence;
-use crate::testing::{BUCKET, Group, annotate, body, chunk, delete, delete_in, key, put, put_in, stamp, time, version};
+use crate::testing::{
+    BUCKET, Group, annotate, body, chunk, dc, delete, delete_in, key, put, put_in, stamp, time, version,
+};
 use crate::{
-    Change, ChunkList, Command, HoldId, Moment, ObjectVersion, Operation, Original, Outcome, RestoreContent,
-    RestoreJob, RestorePhase, RestoreProgress, RestoreStep, RestoreWrite, VersionKind, VersionMode, earlier_list,
-    lost_versions,
+    Change, ChunkList, Command, HoldId, LoanOutcome, Moment, ObjectOperation, ObjectOutcome, ObjectVersion, Operation,
+    Original, Outcome, Refusal, RenameOperation, RestoreContent, RestoreJob, RestoreOperation, RestoreOutcome,
+    RestorePhase, RestoreProgress, RestoreWrite, VersionKind, VersionMode, earlier_list, lost_versions,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
@@ -50,7 +52,7 @@ fn restore(mode: VersionMode, began: u64, content: RestoreContent) -> Operation 
         content,
         drops_acl: false,
     };
-    Operation::Restore(Box::new(RestoreStep::Write(Box::new(write))))
+    Operation::Restore(Box::new(RestoreOperation::Write(Box::new(write))))
 }
 
 fn held(number: u64) -> RestoreContent {
@@ -89,8 +91,11 @@ fn a_restore_takes_the_old_chunks_and_can_be_undone() {
         for (now, content, expected) in
             [(3, held(2), Some(1)), (4, held(3), Some(2)), (5, RestoreContent::Absent, None), (6, held(4), Some(1))]
         {
-            assert!(matches!(at(&mut a, now, restore(mode, now, content.clone())), Outcome::Stored { .. }));
-            assert_eq!(at(&mut a, now, restore(mode, now, content)), Outcome::PreconditionFailed);
+            assert!(matches!(
+                at(&mut a, now, restore(mode, now, content.clone())),
+                Outcome::Object(ObjectOutcome::Stored { .. })
+            ));
+            assert_eq!(at(&mut a, now, restore(mode, now, content)), Outcome::Refused(Refusal::PreconditionFailed));
             assert_eq!(exchanged(&mut a, &mut b), expected, "{mode:?} {now}");
         }
         let row = b.object("k").unwrap();
@@ -108,7 +113,7 @@ fn a_restore_and_its_expiry_lose_against_an_earlier_unseen_write() {
         at(&mut a, 4, restore(mode, 4, held(2)));
         if expires {
             let read = a.object("k").unwrap().stamp;
-            at(&mut a, 5, Operation::DeleteRead { bucket: BUCKET, key: key("k"), mode, read });
+            at(&mut a, 5, Operation::Object(ObjectOperation::DeleteRead { bucket: BUCKET, key: key("k"), mode, read }));
             assert_eq!(a.object("k"), None);
         }
         exchanged(&mut a, &mut b)
@@ -140,7 +145,10 @@ fn a_key_that_has_changed_since_the_beginning_is_left_alone() {
         at(&mut a, 3, before);
         at(&mut a, 4, since);
         settle(&mut a, 5);
-        assert_eq!(at(&mut a, 6, restore(VersionMode::Null, 4, held(2))), Outcome::PreconditionFailed);
+        assert_eq!(
+            at(&mut a, 6, restore(VersionMode::Null, 4, held(2))),
+            Outcome::Refused(Refusal::PreconditionFailed)
+        );
     }
 }
 
@@ -160,18 +168,18 @@ fn tags_alone_are_restored_and_undone_with_their_chunks() {
 fn chunks_are_not_taken_elsewhere_or_after_a_rename_or_the_fence() {
     let (mut a, mut b) = overwritten(VersionMode::Null);
     let again = restore(VersionMode::Null, 5, held(2));
-    assert_eq!(at(&mut b, 5, again.clone()), Outcome::NoSuchVersion);
+    assert_eq!(at(&mut b, 5, again.clone()), Outcome::Refused(Refusal::NoSuchVersion));
     let mut rebuilt = a.clone();
     rebuilt.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
-    assert_eq!(at(&mut rebuilt, 5, again.clone()), Outcome::NoSuchVersion);
+    assert_eq!(at(&mut rebuilt, 5, again.clone()), Outcome::Refused(Refusal::NoSuchVersion));
     let (bucket, version) = (BUCKET, a.object("k").unwrap().stamp);
-    let lend = Operation::LendChunks { bucket, key: key("k"), version, to: key("new") };
-    let Outcome::Lent { at: Some(lent) } = at(&mut a, 3, lend) else { panic!("not lent") };
-    at(&mut a, 4, Operation::EndLoan { bucket, key: key("k"), version, lent, is_taken: true });
-    assert_eq!(at(&mut a, 5, restore(VersionMode::Null, 5, held(3))), Outcome::NoSuchVersion);
+    let lend = Operation::Rename(RenameOperation::LendChunks { bucket, key: key("k"), version, to: key("new") });
+    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = at(&mut a, 3, lend) else { panic!("not lent") };
+    at(&mut a, 4, Operation::Rename(RenameOperation::EndLoan { bucket, key: key("k"), version, lent, is_taken: true }));
+    assert_eq!(at(&mut a, 5, restore(VersionMode::Null, 5, held(3))), Outcome::Refused(Refusal::NoSuchVersion));
     for started in [second(5), second(1)] {
-        at(&mut a, 6, Operation::Restore(Box::new(RestoreStep::Fence { bucket, started })));
-        assert_eq!(at(&mut a, 6, again.clone()), Outcome::Aborted);
+        at(&mut a, 6, Operation::Restore(Box::new(RestoreOperation::Fence { bucket, started })));
+        assert_eq!(at(&mut a, 6, again.clone()), Outcome::Restore(RestoreOutcome::Ended));
     }
     at(&mut a, 7, restore(VersionMode::Null, 7, copy(2, None)));
     assert_eq!(exchanged(&mut a, &mut b), Some(2));
@@ -179,7 +187,10 @@ fn chunks_are_not_taken_elsewhere_or_after_a_rename_or_the_fence() {
 
 #[test]
 fn a_partition_without_history_refuses_and_keeps_running() {
-    assert_eq!(at(&mut Group::new(1), 3, restore(VersionMode::Null, 3, held(2))), Outcome::Incomplete);
+    assert_eq!(
+        at(&mut Group::new(1), 3, restore(VersionMode::Null, 3, held(2))),
+        Outcome::Refused(Refusal::Incomplete)
+    );
 }
 
 #[test]
@@ -191,7 +202,7 @@ fn a_lost_write_falls_back_to_a_restored_version_unless_its_shared_chunks_are_lo
         b.pull(&a);
         let is_lost = |it: &crate::ChunkRef| lost.iter().any(|number| chunk(*number, 1).fid == it.fid);
         let found = crate::lost_versions(&b.kv, None, 9, &is_lost).unwrap().versions;
-        at(&mut b, 6, Operation::fall_back(&found[0]));
+        at(&mut b, 6, Operation::fall_back(&found[0], dc(1)));
         assert_eq!(exchanged(&mut a, &mut b), Some(expected));
     }
 }
@@ -205,7 +216,7 @@ fn a_lost_copy_falls_back_to_the_version_that_it_replaced() {
     assert_eq!(row.body().unwrap().class_now(), Some("COLD"));
     assert_eq!(earlier_list(&a.kv, (BUCKET, &key("k")), &row).unwrap(), None);
     let lost = lost_versions(&a.kv, None, 10, &|chunk| row.chunks().contains(chunk)).unwrap().versions;
-    at(&mut a, 4, Operation::fall_back(&lost[0]));
+    at(&mut a, 4, Operation::fall_back(&lost[0], dc(1)));
     assert_eq!(exchanged(&mut a, &mut b), Some(2));
 }
 
@@ -263,11 +274,15 @@ fn job(revision: u64, phase: RestorePhase) -> RestoreJob {
 
 #[test]
 fn a_job_replaces_only_the_revision_before_it() {
-    let (mut catalog, save) = (Group::catalog(1), |job| Operation::Restore(Box::new(RestoreStep::Job(Box::new(job)))));
-    assert_eq!(at(&mut catalog.clone(), 1, save(job(1, RestorePhase::Counting))), Outcome::PreconditionFailed);
+    let (mut catalog, save) =
+        (Group::catalog(1), |job| Operation::Restore(Box::new(RestoreOperation::Job(Box::new(job)))));
+    assert_eq!(
+        at(&mut catalog.clone(), 1, save(job(1, RestorePhase::Counting))),
+        Outcome::Refused(Refusal::PreconditionFailed)
+    );
     for (job, open) in [(job(1, RestorePhase::Writing), 1), (job(2, RestorePhase::Ended), 0)] {
-        assert_eq!(catalog.propose(save(job.clone())), Outcome::BucketUpdated);
-        assert_eq!(catalog.propose(save(job.clone())), Outcome::PreconditionFailed);
+        assert_eq!(catalog.propose(save(job.clone())), Outcome::Restore(RestoreOutcome::JobStored));
+        assert_eq!(catalog.propose(save(job.clone())), Outcome::Refused(Refusal::PreconditionFailed));
         assert_eq!((last_job(&catalog.kv, BUCKET).unwrap(), open_jobs(&catalog.kv).unwrap().len()), (Some(job), open));
     }
 }
@@ -298,9 +313,9 @@ fn an_acl_returns_unless_it_is_dropped() {
         let RestoreContent::Copy { body, .. } = &mut content else { unreachable!() };
         body.attributes.acl = Some("public".into());
         let Operation::Restore(mut step) = restore(VersionMode::Null, 3, content) else { unreachable!() };
-        let RestoreStep::Write(write) = &mut *step else { unreachable!() };
+        let RestoreOperation::Write(write) = &mut *step else { unreachable!() };
         write.drops_acl = drops_acl;
-        assert!(matches!(at(&mut a, 4, Operation::Restore(step)), Outcome::Stored { .. }));
+        assert!(matches!(at(&mut a, 4, Operation::Restore(step)), Outcome::Object(ObjectOutcome::Stored { .. })));
         assert_eq!(a.object("k").unwrap().body().unwrap().attributes_now().acl.is_none(), drops_acl);
     }
 }

@@ -6,9 +6,13 @@ use meridian_types::PartitionId;
 use proptest::prelude::{any, prop, proptest};
 
 use super::*;
-use crate::rows::moment::restore::{RestoreContent, RestoreStep, RestoreWrite};
+use crate::RestoreOperation;
+use crate::rows::moment::restore::{RestoreContent, RestoreWrite};
 use crate::testing::remove;
-use crate::{CopiedPart, CopyPhase, LoanName, Mutation, RemoteOutcome, is_derived};
+use crate::{
+    CopiedPart, CopyPhase, LoanName, LoanOutcome, Mutation, ObjectOperation, Operation, Outcome, RemoteOutcome,
+    RenameOperation, is_derived,
+};
 
 /// The last key has versions and locks.
 const KEYS: [&str; 4] = ["a", "b/1", "b/2", "v"];
@@ -56,17 +60,28 @@ impl World {
         let mode = if name == "v" && choice % 4 > 0 { VersionMode::Versioned } else { VersionMode::Null };
         let (mut body, kv) = (self.new_body(at), &self.groups[at].kv);
         let operation = match (what % 16, self.groups[at].object(name)) {
-            (0, _) => Operation::Delete { bucket, key, mode, condition },
+            (0, _) => Operation::Object(ObjectOperation::Delete { bucket, key, mode, condition }),
             (1 | 2, Some(_)) => tag(name, choice),
             (3 | 4, Some(_)) if name == "v" => annotate(name, None, Change::LegalHold(choice % 3 == 0)),
             (5 | 6, Some(row)) if name == "v" => remove(name, row.version),
             (3 | 4, Some(row)) => return self.rename(at, (key, KEYS[usize::from(choice) % 3]), row),
-            (5, Some(row)) => Operation::DeleteRead { bucket, key, mode, read: row.stamp },
-            (6, Some(row)) => Operation::ReplaceRead { bucket, key, mode, body: Box::new(body), read: row.stamp },
+            (5, Some(row)) => Operation::Object(ObjectOperation::DeleteRead { bucket, key, mode, read: row.stamp }),
+            (6, Some(row)) => Operation::Object(ObjectOperation::ReplaceRead {
+                bucket,
+                key,
+                mode,
+                body: Box::new(body),
+                read: row.stamp,
+            }),
             (7, Some(row)) if row.stamp.datacenter == own => {
                 let first_fids = row.body().unwrap().first_fid().into_iter().collect();
                 let list = ChunkList { chunks: body.chunks, first_fids };
-                Operation::Transition(ListChange::new(bucket, key, &row, NewList::Copy { class: "COLD".into(), list }))
+                Operation::Object(ObjectOperation::Transition(ListChange::new(
+                    bucket,
+                    key,
+                    &row,
+                    NewList::Copy { class: "COLD".into(), list },
+                )))
             }
             (8, _) if self.settled == 0 && name != "v" => import(name, body),
             (9..=11, current) => {
@@ -82,16 +97,16 @@ impl World {
                     body.chunks.splice(..0, giver.chunks().iter().flat_map(|chunk| chunk.runs(is_taken)));
                     body.mark_shared();
                 }
-                Operation::Put { bucket, key, mode, body, condition }
+                Operation::Object(ObjectOperation::Put { bucket, key, mode, body, condition })
             }
             (12, _) if let Some(hold) = self.protection.holds.values().rfind(|it| self.can_read(at, it)) => {
                 let content = if choice < 64 { RestoreContent::Absent } else { RestoreContent::Held(hold.clone()) };
                 let (started, began) = (ms(self.now), Moment::at(ms(self.now)));
                 let write =
                     RestoreWrite { bucket, key, mode, started, began, retention: None, drops_acl: false, content };
-                Operation::Restore(Box::new(RestoreStep::Write(Box::new(write))))
+                Operation::Restore(Box::new(RestoreOperation::Write(Box::new(write))))
             }
-            _ => Operation::Put { bucket, key, mode, body, condition },
+            _ => Operation::Object(ObjectOperation::Put { bucket, key, mode, body, condition }),
         };
         self.propose(at, operation);
     }
@@ -101,12 +116,18 @@ impl World {
         let old_names = queries::old_names(&self.groups[at].kv, dc(at as u8 + 1), &from, &row).unwrap();
         let Some(old_names) = old_names.filter(|_| from != key(to)) else { return };
         let (bucket, version, condition) = (BUCKET, row.stamp, Condition::None);
-        let lend = Operation::LendChunks { bucket, key: from.clone(), version, to: key(to) };
-        let Outcome::Lent { at: Some(lent) } = self.propose(at, lend) else { return };
+        let lend = Operation::Rename(RenameOperation::LendChunks { bucket, key: from.clone(), version, to: key(to) });
+        let Outcome::Loan(LoanOutcome::Lent { at: lent }) = self.propose(at, lend) else { return };
         let body = Box::new(ObjectBody { annotations: None, ..row.body().unwrap().clone() });
         let name = LoanName { from: PartitionId(0), lent };
-        self.propose(at, Operation::TakeChunks { bucket, key: key(to), body, condition, name, old_names });
-        self.loans.push((at, Operation::EndLoan { bucket, key: from, version, lent, is_taken: true }));
+        self.propose(
+            at,
+            Operation::Rename(RenameOperation::TakeChunks { bucket, key: key(to), body, condition, name, old_names }),
+        );
+        self.loans.push((
+            at,
+            Operation::Rename(RenameOperation::EndLoan { bucket, key: from, version, lent, is_taken: true }),
+        ));
     }
 
     fn end_loans(&mut self) {

@@ -1,0 +1,59 @@
+//! Operations on the rows of users, groups, KMS keys, storage classes, remote stores and datacenters.
+
+use meridian_types::Stamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{ClassSettings, DatacenterRow, GroupChange, KmsKeyChange, RemoteChange, UserChange};
+
+/// Each kind of row has an outcome of its own. Groups share that of users.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum CatalogOperation {
+    ChangeUser {
+        name: String,
+        change: UserChange,
+    },
+    ChangeGroup {
+        name: String,
+        change: GroupChange,
+    },
+    ChangeKmsKey {
+        id: String,
+        change: KmsKeyChange,
+    },
+    /// Stores a class, unless its row has another stamp than `seen`.
+    PutClass {
+        name: String,
+        settings: ClassSettings,
+        seen: Option<Stamp>,
+    },
+    /// Changes a remote, unless its row has another stamp than `seen`.
+    PutRemote {
+        name: String,
+        change: RemoteChange,
+        seen: Option<Stamp>,
+    },
+    /// Writes the row of a datacenter; `apply` sets its stamp. `before` is the stamp of the row to be replaced, or
+    /// `None` if there is none yet.
+    ChangeDatacenter {
+        row: Box<DatacenterRow>,
+        before: Option<Stamp>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KmsKeyRefusal {
+    Exists,
+    NotFound,
+    /// There are too many keys, or too many versions of the key.
+    TooMany,
+    Malformed,
+}
+
+/// Why the row of a storage class or of a remote store was not stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RowRefusal {
+    /// The row has changed since it was read.
+    Changed,
+    /// The name is invalid, or the change does not suit the row.
+    Malformed,
+}

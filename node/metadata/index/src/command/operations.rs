@@ -1,0 +1,93 @@
+//! The operation of a proposal. Each subject has its operations in a file of its own.
+
+use meridian_types::{BucketId, ObjectKey, Stamp};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    BucketOperation, CatalogOperation, DiskOperation, ForkOperation, HoldOperation, ImportOperation, ObjectOperation,
+    RecoveryOperation, RenameOperation, RestoreOperation, UploadOperation,
+};
+use crate::DriveStep;
+
+/// The subjects of partitions come first, then those that have rows in both places, then those of the catalog.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Operation {
+    Object(ObjectOperation),
+    Upload(UploadOperation),
+    Rename(RenameOperation),
+    Import(ImportOperation),
+    /// Changes the row of a cloud drive that has the stamp `read`.
+    Drive {
+        bucket: BucketId,
+        key: ObjectKey,
+        read: Option<Stamp>,
+        step: DriveStep,
+    },
+    Recovery(RecoveryOperation),
+    Restore(Box<RestoreOperation>),
+    Fork(Box<ForkOperation>),
+    Disk(Box<DiskOperation>),
+    Bucket(BucketOperation),
+    Hold(Box<HoldOperation>),
+    Catalog(CatalogOperation),
+    /// From now on, the partition records a guard with each lock, and refuses every change that would alter a locked
+    /// version (locks-outlive-unseen-removals).
+    GuardLocks,
+}
+
+macro_rules! subjects {
+    ($($variant:ident($subject:ty)),*) => {$(
+        impl From<$subject> for Operation {
+            fn from(operation: $subject) -> Self {
+                Self::$variant(operation.into())
+            }
+        }
+    )*};
+}
+
+subjects!(
+    Object(ObjectOperation),
+    Upload(UploadOperation),
+    Rename(RenameOperation),
+    Import(ImportOperation),
+    Recovery(RecoveryOperation),
+    Restore(RestoreOperation),
+    Fork(ForkOperation),
+    Disk(DiskOperation),
+    Bucket(BucketOperation),
+    Hold(HoldOperation),
+    Catalog(CatalogOperation)
+);
+
+impl Operation {
+    /// Whether the operation adds objects or makes them larger. A node whose disk is full refuses these operations.
+    pub fn adds_data(&self) -> bool {
+        use ObjectOperation::{Annotate, Edit, Put, ReplaceRead};
+        use UploadOperation::{Complete, Create, PutPart};
+        matches!(
+            self,
+            Self::Object(Put { .. } | Edit(_) | Annotate { .. } | ReplaceRead { .. })
+                | Self::Upload(Create { .. } | PutPart { .. } | Complete { .. })
+                | Self::Rename(RenameOperation::TakeChunks { .. } | RenameOperation::TakeCopy { .. })
+                | Self::Import(ImportOperation::Put { .. })
+                | Self::Bucket(BucketOperation::Create { .. })
+        )
+    }
+
+    /// Whether the operation belongs to the catalog's group rather than to a partition's.
+    pub(crate) fn is_for_catalog(&self) -> bool {
+        match self {
+            Self::Object(_)
+            | Self::Upload(_)
+            | Self::Rename(_)
+            | Self::Import(_)
+            | Self::Drive { .. }
+            | Self::Recovery(_) => false,
+            Self::GuardLocks => false,
+            Self::Restore(operation) => matches!(**operation, RestoreOperation::Job(_)),
+            Self::Fork(operation) => matches!(**operation, ForkOperation::Create { .. }),
+            Self::Disk(operation) => matches!(**operation, DiskOperation::Create { .. }),
+            Self::Bucket(_) | Self::Hold(_) | Self::Catalog(_) => true,
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Operations that follow the loss or the outage of another datacenter.
+
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{ReclaimName, VersionId};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum RecoveryOperation {
+    /// Replaces a version whose bytes were lost with their datacenter. `lost` is the stamp of that version. Restores
+    /// the key from the row `to` of the reclaim queue, or deletes the key if there is no such row
+    /// (`forgotten-leaves-last`).
+    FallBack {
+        bucket: BucketId,
+        key: ObjectKey,
+        version: VersionId,
+        lost: Stamp,
+        to: Option<Box<ReclaimName>>,
+        /// If set, the write is recorded as lost with this datacenter (`LostWriteRow`).
+        lost_with: Option<DatacenterId>,
+    },
+    /// Precedes the takeover of a bucket from its unreachable home `from`. The writes of `from` that arrive while this
+    /// datacenter is the home are then recorded as conflicts (late-writes-are-listed). The outcome is
+    /// `LateWritesExpected`.
+    ExpectLateWrites { bucket: BucketId, from: DatacenterId },
+}

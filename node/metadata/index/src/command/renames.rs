@@ -1,0 +1,70 @@
+//! The steps of a rename, in the partitions of the old and of the new key.
+
+use meridian_types::{BucketId, ObjectKey, Stamp};
+use serde::{Deserialize, Serialize};
+
+use crate::{ChunkRef, Condition, LoanDecision, LoanName, ObjectBody, OldName, VersionMode};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum RenameOperation {
+    /// The first step of a rename: offers (lends) the chunks of the key's current version to the new key `to`. The loan
+    /// lasts until `EndLoan` (see the module `moves`).
+    LendChunks {
+        bucket: BucketId,
+        key: ObjectKey,
+        /// The stamp of the version.
+        version: Stamp,
+        to: ObjectKey,
+    },
+    /// Like `LendChunks`, for an object whose bytes were copied to `chunks`.
+    ClaimName {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        read: Stamp,
+        to: (BucketId, ObjectKey),
+        chunks: Vec<ChunkRef>,
+    },
+    /// Stores an object whose chunks are lent by another partition.
+    TakeChunks {
+        bucket: BucketId,
+        key: ObjectKey,
+        body: Box<ObjectBody>,
+        condition: Condition,
+        name: LoanName,
+        old_names: Vec<OldName>,
+    },
+    /// Like `TakeChunks`, for the loan of a `ClaimName`. `from` is the old name and its bucket.
+    TakeCopy {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        body: Box<ObjectBody>,
+        condition: Condition,
+        name: LoanName,
+        from: Box<(BucketId, OldName)>,
+    },
+    /// Returns whether the partition of the new key has taken the chunks of a loan. If the chunks have not been taken
+    /// yet, the partition refuses to take them from now on.
+    DecideLoan { name: LoanName },
+    /// Ends a loan as it was decided: removes the old key if the chunks were taken.
+    EndLoan { bucket: BucketId, key: ObjectKey, version: Stamp, lent: Stamp, is_taken: bool },
+    /// Removes the old name of a renamed object, after the new name has been replicated to this datacenter. Does
+    /// nothing if the old name is already removed (`old_names`).
+    RemoveOldName { bucket: BucketId, name: OldName, chunks: Vec<ChunkRef> },
+    /// Like `RemoveOldName`, for an object that was copied to `chunks`. `after` is the position of the removal.
+    RemoveCopiedName { bucket: BucketId, key: ObjectKey, mode: VersionMode, after: Stamp, chunks: Vec<ChunkRef> },
+    /// Undoes the removal of an old name at the position `after`, because the copy under the new name is lost.
+    RestoreCopiedName { bucket: BucketId, key: ObjectKey, after: Stamp },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LoanOutcome {
+    /// `at` is the stamp that identifies the new loan.
+    Lent {
+        at: Stamp,
+    },
+    Decided(LoanDecision),
+    /// The loan has ended, or the old name is removed.
+    Ended,
+}
