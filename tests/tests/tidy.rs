@@ -2,6 +2,8 @@
 
 #[path = "tidy/layout.rs"]
 mod layout;
+#[path = "tidy/refusals.rs"]
+mod refusals;
 #[path = "tidy/source.rs"]
 mod source;
 

@@ -30,12 +30,12 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest protocol version that this program supports.
 pub const PROTOCOL_VERSION_MIN: u32 = 1;
 
-/// The error message for a node of a forgotten datacenter (`forgotten-gets-notice`).
-pub const FORGOTTEN_NOTICE: &str = "the datacenter of the certificate was given up: it takes no writes any more";
+/// The key in the metadata of the refusal that a node of a forgotten datacenter gets (`forgotten-gets-notice`).
+const FORGOTTEN_KEY: &str = "meridian-forgotten";
 
 /// Whether a call was refused because the caller's datacenter was forgotten.
 pub fn is_forgotten(status: &tonic::Status) -> bool {
-    status.code() == tonic::Code::Unauthenticated && status.message() == FORGOTTEN_NOTICE
+    status.code() == tonic::Code::Unauthenticated && status.metadata().contains_key(FORGOTTEN_KEY)
 }
 
 /// Why a request is refused because of its sender. As a `tonic::Status`, a wrong cluster, protocol, datacenter or
@@ -63,7 +63,7 @@ pub enum CallerError {
     NoMember,
     #[error("the certificate names a node that was removed from its datacenter")]
     RemovedNode,
-    #[error("{FORGOTTEN_NOTICE}")]
+    #[error("the datacenter of the certificate was given up: it takes no writes any more")]
     ForgottenDatacenter,
     #[error(transparent)]
     Field(#[from] FieldError),
@@ -76,8 +76,11 @@ impl From<CallerError> for tonic::Status {
             CallerError::OtherCertificate { .. } | CallerError::NoMember => {
                 tonic::Status::permission_denied(error.to_string())
             }
-            CallerError::RemovedNode | CallerError::ForgottenDatacenter => {
-                tonic::Status::unauthenticated(error.to_string())
+            CallerError::RemovedNode => tonic::Status::unauthenticated(error.to_string()),
+            CallerError::ForgottenDatacenter => {
+                let mut status = tonic::Status::unauthenticated(error.to_string());
+                status.metadata_mut().insert(FORGOTTEN_KEY, tonic::metadata::MetadataValue::from_static("1"));
+                status
             }
             other => tonic::Status::failed_precondition(other.to_string()),
         }

@@ -33,8 +33,7 @@ mod trusted_stream;
 
 pub use admission::{Admitted, gated};
 pub use caller::{
-    CallerError, FORGOTTEN_NOTICE, LocalNode, Members, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Peer, PeerCertificates,
-    is_forgotten,
+    CallerError, LocalNode, Members, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Peer, PeerCertificates, is_forgotten,
 };
 pub use channel::{ChannelError, LinkTimings, call, channel, comparison_client, raft_client, replication_client};
 pub use dialer::Dialer;
@@ -47,7 +46,7 @@ pub use pipe::{BoxedPipe, Listener, Pipe};
 pub use revocation::{Revocation, serial_number};
 pub use secured::{Secured, secured};
 pub use server::{comparison_server, raft_server, replication_server, server};
-pub use trusted_stream::{TrustedStream, UNTRUSTED};
+pub use trusted_stream::{TrustedStream, Untrusted};
 
 /// The generated code, in the package tree of the .proto files.
 mod generated {

@@ -14,8 +14,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tonic::transport::server::Connected;
 
-/// The error message for a connection whose peer is not trusted.
-pub const UNTRUSTED: &str = "its certificate is no longer accepted";
+/// The error of a connection whose peer is not trusted.
+#[derive(Debug, thiserror::Error)]
+#[error("its certificate is no longer accepted")]
+pub struct Untrusted;
+
+impl Untrusted {
+    /// Whether `error` has this cause.
+    pub fn has_caused(error: &(dyn std::error::Error + 'static)) -> bool {
+        let causes = std::iter::successors(Some(error), |error| (*error).source());
+        causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()).any(|inner| inner.is::<Self>())
+    }
+}
 
 type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -56,7 +66,7 @@ impl<S> TrustedStream<S> {
                 self.is_broken = self.is_broken || !(self.is_trusted)();
             }
         }
-        if self.is_broken { Err(io::Error::new(io::ErrorKind::PermissionDenied, UNTRUSTED)) } else { Ok(()) }
+        if self.is_broken { Err(io::Error::new(io::ErrorKind::PermissionDenied, Untrusted)) } else { Ok(()) }
     }
 
     fn operate<T>(

@@ -49,7 +49,7 @@ fn members() -> Vec<(String, toml::Table)> {
 }
 
 /// The folder and the files of each crate that is a part of the binary.
-fn shipped_crates() -> impl Iterator<Item = (String, Vec<SourceFile>)> {
+pub fn shipped_crates() -> impl Iterator<Item = (String, Vec<SourceFile>)> {
     let folders = members().into_iter().map(|(folder, _)| folder);
     folders.filter(|folder| !folder.starts_with("chaos") && folder != "tests").map(|folder| {
         let files = shipped_files(&root().join(&folder).join("src"));

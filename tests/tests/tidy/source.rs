@@ -71,7 +71,7 @@ pub fn outermost(tokens: &[String], open: usize) -> Vec<(usize, &str)> {
     found
 }
 
-fn tokens(mut text: &str) -> Vec<String> {
+pub fn tokens(mut text: &str) -> Vec<String> {
     let mut tokens = Vec::new();
     while let Some(first) = text.chars().next() {
         let word = text.find(|letter: char| !letter.is_alphanumeric() && letter != '_').unwrap_or(text.len());

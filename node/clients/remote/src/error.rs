@@ -23,10 +23,24 @@ impl RemoteError {
     pub fn new(remote: &str, error: &object_store::Error) -> Self {
         Self { remote: remote.to_owned(), cause: cause(error) }
     }
+}
 
-    /// Whether the store has responded with this HTTP status.
-    pub fn has_status(&self, status: u16) -> bool {
-        self.cause.starts_with(&format!("responded with {status}"))
+/// The status and the error code with which a store has refused a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ErrorResponse {
+    pub status: Option<u16>,
+    pub code: Option<String>,
+}
+
+impl ErrorResponse {
+    /// Reads them from the text of the error, because the library exports no type that has them.
+    pub fn of(error: &object_store::Error) -> Self {
+        let text = error.to_string();
+        let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
+        let is_code =
+            |code: &String| code.len() <= CODE_LENGTH_MAX && code.bytes().all(|it| it.is_ascii_alphanumeric());
+        let code = text.find("<Code>").and_then(|start| xml::text(&text[start..], "Code")).filter(is_code);
+        Self { status, code }
     }
 }
 
@@ -35,11 +49,7 @@ fn cause(error: &object_store::Error) -> String {
     if let Some(failure) = causes.find_map(|cause| cause.downcast_ref::<HttpError>()?.source()) {
         return format!("is unavailable: {failure}");
     }
-    // The library exports no type that has the status.
-    let text = error.to_string();
-    let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
-    let is_code = |code: &String| code.len() <= CODE_LENGTH_MAX && code.bytes().all(|it| it.is_ascii_alphanumeric());
-    let code = text.find("<Code>").and_then(|start| xml::text(&text[start..], "Code")).filter(is_code);
+    let (text, ErrorResponse { status, code }) = (error.to_string(), ErrorResponse::of(error));
     match (status, code.as_deref()) {
         (_, Some("InvalidObjectState" | "BlobArchived")) => {
             "has moved the object to an archive class; restore it there, and remove the rule that archives it".into()

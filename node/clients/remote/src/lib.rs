@@ -12,7 +12,7 @@ pub use object_store;
 use object_store::ObjectStore;
 use object_store::list::PaginatedListStore;
 
-pub use self::error::RemoteError;
+pub use self::error::{ErrorResponse, RemoteError};
 pub use self::probe::{PROBE_FOLDER, probe};
 pub use self::settings::{Client, RemoteSettings};
 pub use self::transport::Traffic;

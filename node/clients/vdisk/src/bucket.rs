@@ -271,7 +271,9 @@ fn error_of(response: &Response<Bytes>, is_writer: bool) -> StoreError {
         FENCED_CODE => StoreError::Fenced,
         "NoSuchBucket" if is_writer => StoreError::Fenced,
         // The last other datacenter has left. The host stops asking for its copy when it next reads the descriptor.
-        "InvalidArgument" if message.contains(ACK_HEADER) => StoreError::Unavailable(message),
+        "InvalidArgument" if xml::text(&body, "ArgumentName").as_deref() == Some(ACK_HEADER) => {
+            StoreError::Unavailable(message)
+        }
         "NoSuchKey" => StoreError::NotFound,
         code if status.is_server_error() || TRANSIENT_CODES.contains(&code) => StoreError::Unavailable(message),
         _ => StoreError::Refused(message),

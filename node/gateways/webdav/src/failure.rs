@@ -17,11 +17,13 @@ use crate::xml;
 pub(crate) struct Failure {
     pub status: StatusCode,
     pub message: String,
+    /// The S3 gateway has responded with `SlowDown`, so the request had no effect.
+    pub is_slow_down: bool,
 }
 
 impl Failure {
     pub fn new(status: StatusCode, message: impl Display) -> Self {
-        Self { status, message: message.to_string() }
+        Self { status, message: message.to_string(), is_slow_down: false }
     }
 
     pub fn bad_request(message: impl Display) -> Self {
@@ -64,7 +66,7 @@ impl Failure {
             (400..=499 | 507, _) => status,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self::new(status, format!("{code}: {message}"))
+        Self { is_slow_down: code == "SlowDown", ..Self::new(status, format!("{code}: {message}")) }
     }
 
     /// Whether an object is missing, or the user may not know whether it exists.

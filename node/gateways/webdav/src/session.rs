@@ -165,7 +165,7 @@ impl Session {
         loop {
             let sent = self.send(call, body.len() as u64, body.clone().into()).await;
             let response = match sent {
-                Err(failure) if failure.message.starts_with("SlowDown") && Instant::now() < deadline => {
+                Err(failure) if failure.is_slow_down && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }

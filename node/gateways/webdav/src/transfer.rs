@@ -250,7 +250,7 @@ impl Transfer<'_> {
             };
             self.session.call(&put, claim_text()).await
         };
-        let Err(Failure { status, message }) = taking.await else { return Ok(key) };
+        let Err(Failure { status, message, .. }) = taking.await else { return Ok(key) };
         if [StatusCode::LOCKED, StatusCode::PRECONDITION_FAILED].contains(&status) {
             return Err(busy());
         }

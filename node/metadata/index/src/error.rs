@@ -23,11 +23,6 @@ pub enum IndexError {
 }
 
 impl IndexError {
-    /// Whether `text` is that of `NoHistory`. The reply to a query carries only the text of an error.
-    pub fn is_text_of_no_history(text: &str) -> bool {
-        text.starts_with(&Self::NoHistory("").to_string())
-    }
-
     pub(crate) fn row(key: &[u8], source: RecordError) -> Self {
         Self::Row { key: key.escape_ascii().to_string(), source }
     }

@@ -3,7 +3,7 @@
 //! A tuple or a vector of queries is a query too. All its parts read the same state of the partition.
 //!
 //! A request is a version byte and a sequence of steps. A step is the number of a query and its fields, or `COUNT` and
-//! the length of a vector. A reply is a `Result<(), String>`, followed by the result of each step. All values are
+//! the length of a vector. A reply is a `Result<(), QueryError>`, followed by the result of each step. All values are
 //! encoded with postcard, which writes a tuple as its parts and a vector as its length and its elements. So the replica
 //! needs to know only the single queries. Nothing here is stored.
 
@@ -93,6 +93,26 @@ impl<Q: Query> Query for Vec<Q> {
     }
 }
 
+/// Why a query has failed, in the form in which its reply carries it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, serde::Deserialize, thiserror::Error)]
+pub enum QueryError {
+    /// A row, the query or its reply can't be read.
+    #[error("{0}")]
+    Unreadable(String),
+    /// The datacenter does not have the history that the query reads.
+    #[error("{0}")]
+    NoHistory(String),
+}
+
+impl From<IndexError> for QueryError {
+    fn from(error: IndexError) -> Self {
+        match error {
+            IndexError::NoHistory(_) => Self::NoHistory(error.to_string()),
+            _ => Self::Unreadable(error.to_string()),
+        }
+    }
+}
+
 /// The request that makes another node run `query`.
 pub fn encode(query: &impl Query) -> Bytes {
     query.append_to(vec![VERSION]).into()
@@ -100,17 +120,18 @@ pub fn encode(query: &impl Query) -> Bytes {
 
 /// # Errors
 /// The reason, if the query has failed on the other node or the reply can't be decoded.
-pub fn decode_reply<Q: Query>(reply: &[u8]) -> Result<Q::Reply, String> {
-    let (outcome, reply): (Result<(), String>, _) = taken(reply)?;
+pub fn decode_reply<Q: Query>(reply: &[u8]) -> Result<Q::Reply, QueryError> {
+    let (outcome, reply): (Result<(), QueryError>, _) = taken(reply)?;
     outcome?;
     Ok(taken(reply)?.0)
 }
 
 /// Runs an encoded query, and returns the encoded reply.
 pub(crate) fn respond(kv: &dyn KvRead, request: &[u8]) -> Bytes {
+    let unknown = || QueryError::Unreadable("the query has an unknown version".to_owned());
     let reply = || {
-        let mut steps = request.strip_prefix(&[VERSION]).ok_or("the query has an unknown version")?;
-        let mut reply = appended(Vec::new(), &Ok::<(), String>(()));
+        let mut steps = request.strip_prefix(&[VERSION]).ok_or_else(unknown)?;
+        let mut reply = appended(Vec::new(), &Ok::<(), QueryError>(()));
         while let Some((&number, fields)) = steps.split_first() {
             (steps, reply) = match number {
                 COUNT => taken::<usize>(fields).map(|(count, steps)| (steps, appended(reply, &count)))?,
@@ -119,7 +140,7 @@ pub(crate) fn respond(kv: &dyn KvRead, request: &[u8]) -> Bytes {
         }
         Ok(reply)
     };
-    reply().unwrap_or_else(|reason: String| appended(Vec::new(), &Err::<(), String>(reason))).into()
+    reply().unwrap_or_else(|error: QueryError| appended(Vec::new(), &Err::<(), QueryError>(error))).into()
 }
 
 /// Runs the query at the start of `fields`. Returns the remaining steps, and the extended reply.
@@ -127,15 +148,16 @@ fn run_as<'r, Q: Query + DeserializeOwned>(
     kv: &dyn KvRead,
     fields: &'r [u8],
     reply: Vec<u8>,
-) -> Result<(&'r [u8], Vec<u8>), String> {
+) -> Result<(&'r [u8], Vec<u8>), QueryError> {
     let (query, steps) = taken::<Q>(fields)?;
-    Ok((steps, appended(reply, &query.run(kv).map_err(|error| error.to_string())?)))
+    Ok((steps, appended(reply, &query.run(kv)?)))
 }
 
 fn appended(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("our types serialise into memory")
 }
 
-fn taken<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
-    postcard::take_from_bytes(bytes).map_err(|error| format!("a query or its reply does not decode: {error}"))
+fn taken<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), QueryError> {
+    postcard::take_from_bytes(bytes)
+        .map_err(|error| QueryError::Unreadable(format!("a query or its reply does not decode: {error}")))
 }

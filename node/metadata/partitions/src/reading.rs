@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use meridian_index::IndexError;
-use meridian_index::query::{Effort, Query, decode_reply};
+use meridian_index::query::{Effort, Query, QueryError, decode_reply};
 use meridian_raft::ReadAt;
 use meridian_store::GroupView;
 use meridian_types::PartitionId;
@@ -49,11 +48,11 @@ impl<Q: Query> Reading<Q> {
         match at {
             ReadAt::Here(view) if effort == Effort::Lookup => run(partition, &query, &view),
             ReadAt::Here(view) => on_blocking_thread(partition, move || run(partition, &query, &view)).await?,
-            ReadAt::Replied(reply) => decode_reply::<Q>(&reply).map_err(|reason| failure(partition, reason)),
+            ReadAt::Replied(reply) => decode_reply::<Q>(&reply).map_err(|error| failure(partition, error)),
             ReadAt::There(sent) => {
                 let reply = sent.reply(deadline(effort)).boxed().await;
                 let reply = reply.map_err(|error| MetaError::Unavailable { partition, reason: error.to_string() })?;
-                decode_reply::<Q>(&reply).map_err(|reason| failure(partition, reason))
+                decode_reply::<Q>(&reply).map_err(|error| failure(partition, error))
             }
         }
     }
@@ -87,13 +86,13 @@ fn deadline(effort: Effort) -> Duration {
 }
 
 fn run<Q: Query>(partition: PartitionId, query: &Q, view: &GroupView) -> Result<Q::Reply, MetaError> {
-    query.run(view).map_err(|error| failure(partition, error.to_string()))
+    query.run(view).map_err(|error| failure(partition, error.into()))
 }
 
-fn failure(partition: PartitionId, reason: String) -> MetaError {
-    match IndexError::is_text_of_no_history(&reason) {
-        true => MetaError::Unavailable { partition, reason },
-        false => MetaError::Damaged { partition, reason },
+fn failure(partition: PartitionId, error: QueryError) -> MetaError {
+    match error {
+        QueryError::NoHistory(reason) => MetaError::Unavailable { partition, reason },
+        QueryError::Unreadable(reason) => MetaError::Damaged { partition, reason },
     }
 }
 

@@ -14,11 +14,11 @@ use meridian_object::backup_format::{
     Mark, headers, holds, key_of, lost_name, name_of, part_sizes, plain_path, source_of,
 };
 use meridian_object::{Backup, ByteStream, GetOutcome, GetRequest, ObjectError, Objects, Preconditions};
-use meridian_remote::RemoteError;
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{
     self, GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload,
 };
+use meridian_remote::{ErrorResponse, RemoteError};
 use meridian_types::{ObjectKey, Planted};
 use tokio::sync::Semaphore;
 
@@ -235,12 +235,13 @@ impl Transfers {
 
 /// The response to a HEAD has no error code.
 fn is_too_long(path: &Path, error: &object_store::Error) -> bool {
-    path.as_ref().len() > SAFE_NAME_LENGTH && RemoteError::new("", error).has_status(400)
+    path.as_ref().len() > SAFE_NAME_LENGTH && ErrorResponse::of(error).status == Some(400)
 }
 
 fn refuses_metadata(error: &object_store::Error) -> bool {
-    let cause = RemoteError::new("", error).cause;
-    cause.starts_with("responded with 400") && (cause.contains("Metadata") || cause.contains("Tag"))
+    // Each store has codes of its own.
+    let ErrorResponse { status, code } = ErrorResponse::of(error);
+    status == Some(400) && code.is_some_and(|code| code.contains("Metadata") || code.contains("Tag"))
 }
 
 impl Opened {

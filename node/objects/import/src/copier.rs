@@ -19,7 +19,7 @@ use meridian_object::backup_format::encode_words;
 use meridian_object::{
     Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, EncryptionMethod, GetRequest, Hasher,
     ImportOutcome, ImportedBody, ImportedRow, ImportedSlot, ImportedVersion, ListVersionsRequest, MANAGED_KEY_ID,
-    ObjectError, Objects, PartSize, RetentionMode, VersionId, VersionInfo, VersionName, key_name,
+    ObjectError, Objects, PartSize, RefusalCode, RetentionMode, VersionId, VersionInfo, VersionName, key_name,
 };
 use meridian_types::ObjectKey;
 
@@ -284,7 +284,7 @@ impl Copier {
         let found = match self.objects.get(request).await {
             Ok(found) => found,
             Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => return Ok(Done::Unneeded),
-            Err(ObjectError::Refused { code: "InvalidRequest", .. }) => {
+            Err(ObjectError::Refused { code: RefusalCode::InvalidRequest, .. }) => {
                 let text = "it is not written back: only a client with its key can read it (SSE-C)";
                 return Err(CopyError::Skipped(text.to_owned()));
             }

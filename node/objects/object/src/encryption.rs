@@ -25,7 +25,7 @@ use std::sync::Arc;
 use meridian_cipher::{DATA_KEY_LENGTH, DataKey};
 use meridian_env::entropy;
 use meridian_index::{Attributes, BucketRow, Encryption, EncryptionMethod};
-use meridian_rows::{ObjectError, Rows};
+use meridian_rows::{ObjectError, RefusalCode, Rows};
 use meridian_sigv4::{ClusterKey, ClusterKeys, NONCE_LENGTH, Purpose, SealError, key_version, split_sealed};
 use meridian_types::{BucketId, FeatureLevel, ObjectKey};
 use zeroize::{Zeroize, Zeroizing};
@@ -258,7 +258,7 @@ impl DataKeys {
         match (opened, &encryption.method) {
             (Some(key), _) => Ok(Some(Arc::new(DataKey::new(key)))),
             (None, EncryptionMethod::Customer) => {
-                Err(ObjectError::Refused { code: "AccessDenied", message: "Access Denied".to_owned() })
+                Err(ObjectError::Refused { code: RefusalCode::AccessDenied, message: "Access Denied".to_owned() })
             }
             (None, _) => {
                 Err(ObjectError::Storage("an object's data key can't be decrypted with the cluster key".to_owned()))
@@ -369,7 +369,7 @@ fn sealing_context(bucket: BucketId, key: &ObjectKey, method: &EncryptionMethod)
 }
 
 pub(crate) fn invalid_request(message: &str) -> ObjectError {
-    ObjectError::Refused { code: "InvalidRequest", message: message.to_owned() }
+    ObjectError::Refused { code: RefusalCode::InvalidRequest, message: message.to_owned() }
 }
 
 #[cfg(test)]

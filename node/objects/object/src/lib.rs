@@ -95,6 +95,7 @@ pub use meridian_index::{
 pub use meridian_remote::{RemoteSettings, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
-    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, VersionName,
-    WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, WrittenPlaces, WrittenPlacesError,
+    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ObjectError, RefusalCode, RemoteBuckets, RemoteBytes,
+    RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, WrittenPlaces,
+    WrittenPlacesError,
 };

@@ -59,9 +59,11 @@ impl Preconditions {
     pub(crate) fn check(&self, etag: &str, last_modified_unix_ms: u64) -> Result<(), ObjectError> {
         let modified_after = |unix_ms: u64| last_modified_unix_ms / 1000 > unix_ms / 1000;
         match (&self.if_match, self.if_unmodified_since_unix_ms) {
-            (Some(wanted), _) if !wanted.matches(etag) => return Err(ObjectError::PreconditionFailed("If-Match")),
+            (Some(wanted), _) if !wanted.matches(etag) => {
+                return Err(ObjectError::PreconditionFailed(FailedCondition::IfMatch));
+            }
             (None, Some(since)) if modified_after(since) => {
-                return Err(ObjectError::PreconditionFailed("If-Unmodified-Since"));
+                return Err(ObjectError::PreconditionFailed(FailedCondition::IfUnmodifiedSince));
             }
             _ => {}
         }
@@ -81,14 +83,14 @@ impl Preconditions {
     pub(crate) fn check_source(&self, etag: &str, last_modified_unix_ms: u64) -> Result<(), ObjectError> {
         self.check(etag, last_modified_unix_ms).map_err(|error| match error {
             ObjectError::NotModified { .. } if self.if_none_match.is_some() => {
-                ObjectError::PreconditionFailed("x-amz-copy-source-If-None-Match")
+                ObjectError::PreconditionFailed(FailedCondition::SourceIfNoneMatch)
             }
-            ObjectError::NotModified { .. } => ObjectError::PreconditionFailed("x-amz-copy-source-If-Modified-Since"),
-            ObjectError::PreconditionFailed("If-Match") => {
-                ObjectError::PreconditionFailed("x-amz-copy-source-If-Match")
+            ObjectError::NotModified { .. } => ObjectError::PreconditionFailed(FailedCondition::SourceIfModifiedSince),
+            ObjectError::PreconditionFailed(FailedCondition::IfMatch) => {
+                ObjectError::PreconditionFailed(FailedCondition::SourceIfMatch)
             }
             ObjectError::PreconditionFailed(_) => {
-                ObjectError::PreconditionFailed("x-amz-copy-source-If-Unmodified-Since")
+                ObjectError::PreconditionFailed(FailedCondition::SourceIfUnmodifiedSince)
             }
             error => error,
         })
@@ -168,7 +170,7 @@ mod tests {
     fn copy_source_conditions_never_return_not_modified() {
         let same = Preconditions { if_none_match: etags(&["a"]), ..Default::default() };
         let failed = |conditions: Preconditions| match conditions.check_source("a", T) {
-            Err(ObjectError::PreconditionFailed(header)) => header,
+            Err(ObjectError::PreconditionFailed(condition)) => condition.header().unwrap(),
             other => panic!("{other:?}"),
         };
         assert_eq!(failed(same), "x-amz-copy-source-If-None-Match");

@@ -8,6 +8,7 @@ use meridian_index::{Outcome, Refusal, UploadOutcome, UserRefusal};
 use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
 
+use crate::refusals::{FailedCondition, RefusalCode};
 use crate::version_name::VersionName;
 
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +90,7 @@ pub enum ObjectError {
     /// An S3 error code with its message. The error comes from this crate or from the gateway's `BodyFinish` hook. An
     /// error from the hook is passed on unchanged.
     #[error("{code}: {message}")]
-    Refused { code: &'static str, message: String },
+    Refused { code: RefusalCode, message: String },
     #[error("the body has {received} bytes, but {expected} were announced")]
     IncompleteBody { expected: u64, received: u64 },
     /// The body had more bytes than announced.
@@ -102,7 +103,7 @@ pub enum ObjectError {
     #[error("part {number} does not exist; the object has {parts} parts")]
     InvalidPartNumber { number: u16, parts: usize },
     #[error("a precondition failed: {0}")]
-    PreconditionFailed(&'static str),
+    PreconditionFailed(FailedCondition),
     /// The condition of a CompleteMultipartUpload holds, but the key has changed since the upload began (409). Contains
     /// the name of the condition's header.
     #[error("the key was changed during the upload: {0}")]
@@ -134,12 +135,12 @@ pub enum ObjectError {
 impl ObjectError {
     pub fn generation_ended(bucket: &BucketName) -> Self {
         let message = format!("this generation of the disk {bucket} has ended: see `meridian vdisk show {bucket}`");
-        Self::Refused { code: "GenerationEnded", message }
+        Self::Refused { code: RefusalCode::GenerationEnded, message }
     }
 
     pub fn not_for_disks(bucket: &BucketName) -> Self {
         let message = format!("{bucket} is a virtual disk, which does not allow this: use `meridian vdisk`");
-        Self::Refused { code: "InvalidRequest", message }
+        Self::Refused { code: RefusalCode::InvalidRequest, message }
     }
 
     pub fn unavailable(reason: impl Into<String>) -> Self {
@@ -201,9 +202,7 @@ pub fn meta_error(error: MetaError) -> ObjectError {
 /// must handle itself.
 pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
     Some(match outcome {
-        Outcome::Refused(Refusal::PreconditionFailed) => {
-            ObjectError::PreconditionFailed("the object is not in the required state")
-        }
+        Outcome::Refused(Refusal::PreconditionFailed) => ObjectError::PreconditionFailed(FailedCondition::State),
         Outcome::Upload(UploadOutcome::InvalidPart(number)) => ObjectError::InvalidPart(*number),
         Outcome::Upload(UploadOutcome::InvalidPartOrder) => ObjectError::InvalidPartOrder,
         Outcome::Upload(UploadOutcome::PartTooSmall(number)) => ObjectError::EntityTooSmall(*number),

@@ -6,6 +6,7 @@
 mod authorized_read;
 mod error;
 mod expiring;
+mod refusals;
 mod remote;
 mod request_trace;
 mod rows;
@@ -15,6 +16,7 @@ mod written_places;
 pub use authorized_read::AuthorizedRead;
 pub use error::{ObjectError, index_error, meta_error, refusal, unexpected};
 pub use expiring::{EXPIRY_METADATA, expires_unix_ms, expiry_in};
+pub use refusals::{FailedCondition, RefusalCode};
 pub use remote::{BudgetEvent, RemoteBuckets, RemoteBytes, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep};
 pub use request_trace::{ACK_HEADER, AFTER_HEADER, Ack, BudgetOf, RequestTrace, Written};
 pub use rows::propose::{DERIVED_LEVEL, Proposed};

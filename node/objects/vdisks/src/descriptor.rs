@@ -9,7 +9,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_index::{HoldId, Moment};
-use meridian_object::ObjectError;
+use meridian_object::{ObjectError, RefusalCode};
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_vdisk_api::{AttachVdisk, BLOCK_SIZE, DISK_SIZE_MAX, DetachVdisk, IMPORTER};
 use serde::de::DeserializeOwned;
@@ -235,7 +235,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ObjectError> {
 }
 
 pub fn conflict(message: impl Into<String>) -> ObjectError {
-    ObjectError::Refused { code: "OperationAborted", message: message.into() }
+    ObjectError::Refused { code: RefusalCode::OperationAborted, message: message.into() }
 }
 
 pub fn invalid(argument: &'static str, reason: impl ToString) -> ObjectError {

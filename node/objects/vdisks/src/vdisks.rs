@@ -8,7 +8,7 @@ mod snapshots;
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
-use meridian_object::{Buckets, DiskBucket, DiskBuckets, DiskDescriptor, ObjectError, Objects, Past};
+use meridian_object::{Buckets, DiskBucket, DiskBuckets, DiskDescriptor, ObjectError, Objects, Past, RefusalCode};
 use meridian_types::{DatacenterId, PartitionId, Timestamp};
 use meridian_vdisk_api::{RecoveryPoint, Vdisk, VdiskState};
 
@@ -254,5 +254,5 @@ fn descriptor_of(disk: &DiskBucket, stored: Option<&DiskDescriptor>) -> Result<D
 
 fn missing(name: &str) -> ObjectError {
     let message = format!("there is no virtual disk {name:?}: see `meridian vdisk list`");
-    ObjectError::Refused { code: "NoSuchBucket", message }
+    ObjectError::Refused { code: RefusalCode::NoSuchBucket, message }
 }

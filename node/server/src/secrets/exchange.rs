@@ -23,7 +23,7 @@ use meridian_wire::secrets::{
     ExchangeReply, ExchangeRequest, InstallRequest, NextKeyReply, NextKeyRequest, SealedTextsReply, SealedTextsRequest,
 };
 use meridian_wire::tls::server_name;
-use meridian_wire::{Dialer, LinkTimings, LocalNode, Members, PeerCertificates, UNTRUSTED, call};
+use meridian_wire::{Dialer, LinkTimings, LocalNode, Members, PeerCertificates, Untrusted, call};
 use meridian_workers::Health;
 use parking_lot::RwLock;
 use tonic::transport::Channel;
@@ -388,8 +388,8 @@ fn place(datacenter: &Datacenter, node: &Member) -> NodePlace {
 
 fn in_words(status: &Status) -> String {
     match status.code() {
-        _ if status.message().contains(UNTRUSTED) => {
-            format!("{UNTRUSTED}; copy its `tls` from the cluster directory, and restart it")
+        _ if Untrusted::has_caused(status) => {
+            format!("{Untrusted}; copy its `tls` from the cluster directory, and restart it")
         }
         Code::Unimplemented => "its release does not support this; upgrade it".to_owned(),
         Code::Unavailable | Code::DeadlineExceeded => "does not respond".to_owned(),

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_import::{Source, SourceError, minio_bucket_policy};
+use meridian_s3_client::xml;
 use meridian_types::BucketName;
 
 use crate::client::AdminClient;
@@ -104,7 +105,7 @@ impl Settings {
         let lock: &[(&str, &str)] =
             if has("object-lock") { &[("x-amz-bucket-object-lock-enabled", "true")] } else { &[] };
         let (status, text) = client.s3(Method::PUT, &format!("/{bucket}"), lock, Bytes::new()).await?;
-        if !status.is_success() && !text.contains("BucketAlreadyOwnedByYou") {
+        if !status.is_success() && xml::text(&text, "Code").as_deref() != Some("BucketAlreadyOwnedByYou") {
             bail!("create bucket {bucket}: {status} {text}");
         }
         let here = async |name: &str| {

@@ -14,7 +14,7 @@ fn only_a_node_can_say_that_an_object_is_missing_or_a_generation_has_ended() {
     for (status, body) in [(404, "<html/>"), (409, ""), (403, "<Error><Code>QuotaExceeded</Code></Error>")] {
         assert!(matches!(error(status, body), StoreError::Unavailable(_)), "{status}");
     }
-    let alone = "<Error><Code>InvalidArgument</Code><Message>x-meridian-ack: no datacenter</Message></Error>";
+    let alone = "<Error><Code>InvalidArgument</Code><ArgumentName>x-meridian-ack</ArgumentName></Error>";
     assert!(matches!(error(400, alone), StoreError::Unavailable(_)));
     assert!(document(b"<Error/>", "ListBucketResult").is_err());
 }

@@ -8,7 +8,7 @@ use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use meridian_http_api::refuse;
-use meridian_object::{ObjectError, UserRefusal};
+use meridian_object::{ObjectError, RefusalCode, UserRefusal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -127,7 +127,7 @@ impl From<ObjectError> for Refusal {
     fn from(error: ObjectError) -> Self {
         match &error {
             // S3 has no codes for moments and holds. The nearest ones would mislead here.
-            ObjectError::Refused { code: "NoSuchBucket" | "OperationAborted", message } => {
+            ObjectError::Refused { code: RefusalCode::NoSuchBucket | RefusalCode::OperationAborted, message } => {
                 Self::new(status_of(&error), message)
             }
             _ => Self::new(status_of(&error), &error),
@@ -149,8 +149,10 @@ fn status_of(error: &ObjectError) -> StatusCode {
             | UserRefusal::TooMany => StatusCode::CONFLICT,
             UserRefusal::Malformed => StatusCode::BAD_REQUEST,
         },
-        ObjectError::NoSuchBucket(_) | ObjectError::Refused { code: "NoSuchBucket", .. } => StatusCode::NOT_FOUND,
-        ObjectError::Refused { code: "OperationAborted", .. } => StatusCode::CONFLICT,
+        ObjectError::NoSuchBucket(_) | ObjectError::Refused { code: RefusalCode::NoSuchBucket, .. } => {
+            StatusCode::NOT_FOUND
+        }
+        ObjectError::Refused { code: RefusalCode::OperationAborted, .. } => StatusCode::CONFLICT,
         ObjectError::BucketNotEmpty(_)
         | ObjectError::BucketAlreadyExists(_)
         | ObjectError::BucketAlreadyOwnedByYou(_) => StatusCode::CONFLICT,

@@ -15,8 +15,8 @@ use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_object::{
     Attributes, Condition, CopyRequest, CopySource, DELETES_IN_REQUEST_MAX, DeleteItem, Directive, EtagMatch,
-    GetRequest, ListRequest, ObjectError, ObjectInfo, Objects, Preconditions, RenameRequest, RequestedEncryption,
-    Stored, Versioning,
+    FailedCondition, GetRequest, ListRequest, ObjectError, ObjectInfo, Objects, Preconditions, RefusalCode,
+    RenameRequest, RequestedEncryption, Stored, Versioning,
 };
 use meridian_types::{BucketName, ObjectKey};
 
@@ -88,8 +88,8 @@ async fn transfer_file(
         digest: None,
     };
     objects.copy_with_keys(request, None, encryption).await.map(drop).map_err(|error| match error {
-        ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => {
-            refused("Conflict", format!("{} was changed meanwhile: repeat the request", from.key))
+        ObjectError::PreconditionFailed(FailedCondition::SourceIfMatch) => {
+            refused(RefusalCode::Conflict, format!("{} was changed meanwhile: repeat the request", from.key))
         }
         error => error,
     })
@@ -107,7 +107,7 @@ fn names(key: ObjectKey, from: &Directory, to: &Directory) -> Result<(FileName, 
     // When `a/` moves into its parent, `a/a/x` would replace `a/x`, which may not have moved yet.
     if target.bucket == from.bucket && target.key.as_str().starts_with(&from.prefix) {
         let reason = format!("{key} would become {}, which is inside the source: use another directory", target.key);
-        return Err(refused("Conflict", reason));
+        return Err(refused(RefusalCode::Conflict, reason));
     }
     Ok((FileName { bucket: from.bucket.clone(), key }, target))
 }
@@ -138,7 +138,7 @@ async fn transfer_directory(
     let Err(error) = transfer_files(objects, (from, to), is_move, &mut done).await else { return Ok(done.count) };
     if is_move && let Err(cause) = return_files(objects, (from, to), done).await {
         let reason = format!("the directory is partly moved ({error}), and that can't be undone ({cause})");
-        return Err(refused("Incomplete", format!("{reason}: repeat the request")));
+        return Err(refused(RefusalCode::Incomplete, format!("{reason}: repeat the request")));
     }
     Err(error)
 }
@@ -216,7 +216,7 @@ async fn return_files(
     done: Transferred,
 ) -> Result<(), ObjectError> {
     if done.count > done.keys.len() {
-        return Err(refused("TooLarge", format!("more than {RETURNED_MAX} files were moved")));
+        return Err(refused(RefusalCode::TooLarge, format!("more than {RETURNED_MAX} files were moved")));
     }
     for key in done.keys {
         let (old, new) = names(key, from, to)?;
@@ -244,7 +244,10 @@ pub(super) async fn delete_directory(
     if !is_recursive(uri) {
         let (keys, more) = page(objects, &directory.bucket, &directory.prefix, None).await?;
         if more.is_some() || keys.iter().any(|key| key.as_str() != directory.prefix) {
-            return Err(refused("Conflict", "the directory is not empty: ?recursive=true deletes all that is in it"));
+            return Err(refused(
+                RefusalCode::Conflict,
+                "the directory is not empty: ?recursive=true deletes all that is in it",
+            ));
         }
     }
     delete_below(objects, &directory.bucket, &directory.prefix).await?;

@@ -2,7 +2,7 @@
 
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
-use meridian_object::ObjectError;
+use meridian_object::{ObjectError, RefusalCode};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -51,17 +51,17 @@ fn status_of(error: &ObjectError) -> StatusCode {
         | ObjectError::BucketFrozen(_)
         | ObjectError::SessionBehind { .. } => StatusCode::SERVICE_UNAVAILABLE,
         ObjectError::Storage(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        ObjectError::Refused { code: "Incomplete", .. } => StatusCode::SERVICE_UNAVAILABLE,
-        ObjectError::Refused { code: "AccessDenied", .. } => StatusCode::FORBIDDEN,
-        ObjectError::Refused { code: "Conflict", .. } => StatusCode::CONFLICT,
-        ObjectError::Refused { code: "UnsupportedMediaType", .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-        ObjectError::Refused { code: "TooLarge", .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        ObjectError::Refused { code: RefusalCode::Incomplete, .. } => StatusCode::SERVICE_UNAVAILABLE,
+        ObjectError::Refused { code: RefusalCode::AccessDenied, .. } => StatusCode::FORBIDDEN,
+        ObjectError::Refused { code: RefusalCode::Conflict, .. } => StatusCode::CONFLICT,
+        ObjectError::Refused { code: RefusalCode::UnsupportedMediaType, .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        ObjectError::Refused { code: RefusalCode::TooLarge, .. } => StatusCode::PAYLOAD_TOO_LARGE,
         _ => StatusCode::BAD_REQUEST,
     }
 }
 
 /// Builds an error that this gateway raises itself. `status_of` maps `code` to the HTTP status.
-pub(super) fn refused(code: &'static str, message: impl Into<String>) -> ObjectError {
+pub(super) fn refused(code: RefusalCode, message: impl Into<String>) -> ObjectError {
     ObjectError::Refused { code, message: message.into() }
 }
 

@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use http_body_util::{BodyExt, Limited};
-use meridian_object::{Change, ChangeRequest, GetRequest, ObjectError, Objects, Preconditions};
+use meridian_object::{Change, ChangeRequest, GetRequest, ObjectError, Objects, Preconditions, RefusalCode};
 use meridian_sigv4::PayloadHash;
 use serde_json::{Map, Value};
 
@@ -43,10 +43,10 @@ pub(super) async fn put(
 ) -> Result<Response, ObjectError> {
     let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if content_type.is_none_or(|value| value.split(';').next() != Some("application/json")) {
-        return Err(refused("UnsupportedMediaType", "send tags as application/json: {\"name\": \"value\"}"));
+        return Err(refused(RefusalCode::UnsupportedMediaType, "send tags as application/json: {\"name\": \"value\"}"));
     }
     let Ok(body) = Limited::new(body, BODY_SIZE_MAX).collect().await else {
-        return Err(refused("TooLarge", "tags are limited to 64 KiB"));
+        return Err(refused(RefusalCode::TooLarge, "tags are limited to 64 KiB"));
     };
     let body = body.to_bytes();
     if authority

@@ -14,7 +14,7 @@ use meridian_files::media_type;
 use meridian_http_api::preconditions;
 use meridian_object::{
     Attributes, BodyFinish, ByteStream, Condition, ContentChange, EditRequest, GetRequest, ObjectError, ObjectInfo,
-    Objects, Preconditions, PutRequest,
+    Objects, Preconditions, PutRequest, RefusalCode,
 };
 use meridian_sigv4::{PayloadHash, PayloadHasher};
 use meridian_types::limits::PART_SIZE_MAX;
@@ -39,8 +39,8 @@ pub(super) async fn write(
     };
     let upload = Upload::take(parts, body, url_name.as_deref(), PART_SIZE_MAX).await;
     let upload = upload.map_err(|UploadRefused(status, reason)| match status {
-        StatusCode::UNSUPPORTED_MEDIA_TYPE => refused("UnsupportedMediaType", reason),
-        StatusCode::PAYLOAD_TOO_LARGE => refused("TooLarge", reason),
+        StatusCode::UNSUPPORTED_MEDIA_TYPE => refused(RefusalCode::UnsupportedMediaType, reason),
+        StatusCode::PAYLOAD_TOO_LARGE => refused(RefusalCode::TooLarge, reason),
         _ => invalid("body", reason),
     })?;
     if upload.is_form && authority.sha256.is_some() {
@@ -89,7 +89,7 @@ pub(super) async fn write(
     };
     let stored = stored.map_err(|error| match error {
         ObjectError::PreconditionFailed(_) if is_append => {
-            refused("Conflict", "the file was changed meanwhile: append again")
+            refused(RefusalCode::Conflict, "the file was changed meanwhile: append again")
         }
         error => error,
     })?;

@@ -24,7 +24,7 @@ use http::{Extensions, HeaderMap, Method, Response, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use meridian_http_listener::{KeyLimits, UNAUTHENTICATED_BODY_TIMEOUT};
-use meridian_object::{BodyFinish, Condition, ObjectError, PutRequest};
+use meridian_object::{BodyFinish, Condition, ObjectError, PutRequest, RefusalCode};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_upload_bodies::{FileStream, Form, FormError, PolicyError, PostPolicy};
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError};
@@ -230,10 +230,13 @@ fn within(min: u64, max: u64, size: Arc<AtomicU64>, checksum: Option<BodyFinish>
         let size = size.load(Ordering::Relaxed);
         let refused = |code, message: &str| Err(ObjectError::Refused { code, message: message.to_owned() });
         if size > max {
-            return refused("EntityTooLarge", "Your proposed upload exceeds the maximum allowed size");
+            return refused(RefusalCode::EntityTooLarge, "Your proposed upload exceeds the maximum allowed size");
         }
         if size < min {
-            return refused("EntityTooSmall", "Your proposed upload is smaller than the minimum allowed size");
+            return refused(
+                RefusalCode::EntityTooSmall,
+                "Your proposed upload is smaller than the minimum allowed size",
+            );
         }
         checksum.map_or(Ok(Vec::new()), |checksum| checksum())
     })
@@ -296,7 +299,7 @@ mod tests {
             let taken: Vec<_> = file.collect().await;
             assert!(taken.iter().all(Result::is_ok));
             let code = match within(min, max, size, None)() {
-                Err(ObjectError::Refused { code, .. }) => Some(code),
+                Err(ObjectError::Refused { code, .. }) => Some(code.as_str()),
                 other => other.map(|_| None).unwrap(),
             };
             assert_eq!(code, refused);

@@ -17,8 +17,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::StreamExt;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{
-    BodyFinish, ByteStream, Checksum, ChecksumAlgorithm, CopyDigest, Hasher, ObjectError, StreamError, UploadChecksum,
-    computed_checksum,
+    BodyFinish, ByteStream, Checksum, ChecksumAlgorithm, CopyDigest, Hasher, ObjectError, RefusalCode, StreamError,
+    UploadChecksum, computed_checksum,
 };
 use parking_lot::Mutex;
 use s3s::dto::StreamingBlob;
@@ -359,11 +359,11 @@ fn finish_with(
             None => {
                 let text = context.as_ref().and_then(|context| context.body.trailer(header(algorithm)));
                 let text = text.ok_or_else(|| ObjectError::Refused {
-                    code: "MalformedTrailerError",
+                    code: RefusalCode::MalformedTrailer,
                     message: format!("The request announced the trailer {} and did not contain it.", header(algorithm)),
                 })?;
                 decode(algorithm, text).ok_or_else(|| ObjectError::Refused {
-                    code: "InvalidRequest",
+                    code: RefusalCode::InvalidRequest,
                     message: format!("Value for {} trailing header is invalid.", header(algorithm)),
                 })?
             }

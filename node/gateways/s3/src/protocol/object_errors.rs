@@ -101,10 +101,10 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
         ObjectError::ChecksumMismatch { ref algorithm } => {
             error(Code::BadDigest, format!("The {algorithm} you specified did not match the calculated checksum."))
         }
-        ObjectError::Refused { code: code @ "GenerationEnded", message } => {
-            error_with_status(code, StatusCode::CONFLICT, message)
+        ObjectError::Refused { code: code @ RefusalCode::GenerationEnded, message } => {
+            error_with_status(code.as_str(), StatusCode::CONFLICT, message)
         }
-        ObjectError::Refused { code, message } => error(Code::Custom(code.into()), message).with_known_code(),
+        ObjectError::Refused { code, message } => error(Code::Custom(code.as_str().into()), message).with_known_code(),
         ObjectError::IncompleteBody { .. } | ObjectError::BodyTooLong { .. } => {
             body_fault(context, BodyFault::Incomplete)
         }
@@ -122,8 +122,8 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
             with_details(refused, [("PartNumberRequested", &number), ("ActualPartCount", &parts)])
         }
         ObjectError::PreconditionFailed(condition) => {
-            if let Some(context) = context.filter(|_| !condition.contains(' ')) {
-                context.outcome.set_condition(condition);
+            if let (Some(context), Some(header)) = (context, condition.header()) {
+                context.outcome.set_condition(header);
             }
             error(Code::PreconditionFailed, "At least one of the pre-conditions you specified did not hold")
         }

@@ -59,10 +59,12 @@ macro_rules! queries {
             number: u8,
             fields: &'r [u8],
             reply: Vec<u8>,
-        ) -> Result<(&'r [u8], Vec<u8>), String> {
+        ) -> Result<(&'r [u8], Vec<u8>), super::QueryError> {
             match number {
                 $($number => run_as::<$name>(kv, fields, reply),)*
-                _ => Err(format!("query {number} is unknown to the node that has the rows; upgrade that node")),
+                _ => Err(super::QueryError::Unreadable(format!(
+                    "query {number} is unknown to the node that has the rows; upgrade that node"
+                ))),
             }
         }
     };

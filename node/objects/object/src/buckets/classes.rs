@@ -13,7 +13,7 @@ use meridian_index::{
     Attributes, BucketRow, CatalogOperation, ClassList, ClassRow, ClassSettings, Compression, DocumentKind, Outcome,
     STANDARD_CLASS, SettingChange, is_class_name, query,
 };
-use meridian_rows::{ObjectError, meta_error, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
 use meridian_types::{
     BucketName, ClassId, DatacenterId, FeatureLevel, LAYOUTS_LEVEL, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
 };
@@ -40,7 +40,7 @@ pub struct TransitionTarget {
 }
 
 fn refused(message: String) -> ObjectError {
-    ObjectError::Refused { code: "InvalidStorageClass", message }
+    ObjectError::Refused { code: RefusalCode::InvalidStorageClass, message }
 }
 
 fn unknown(name: &str) -> ObjectError {
@@ -319,7 +319,7 @@ impl Buckets {
         self.check_within(class, default)?;
         if !class.settings.allows(self.rows.datacenter()) {
             let message = format!("The storage class {}; send the request there", self.stored_only(class));
-            return Err(ObjectError::Refused { code: "IllegalLocationConstraintException", message });
+            return Err(ObjectError::Refused { code: RefusalCode::IllegalLocationConstraint, message });
         }
         Ok(())
     }

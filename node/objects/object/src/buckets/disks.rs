@@ -6,7 +6,7 @@ use meridian_index::{
     BucketOutcome, BucketRow, BucketSettings, ClassSettings, DiskLabel, DiskOperation, DocumentKind, Operation,
     Outcome, STANDARD_CLASS,
 };
-use meridian_rows::{ObjectError, refusal, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, PartitionId, Scope, Timestamp};
 
 use super::Buckets;
@@ -85,5 +85,5 @@ fn coded_across(class: &str, disk: &BucketName) -> ObjectError {
         "class {class} can't both store the virtual disk {disk} and be coded across datacenters, because a \
          failover needs all bytes in one of them: use another class"
     );
-    ObjectError::Refused { code: "InvalidStorageClass", message }
+    ObjectError::Refused { code: RefusalCode::InvalidStorageClass, message }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_index::{BucketRow, DocumentKind, SettingChange};
-use meridian_rows::ObjectError;
+use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::{BucketName, DatacenterId};
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,7 @@ pub(super) fn check_change(bucket: &BucketRow, change: &SettingChange) -> Result
 
 pub(crate) fn unsupported(bucket: &BucketRow, what: &str) -> ObjectError {
     let message = format!("{} is a cloud drive, which does not support {what}", bucket.name);
-    ObjectError::Refused { code: "InvalidRequest", message }
+    ObjectError::Refused { code: RefusalCode::InvalidRequest, message }
 }
 
 /// Replaces `BucketNotEmpty`. Clients react to that by deleting all objects, which would empty the remote bucket.
@@ -94,5 +94,5 @@ pub(super) fn not_written_back(name: &BucketName) -> ObjectError {
         "the cloud drive {name} has changes that its remote has not confirmed: wait until `meridian bucket show \
          {name}` shows none, and try again"
     );
-    ObjectError::Refused { code: "InvalidBucketState", message }
+    ObjectError::Refused { code: RefusalCode::InvalidBucketState, message }
 }

@@ -10,7 +10,7 @@ use meridian_index::{
     BucketOutcome, BucketRow, BucketSettings, DiskLabel, DiskOperation, DocumentKind, Fork, ForkOperation, ForkState,
     HoldKind, HoldRow, NameTurn, Operation, Outcome, SettingChange, query,
 };
-use meridian_rows::{ObjectError, refusal, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, PartitionId, Timestamp};
 
 use super::Buckets;
@@ -180,5 +180,5 @@ pub(super) fn check_change(bucket: &BucketRow, change: &SettingChange) -> Result
 }
 
 fn refused(message: String) -> ObjectError {
-    ObjectError::Refused { code: "InvalidRequest", message }
+    ObjectError::Refused { code: RefusalCode::InvalidRequest, message }
 }

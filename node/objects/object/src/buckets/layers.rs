@@ -9,7 +9,7 @@ use meridian_index::{
     BucketRow, Condition, Fork, ForkState, LayerItem, LayeredListing, ListPage, ListQuery, ObjectVersion, VersionId,
     VersionKind, VersionMode,
 };
-use meridian_rows::{ObjectError, expires_unix_ms, expiry_in};
+use meridian_rows::{ObjectError, RefusalCode, expires_unix_ms, expiry_in};
 use meridian_types::{BucketId, ObjectKey, Planted};
 
 use super::Buckets;
@@ -225,7 +225,7 @@ fn is_expired(row: &ObjectVersion, unix_ms: u64) -> bool {
 /// A hold that has not arrived must not look like a missing bucket.
 fn parent_error(error: ObjectError) -> ObjectError {
     match error {
-        ObjectError::Refused { code: "NoSuchBucket", message } => {
+        ObjectError::Refused { code: RefusalCode::NoSuchBucket, message } => {
             ObjectError::unavailable(format!("the parent of the fork can't be read: {message}"))
         }
         error => error,

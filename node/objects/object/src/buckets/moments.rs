@@ -11,7 +11,7 @@ use meridian_boxed::boxed;
 use meridian_index::{
     BucketHolds, BucketRow, BucketState, DatacenterState, DocumentKind, HoldId, HoldRow, Moment, SettingName, query,
 };
-use meridian_rows::{ObjectError, is_importing};
+use meridian_rows::{ObjectError, RefusalCode, is_importing};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Planted, Timestamp};
 use parking_lot::RwLock;
 use tokio::time::Instant;
@@ -164,7 +164,7 @@ impl Buckets {
                 hold.kind.word(),
                 hold.bucket_name
             );
-            return Err(ObjectError::Refused { code: "OperationAborted", message });
+            return Err(ObjectError::Refused { code: RefusalCode::OperationAborted, message });
         }
         Ok(Past::of(hold))
     }
@@ -268,7 +268,7 @@ pub(super) fn check_has_history(bucket: &BucketRow) -> Result<(), ObjectError> {
 }
 
 pub(super) fn missing(message: String) -> ObjectError {
-    ObjectError::Refused { code: "NoSuchBucket", message }
+    ObjectError::Refused { code: RefusalCode::NoSuchBucket, message }
 }
 
 pub(super) fn no_longer_kept() -> ObjectError {

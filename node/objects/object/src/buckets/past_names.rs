@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_index::BucketRow;
-use meridian_rows::{ObjectError, meta_error};
+use meridian_rows::{ObjectError, RefusalCode, meta_error};
 use meridian_types::{BucketName, PartitionId};
 
 use super::Buckets;
@@ -65,7 +65,7 @@ pub(super) fn missing(name: &BucketName) -> ObjectError {
         "{name} is read-only and has no settings: use {bucket}, or make a writable copy with `meridian bucket fork \
          {bucket} NEW --at {moment}`"
     );
-    ObjectError::Refused { code: "AccessDenied", message }
+    ObjectError::Refused { code: RefusalCode::AccessDenied, message }
 }
 
 /// # Errors
@@ -73,5 +73,5 @@ pub(super) fn missing(name: &BucketName) -> ObjectError {
 pub(super) fn check_new_name(name: &BucketName) -> Result<(), ObjectError> {
     let Some(part) = name.reserved_part() else { return Ok(()) };
     let message = format!("`{part}` is reserved in the names of buckets: choose another name than {name}");
-    Err(ObjectError::Refused { code: "InvalidBucketName", message })
+    Err(ObjectError::Refused { code: RefusalCode::InvalidBucketName, message })
 }

@@ -12,7 +12,7 @@ use meridian_index::{
     CatalogOperation, Outcome, RemoteChange, RemoteLocation, RemoteRow, is_remote_name, queries, query,
 };
 use meridian_remote::{RemoteSettings, Remotes, Traffic, probe};
-use meridian_rows::{ObjectError, index_error, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, index_error, unexpected};
 use meridian_sigv4::key_version;
 use meridian_types::{PartitionId, Planted, TIERS_LEVEL, Timestamp};
 use tokio::time::{Instant, sleep};
@@ -26,7 +26,7 @@ const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
 
 fn refused(message: impl ToString) -> ObjectError {
-    ObjectError::Refused { code: "InvalidRequest", message: message.to_string() }
+    ObjectError::Refused { code: RefusalCode::InvalidRequest, message: message.to_string() }
 }
 
 fn unknown(name: &str) -> ObjectError {

@@ -12,7 +12,7 @@ use meridian_index::{
     BucketRow, HOLDS_MAX, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Moment,
     Operation, Outcome, Refusal, Schedule, is_snapshot_name, query, snapshot_name_length_max,
 };
-use meridian_rows::{ObjectError, meta_error, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
 use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
@@ -294,5 +294,5 @@ fn refused(refusal: HoldRefusal) -> ObjectError {
              retry later"
         ),
     };
-    ObjectError::Refused { code: "OperationAborted", message }
+    ObjectError::Refused { code: RefusalCode::OperationAborted, message }
 }

@@ -18,7 +18,7 @@ use meridian_env::Backoff;
 use meridian_index::{
     CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Outcome, is_kms_key_id, kms_key_row, kms_key_rows, query,
 };
-use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, RequestTrace, Rows, index_error, unexpected};
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use serde::{Deserialize, Serialize};
@@ -197,7 +197,8 @@ impl Kms {
             None => self.listed.make(id)?,
             known => known,
         };
-        let missing = || ObjectError::Refused { code: "KMS.NotFoundException", message: format!("Invalid keyId {id}") };
+        let missing =
+            || ObjectError::Refused { code: RefusalCode::KmsNotFound, message: format!("Invalid keyId {id}") };
         key.map(|key| key.versions).ok_or_else(missing)
     }
 
@@ -213,7 +214,7 @@ impl Kms {
         let view = self.rows.local_view(PartitionId::CATALOG)?;
         match self.with_listed(id, kms_key_row(&view, id).map_err(index_error)?) {
             Some(key) if key.disabled => {
-                Err(ObjectError::Refused { code: "KMS.DisabledException", message: format!("{id} is disabled.") })
+                Err(ObjectError::Refused { code: RefusalCode::KmsDisabled, message: format!("{id} is disabled.") })
             }
             key => Ok(key),
         }
@@ -313,11 +314,11 @@ impl Worker for ListedKeys {
 fn refused(id: &str, refusal: KmsKeyRefusal) -> ObjectError {
     let (code, message) = match refusal {
         KmsKeyRefusal::Exists => (
-            "KMS.AlreadyExistsException",
+            RefusalCode::KmsAlreadyExists,
             format!("key {id} already exists; give it a new version with `meridian kms rotate`"),
         ),
-        KmsKeyRefusal::TooMany => ("KMS.LimitExceededException", format!("key {id}: too many keys or versions")),
-        _ => ("KMS.NotFoundException", format!("there is no key {id}; see `meridian kms list`")),
+        KmsKeyRefusal::TooMany => (RefusalCode::KmsLimitExceeded, format!("key {id}: too many keys or versions")),
+        _ => (RefusalCode::KmsNotFound, format!("there is no key {id}; see `meridian kms list`")),
     };
     ObjectError::Refused { code, message }
 }

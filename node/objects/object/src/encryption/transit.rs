@@ -18,7 +18,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http::{HeaderValue, Request, StatusCode};
 use meridian_env::entropy;
-use meridian_rows::ObjectError;
+use meridian_rows::{ObjectError, RefusalCode};
 use meridian_s3_client::HttpClient;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -149,7 +149,7 @@ impl Transit {
         match (response.status(), reply["data"][field].as_str()) {
             (StatusCode::OK, Some(text)) => Ok(Zeroizing::new(text.to_owned())),
             (StatusCode::BAD_REQUEST, _) => Err(ObjectError::Refused {
-                code: "KMS.KMSInvalidStateException",
+                code: RefusalCode::KmsInvalidState,
                 message: format!("The KMS can't {verb} with its key {name}: {reason}"),
             }),
             (status, _) => Err(self.unavailable(&format!("{verb} with the key {name}: {status}: {reason}"))),

@@ -11,7 +11,7 @@ use meridian_index::{
     BucketRow, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, VersionId,
     query,
 };
-use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
+use meridian_rows::{FailedCondition, ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use super::Objects;
@@ -171,7 +171,9 @@ impl Objects {
                 let stamp = Stamp::new(Timestamp::ZERO, self.rows.datacenter());
                 Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false })
             }
-            Outcome::Refused(Refusal::PreconditionFailed) => Err(ObjectError::PreconditionFailed("If-Match")),
+            Outcome::Refused(Refusal::PreconditionFailed) => {
+                Err(ObjectError::PreconditionFailed(FailedCondition::IfMatch))
+            }
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a delete", &outcome))),
         }
     }

@@ -11,7 +11,7 @@ use meridian_index::{
     DiskLabel, DiskOperation, DiskPass, DiskWriter, DocumentKind, Draft, HoldRow, ListQuery, ObjectBody,
     ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
 };
-use meridian_rows::{ObjectError, refusal, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VDISK_LEVEL};
 
 use crate::{Objects, Past, RestoreReport, RestoreState};
@@ -211,7 +211,7 @@ impl DiskBuckets {
             && let Some(name) = self.rescue(disk).await?.and_then(|hold| hold.name())
         {
             let message = format!("the last writes of the disk were partly lost: restore or clone its snapshot {name}");
-            return Err(ObjectError::Refused { code: "OperationAborted", message });
+            return Err(ObjectError::Refused { code: RefusalCode::OperationAborted, message });
         }
         let (fence, mut commits) =
             (Operation::Disk(Box::new(DiskOperation::Fence { bucket: disk.id, generation, writer })), Vec::new());

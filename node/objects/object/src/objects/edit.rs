@@ -19,7 +19,7 @@ use meridian_index::{
     Attributes, BucketRow, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
     EncryptionMethod, KeyPlace, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
 };
-use meridian_rows::ObjectError;
+use meridian_rows::{FailedCondition, ObjectError, RefusalCode};
 use meridian_types::limits::{OBJECT_SIZE_MAX, PART_SIZE_MAX};
 use meridian_types::{BucketName, HISTORY_LEVEL, ObjectKey, Planted, UploadId};
 
@@ -151,7 +151,7 @@ impl Objects {
             base.stamp == info.stamp && base.body().is_some_and(|body| are_alike(&body.attributes_now(), &read))
         });
         if !is_read || !are_alike(&info.attributes_to_keep(), &read) {
-            return Err(ObjectError::PreconditionFailed(CHANGED));
+            return Err(ObjectError::PreconditionFailed(FailedCondition::ChangedDuringEdit));
         }
         self.mark_if_expiring(bucket, &attributes).await?;
         let mut attributes = with_default_lock(bucket, attributes, self.now_unix_ms())?;
@@ -329,20 +329,20 @@ impl Objects {
 fn check_object(info: &ObjectInfo, condition: &Condition, change: &ContentChange) -> Result<(), ObjectError> {
     match (condition, change) {
         (Condition::Etag(etag), _) if etag != "*" && *etag != info.etag => {
-            Err(ObjectError::PreconditionFailed("If-Match"))
+            Err(ObjectError::PreconditionFailed(FailedCondition::IfMatch))
         }
         (Condition::None | Condition::Etag(_), ContentChange::Append { offset }) if *offset != info.size => {
             Err(invalid_write_offset())
         }
         (Condition::None | Condition::Etag(_), _) => Ok(()),
-        _ => Err(ObjectError::PreconditionFailed("If-None-Match")),
+        _ => Err(ObjectError::PreconditionFailed(FailedCondition::IfNoneMatch)),
     }
 }
 
 /// S3's error for an append that does not begin at the end of the object.
 pub fn invalid_write_offset() -> ObjectError {
     let message = "The write offset value that you specified does not match the current object size.".to_owned();
-    ObjectError::Refused { code: "InvalidWriteOffset", message }
+    ObjectError::Refused { code: RefusalCode::InvalidWriteOffset, message }
 }
 
 /// Whether two objects agree in the attributes that an edit keeps.

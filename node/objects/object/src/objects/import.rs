@@ -15,7 +15,7 @@ use meridian_index::{
     Attributes, BucketRow, Condition, ImportOperation, ObjectBody, ObjectOutcome, ObjectVersion, Original, Outcome,
     PartSize, Refusal, VersionId, VersionKind, VersionMode, imported_place,
 };
-use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, VersionName, is_importing, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{ObjectKey, Timestamp};
 use parking_lot::Mutex;
@@ -176,7 +176,7 @@ impl Objects {
         let Some(DefaultMethod::Kms { key_id: Some(id) }) = method else { return Ok(()) };
         match self.kms().create_kms_key(key_name(&id)).await {
             // The read waits for a concurrent creation to be applied.
-            Err(ObjectError::Refused { code: "KMS.AlreadyExistsException", .. }) => {
+            Err(ObjectError::Refused { code: RefusalCode::KmsAlreadyExists, .. }) => {
                 self.kms().kms_key(key_name(&id)).await.map(drop)
             }
             created => created.map(drop),
@@ -300,7 +300,7 @@ impl Objects {
             Some(DefaultMethod::Kms { key_id }) => RequestedEncryption::Kms { key_id, context: None, bucket_key: None },
         };
         match self.parts.data_keys.new_encryption(bucket, key, &requested).await {
-            Err(ObjectError::Refused { code: "KMS.NotFoundException", .. }) => {}
+            Err(ObjectError::Refused { code: RefusalCode::KmsNotFound, .. }) => {}
             done => return done,
         }
         self.create_source_key(bucket, method).await?;

@@ -11,7 +11,7 @@ use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation, ObjectOutcome,
     Outcome, SettingChange, VersionId, query,
 };
-use meridian_rows::{EXPIRY_METADATA, ObjectError, Proposed, expires_unix_ms, refusal, unexpected};
+use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, Proposed, expires_unix_ms, refusal, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
@@ -196,11 +196,11 @@ impl Objects {
             existing = self.buckets.shown_row(bucket, key, None).await?.map(|shown| shown.row);
         }
         let refusal = match (condition, existing.as_ref().and_then(|version| version.body())) {
-            (Condition::Absent, Some(_)) => ObjectError::PreconditionFailed("If-None-Match"),
+            (Condition::Absent, Some(_)) => ObjectError::PreconditionFailed(FailedCondition::IfNoneMatch),
             // A missing object under If-Match is a 404 (S3).
             (Condition::Etag(_), None) => ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: key.clone() },
             (Condition::Etag(etag), Some(body)) if etag != "*" && *etag != body.etag => {
-                ObjectError::PreconditionFailed("If-Match")
+                ObjectError::PreconditionFailed(FailedCondition::IfMatch)
             }
             _ => return Ok(()),
         };

@@ -16,7 +16,7 @@ use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_index::{
     Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, ObjectOutcome, Outcome, Refusal, query,
 };
-use meridian_rows::{DERIVED_LEVEL, ObjectError, refusal, unexpected};
+use meridian_rows::{DERIVED_LEVEL, FailedCondition, ObjectError, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 
@@ -78,7 +78,7 @@ impl Objects {
                 return Ok(PutOutcome { etag, stamp, version, size, checksums, replaced, encryption });
             }
             Ok(Outcome::Refused(Refusal::PreconditionFailed)) => {
-                ObjectError::PreconditionFailed("the key was written meanwhile")
+                ObjectError::PreconditionFailed(FailedCondition::WrittenMeanwhile)
             }
             Ok(outcome) => refusal(&outcome, &bucket.name).ok_or_else(|| unexpected("a restore", &outcome))?,
             Err(error) => error,

@@ -16,7 +16,7 @@ use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Outcome, Part, PartChoice, Refusal,
     UploadChecksum, UploadOperation, UploadOutcome, UploadRow, VersionId, query,
 };
-use meridian_rows::{ObjectError, refusal, unexpected};
+use meridian_rows::{FailedCondition, ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Stamp, Timestamp, UploadId};
 
@@ -336,7 +336,7 @@ impl Objects {
             Outcome::Refused(Refusal::PreconditionFailed) => {
                 // If the object is missing, report `NoSuchKey` instead of `PreconditionFailed`.
                 self.check_condition_early(&bucket, &key, &condition).await?;
-                Err(ObjectError::PreconditionFailed("the object is not in the required state"))
+                Err(ObjectError::PreconditionFailed(FailedCondition::State))
             }
             outcome => Err(upload_refusal(&outcome, &bucket, key, upload, "a complete")),
         }
@@ -448,7 +448,7 @@ impl Objects {
         }
         let key = self.parts.data_keys.data_key(bucket, &row.key, &row.attributes, customer).await.map_err(
             |error| match error {
-                ObjectError::Refused { code: "AccessDenied", .. } => invalid_request(
+                ObjectError::Refused { code: RefusalCode::AccessDenied, .. } => invalid_request(
                     "The provided encryption parameters did not match the ones used originally to encrypt the object.",
                 ),
                 error => error,

@@ -46,7 +46,7 @@ async fn read(
 
 fn refusal<T>(result: Result<T, ObjectError>) -> &'static str {
     match result {
-        Err(ObjectError::Refused { code, .. }) => code,
+        Err(ObjectError::Refused { code, .. }) => code.as_str(),
         Err(error) => panic!("{error:?}"),
         Ok(_) => panic!("the request was not refused"),
     }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use crate::stack::{Settings, Stack, body, delete_item, get_request, key, md5_of, pattern, put_request};
 use futures::{StreamExt, stream};
 use meridian_object::{
-    Attributes, Condition, CopyRequest, CopySource, DeleteItem, Directive, DocumentKind, EtagMatch, GetRequest,
-    ObjectError, Preconditions, PutRequest, RangeSpec, StreamError,
+    Attributes, Condition, CopyRequest, CopySource, DeleteItem, Directive, DocumentKind, EtagMatch, FailedCondition,
+    GetRequest, ObjectError, Preconditions, PutRequest, RangeSpec, StreamError,
 };
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use tempfile::tempdir;
@@ -271,7 +271,7 @@ async fn read_preconditions_are_evaluated_on_the_stored_object() {
     let unmodified = Preconditions { if_none_match: one(&etag), ..Preconditions::default() };
     assert!(matches!(read(unmodified).await, Err(ObjectError::NotModified { etag: known, .. }) if known == etag));
     let other = Preconditions { if_match: one("other"), ..Preconditions::default() };
-    assert!(matches!(read(other).await, Err(ObjectError::PreconditionFailed("If-Match"))));
+    assert!(matches!(read(other).await, Err(ObjectError::PreconditionFailed(FailedCondition::IfMatch))));
     let same = Preconditions { if_match: one(&etag), if_unmodified_since_unix_ms: Some(0), ..Preconditions::default() };
     assert!(read(same).await.is_ok());
     let outside = stack.get_range(&bucket, "k", RangeSpec::FromTo(4, None)).await;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use meridian_boxed::boxed;
-use meridian_object::{Buckets, DiskBucket, DiskWriter, ObjectError, RestoreState};
+use meridian_object::{Buckets, DiskBucket, DiskWriter, ObjectError, RefusalCode, RestoreState};
 use meridian_types::{CausalToken, DatacenterId, Timestamp};
-use meridian_vdisk_api::{AttachVdisk, Attachment, DetachVdisk, FENCED_CODE, Vdisk};
+use meridian_vdisk_api::{AttachVdisk, Attachment, DetachVdisk, Vdisk};
 use tokio::time::Instant;
 
 use super::{Reading, Vdisks, origin_of};
@@ -28,7 +28,7 @@ impl Vdisks {
         let won = until_decided(|| self.win_generation(disk, request)).await?.descriptor;
         let mut token = CausalToken::default();
         token.note(match self.disks.fence(&disk.row, won.generation, DiskWriter::Host).await {
-            Err(ObjectError::Refused { code: FENCED_CODE, .. }) => {
+            Err(ObjectError::Refused { code: RefusalCode::GenerationEnded, .. }) => {
                 return Err(conflict("another request has attached or detached the disk at the same time"));
             }
             fenced => fenced?,
@@ -54,7 +54,9 @@ impl Vdisks {
                 let next = read.descriptor.detached(request);
                 let now = self.write(disk, read, next, Timestamp::ZERO).await?.descriptor;
                 match self.disks.fence(&disk.row, now.ended_generation(), DiskWriter::Nobody).await {
-                    Ok(_) | Err(ObjectError::Refused { code: FENCED_CODE, .. }) => self.shown(disk, now).await,
+                    Ok(_) | Err(ObjectError::Refused { code: RefusalCode::GenerationEnded, .. }) => {
+                        self.shown(disk, now).await
+                    }
                     Err(error) => Err(error),
                 }
             })
@@ -92,9 +94,10 @@ impl Vdisks {
     ) -> Result<Vdisk, ObjectError> {
         let read = until_decided(|| self.begin_restore(disk, snapshot, if_generation)).await?;
         match self.continue_restore(disk, read, snapshot).await {
-            Ok(()) | Err(ObjectError::PreconditionFailed(_) | ObjectError::Refused { code: FENCED_CODE, .. }) => {
-                self.show(disk).await
-            }
+            Ok(())
+            | Err(
+                ObjectError::PreconditionFailed(_) | ObjectError::Refused { code: RefusalCode::GenerationEnded, .. },
+            ) => self.show(disk).await,
             Err(error) => Err(error),
         }
     }
@@ -125,7 +128,7 @@ impl Vdisks {
         let (row, generation, began) = (&disk.row, read.descriptor.generation, Instant::now());
         let mut is_done = match self.disks.fence(row, generation, DiskWriter::Node).await {
             // Only the end of the restore closes this generation. After a greater one, the write below fails.
-            Err(ObjectError::Refused { code: FENCED_CODE, .. }) => true,
+            Err(ObjectError::Refused { code: RefusalCode::GenerationEnded, .. }) => true,
             fenced => fenced.map(|_| false)?,
         };
         while !is_done {
@@ -233,7 +236,9 @@ pub(super) async fn until_decided<'a, T>(
 ) -> Result<T, ObjectError> {
     for _ in 0..ATTEMPTS_MAX {
         match attempt().await {
-            Err(ObjectError::PreconditionFailed(_) | ObjectError::Refused { code: FENCED_CODE, .. }) => {}
+            Err(
+                ObjectError::PreconditionFailed(_) | ObjectError::Refused { code: RefusalCode::GenerationEnded, .. },
+            ) => {}
             decided => return decided,
         }
     }

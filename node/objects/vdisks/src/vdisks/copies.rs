@@ -4,7 +4,7 @@
 
 use meridian_boxed::boxed;
 use meridian_index::query;
-use meridian_object::{DiskBucket, HoldKind, HoldRow, Moment, ObjectError, Past};
+use meridian_object::{DiskBucket, HoldKind, HoldRow, Moment, ObjectError, Past, RefusalCode};
 use meridian_types::{BucketName, DatacenterId, Timestamp};
 use meridian_vdisk_api::{CloneVdisk, FailedOver, Vdisk};
 
@@ -90,7 +90,7 @@ impl Vdisks {
         watermarks.retain(|_, watermark| *watermark < time);
         let past = Past { moment: Moment { time, others: watermarks }, hold: None, is_incomplete: false };
         let hold = match self.buckets.add_hold(&parent.row, HoldKind::Restore, (!is_present).then_some(&past)).await {
-            Err(ObjectError::Refused { code: "NoSuchBucket", .. }) => return Err(early()),
+            Err(ObjectError::Refused { code: RefusalCode::NoSuchBucket, .. }) => return Err(early()),
             held => held?,
         };
         let forked = self.fork(parent, &hold, name, &source(time), None).await;

@@ -4,7 +4,7 @@
 
 use meridian_boxed::boxed;
 use meridian_index::{RESCUE_PREFIX, query};
-use meridian_object::{DiskBucket, HoldRow, ObjectError, Past};
+use meridian_object::{DiskBucket, HoldRow, ObjectError, Past, RefusalCode};
 use meridian_types::PartitionId;
 use meridian_vdisk_api::VdiskSnapshot;
 
@@ -82,7 +82,7 @@ impl Vdisks {
     pub(super) async fn snapshot_named(&self, disk: &DiskBucket, name: &str) -> Result<HoldRow, ObjectError> {
         let message = format!("the disk {} has no snapshot {name:?}", disk.name);
         let found = self.buckets.holds_of(disk.row.id).await?.snapshot(name).cloned();
-        found.ok_or(ObjectError::Refused { code: "NoSuchBucket", message })
+        found.ok_or(ObjectError::Refused { code: RefusalCode::NoSuchBucket, message })
     }
 
     /// Checks that the present of this datacenter has every acknowledged write.

@@ -1,5 +1,7 @@
 //! Tests that known checksums are accepted, and that wrong or malformed checksums are refused.
 
+use meridian_object::RefusalCode;
+
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http::HeaderValue;
@@ -65,7 +67,7 @@ async fn a_body_without_its_announced_trailer_is_refused() {
     let promised = promised(&headers(&[("x-amz-trailer", "x-amz-checksum-crc32")])).unwrap();
     assert_eq!(promised, Some(Promised { algorithm: ChecksumAlgorithm::Crc32, value: None }));
     let error = drain(verified(Some(blob(&[b"123456789"])), promised, None)).await.unwrap_err();
-    assert!(matches!(error, ObjectError::Refused { code: "MalformedTrailerError", .. }));
+    assert!(matches!(error, ObjectError::Refused { code: RefusalCode::MalformedTrailer, .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests that errors have the codes and statuses that S3 documents.
 
+use meridian_object::{FailedCondition, RefusalCode};
+
 use meridian_types::{BucketName, DatacenterId, NameError, ObjectKey, UploadId};
 
 use super::*;
@@ -50,15 +52,19 @@ fn every_object_error_has_its_code_and_status() {
         (ObjectError::CopyOntoItself, "InvalidRequest", 400),
         (ObjectError::BadDigest, "BadDigest", 400),
         (ObjectError::ChecksumMismatch { algorithm: "CRC32".to_owned() }, "BadDigest", 400),
-        (ObjectError::Refused { code: "InvalidRequest", message: "m".to_owned() }, "InvalidRequest", 400),
-        (ObjectError::Refused { code: "AccessDenied", message: "m".to_owned() }, "AccessDenied", 403),
-        (ObjectError::Refused { code: "NeverHeardOf", message: "m".to_owned() }, "NeverHeardOf", 400),
+        (ObjectError::Refused { code: RefusalCode::InvalidRequest, message: "m".to_owned() }, "InvalidRequest", 400),
+        (ObjectError::Refused { code: RefusalCode::AccessDenied, message: "m".to_owned() }, "AccessDenied", 403),
+        (
+            ObjectError::Refused { code: RefusalCode::KmsDisabled, message: "m".to_owned() },
+            "KMS.DisabledException",
+            400,
+        ),
         (ObjectError::IncompleteBody { expected: 5, received: 4 }, "IncompleteBody", 400),
         (ObjectError::BodyTooLong { expected: 5 }, "IncompleteBody", 400),
         (ObjectError::Body(StreamError::Client("gone".to_owned())), "IncompleteBody", 400),
         (ObjectError::InvalidRange { size: 5 }, "InvalidRange", 416),
         (ObjectError::InvalidPartNumber { number: 9, parts: 2 }, "InvalidPartNumber", 416),
-        (ObjectError::PreconditionFailed("If-Match"), "PreconditionFailed", 412),
+        (ObjectError::PreconditionFailed(FailedCondition::IfMatch), "PreconditionFailed", 412),
         (ObjectError::ConditionConflict("If-Match"), "ConditionalRequestConflict", 409),
         (ObjectError::NotModified { etag: "a".to_owned(), last_modified_unix_ms: 0 }, "NotModified", 304),
         (ObjectError::Busy("x"), "SlowDown", 503),

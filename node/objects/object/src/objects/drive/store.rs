@@ -16,7 +16,7 @@ use meridian_index::{
 use meridian_remote::object_store::list::{PaginatedListOptions, PaginatedListResult};
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, Attribute, GetOptions, GetResult, ObjectMeta};
-use meridian_remote::{RemoteError, Remotes};
+use meridian_remote::{ErrorResponse, RemoteError, Remotes};
 use meridian_rows::ObjectError;
 use meridian_types::ObjectKey;
 use meridian_types::limits::{LIST_PAGE_MAX, OBJECT_SIZE_MAX};
@@ -115,7 +115,7 @@ impl DriveStore {
         match self.in_time(store.get_opts(&request_path(&*store, path), options)).await? {
             Ok(result) => Ok(Some(result)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) if key.len() > SAFE_KEY_LENGTH && RemoteError::new("", &error).has_status(400) => Ok(None),
+            Err(error) if key.len() > SAFE_KEY_LENGTH && ErrorResponse::of(&error).status == Some(400) => Ok(None),
             Err(error) => Err(unavailable(RemoteError::new(&self.drive.remote, &error))),
         }
     }

@@ -15,7 +15,7 @@ use meridian_index::{
     HoldKind, HoldRow, ListQuery, Moment, Operation, Outcome, Refusal, SettingChange, SettingName, VersionKind,
     VersionListQuery,
 };
-use meridian_rows::{ObjectError, index_error, refusal, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, index_error, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
@@ -118,7 +118,7 @@ impl ForkUpkeep {
             if copies {
                 match self.objects.copy_up(row, &object.key).await {
                     // An object with SSE-C stays inherited.
-                    Ok(()) | Err(ObjectError::Refused { code: "InvalidRequest", .. }) => {}
+                    Ok(()) | Err(ObjectError::Refused { code: RefusalCode::InvalidRequest, .. }) => {}
                     Err(error) => return Err(error),
                 }
                 progress.copied_through = Some(object.key.to_string());

@@ -7,7 +7,7 @@ use meridian_index::{
     BucketRow, HoldId, HoldKind, HoldRow, Operation, Outcome, Refusal, RestoreJob, RestoreOperation, RestoreOutcome,
     RestorePhase, RestoreProgress, query,
 };
-use meridian_rows::{ObjectError, is_importing, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, is_importing, unexpected};
 use meridian_types::{BucketId, HISTORY_LEVEL, ObjectKey, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -146,7 +146,7 @@ impl Restores {
                         "the restore of {name} to {to} has not ended: use `meridian bucket restore {name}` with \
                          --resume or --cancel"
                     );
-                    return Err(ObjectError::Refused { code: "OperationAborted", message });
+                    return Err(ObjectError::Refused { code: RefusalCode::OperationAborted, message });
                 }
             }
         }
@@ -258,7 +258,7 @@ impl Restores {
             let Some(mut job) = self.job(bucket).await? else { return Ok(None) };
             if job.is_by_admin && !is_admin {
                 let message = "an administrator has started this restore, so only an administrator can end it".into();
-                return Err(ObjectError::Refused { code: "OperationAborted", message });
+                return Err(ObjectError::Refused { code: RefusalCode::OperationAborted, message });
             }
             let before = job.clone();
             change(&mut job);
@@ -288,7 +288,7 @@ impl Restores {
             let snapshot =
                 self.objects.buckets.create_snapshot(bucket, &name, None).await.map_err(|error| match error {
                     ObjectError::Refused { .. } | ObjectError::InvalidArgument { .. } => ObjectError::Refused {
-                        code: "OperationAborted",
+                        code: RefusalCode::OperationAborted,
                         message: format!("the present can't be saved ({error}); --no-snapshot restores without that"),
                     },
                     error => error,

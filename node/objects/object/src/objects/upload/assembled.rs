@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{Checksum, ChecksumAlgorithm, Part, UploadChecksum};
-use meridian_rows::ObjectError;
+use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 
 use super::{ChosenPart, CompleteRequest};
@@ -44,7 +44,7 @@ fn other_checksum(wanted: ChecksumAlgorithm, given: Option<ChecksumAlgorithm>) -
     let (wanted, given) = (name(wanted), given.map_or("null", name));
     let message =
         format!("Checksum Type mismatch occurred, expected checksum Type: {wanted}, actual checksum Type: {given}");
-    ObjectError::Refused { code: "InvalidRequest", message }
+    ObjectError::Refused { code: RefusalCode::InvalidRequest, message }
 }
 
 fn missing_checksum(algorithm: ChecksumAlgorithm, number: u16) -> ObjectError {
@@ -53,13 +53,13 @@ fn missing_checksum(algorithm: ChecksumAlgorithm, number: u16) -> ObjectError {
          was missing for part {number} in the request.",
         name(algorithm)
     );
-    ObjectError::Refused { code: "InvalidRequest", message }
+    ObjectError::Refused { code: RefusalCode::InvalidRequest, message }
 }
 
 /// The error for a part that was stored without a checksum of this algorithm. The client's value can't be verified.
 fn unverified_checksum(algorithm: ChecksumAlgorithm, number: u16) -> ObjectError {
     let message = format!("The {} you specified for part {number} did not match what we received.", name(algorithm));
-    ObjectError::Refused { code: "BadDigest", message }
+    ObjectError::Refused { code: RefusalCode::BadDigest, message }
 }
 
 fn name(algorithm: ChecksumAlgorithm) -> &'static str {
@@ -112,7 +112,7 @@ pub(super) fn assembled_checksums(
     }
     if request.size.is_some_and(|claimed| claimed != size) {
         let message = "The provided 'x-amz-mp-object-size' header value does not match what was computed.".to_owned();
-        return Err(ObjectError::Refused { code: "InvalidRequest", message });
+        return Err(ObjectError::Refused { code: RefusalCode::InvalidRequest, message });
     }
     let claimed = request.checksums.first();
     // As in S3, use the algorithm of the CreateMultipartUpload request. If that request named none, use the algorithm
@@ -130,7 +130,7 @@ pub(super) fn assembled_checksums(
             "The upload was created using the {} checksum mode. The complete request must use the same checksum mode.",
             kind(wanted.composite)
         );
-        return Err(ObjectError::Refused { code: "InvalidRequest", message });
+        return Err(ObjectError::Refused { code: RefusalCode::InvalidRequest, message });
     }
     let values = parts.iter().map(|(part, _)| {
         let kept = part.checksums.iter().find(|kept| kept.algorithm == wanted.algorithm)?;
@@ -179,7 +179,7 @@ mod tests {
         assert!(outcome(checksum(ChecksumAlgorithm::Crc32, 1)).is_ok());
         assert!(matches!(outcome(checksum(ChecksumAlgorithm::Crc32, 2)), Err(ObjectError::InvalidPart(1))));
         let other = outcome(checksum(ChecksumAlgorithm::Sha256, 1));
-        assert!(matches!(other, Err(ObjectError::Refused { code: "BadDigest", .. })));
+        assert!(matches!(other, Err(ObjectError::Refused { code: RefusalCode::BadDigest, .. })));
     }
 
     #[test]
