@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use meridian_rows::ObjectError;
+use meridian_rows::{FailedCondition, ObjectError};
 
 /// The value of an If-Match or If-None-Match header; ETags without quotes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 
 use http::header::{ALLOW, CONTENT_RANGE, ETAG, LAST_MODIFIED, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use meridian_object::{ObjectError, StreamError, VersionName};
+use meridian_object::{ObjectError, RefusalCode, StreamError, VersionName};
 use meridian_types::limits::PART_SIZE_MIN;
 use s3s::{S3Error, S3ErrorCode};
 

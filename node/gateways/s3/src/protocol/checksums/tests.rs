@@ -1,7 +1,5 @@
 //! Tests that known checksums are accepted, and that wrong or malformed checksums are refused.
 
-use meridian_object::RefusalCode;
-
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http::HeaderValue;

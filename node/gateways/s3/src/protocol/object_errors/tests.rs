@@ -1,7 +1,6 @@
 //! Tests that errors have the codes and statuses that S3 documents.
 
-use meridian_object::{FailedCondition, RefusalCode};
-
+use meridian_object::FailedCondition;
 use meridian_types::{BucketName, DatacenterId, NameError, ObjectKey, UploadId};
 
 use super::*;
