@@ -1,34 +1,13 @@
 """Usage and quotas of buckets and users."""
 
 import json
-import subprocess
-import time
 
 import pytest
 from conftest import MIB, fresh_name, refused, status
 
-DEADLINE_S = 60
-
 
 def info(cluster, bucket):
     return json.loads(cluster.cli("bucket", "show", bucket, "--json"))
-
-
-@pytest.fixture(scope="module", autouse=True)
-def counted(cluster, s3):
-    """Waits until the new cluster has counted its usage and accepts quotas."""
-    name = fresh_name()
-    s3.create_bucket(Bucket=name)
-    deadline = time.monotonic() + DEADLINE_S
-    while info(cluster, name)["usage"]["counting"] or not is_quota_accepted(cluster, name):
-        assert time.monotonic() < deadline, info(cluster, name)
-        time.sleep(0.2)
-
-
-def is_quota_accepted(cluster, bucket):
-    """Tries to change the quota of `bucket`. A node refuses this until it knows that all datacenters support quotas."""
-    line = [cluster.program, "bucket", "set", bucket, "--quota", "none", "--ready-file", str(cluster.ready_file)]
-    return subprocess.run(line, capture_output=True, timeout=60).returncode == 0
 
 
 @pytest.fixture
@@ -59,7 +38,6 @@ def test_usage_counts_objects_versions_and_parts(cluster, s3, versioned):
         "noncurrent_bytes": 5,
         "upload_parts": 1,
         "upload_bytes": 7,
-        "counting": False,
     }
     assert info(cluster, versioned)["usage"] == expected
     s3.delete_object(Bucket=versioned, Key="b")

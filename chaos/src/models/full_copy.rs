@@ -99,9 +99,7 @@ impl Site {
         let id = datacenter(number)?;
         let machine = IndexMachine { datacenter: id, partition: PartitionId(0) };
         let view = StableView::new(members.iter().copied(), StableTimes::default());
-        let mut site = Self { id, machine, kv: MemoryKv::new(), view, copy: None, outdated_by: None };
-        site.apply(&Command::CountUsage { rows_max: 1 })?; // enables usage counting before any row exists
-        Ok(site)
+        Ok(Self { id, machine, kv: MemoryKv::new(), view, copy: None, outdated_by: None })
     }
 
     fn apply(&mut self, command: &Command) -> Checked<Response> {

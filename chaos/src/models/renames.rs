@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, Draft, IndexMachine, LiveChunks, LoanDecision, LoanName, LoanOutcome, Machine,
-    ObjectBody, ObjectOperation, ObjectOutcome, OldName, OpenRename, Operation, Outcome, Proposal, Reclaimable,
-    RemoteOutcome, RenameOperation, Response, VersionMode, queries,
+    ChunkRef, Command, Condition, Draft, HistoryStep, IndexMachine, LiveChunks, LoanDecision, LoanName, LoanOutcome,
+    Machine, ObjectBody, ObjectOperation, ObjectOutcome, OldName, OpenRename, Operation, Outcome, Proposal,
+    Reclaimable, RemoteOutcome, RenameOperation, Response, VersionMode, queries,
 };
 use meridian_replicator::{Batch, StableTimes};
 use meridian_types::{
@@ -530,7 +530,7 @@ fn forget_renames(partitions: &mut [Group; PARTITIONS], settled: Timestamp) -> C
             }
             stamps.extend(is_complete.then_some(stamp));
         }
-        partitions[partition].apply(&Command::ForgetRenames { stamps })?;
+        partitions[partition].apply(&Command::History(Box::new(HistoryStep::EndRenames { stamps, ended: settled })))?;
     }
     Ok(())
 }

@@ -214,7 +214,7 @@ export class Api {
   }
 
   /**
-   * Like `get`, but returns null if the node responds with 404 or 405, for example because it is an older release.
+   * Like `get`, but returns null if the node responds with 404 or 405.
    * @param {string} path
    */
   async getIfThere(path) {

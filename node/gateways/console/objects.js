@@ -34,7 +34,6 @@ export function usageOf(usage, quota) {
   const bytes = usage.bytes + usage.noncurrent_bytes + usage.upload_bytes;
   const notes = [
     usage.noncurrent_bytes > 0 && `${size(usage.noncurrent_bytes)} in old versions`,
-    usage.counting && "still counting",
   ];
   const text = quota?.bytes ? meter(bytes, quota.bytes, `${size(bytes)} of ${size(quota.bytes)}`) : size(bytes);
   const extra = notes.filter(Boolean).join(", ");

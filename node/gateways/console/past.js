@@ -47,7 +47,7 @@ export async function pastNotice(context, name, folder) {
   if (place < 0) return null;
   const head = await context.api.s3("HEAD", name).catch(() => null); // The page's own request shows the error.
   const at = Number(head?.headers.get("x-meridian-moment-ms"));
-  if (head && !at) return null; // Earlier releases allowed such names.
+  if (head && !at) return null; // The own name of a fork can have this form too.
   const [bucket, id] = [name.slice(0, place), name.slice(place + AT.length)];
   const moment = { id, text: !at ? id : /^\d{8}t/.test(id) ? clock(at) : `${id} (${clock(at)})` };
   return h(

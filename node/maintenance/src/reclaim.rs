@@ -67,9 +67,6 @@ const ROWS_COUNTED_MAX: usize = 20_000;
 const LOG_ENTRIES_KEPT: u64 = 1024;
 /// The maximum number of trim commands for one log in one round.
 const TRIMS_IN_ROUND_MAX: usize = 16;
-/// The maximum number of `count_usage` commands for one partition in one round. Each command adds some rows to the
-/// usage figures of their buckets. This is needed only for rows that an earlier release wrote.
-const COUNTS_IN_ROUND_MAX: usize = 64;
 
 /// The progress in one partition.
 struct Queue {
@@ -267,8 +264,6 @@ impl Reclaim {
         protections: &Protections,
     ) -> Result<(), String> {
         let outcome = async {
-            self.separate_tombstones(partition).await?;
-            self.count_usage(partition).await?;
             let mut reviewed = Ok(());
             if self.has_completed_renames(partition).await? {
                 // History goes first, because a row whose key has none left needs no retirement.
@@ -282,30 +277,6 @@ impl Reclaim {
             self.count(partition, queue).await.and(reviewed)
         };
         outcome.await.inspect_err(|reason| tracing::debug!(%partition, reason, "reclaim waits for the next round"))
-    }
-
-    async fn separate_tombstones(&self, partition: PartitionId) -> Result<(), String> {
-        let view = self.local.meta.local_view(partition).map_err(in_words)?;
-        if partition.is_catalog() || queries::has_separate_tombstones(&view).map_err(in_words)? {
-            return Ok(());
-        }
-        self.local.meta.separate_tombstones(partition).await.map_err(in_words)
-    }
-
-    /// Updates the usage figures of buckets to include rows from an earlier release. Each call counts a limited number
-    /// of rows.
-    async fn count_usage(&self, partition: PartitionId) -> Result<(), String> {
-        let view = self.local.meta.local_view(partition).map_err(in_words)?;
-        if partition.is_catalog() || queries::is_usage_counted(&view).map_err(in_words)? {
-            return Ok(());
-        }
-        drop(view);
-        for _ in 0..COUNTS_IN_ROUND_MAX {
-            if !self.local.meta.count_usage(partition).await.map_err(in_words)? {
-                break;
-            }
-        }
-        Ok(())
     }
 
     /// Whether the renames of this datacenter's earlier incarnations are all complete. The datacenter made these
@@ -574,11 +545,8 @@ impl Reclaim {
         let (began, reclaim) = (Instant::now(), Arc::clone(self));
         let is_idle = pace.is_idle(began, self.local.meta.request_count());
         let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.caught_up_at);
-        let (after, through) = (queue.after.clone(), self.unread(partition));
-        let read = move |view: &GroupView| {
-            let through = queries::history::start(view)?.map_or(through, |_| through.min(floor));
-            Batch::read(&reclaim, view, after.as_ref(), through, speed.batch_size())
-        };
+        let (after, through) = (queue.after.clone(), self.unread(partition).min(floor));
+        let read = move |view: &GroupView| Batch::read(&reclaim, view, after.as_ref(), through, speed.batch_size());
         let batch = self.read(partition, read).await?;
         pace.note_batch(speed, began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.kept));
         Ok(batch)

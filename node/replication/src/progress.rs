@@ -3,7 +3,6 @@
 mod closing;
 mod lags;
 mod rates;
-pub(crate) mod recording;
 mod sibling_volumes;
 mod stable;
 mod volume_changes;

@@ -80,13 +80,8 @@ impl Renames {
                 if stamps.is_empty() {
                     continue;
                 }
-                let is_recording = queries::history::start(&view()?).map_err(in_words)?.is_some();
-                if is_recording {
-                    let step = HistoryStep::EndRenames { stamps, ended: settled };
-                    self.local.meta.step_history(partition, step).await.map_err(in_words)?;
-                } else {
-                    self.local.meta.forget_renames(partition, stamps).await.map_err(in_words)?;
-                }
+                let step = HistoryStep::EndRenames { stamps, ended: settled };
+                self.local.meta.step_history(partition, step).await.map_err(in_words)?;
             }
         }
         Ok(())

@@ -267,7 +267,6 @@ fn node_report(reporter: &Reporter) -> StatusReply {
             .filter(|_| reporter.local.clock.refusal().is_none())
             .map_or(0, Timestamp::raw),
         feature_level: u32::from(reporter.local.control.feature_level().0),
-        history_since: crate::progress::recording::reported(&reporter.local.meta).raw(),
         reclaim_rows_count: maintenance.reclaim.rows,
         reclaim_bytes: maintenance.reclaim.bytes,
         reclaim_reason: maintenance.reclaim.reason,

@@ -115,8 +115,7 @@ pub struct LayoutRule {
     pub scope: Scope,
     /// The type of the disks of the segments. `None`: that of the class.
     pub disk_type: Option<String>,
-    /// The remote that replaces all copies. Such a rule has only an age, and is stored in a form of its own.
-    #[serde(skip)]
+    /// The remote that replaces all copies. Such a rule has only an age.
     pub remote: Option<String>,
 }
 

@@ -70,16 +70,6 @@ async fn filled() -> Result<Cluster> {
         levels.into_iter().all(|level| level >= Some(2))
     })
     .await?;
-    // Wait until the bucket's usage has been counted, because the test damages rows afterwards. Counting reads all
-    // rows, and the partition would stop if the count reached a damaged row.
-    wait_until("counted usage", SETTLED, async || {
-        ["dc-a", "dc-b"].into_iter().all(|node| {
-            let output = cluster.cli_at(node, &["bucket", "show", BUCKET, "--json"]);
-            let shown = output.ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok());
-            shown.is_some_and(|shown| shown["usage"]["counting"] == false)
-        })
-    })
-    .await?;
     Ok(cluster)
 }
 

@@ -92,11 +92,11 @@ async fn both_datacenters_report_the_same_usage_and_a_quota_is_replicated() -> R
     let (objects, bytes) = (sizes.len(), sizes.values().sum::<usize>());
     let expected = json!({
         "objects": objects, "bytes": bytes, "noncurrent_versions": 0, "noncurrent_bytes": 0,
-        "upload_parts": 0, "upload_bytes": 0, "counting": false,
+        "upload_parts": 0, "upload_bytes": 0,
     });
     for datacenter in BOTH {
-        let is_counted = async || show(&cluster, datacenter).await.is_ok_and(|it| it["usage"]["counting"] == false);
-        wait_until("everything to be counted", DEADLINE, is_counted).await?;
+        let is_shown = async || show(&cluster, datacenter).await.is_ok_and(|it| it["usage"].is_object());
+        wait_until("the usage", DEADLINE, is_shown).await?;
         let usage = show(&cluster, datacenter).await?["usage"].take();
         ensure!(usage == expected, "{datacenter} counts {usage}, expected {expected}");
         ensure!(metric(&cluster, datacenter, "meridian_bucket_bytes").await? == bytes as f64);

@@ -165,7 +165,7 @@ async fn expect_lost_versions(scene: Scene<'_>) -> Result<()> {
 async fn backup_when_another_survivor_forgets(scene: Scene<'_>) -> Result<()> {
     write_versions_in_dc_c(scene).await?;
     scene.kill("dc-c").await?;
-    scene.restart("dc-b").await?; // it no longer knows the feature level of dc-c
+    scene.restart("dc-b").await?; // it has no report from dc-c now
     scene.forget("dc-b", "dc-c").await?;
     expect_lost_versions(scene).await
 }

@@ -24,7 +24,6 @@ pub fn all() -> Vec<Scenario> {
         scenario!(class_changed_on_both_sides_of_a_cut, shape(3, 1)),
         scenario!(class_chooses_its_disks, shape(2, 1)),
         scenario!(compression_is_invisible, shape(2, 1), CompressionGuessedFromBytes),
-        scenario!(compression_waits_for_the_upgrade, shape(2, 1).with("node", "feature_level_max", 4)),
     ]
 }
 
@@ -177,18 +176,5 @@ async fn compression_is_invisible(scene: Scene<'_>) -> Result<()> {
     let lookalike = &b"\x01\x03\0\0\0abc"[..];
     scene.call("dc-a", request("PUT", "lookalike").body(lookalike), 200).await?;
     ensure!(scene.call("dc-a", request("GET", "lookalike"), 200).await?.body == lookalike, "it was decoded");
-    Ok(())
-}
-
-/// An older release in any datacenter would return compressed bytes to its clients.
-async fn compression_waits_for_the_upgrade(scene: Scene<'_>) -> Result<()> {
-    scene.begin().await?;
-    for (place, is_last) in [("dc-a", false), ("dc-b", true)] {
-        scene.node(place).machine.set(("node", "feature_level_max", 5))?;
-        scene.restart(place).await?;
-        pass(20).await;
-        ensure!(shrinks(scene, place, ("content-type", "text/plain")).await? == is_last, "after {place}");
-        ensure!(scene.command(None, "class create NEW").await.is_ok() == is_last, "a class after {place}");
-    }
     Ok(())
 }

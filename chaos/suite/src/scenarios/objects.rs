@@ -19,9 +19,7 @@ pub fn all() -> Vec<Scenario> {
     let far = |datacenters| Settings { distance_ms: 100, ..shape(datacenters, 1) };
     vec![
         scenario!(first_lock_during_a_cut, shape(2, 1)),
-        scenario!(lock_before_an_upgrade, shape(2, 1).with("node", "feature_level_max", 2)),
         scenario!(removal_of_the_first_version_in_transit, shape(2, 1)),
-        scenario!(removal_in_transit_before_an_upgrade, shape(2, 1).with("node", "feature_level_max", 2)),
         scenario!(removal_of_a_version_from_a_faster_clock, shape(2, 1)),
         scenario!(lock_during_a_cut, shape(2, 1), UnseenLockIgnored),
         scenario!(expiry_during_a_cut, shape(2, 1), ExpiryIsOrdinaryDelete),
@@ -37,36 +35,29 @@ pub fn all() -> Vec<Scenario> {
     ]
 }
 
-/// During a cut, one side locks a version and the other removes it. Returns whether the lock was accepted.
-async fn lock_and_remove(scene: Scene<'_>) -> Result<bool> {
+/// During a cut, one side locks a version and the other removes it.
+async fn lock_and_remove(scene: Scene<'_>) -> Result<()> {
     scene.insist("dc-a", Request::s3("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true")).await?;
     let stored = scene.insist("dc-a", put("key", 1).header("x-meridian-ack", "remote")).await?;
     let version = format!("key?versionId={}", stored.header("x-amz-version-id"));
     let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
     let hold = request("PUT", &format!("{version}&legal-hold")).document(LEGAL_HOLD);
-    let is_locked = scene.send("dc-a", hold).await.call.is_done();
+    ensure!(scene.send("dc-a", hold).await.call.is_done(), "the lock was refused");
     scene.delete("dc-b", &version).await?;
     scene.heal_links(cut)?;
     scene.settle().await?;
-    scene.expect("dc-a,dc-b", &version, is_locked.then_some(1)).await.map(|()| is_locked)
+    scene.expect("dc-a,dc-b", &version, Some(1)).await
 }
 
-/// A new cluster is cut before its datacenters know each other's feature level. A lock must be refused, or hold.
+/// A new cluster is cut at once. Its first lock must hold like any other.
 async fn first_lock_during_a_cut(scene: Scene<'_>) -> Result<()> {
     sleep(Duration::from_millis(500)).await;
-    lock_and_remove(scene).await.map(drop)
-}
-
-/// Feature level 2 can't record who has set a lock. So the lock must be refused.
-async fn lock_before_an_upgrade(scene: Scene<'_>) -> Result<()> {
-    pass(30).await;
-    lock_and_remove(scene).await.map(drop)
+    lock_and_remove(scene).await
 }
 
 async fn lock_during_a_cut(scene: Scene<'_>) -> Result<()> {
     pass(30).await;
-    ensure!(lock_and_remove(scene).await?, "the lock was refused");
-    Ok(())
+    lock_and_remove(scene).await
 }
 
 async fn begin_with_versioning(scene: Scene<'_>) -> Result<()> {
@@ -88,18 +79,6 @@ async fn remove_in_transit(scene: Scene<'_>) -> Result<()> {
 async fn removal_of_the_first_version_in_transit(scene: Scene<'_>) -> Result<()> {
     begin_with_versioning(scene).await?;
     remove_in_transit(scene).await
-}
-
-/// Feature level 2 can't record this removal, and so must refuse it.
-async fn removal_in_transit_before_an_upgrade(scene: Scene<'_>) -> Result<()> {
-    begin_with_versioning(scene).await?;
-    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
-    let version = format!("key?versionId={}", scene.put("dc-a", "key", 1).await?.header("x-amz-version-id"));
-    scene.call("dc-b", request("DELETE", &version), 503).await?;
-    scene.heal_links(cut)?;
-    scene.settle().await?;
-    scene.delete("dc-b", &version).await?;
-    scene.delete("dc-b", &version).await.map(drop)
 }
 
 async fn removal_of_a_version_from_a_faster_clock(scene: Scene<'_>) -> Result<()> {

@@ -227,7 +227,7 @@ async fn preview(client: &AdminClient, name: &str, args: &ForgetDatacenterArgs) 
 
 async fn lost_history(client: &AdminClient, state: &DepartureProgress, dry_run: bool) -> Result<Vec<LostHistory>> {
     let mut request = DepartureRequest { history: true, dry_run, ..DepartureRequest::of(&state.name) };
-    let (mut found, mut has_more, mut printed) = (Vec::<LostHistory>::new(), state.has_history, Instant::now());
+    let (mut found, mut has_more, mut printed) = (Vec::<LostHistory>::new(), true, Instant::now());
     while has_more {
         let page: LostWritePage = client.post("/admin/v1/datacenters/lost-writes", &request, PAGE_DEADLINE).await?;
         for lost in page.history {
@@ -479,7 +479,6 @@ mod tests {
             known_until_ms: 1_800_000_000_000,
             unknown_writes: 3,
             bytes_on_one_disk: 4096,
-            has_history: true,
             homes: vec!["photos".to_owned()],
             vdisks: Vec::new(),
         };

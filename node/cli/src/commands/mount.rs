@@ -101,7 +101,7 @@ pub async fn file_layer(
         }
         Err(error) => return Err(anyhow::Error::from(error).context(format!("reach bucket {bucket}"))),
     }
-    // A bucket may have got such a name before it was reserved.
+    // The own name of a fork can have this form too.
     let is_past = names_past && client.is_past(bucket).await.unwrap_or(true);
     let content = ContentConfig {
         client,

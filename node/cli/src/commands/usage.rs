@@ -15,10 +15,7 @@ pub(super) const HEADER: [&str; 3] = ["OBJECTS", "SIZE", "QUOTA"];
 pub(super) fn cells(usage: Option<&UsageInfo>, quota: &QuotaInfo) -> [String; 3] {
     let (objects, size) = match usage {
         None => ("?".to_owned(), "?".to_owned()),
-        Some(usage) => {
-            let note = if usage.counting { " (counting)" } else { "" };
-            (usage.objects.to_string(), format!("{}{note}", short_bytes(usage.bytes_total())))
-        }
+        Some(usage) => (usage.objects.to_string(), short_bytes(usage.bytes_total())),
     };
     let limits = [quota.bytes.map(short_bytes), quota.objects.map(|objects| format!("{objects} objects"))];
     let limits: Vec<String> = limits.into_iter().flatten().collect();
@@ -48,8 +45,6 @@ mod tests {
         let usage = UsageInfo { objects: 2, bytes: 1024, noncurrent_bytes: 512, ..UsageInfo::default() };
         let quota = QuotaInfo { bytes: Some(1 << 30), objects: Some(5) };
         assert_eq!(cells(Some(&usage), &quota), ["2", "1.5 KiB", "1.0 GiB, 5 objects"]);
-        let counting = UsageInfo { counting: true, ..usage };
-        assert_eq!(cells(Some(&counting), &QuotaInfo::default()), ["2", "1.5 KiB (counting)", "none"]);
         assert_eq!(cells(None, &QuotaInfo::default()), ["?", "?", "none"]);
     }
 }

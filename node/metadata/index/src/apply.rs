@@ -30,22 +30,22 @@ mod usage;
 mod users;
 mod write_freezes;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use meridian_replicator::{LogEntry, OriginCursor};
-use meridian_types::{DatacenterId, Incarnation, Stamp, Timestamp, TraceContext};
+use meridian_types::{BucketId, DatacenterId, Incarnation, Stamp, Timestamp, TraceContext};
 
 use crate::apply::machine::{IndexMachine, MachineError};
 use crate::command::{Command, Response};
 use crate::keys;
 use crate::kv::Overlay;
+use crate::queries::usage::Usage;
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::history::Role;
 use crate::rows::{PartitionState, Row};
 
-use usage::UsageChanges;
-
 pub use stable::RELEASES_IN_COMMAND_MAX;
-pub use usage::ROWS_COUNTED_MAX;
 pub use write_freezes::ATTEMPTS_MAX;
 
 /// Applies one command and returns its response.
@@ -56,17 +56,15 @@ pub(crate) fn apply(
 ) -> Result<Response, MachineError> {
     let before = queries::state(view)?;
     let horizon = if let Command::Local(_) = &command { queries::horizon(view)? } else { Timestamp::ZERO };
-    let usage = UsageChanges::default();
     let mut apply = Apply {
         machine,
         view,
         state: before.clone(),
-        usage,
+        usage: BTreeMap::new(),
         horizon,
         trace: None,
         requester: None,
         logged: None,
-        is_recording: false,
     };
     let response = match command {
         Command::Local(proposals) => Response::Local(apply.local(proposals)?),
@@ -100,11 +98,6 @@ pub(crate) fn apply(
             Response::Done
         }
         Command::TrimLog { origin, through } => Response::Progress { more: apply.trim_log(origin, through)? },
-        Command::SeparateTombstones => {
-            apply.view.put(keys::SEPARATE_TOMBSTONES.to_vec(), Vec::new());
-            Response::Done
-        }
-        Command::CountUsage { rows_max } => Response::Progress { more: apply.count_usage(rows_max)? },
         Command::RaiseHorizon { to } => {
             apply.raise_horizon(to)?;
             Response::Done
@@ -125,10 +118,6 @@ pub(crate) fn apply(
             Response::Progress { more: crate::log::backup::apply_step(apply.view, backup, step.map(|step| *step))? }
         }
         Command::History(step) => Response::Progress { more: !apply.history_step(*step)? },
-        Command::ForgetRenames { stamps } => {
-            stamps.into_iter().for_each(|stamp| apply.view.delete(keys::rename(stamp)));
-            Response::Done
-        }
     };
     apply.put_usage();
     if apply.state != before {
@@ -143,7 +132,8 @@ struct Apply<'v, 'b> {
     machine: &'v IndexMachine,
     view: &'v mut Overlay<'b>,
     state: PartitionState,
-    usage: UsageChanges,
+    /// The counts that the command has read or changed.
+    usage: BTreeMap<BucketId, Usage>,
     /// A local proposal must not create a reference to a needle (a stored blob) that is stamped at or below this
     /// timestamp (horizon-before-sweep). The field is zero for all commands except `Command::Local`.
     horizon: Timestamp,
@@ -152,8 +142,6 @@ struct Apply<'v, 'b> {
     requester: Option<Box<meridian_replicator::Requester>>,
     /// The stamp of the log entry that is being applied, and its role in history. `None` in copies and corrections.
     logged: Option<(Stamp, Role)>,
-    /// True once the partition is known to record history.
-    is_recording: bool,
 }
 
 impl Apply<'_, '_> {

@@ -26,7 +26,7 @@ mod uploads;
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
-use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::buckets::{BucketOperation, BucketOutcome};
@@ -99,10 +99,7 @@ pub enum Command {
     /// below the horizon (horizon-before-sweep). Changes nothing if the horizon is already higher. The response is
     /// `Response::Done`.
     RaiseHorizon { to: Timestamp },
-    /// Drops the `RenameRow`s with these stamps. Such a row lists the old names of a renamed object, and may be dropped
-    /// only after every member has removed these names (see the module `old_names`). The response is `Response::Done`.
-    ForgetRenames { stamps: Vec<Stamp> },
-    /// Starts or edits history. The response is `Response::Progress`, with `more` if the step is refused.
+    /// Edits history. The response is `Response::Progress`, with `more` if the step is refused.
     History(Box<HistoryStep>),
 
     // Copies and corrections from other datacenters.
@@ -126,13 +123,6 @@ pub enum Command {
     /// Changes the rows of a backup, or without a step removes some. The response is `Response::Progress`, with `more`
     /// if the step is outdated or rows remain.
     StepBackup { backup: u64, step: Option<Box<BackupStep>> },
-
-    // Switches.
-    /// From now on tombstones are written where listings do not scan them. The response is `Response::Done`.
-    SeparateTombstones,
-    /// Continues the initial count of the buckets' usage with up to `rows_max` rows. Once a row is counted, every
-    /// change of it updates the usage. The response is `Response::Progress`.
-    CountUsage { rows_max: u32 },
 }
 
 /// The correct content of a row.

@@ -69,7 +69,6 @@ pub struct ComparisonRequest {
 pub(crate) enum Wanted {
     Fingerprints(Vec<KeyRange>),
     Rows(KeyRange),
-    /// From feature level 9 on.
     Past(Box<past::PastRange>),
 }
 
@@ -178,12 +177,21 @@ enum PendingRequest {
 
 /// The parts of a partition's state that are compared.
 fn compared_ranges(partition: PartitionId) -> Vec<KeyRange> {
-    let letters: &[&[u8]] = if partition.is_catalog() {
-        &[keys::DATACENTERS, keys::BUCKETS, keys::GROUPS, keys::USERS]
+    let prefixes: &[&[u8]] = if partition.is_catalog() {
+        &[
+            keys::DATACENTERS,
+            keys::KMS_KEYS,
+            keys::REMOTES,
+            keys::CLASSES,
+            keys::BUCKETS,
+            keys::HOLDS,
+            keys::GROUPS,
+            keys::USERS,
+        ]
     } else {
         &[keys::OBJECTS]
     };
-    letters.iter().map(|letter| KeyRange { start: letter.to_vec(), end: keys::successor(letter.to_vec()) }).collect()
+    prefixes.iter().map(|prefix| KeyRange { start: prefix.to_vec(), end: keys::successor(prefix.to_vec()) }).collect()
 }
 
 /// How far this datacenter has applied the log of each datacenter, in one partition.

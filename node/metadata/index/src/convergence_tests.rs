@@ -225,7 +225,7 @@ impl World {
         let everything: BTreeSet<Stamp> = self.happened.keys().copied().collect();
         for (group, applied) in self.groups.iter().zip(&self.applied) {
             assert_eq!(applied, &everything, "seed {}", self.seed);
-            assert_eq!(group.rows_of(b'o'), self.groups[0].rows_of(b'o'), "seed {}: rows differ", self.seed);
+            assert_eq!(group.object_rows(), self.groups[0].object_rows(), "seed {}: rows differ", self.seed);
             assert_eq!(group.rows_of(b'l'), self.groups[0].rows_of(b'l'), "seed {}: logs differ", self.seed);
             self.check_superseded(group);
             self.check_conflicts(group);

@@ -14,7 +14,7 @@ use crate::error::IndexError;
 use crate::kv::KvRead;
 use crate::log::logged::version_in;
 use crate::queries::history::Keeper;
-use crate::rows::holds::{HoldKind, HoldRow, Recording, Schedule, Turn};
+use crate::rows::holds::{HoldKind, HoldRow, Schedule, Turn};
 use crate::rows::moment::{HoldId, Moment, Protection};
 use crate::{keys, queries};
 
@@ -31,8 +31,6 @@ pub struct BucketHolds {
     pub rows: Vec<HoldRow>,
     /// The closed timestamp of the catalog. No datacenter has reclaimed by a later time.
     pub closed: Timestamp,
-    /// Since when all datacenters record history.
-    pub recorded_since: Option<Timestamp>,
     /// The live snapshots, as positions in `rows`.
     names: BTreeMap<String, usize>,
 }
@@ -52,7 +50,7 @@ impl BucketHolds {
                 names.entry(name).or_insert(position);
             }
         }
-        Ok(Self { rows, closed: queries::state(kv)?.closed, recorded_since: recording(kv)?.everywhere, names })
+        Ok(Self { rows, closed: queries::state(kv)?.closed, names })
     }
 
     pub fn live(&self, id: HoldId) -> Option<&HoldRow> {
@@ -70,7 +68,7 @@ impl BucketHolds {
 
     /// The live snapshots, forks and restores, and the longest window that is in force.
     pub fn keepers(&self) -> Vec<(&HoldRow, Keeper)> {
-        let since = self.floor(self.closed, 0).max(self.recorded_since.unwrap_or_default());
+        let since = self.floor(self.closed, 0);
         let window = self.windows(self.closed).max_by_key(|(_, ms)| *ms).map(|(row, _)| (row, Moment::at(since)));
         let all = self.moments().map(|row| (row, row.moment.clone())).chain(window);
         all.map(|(row, moment)| (row, Keeper { bucket: row.bucket, moment, is_window: !row.kind.has_moment() }))
@@ -112,8 +110,7 @@ impl BucketHolds {
 
     /// Whether `moment` is whole, if no datacenter has reclaimed by a later time than `at`.
     pub fn protects(&self, moment: &Moment, at: Timestamp, grace_ms: u64) -> bool {
-        self.recorded_since.is_some_and(|since| moment.earliest() >= since.max(self.floor(at, grace_ms)))
-            || self.moments().any(|row| row.moment == *moment)
+        moment.earliest() >= self.floor(at, grace_ms) || self.moments().any(|row| row.moment == *moment)
     }
 
     /// The schedule, and when it was set. Of concurrent settings, the later wins.
@@ -154,12 +151,6 @@ impl BucketHolds {
             .map(|row| row.id)
             .collect()
     }
-}
-
-/// # Errors
-/// `IndexError` when the store fails or the row is damaged.
-pub fn recording(kv: &dyn KvRead) -> Result<Recording, IndexError> {
-    queries::read(kv, keys::RECORDING).map(Option::unwrap_or_default)
 }
 
 /// One row of each bucket that has any.

@@ -33,7 +33,7 @@ mod version_convergence_tests;
 pub use apply::machine::{
     CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX,
 };
-pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX, ROWS_COUNTED_MAX};
+pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX};
 pub use command::{
     BucketOperation, BucketOutcome, CatalogOperation, Command, Condition, Correction, DiskOperation, Draft, Edit,
     ForkOperation, HoldOperation, ImportOperation, KmsKeyRefusal, LoanOutcome, Mutation, MutationError,
@@ -46,7 +46,7 @@ pub use comparison::{
     encode_corrections, respond as respond_to_comparison,
 };
 pub use error::IndexError;
-pub use holds::{BucketHolds, recording};
+pub use holds::BucketHolds;
 pub use log::backlog::{Unarrived, unarrived};
 pub use log::backup::planning::{BackupAttempt, BackupNews, BackupScope};
 pub use log::backup::{BackupBacklog, progress as backup_progress};
@@ -97,12 +97,12 @@ pub use rows::encryption::{Encryption, EncryptionMethod, KeyPlace};
 pub use rows::fork::{Fork, ForkState, NameTurn};
 pub use rows::history::{HistoryEdit, HistoryHead, HistoryStep, KeyEdits};
 pub use rows::holds::{
-    HOLDS_MAX, HoldChange, HoldKind, HoldLoss, HoldRefusal, HoldRow, Recording, Schedule, Turn, holds_in_words,
-    is_snapshot_name, snapshot_name_length_max,
+    HOLDS_MAX, HoldChange, HoldKind, HoldLoss, HoldRefusal, HoldRow, Schedule, Turn, holds_in_words, is_snapshot_name,
+    snapshot_name_length_max,
 };
 pub use rows::is_derived;
 pub use rows::listed::{ListedChecksum, ListedObject};
-pub use rows::locks::{GUARD_LOCKS_LEVEL, Guards};
+pub use rows::locks::Guards;
 pub use rows::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
 pub use rows::moment::restore::{
     RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,

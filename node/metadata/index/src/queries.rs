@@ -51,10 +51,10 @@ use crate::queries::moves::OldMoves;
 pub use crate::queries::moves::{loan, open_loans};
 pub use crate::queries::old_names::{has_renames_before, old_names, open_renames, removed_at, removed_names};
 pub use crate::queries::reclaim::{
-    Reclaimable, Superseded, has_separate_tombstones, horizon, reclaimable, reclaimable_after, released,
-    removed_ranges, superseded_after, trimmable, trimmed_count, visit_chunks,
+    Reclaimable, Superseded, horizon, reclaimable, reclaimable_after, released, removed_ranges, superseded_after,
+    trimmable, trimmed_count, visit_chunks,
 };
-pub use crate::queries::usage::{bucket_usage, is_usage_counted, miscounted, usage};
+pub use crate::queries::usage::{bucket_usage, miscounted, usage};
 pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
 pub use crate::queries::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
 use crate::rows::datacenter_rows::DatacenterRow;
@@ -125,7 +125,7 @@ pub(crate) fn null_version(
     stored_version(kv, &keys::object_null(bucket, key))
 }
 
-/// Reads the version with this row key. A tombstone may be stored under that key or under its separate tombstone key.
+/// Reads the version with this row key. A tombstone is stored under its separate key.
 fn stored_version(kv: &dyn KvRead, row: &[u8]) -> Result<Option<ObjectVersion>, IndexError> {
     match read(kv, row)? {
         Some(version) => Ok(Some(version)),
@@ -190,7 +190,7 @@ pub(crate) fn newest_version_without(
     let (start, end) = keys::object_versions(bucket, key);
     let newest = collect(kv, &start, &end, 1, |row, value| {
         let version: ObjectVersion = decode(row, value)?;
-        Ok((version.kind != VersionKind::Tombstone && version.version != removed).then_some(version))
+        Ok((version.version != removed).then_some(version))
     })?;
     Ok(newest.into_iter().next())
 }
@@ -299,9 +299,6 @@ pub fn removed_imports(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey) -> Re
     };
     let (start, end) = keys::object_versions(bucket, key);
     let mut found = collect(kv, &keys::tombstone(&start), &keys::tombstone(&end), usize::MAX, removed)?;
-    if kv.get(keys::SEPARATE_TOMBSTONES)?.is_none() {
-        found.extend(collect(kv, &start, &end, usize::MAX, removed)?);
-    }
     let null = null_version(kv, bucket, key)?;
     found.extend(null.filter(ObjectVersion::is_removal_during_import).map(|_| "null".to_owned()));
     Ok(found)
@@ -333,7 +330,7 @@ pub fn bucket_is_empty(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexE
     let start = keys::objects_from(bucket, "");
     let found = collect(kv, &start, &keys::successor(start.clone()), 1, |row, value| {
         let version: ObjectVersion = decode(row, value)?;
-        Ok((version.kind != VersionKind::Tombstone && version.remote_copy().is_none()).then_some(()))
+        Ok(version.remote_copy().is_none().then_some(()))
     })?;
     Ok(found.is_empty())
 }
@@ -474,8 +471,7 @@ pub fn group(kv: &dyn KvRead, name: &str) -> Result<Option<GroupRow>, IndexError
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn groups(kv: &dyn KvRead) -> Result<Vec<GroupRow>, IndexError> {
-    let start = keys::successor(keys::KMS_KEYS.to_vec());
-    collect(kv, &start, &keys::successor(keys::GROUPS.to_vec()), usize::MAX, |key, value| {
+    collect(kv, keys::GROUPS, &keys::successor(keys::GROUPS.to_vec()), usize::MAX, |key, value| {
         let group: GroupRow = decode(key, value)?;
         Ok(group.is_active().then_some(group))
     })
@@ -703,7 +699,8 @@ pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> 
             return Ok(true);
         }
     }
-    if history::recording(kv)?.is_some_and(|it| row.times.meta < it.guessed && it.guessed <= times.meta) {
+    let guessed = history::history_state(kv)?.guessed;
+    if row.times.meta < guessed && guessed <= times.meta {
         return Ok(true);
     }
     let saved = (keys::DUE_TOMBSTONES, keys::due_tombstones_behind(times.settled));
@@ -715,14 +712,6 @@ pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> 
     }
     let (start, end) = (keys::reclaim_behind(row.times.data), keys::reclaim_behind(times.data));
     Ok(start < end && !collect(kv, &start, &end, 1, |_, _| Ok(Some(())))?.is_empty())
-}
-
-/// Whether a partition records guards, that is, whether it has applied `Operation::GuardLocks`.
-///
-/// # Errors
-/// `IndexError` when the store fails.
-pub fn guards_locks(kv: &dyn KvRead) -> Result<bool, IndexError> {
-    Ok(kv.get(keys::GUARDS_LOCKS)?.is_some())
 }
 
 /// Whether a null version of `bucket` in this partition may share its chunks with another key. This happens if one

@@ -17,15 +17,15 @@ use serde::de::DeserializeOwned;
 
 use crate::error::IndexError;
 use crate::kv::KvRead;
-pub use kinds::{Activity, Differences, HeldSpace, HistoryStart, ListAt, ListVersionsAt, RowAt, SharedOf};
+pub use kinds::{Activity, Differences, HeldSpace, ListAt, ListVersionsAt, RowAt, SharedOf};
 pub use kinds::{
     AllApplied, AllMembers, AllUsage, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets,
     Changes, Classes, Conflicts, Contents, Datacenters, DriveRows, Entries, FreezeOutcome, FullCopy, Group, Groups,
-    GuardsLocks, HasReached, Head, ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List,
-    ListLayer, ListVersions, LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames,
-    Parts, Read, Remotes, RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row,
-    RowAndRemovals, Sealed, StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User,
-    UserChanges, Users, Which, WholeThrough, WriteFreeze,
+    HasReached, Head, ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListLayer,
+    ListVersions, LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read,
+    Remotes, RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed,
+    StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which,
+    WholeThrough, WriteFreeze,
 };
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};
 pub use kinds::{ChangedSince, Disk, Disks, Editable, LastRestore, OpenRestores};

@@ -25,7 +25,6 @@ pub(crate) mod listed;
 pub(crate) mod locks;
 pub(crate) mod merge;
 pub(crate) mod moment;
-pub(crate) mod stored_annotations;
 pub(crate) mod transition;
 pub(crate) mod user_rows;
 
@@ -38,7 +37,7 @@ use meridian_types::{
     Sequence, Stamp, Timestamp, UploadId, decode_record, encode_record,
 };
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::rows::attributes::{Annotations, Attributes};
 use crate::rows::catalog_rows::{BucketRow, SettingName};
@@ -92,7 +91,6 @@ pub struct ObjectBody {
     pub parts: Vec<PartSize>,
     pub checksums: Vec<Checksum>,
     /// Changes of the object's attributes since the object was written.
-    #[serde(with = "crate::rows::stored_annotations")]
     pub annotations: Option<Box<Annotations>>,
 }
 
@@ -108,7 +106,7 @@ impl ObjectBody {
         self.annotations.as_ref().is_some_and(|annotations| annotations.shares_chunks)
     }
 
-    /// Sets `shares_chunks` on a version that is being written. From feature level 9 on, and not in a cloud drive.
+    /// Sets `shares_chunks` on a version that is being written. Not in a cloud drive.
     pub fn mark_shared(&mut self) {
         self.annotations.get_or_insert_default().shares_chunks = true;
     }
@@ -246,8 +244,7 @@ pub struct Original {
     /// request as one of its own version ids. The string is empty only in the tombstone of a version that an import has
     /// removed.
     pub version_id: Option<String>,
-    /// The position of a row that a restore wrote. The other fields are then `None`. `StoredId` stores it.
-    #[serde(skip)]
+    /// The position of a row that a restore wrote. The other fields are then `None`.
     pub restored_at: Option<Stamp>,
 }
 
@@ -268,7 +265,7 @@ impl Original {
 
 /// One version of one key: a row of the object index. `stamp` is the stamp of the write or of the removal. `version`
 /// determines the row's key, and does not change when the version is removed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectVersion {
     pub stamp: Stamp,
     pub version: VersionId,
@@ -368,60 +365,6 @@ pub fn imported_place(modified_ms: u64, rank: u16) -> Stamp {
     let rank = u64::from(rank).min((1 << RANK_BITS) - 1);
     let timestamp = Timestamp::from_raw((modified_ms.min(PLACED_MS_MAX) << RANK_BITS) | rank);
     Stamp::new(timestamp, DatacenterId::new(1).expect("1 is an id"))
-}
-
-/// The stored form of a row's `version` and `original`. The first two variants are those of `VersionId`, so that a row
-/// whose `original` is `None` has the same bytes as before that field was introduced. The next two variants are
-/// written only when the whole cluster understands them (from feature level 2 on).
-#[derive(Serialize, Deserialize)]
-pub(crate) enum StoredId<O> {
-    Null,
-    Stamp(Stamp),
-    ImportedNull(O),
-    ImportedStamp(Stamp, O),
-    /// With the position of the row. From feature level 9 on.
-    Restored(VersionId, Stamp),
-}
-
-impl<O> StoredId<O> {
-    fn new(version: VersionId, original: Option<O>) -> Self {
-        match (version, original) {
-            (VersionId::Null, None) => Self::Null,
-            (VersionId::Stamp(stamp), None) => Self::Stamp(stamp),
-            (VersionId::Null, Some(original)) => Self::ImportedNull(original),
-            (VersionId::Stamp(stamp), Some(original)) => Self::ImportedStamp(stamp, original),
-        }
-    }
-}
-
-impl StoredId<Box<Original>> {
-    fn split(self) -> (VersionId, Option<Box<Original>>) {
-        match self {
-            Self::Restored(version, position) => (version, Some(Original::restored(position))),
-            Self::Null => (VersionId::Null, None),
-            Self::Stamp(stamp) => (VersionId::Stamp(stamp), None),
-            Self::ImportedNull(original) => (VersionId::Null, Some(original)),
-            Self::ImportedStamp(stamp, original) => (VersionId::Stamp(stamp), Some(original)),
-        }
-    }
-}
-
-impl Serialize for ObjectVersion {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let id = match self.restored_at() {
-            Some(position) => StoredId::Restored(self.version, position),
-            None => StoredId::new(self.version, self.original.as_ref()),
-        };
-        (self.stamp, id, &self.kind, self.origin, &self.cursors).serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for ObjectVersion {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (stamp, id, kind, origin, cursors): (_, StoredId<_>, _, _, _) = Deserialize::deserialize(deserializer)?;
-        let (version, original) = id.split();
-        Ok(Self { stamp, version, original, kind, origin, cursors })
-    }
 }
 
 /// A multipart upload in progress. It exists only in the datacenter that is named in the upload id, and is not
@@ -600,9 +543,7 @@ pub struct PartitionState {
     /// Number of tombstones that the partition stores.
     pub tombstones: u64,
     /// The partition is being copied from another datacenter and is missing rows. With this flag, `apply` does not have
-    /// to read the `CopyRow` each time. The flag is not serialized as a field, but encoded in the record's version
-    /// byte.
-    #[serde(skip)]
+    /// to read the `CopyRow` each time.
     pub is_incomplete: bool,
 }
 
@@ -664,24 +605,7 @@ row!(ReclaimRow, ReclaimRow, 1);
 row!(ConflictRow, ConflictRow, 1);
 row!(WriteFreezeRow, WriteFreezeRow, 1);
 row!(StableRow, StableRow, 1);
-
-const STATE_COMPLETE: u8 = 1;
-const STATE_INCOMPLETE: u8 = 2;
-
-impl Row for PartitionState {
-    const KIND: RecordKind = RecordKind::PartitionState;
-    const VERSION: u8 = STATE_INCOMPLETE;
-
-    fn to_record(&self) -> Vec<u8> {
-        let version = if self.is_incomplete { STATE_INCOMPLETE } else { STATE_COMPLETE };
-        encode_record(Self::KIND, version, self)
-    }
-
-    fn from_record(bytes: &[u8]) -> Result<Self, RecordError> {
-        let state: Self = decode_record(Self::KIND, Self::VERSION, bytes)?;
-        Ok(Self { is_incomplete: bytes.get(1) == Some(&STATE_INCOMPLETE), ..state })
-    }
-}
+row!(PartitionState, PartitionState, 1);
 
 /// Whether Meridian computed this stamp from the stamp of a version. No datacenter issues such a stamp.
 pub fn is_derived(stamp: Stamp) -> bool {

@@ -262,6 +262,11 @@ impl Group {
         queries::object_row(&self.kv, BUCKET, &key(key_text)).unwrap()
     }
 
+    /// The versions, followed by the tombstones.
+    pub(crate) fn object_rows(&self) -> Vec<(&Vec<u8>, &[u8])> {
+        [self.rows_of(b'o'), self.rows_of(b'z')].concat()
+    }
+
     /// The rows whose keys start with `letter`.
     pub(crate) fn rows_of(&self, letter: u8) -> Vec<(&Vec<u8>, &[u8])> {
         let rows = self.kv.rows().iter();

@@ -143,10 +143,10 @@ fn run(seed: u64) -> usize {
         }
     }
     for group in &groups {
-        assert_eq!(group.rows_of(b'o'), groups[0].rows_of(b'o'), "seed {seed}: rows differ");
+        assert_eq!(group.object_rows(), groups[0].object_rows(), "seed {seed}: rows differ");
         check(group, &model, seed);
     }
-    groups[0].rows_of(b'o').len()
+    groups[0].object_rows().len()
 }
 
 fn check(group: &Group, model: &Model, seed: u64) {

@@ -22,14 +22,14 @@ use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
 use meridian_index::{
-    BucketHome, ClassList, Command, Correction, Draft, EventMove, Outcome, ROWS_COUNTED_MAX, ReclaimName,
-    RemoteOutcome, Response, WriteFreezeAttempt, queries,
+    BucketHome, ClassList, Command, Correction, Draft, EventMove, Outcome, ReclaimName, RemoteOutcome, Response,
+    WriteFreezeAttempt, queries,
 };
 use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
-use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp};
 use meridian_workers::{StopOnDrop, Workers};
 use tokio::sync::{Notify, watch};
 
@@ -376,7 +376,7 @@ impl Meta {
 
     /// Closes all partitions at one timestamp, and returns it. If a local write of `bucket` is at or below it, so is
     /// every write that was acknowledged before that one began (`snapshots-keep-order`). Each attempt delays the
-    /// bucket's writes by at most a second. From feature level 9 on.
+    /// bucket's writes by at most a second.
     ///
     /// # Errors
     /// The error of the last attempt; the call is safe to retry after any error.
@@ -507,24 +507,6 @@ impl Meta {
         self.command(partition, Command::TrimLog { origin, through }, "the end of a log").await
     }
 
-    /// After this call, the partition writes new tombstones to a key range that listings do not scan. This node must
-    /// lead the partition.
-    ///
-    /// # Errors
-    /// As `propose`; the call is safe to retry after any error.
-    pub async fn separate_tombstones(&self, partition: PartitionId) -> Result<(), MetaError> {
-        self.command(partition, Command::SeparateTombstones, "the key range of tombstones").await.map(drop)
-    }
-
-    /// Adds the next batch of rows to the usage counters of buckets, in a partition that this node leads. Returns true
-    /// if more rows are left: repeat the call.
-    ///
-    /// # Errors
-    /// As `propose`; the call is safe to retry after any error.
-    pub async fn count_usage(&self, partition: PartitionId) -> Result<bool, MetaError> {
-        self.command(partition, Command::CountUsage { rows_max: ROWS_COUNTED_MAX }, "counted rows").await
-    }
-
     /// Raises the horizon of a partition that this node leads. Afterwards the partition refuses a new row if the row
     /// refers to a needle stamped at or below `to` (horizon-before-sweep).
     ///
@@ -575,15 +557,6 @@ impl Meta {
         step: meridian_index::HistoryStep,
     ) -> Result<bool, MetaError> {
         self.command(partition, Command::History(Box::new(step)), "a step of history").await
-    }
-
-    /// Drops the rows that track renames. This node must lead the partition. Call this method after every datacenter
-    /// has removed the old names of the renamed objects.
-    ///
-    /// # Errors
-    /// As `propose`; the call is safe to retry after any error.
-    pub async fn forget_renames(&self, partition: PartitionId, stamps: Vec<Stamp>) -> Result<(), MetaError> {
-        self.command(partition, Command::ForgetRenames { stamps }, "completed renames").await.map(drop)
     }
 
     /// Proposes a command. Returns true if its response says that work remains, and false for `Done`.

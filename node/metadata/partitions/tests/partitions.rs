@@ -70,7 +70,7 @@ async fn a_retry_with_the_same_request_id_is_applied_once() {
     stack.put_stamped("k").await;
     assert_eq!(stamp_of(propose().await.unwrap()), first);
     assert_eq!(stack.log().len(), 2);
-    let view = stack.meta.read(PARTITION, query::GuardsLocks {}).await.unwrap().view().unwrap().clone();
+    let view = stack.meta.read(PARTITION, query::StableMeta {}).await.unwrap().view().unwrap().clone();
     assert!(queries::object(&view, bucket(), &"k".parse().unwrap()).unwrap().unwrap().stamp > first);
     stack.stop().await;
 }
@@ -87,7 +87,7 @@ async fn a_restart_preserves_writes_and_continues_with_greater_stamps() {
             assert!(last < Some(stamp), "{last:?} then {stamp:?}");
             last = Some(stamp);
         }
-        let view = stack.meta.read(PARTITION, query::GuardsLocks {}).await.unwrap().view().unwrap().clone();
+        let view = stack.meta.read(PARTITION, query::StableMeta {}).await.unwrap().view().unwrap().clone();
         for life in 0..=life {
             let key = format!("{life}/4").parse().unwrap();
             assert!(queries::object(&view, bucket(), &key).unwrap().is_some(), "{key}");
@@ -224,7 +224,7 @@ async fn after_the_wall_clock_is_set_back_writes_are_refused_but_reads_succeed()
         matches!(refused, Err(MetaError::Clock { .. })),
         "stamps-below-durable-bound: a write must be refused while the clock is behind earlier stamps: {refused:?}"
     );
-    let view = stack.meta.read(PARTITION, query::GuardsLocks {}).await.unwrap().view().unwrap().clone();
+    let view = stack.meta.read(PARTITION, query::StableMeta {}).await.unwrap().view().unwrap().clone();
     assert_eq!(queries::object(&view, bucket(), &"k".parse().unwrap()).unwrap().unwrap().stamp, ahead);
     stack.stop().await;
 }
@@ -254,7 +254,7 @@ async fn invalid_proposals_are_rejected_with_the_reason() {
     let stack = Stack::start(directory.path()).await;
     let unknown = PartitionId(PARTITIONS);
     assert_eq!(
-        stack.meta.query(unknown, query::GuardsLocks {}).await.err(),
+        stack.meta.query(unknown, query::StableMeta {}).await.err(),
         Some(MetaError::NoSuchPartition { partition: unknown })
     );
     let body = ObjectBody {
@@ -293,9 +293,9 @@ async fn after_a_failed_sync_all_proposals_fail_immediately_with_the_cause() {
         )
     };
     assert!(is_said(stack.put("after").await.err()));
-    assert!(is_said(stack.meta.query(PARTITION, query::GuardsLocks {}).await.err()));
+    assert!(is_said(stack.meta.query(PARTITION, query::StableMeta {}).await.err()));
     assert!(
-        is_said(stack.meta.query(PartitionId::CATALOG, query::GuardsLocks {}).await.err()),
+        is_said(stack.meta.query(PartitionId::CATALOG, query::StableMeta {}).await.err()),
         "a catalog read must fail too"
     );
     assert!(is_said(stack.meta.close(PARTITION, stack.clock.wall()).await.err()));
@@ -313,7 +313,7 @@ async fn the_catalog_is_a_partition_and_a_write_freeze_affects_one_bucket() {
     let created =
         stack.meta.propose(PartitionId::CATALOG, entropy::request_id(), create, Timestamp::ZERO).await.unwrap();
     assert!(matches!(created, Outcome::Bucket(BucketOutcome::Created { existed: false, .. })));
-    let view = stack.meta.read(PartitionId::CATALOG, query::GuardsLocks {}).await.unwrap().view().unwrap().clone();
+    let view = stack.meta.read(PartitionId::CATALOG, query::StableMeta {}).await.unwrap().view().unwrap().clone();
     assert_eq!(queries::bucket(&view, &name).unwrap().unwrap().owner, "root");
 
     let attempt = WriteFreezeAttempt { datacenter: datacenter(1), attempt: entropy::request_id() };

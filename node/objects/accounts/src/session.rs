@@ -5,7 +5,7 @@
 //! The plaintext of a token:
 //!
 //! ```text
-//! version u8 = 1 | postcard: who, expires_unix_ms, policy, tags
+//! version u8 = 1 | postcard: who, expires_unix_ms, policy, tags, source key
 //! ```
 //!
 //! Invariants: a token can be opened only with the access key that it was created for. Rights are looked up at each
@@ -36,10 +36,6 @@ const VERSION: u8 = 1;
 /// The longest duration of a session. When this time has passed since the cluster key was replaced, all tokens under
 /// the old key have expired.
 pub const SESSION_MS_MAX: u64 = 36 * 3600 * 1000;
-/// The tag in which a token stores its source key. Callers can't set tags whose names begin with `aws:`. The source key
-/// is stored in a tag and not in a new field, so that older nodes can read the token and no session fails during an
-/// upgrade.
-const SOURCE_TAG: &str = "aws:SourceAccessKey";
 /// Longest token that is decoded, in bytes.
 const TOKEN_LENGTH_MAX: usize = 8192;
 
@@ -73,11 +69,13 @@ pub struct SessionClaims {
     /// A policy that limits the session's rights.
     pub policy: Option<String>,
     pub tags: BTreeMap<String, String>,
+    /// `None` for a session from single sign-on.
+    pub source: Option<SourceKey>,
 }
 
 /// The long-lived access key that a session derives from. The session ends when this key is deleted, disabled or gets
 /// another secret.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceKey {
     pub access_key: String,
     secret_digest: String,
@@ -86,15 +84,6 @@ pub struct SourceKey {
 impl SourceKey {
     pub fn new(access_key: &str, secret_key: &SecretKey) -> Self {
         Self { access_key: access_key.to_owned(), secret_digest: secret_key.digest() }
-    }
-
-    fn to_text(&self) -> String {
-        format!("{}/{}", self.secret_digest, self.access_key)
-    }
-
-    fn from_text(text: &str) -> Option<Self> {
-        let (digest, access_key) = text.split_once('/')?;
-        Some(Self { access_key: access_key.to_owned(), secret_digest: digest.to_owned() })
     }
 }
 
@@ -111,7 +100,6 @@ pub struct SessionHolder {
     pub identity: Arc<Identity>,
     pub secret_key: SecretKey,
     pub policy: Option<Arc<str>>,
-    /// `None` in tokens from older releases, which did not store it. Such tokens expire within 36 hours.
     pub source: Option<SourceKey>,
     /// Whether the session is from single sign-on. `source` is then `None`.
     pub is_from_outside: bool,
@@ -133,17 +121,15 @@ pub enum SessionError {
 }
 
 impl Accounts {
-    /// Creates temporary credentials that become invalid when the access key `source` does. Only a session from single
-    /// sign-on has no source.
-    pub fn create_session(&self, mut claims: SessionClaims, source: Option<&SourceKey>) -> Session {
-        claims.tags.extend(source.map(|source| (SOURCE_TAG.to_owned(), source.to_text())));
+    /// Creates temporary credentials that become invalid when the access key `claims.source` does.
+    pub fn create_session(&self, claims: &SessionClaims) -> Session {
         let digits = unique_digits::<{ ACCESS_KEY_LENGTH - ACCESS_KEY_PREFIX.len() }>();
         let KeyVersion { version, key, .. } = self.cluster_keys.in_use();
         let access_key = match version {
             0 => format!("{ACCESS_KEY_PREFIX}{digits}"),
             _ => format!("{ACCESS_KEY_PREFIX}{digits}{version:0KEY_VERSION_DIGITS$X}"),
         };
-        let (claims, nonce) = (encode(&claims), entropy::secret::<NONCE_LENGTH>());
+        let (claims, nonce) = (encode(claims), entropy::secret::<NONCE_LENGTH>());
         let sealed = key.seal_as(version, Purpose::SessionToken, &access_key, &claims, nonce);
         Session { secret_key: secret_text(&key, &access_key), token: BASE64.encode(sealed), access_key }
     }
@@ -160,8 +146,7 @@ impl Accounts {
     /// `SessionError`.
     #[boxed]
     pub async fn session_holder(&self, access_key: &str, token: &str) -> Result<SessionHolder, SessionError> {
-        let mut claims = self.claims(access_key, token)?;
-        let source = claims.tags.remove(SOURCE_TAG).and_then(|text| SourceKey::from_text(&text));
+        let claims = self.claims(access_key, token)?;
         if claims.expires_unix_ms <= self.rows.now_unix_ms() {
             return Err(SessionError::Expired);
         }
@@ -169,7 +154,7 @@ impl Accounts {
         let policy = claims.policy.map(Arc::from);
         let secret_key = self.session_secret(access_key).ok_or(SessionError::Invalid)?;
         let is_from_outside = !matches!(claims.of, SessionOf::Role { .. } | SessionOf::User { .. });
-        Ok(SessionHolder { identity, secret_key, policy, source, is_from_outside })
+        Ok(SessionHolder { identity, secret_key, policy, source: claims.source, is_from_outside })
     }
 
     fn claims(&self, access_key: &str, token: &str) -> Result<SessionClaims, SessionError> {
@@ -244,13 +229,14 @@ mod tests {
             expires_unix_ms: 300,
             policy: Some("{}".to_owned()),
             tags: [("k".to_owned(), "v".to_owned())].into(),
+            source: Some(SourceKey { access_key: "A".to_owned(), secret_digest: "d".to_owned() }),
         }
     }
 
     /// Clients store tokens, so this encoding must never change. A new format needs a new version.
     #[test]
     fn golden_bytes() {
-        assert_eq!(hex::encode(encode(&claims())), "01000541524f41310173ac0201027b7d01016b0176");
+        assert_eq!(hex::encode(encode(&claims())), "01000541524f41310173ac0201027b7d01016b01760101410164");
         assert_eq!(decode(&encode(&claims())), Some(claims()));
         let [a, b, c, d] = ["a", "b", "c", "d"].map(|text| move || text.to_owned());
         let of_claims = SessionOf::Claims {
@@ -268,7 +254,7 @@ mod tests {
         ] {
             assert_eq!(
                 hex::encode(encode(&SessionClaims { of, ..claims() })),
-                format!("01{bytes}ac0201027b7d01016b0176")
+                format!("01{bytes}ac0201027b7d01016b01760101410164")
             );
         }
     }
@@ -284,7 +270,6 @@ mod tests {
     #[test]
     fn session_sources_depend_on_key_and_secret() {
         let source = SourceKey::new("AK/1", &SecretKey::new("s"));
-        assert_eq!(SourceKey::from_text(&source.to_text()), Some(source.clone()));
         assert_ne!(source, SourceKey::new("AK/1", &SecretKey::new("t")));
         assert_ne!(source, SourceKey::new("AK/2", &SecretKey::new("s")));
     }

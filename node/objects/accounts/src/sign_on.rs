@@ -12,7 +12,6 @@ use meridian_boxed::boxed;
 use meridian_index::query::Group;
 use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
 use meridian_rows::ObjectError;
-use meridian_types::FeatureLevel;
 
 use crate::accounts::Accounts;
 use crate::identity::{CONDITION_TAG, Identity, Members, SignOnError, documents_of, policy_arn};
@@ -22,7 +21,6 @@ use crate::oidc::{self, AuthorizationCode, WebToken};
 use crate::providers::{ClaimMapping, Provider, ProviderSettings};
 use crate::session::SessionOf;
 
-const PROVIDERS_LEVEL: FeatureLevel = FeatureLevel(7);
 /// For each account, as in IAM.
 const PROVIDERS_MAX: usize = 100;
 /// The names of groups and policies are stored in the token of a session. This is their total length, in bytes.
@@ -50,7 +48,7 @@ impl Accounts {
     /// Registers a provider for an account. With `replaces`, an existing one with this URL gets the new settings.
     ///
     /// # Errors
-    /// `InvalidArgument`; `UserRefused` if it exists or there are too many; `Unavailable`, also below feature level 7.
+    /// `InvalidArgument`; `UserRefused` if it exists or there are too many; `Unavailable`.
     #[boxed]
     pub async fn put_provider(
         &self,
@@ -72,7 +70,6 @@ impl Accounts {
             if own.len() >= PROVIDERS_MAX {
                 return refused(UserRefusal::TooMany);
             }
-            self.rows.require_level(PROVIDERS_LEVEL, "know identity providers").await?;
             let (path, tags) = ("/".to_owned(), tags.unwrap_or_default());
             let profile = Profile { display_name: name, path, document, tags, ..Profile::default() };
             let new = NewMember { account: account.to_owned(), kind: MemberKind::Provider, profile };

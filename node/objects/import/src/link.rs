@@ -23,7 +23,7 @@ pub struct ImportLink {
     /// The region used to sign requests.
     pub region: String,
     pub access_key: String,
-    /// The bucket's name at the source. From feature level 8 on, a slash and a prefix may follow.
+    /// The bucket's name at the source. A slash and a prefix may follow.
     pub bucket: String,
     /// The CA of an `https` endpoint; `None`: the system CAs of the nodes' machines.
     #[serde(default)]

@@ -152,9 +152,6 @@ impl Imports {
         let mut new = Vec::with_capacity(request.buckets.len());
         for StartBucket { name, source, expected } in &request.buckets {
             let there = source.as_ref().unwrap_or(name);
-            if there != name {
-                self.objects.rows().require_level(meridian_types::TIERS_LEVEL, "import under another name").await?;
-            }
             let bucket = name.parse::<BucketName>().map_err(|error| invalid(format!("bucket {name}: {error}")))?;
             let row = self.objects.buckets().head_bucket(&bucket).await?;
             match self.linked(&row)? {

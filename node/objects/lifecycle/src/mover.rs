@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use meridian_index::{BucketRow, DocumentKind, ListedVersion, VersionListQuery, earlier_list, queries, query};
 use meridian_object::{CopyError, Objects, TransitionTarget};
 use meridian_rows::{ObjectError, index_error, is_importing, on_blocking_thread};
-use meridian_types::{HISTORY_LEVEL, PartitionId, VolumeId};
+use meridian_types::{PartitionId, VolumeId};
 use meridian_workers::{WorkError, Workers};
 use parking_lot::Mutex;
 
@@ -107,9 +107,9 @@ impl Pass<'_> {
             let page =
                 on_blocking_thread(move || queries::list_versions(&view, bucket, &query).map_err(index_error)).await?;
             let (time, mut moves) = ((rows.trusted_unix_ms(), self.mover.config.day.as_millis() as u64), Vec::new());
-            let holds = match rows.others().feature_level() >= HISTORY_LEVEL && !page.versions.is_empty() {
-                true => rows.query(PartitionId::CATALOG, query::Holds { bucket: Some(bucket) }).await?,
-                false => Vec::new(),
+            let holds = match page.versions.is_empty() {
+                true => Vec::new(),
+                false => rows.query(PartitionId::CATALOG, query::Holds { bucket: Some(bucket) }).await?,
             };
             for listed in &page.versions {
                 // A hold would keep the old chunks, so a move would free nothing (chunks-stay-with-their-key).

@@ -165,10 +165,8 @@ impl Lifecycle {
         began: Timestamp,
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
-        let is_elsewhere = bucket.settings.home.is_some_and(|home| home != self.rows.datacenter());
-        if is_elsewhere {
-            // Only the bucket's home may delete objects (home-takes-all-writes). Local uploads are still aborted
-            // here.
+        if bucket.settings.home.is_some_and(|home| home != self.rows.datacenter()) {
+            // Only the bucket's home may delete objects (home-takes-all-writes). Local uploads are still aborted here.
             return self.abort_uploads(partition, bucket, rules, &prefix).await;
         }
         let mut query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: PAGE_ROWS };

@@ -31,7 +31,6 @@ pub(crate) mod write_freezing;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
@@ -72,7 +71,6 @@ struct Node {
     /// The rows of `bucket_or_past` for names with a moment.
     past_cache: BucketCache,
     remotes: Arc<RemoteClients>,
-    has_classes_level: AtomicBool,
     /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
     /// (freeze-bucket-everywhere).
     write_freezing: Mutex<HashMap<BucketId, WriteFreezeAttempt>>,
@@ -94,7 +92,7 @@ impl Buckets {
         webhooks: event_rules::Webhooks,
         read_grace: std::time::Duration,
     ) -> Self {
-        let (cache, has_classes_level, write_freezing) = Default::default();
+        let (cache, write_freezing) = Default::default();
         let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone()));
         Self {
             rows,
@@ -110,7 +108,6 @@ impl Buckets {
                 scans: Default::default(),
                 past_cache: BucketCache::default(),
                 remotes,
-                has_classes_level,
                 write_freezing,
             }),
         }
@@ -138,7 +135,7 @@ impl Buckets {
         owner: &str,
     ) -> Result<CreateBucketOutcome, ObjectError> {
         if let Err(reserved) = past_names::check_new_name(name) {
-            // Clients create their bucket at each start, and it may be older than the reservation.
+            // Clients create their bucket at each start, and it may be a fork under its own name.
             return match self.bucket_row_linearizable(name).await {
                 Err(ObjectError::NoSuchBucket(_) | ObjectError::Refused { .. }) => Err(reserved),
                 found => owned(CreateBucketOutcome { bucket: found?, existed: true }, name, owner),

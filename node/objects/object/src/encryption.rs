@@ -27,7 +27,7 @@ use meridian_env::entropy;
 use meridian_index::{Attributes, BucketRow, Encryption, EncryptionMethod};
 use meridian_rows::{ObjectError, RefusalCode, Rows};
 use meridian_sigv4::{ClusterKey, ClusterKeys, NONCE_LENGTH, Purpose, SealError, key_version, split_sealed};
-use meridian_types::{BucketId, FeatureLevel, ObjectKey};
+use meridian_types::{BucketId, ObjectKey};
 use zeroize::{Zeroize, Zeroizing};
 
 use self::bucket_default::{DefaultEncryption, DefaultMethod};
@@ -38,8 +38,6 @@ use self::transit::{Transit, TransitConfig};
 /// given.
 pub const MANAGED_KEY_ID: &str = "aws/s3";
 const CUSTOMER_KEY_LENGTH: usize = 32;
-/// Older releases can't read objects whose keys depend on an external KMS.
-const TRANSIT_LEVEL: FeatureLevel = FeatureLevel(7);
 
 /// The encryption that a write requests.
 #[derive(Debug, Clone, Default)]
@@ -287,9 +285,6 @@ impl DataKeys {
 
     async fn sealer(&self, name: &str, version: u32) -> Result<Sealer, ObjectError> {
         let wrapping = match &self.transit {
-            Some(_) if self.rows.others().is_known_below(TRANSIT_LEVEL) => {
-                return Err(ObjectError::unavailable("an external KMS needs feature level 7: finish the upgrade"));
-            }
             Some(transit) => Some(Box::pin(transit.current(name)).await?),
             None => None,
         };

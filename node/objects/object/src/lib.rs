@@ -44,7 +44,7 @@ pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use buckets::{Buckets, CreateBucketOutcome};
 pub use checksum::{BodyFinish, Hasher, computed_checksum};
 pub use encryption::bucket_default::{DefaultEncryption, DefaultMethod};
-pub use encryption::kms::{EveryKey, KMS_CATALOG_LEVEL, KMS_KEYS_MAX, Kms, KmsKey, KmsKeys};
+pub use encryption::kms::{EveryKey, KMS_KEYS_MAX, Kms, KmsKey, KmsKeys};
 pub use encryption::transit::TransitConfig;
 pub use encryption::{CustomerKey, MANAGED_KEY_ID, RequestedEncryption, key_name};
 pub use objects::change::{ChangeOutcome, ChangeRequest};

@@ -8,8 +8,8 @@ use meridian_chunks::{RemoteChunks, RemoteError};
 use meridian_index::{BucketHome, ChunkRef, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{KnownCopy, OriginCursor};
 use meridian_types::{
-    BucketId, CausalToken, DatacenterId, DatacenterName, EntryHash, FeatureLevel, Fid, Incarnation, LogPosition,
-    PartitionId, Sequence, Timestamp,
+    BucketId, CausalToken, DatacenterId, DatacenterName, EntryHash, Fid, Incarnation, LogPosition, PartitionId,
+    Sequence, Timestamp,
 };
 
 /// What reads and writes need from the other datacenters.
@@ -115,12 +115,6 @@ pub trait RemoteBuckets: Send + Sync {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
     ) -> Result<WriteFreezeOutcome, RemoteError>;
-
-    /// The highest feature level (version of the data formats) that all datacenters support.
-    fn feature_level(&self) -> FeatureLevel;
-
-    /// Whether a datacenter that responds is below `level`. `feature_level` is also low while one is only unreachable.
-    fn is_known_below(&self, level: FeatureLevel) -> bool;
 
     /// The time against which reclaim measures windows (`holds-arrive-first`), or an earlier one.
     fn holds_arrived(&self) -> Timestamp;

@@ -1,10 +1,9 @@
 //! `Rows`, through which one request reads and changes the partitions and the catalog.
 
-mod guard_locks;
+mod locks;
 pub(crate) mod propose;
-pub(crate) mod required_level;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -20,7 +19,6 @@ use meridian_store::GroupView;
 use meridian_types::{
     BucketId, CausalToken, DatacenterId, DatacenterName, ObjectKey, PartitionId, Timestamp, partition_of,
 };
-use tokio::time::Instant;
 
 use crate::error::{ObjectError, meta_error};
 use crate::remote::{RemoteBuckets, RemoteBytes};
@@ -47,8 +45,6 @@ struct Node {
     clock: Arc<HybridClock>,
     remote: Arc<dyn RemoteBytes>,
     others: Arc<dyn RemoteBuckets>,
-    /// Until when a change of a lock waits for the feature levels of the other datacenters (see `guard_locks`).
-    level_deadline: OnceLock<Instant>,
 }
 
 impl Rows {
@@ -63,8 +59,7 @@ impl Rows {
         others: Arc<dyn RemoteBuckets>,
     ) -> Self {
         assert!(partitions > 0, "a cluster has at least one partition");
-        let node =
-            Node { datacenter, region, partitions, meta, clock, remote, others, level_deadline: OnceLock::new() };
+        let node = Node { datacenter, region, partitions, meta, clock, remote, others };
         Self { node: Arc::new(node), trace: RequestTrace::default() }
     }
 

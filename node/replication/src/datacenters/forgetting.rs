@@ -104,9 +104,6 @@ pub struct DepartureProgress {
     /// The virtual disks that it owns. The admin API adds them to a dry run and to the last step.
     #[serde(default)]
     pub vdisks: Vec<String>,
-    /// Whether the cluster records history, so that `history` may be requested.
-    #[serde(default)]
-    pub has_history: bool,
 }
 
 /// A lost write: no survivor has all of its bytes. It is one line in the list that `meridian dc forget` produces.
@@ -250,7 +247,6 @@ impl Datacenters {
             bytes_on_one_disk: survivors.bytes_on_one_disk(),
             homes: self.homes_in(row.id).await?,
             vdisks: Vec::new(),
-            has_history: self.has_history(),
         })
     }
 

@@ -20,7 +20,6 @@ use utoipa::ToSchema;
 use super::forgetting::{PAGE_TIME, Place, ROWS_IN_STEP};
 use super::{Datacenters, DepartureRequest, LostWritePage};
 use crate::error::ReplicationError;
-use crate::progress::recording;
 
 const READ: &str = "read a partition";
 
@@ -61,14 +60,9 @@ impl Owners {
 }
 
 impl Datacenters {
-    /// Also proves that all nodes understand holds.
-    pub(super) fn has_history(&self) -> bool {
-        recording::reported(&self.local.meta) > Timestamp::ZERO
-    }
-
     /// Marks the holds of `lost` that reach beyond the surviving logs, and keeps the recovery points of its disks.
     pub(crate) async fn mark_lost_holds(&self, lost: DatacenterId) -> Result<(), ReplicationError> {
-        if !self.has_history() || self.local.copy_row(PartitionId::CATALOG).is_some_and(|copy| copy.is_incomplete()) {
+        if self.local.copy_row(PartitionId::CATALOG).is_some_and(|copy| copy.is_incomplete()) {
             return Ok(());
         }
         Box::pin(self.rescue_disks(lost)).await?;

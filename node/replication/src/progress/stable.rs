@@ -15,8 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use meridian_env::entropy;
-use meridian_index::{GUARD_LOCKS_LEVEL, HistoryStep, Operation, queries, query};
+use meridian_index::{queries, query};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
 use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Timestamp};
 use meridian_wire::call;
@@ -29,7 +28,6 @@ use utoipa::ToSchema;
 use crate::error::reason_of;
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::progress::recording;
 
 /// The first feature level that includes datacenter rows.
 pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);
@@ -42,8 +40,6 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 const REPORT_AGE_MS_MAX: u32 = 1000;
 /// A report that is further ahead of this node's clock comes from a wrong clock.
 const REPORT_AHEAD_MS_MAX: u64 = 60_000;
-/// A member that has responded within this time is known to run with the feature level that it has reported.
-const LEVEL_AGE_MS_MAX: u64 = 6_000;
 /// The maximum number of commands for one partition in one round. The remaining work waits for the next round, so that
 /// writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
@@ -71,8 +67,6 @@ pub struct Stable {
     /// The feature level that each other datacenter has reported.
     feature_levels: Mutex<BTreeMap<DatacenterId, FeatureLevel>>,
     responses: Responses,
-    /// Since when each other datacenter records history, by its report.
-    histories: Mutex<BTreeMap<DatacenterId, Timestamp>>,
 }
 
 impl Stable {
@@ -84,14 +78,7 @@ impl Stable {
         let members = local.config.peers.iter().map(|peer| peer.id).chain([local.own()]);
         let progress = Mutex::new(StableView::new(members, times));
         let (local, peers) = (Arc::clone(local), Arc::clone(peers));
-        Arc::new(Self {
-            local,
-            peers,
-            progress,
-            feature_levels: Mutex::default(),
-            responses: Responses::default(),
-            histories: Mutex::default(),
-        })
+        Arc::new(Self { local, peers, progress, feature_levels: Mutex::default(), responses: Responses::default() })
     }
 
     pub fn times(&self) -> StableTimes {
@@ -170,23 +157,7 @@ impl Stable {
             // while it starts.
             if self.local.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
         });
-        let reported = FeatureLevel::in_force(others.chain([Some(self.local.control.feature_level())]));
-        // A node that restarts during a cut gets no reports. But a partition guards locks only after all datacenters
-        // have reported that level, and a level never falls.
-        let was_reached = || {
-            let mut views =
-                self.local.meta.partitions().filter_map(|partition| self.local.meta.local_view(partition).ok());
-            views.any(|view| matches!(queries::guards_locks(&view), Ok(true)))
-        };
-        if reported < GUARD_LOCKS_LEVEL && was_reached() { GUARD_LOCKS_LEVEL } else { reported }
-    }
-
-    /// Whether some datacenter is known to be below `level` now. One that does not respond may have raised its level.
-    pub(crate) fn is_known_below(&self, level: FeatureLevel) -> bool {
-        let (levels, now_ms) = (self.feature_levels.lock().clone(), self.local.monotonic_ms());
-        let responds = |other| self.responses.last_ms(other).is_some_and(|ms| now_ms <= ms + LEVEL_AGE_MS_MAX);
-        self.local.control.feature_level() < level
-            || levels.into_iter().any(|(other, reported)| reported < level && responds(other))
+        FeatureLevel::in_force(others.chain([Some(self.local.control.feature_level())]))
     }
 
     /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
@@ -221,58 +192,11 @@ impl Stable {
         let times = self.times();
         let led = self.local.meta.partitions().filter(|partition| self.local.meta.serving(*partition));
         let led: Vec<PartitionId> = led.collect();
-        join_all(led.iter().map(|partition| guard_locks(self, *partition))).await;
-        join_all(led.iter().map(|partition| start_history(self, *partition))).await;
         join_all(led.iter().map(|partition| commit(self, *partition, times))).await;
-        store_recording(self).await;
     }
 }
 
 type OwnReport = dyn Fn(u64) -> Arc<StatusReply> + Send + Sync;
-
-/// Tells a partition that all datacenters understand the guards of locks (locks-outlive-unseen-removals). The partition
-/// stores this, because a node that restarts during a cut can't learn the feature levels of the others.
-async fn guard_locks(stable: &Stable, partition: PartitionId) {
-    let is_due = !partition.is_catalog()
-        && stable.log_feature_level() >= GUARD_LOCKS_LEVEL
-        && stable.local.meta.local_view(partition).is_ok_and(|view| matches!(queries::guards_locks(&view), Ok(false)));
-    if !is_due {
-        return;
-    }
-    let proposal = stable.local.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
-    if !matches!(tokio::time::timeout(ROUND_INTERVAL, proposal).await, Ok(Ok(_))) {
-        tracing::debug!(%partition, "the partition does not guard locks yet; the next round tries again");
-    }
-}
-
-async fn store_recording(stable: &Stable) {
-    let meta = &stable.local.meta;
-    let is_due = meta.serving(PartitionId::CATALOG) && recording::stored(meta).everywhere.is_none();
-    if !is_due || stable.log_feature_level() < meridian_types::HISTORY_LEVEL {
-        return;
-    }
-    let reported = |other: DatacenterId| stable.histories.lock().get(&other).copied().unwrap_or_default();
-    let others: Vec<Timestamp> = stable.peers.sources().ids().into_iter().map(reported).collect();
-    if !matches!(tokio::time::timeout(ROUND_INTERVAL, recording::advance(meta, &others)).await, Ok(Ok(()))) {
-        tracing::debug!("the start of the history is not stored yet; the next round tries again");
-    }
-}
-
-/// Makes a partition record history, once all datacenters understand its rows in a full copy.
-async fn start_history(stable: &Stable, partition: PartitionId) {
-    let is_due = !partition.is_catalog()
-        && stable.log_feature_level() >= meridian_types::HISTORY_LEVEL
-        && stable.local.meta.local_view(partition).is_ok_and(|view| {
-            queries::history::start(&view) == Ok(None) && queries::history::is_merging_rows(&view) == Ok(false)
-        });
-    if !is_due {
-        return;
-    }
-    let start = stable.local.meta.step_history(partition, HistoryStep::Start);
-    if !matches!(tokio::time::timeout(ROUND_INTERVAL, start).await, Ok(Ok(false))) {
-        tracing::debug!(%partition, "the partition does not record history yet; the next round tries again");
-    }
-}
 
 async fn follow_members(stable: &Stable, own_report: &OwnReport) {
     let requests = stable.peers.sources().all().into_iter().map(|source| async move {
@@ -318,7 +242,6 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
                 }
                 let level = u16::try_from(reply.feature_level).unwrap_or(u16::MAX);
                 stable.feature_levels.lock().insert(member, FeatureLevel(level));
-                stable.histories.lock().insert(member, Timestamp::from_raw(reply.history_since));
                 reports.push(member_report(member, &reply));
             }
             Err(status) => tracing::debug!(%member, reason = reason_of(&status), "a member did not respond"),
@@ -379,10 +302,6 @@ struct Responses(Mutex<BTreeMap<DatacenterId, u64>>);
 impl Responses {
     fn responded(&self, member: DatacenterId, now_ms: u64) {
         self.0.lock().insert(member, now_ms);
-    }
-
-    fn last_ms(&self, member: DatacenterId) -> Option<u64> {
-        self.0.lock().get(&member).copied()
     }
 
     /// The members that are not away. For a member that has never responded, the time counts from the first call of

@@ -24,9 +24,7 @@ use meridian_object::{
 };
 use meridian_replicas::{PeerClient, PeerError};
 use meridian_replicator::KnownCopy;
-use meridian_types::{
-    BucketId, CausalToken, DatacenterId, DatacenterName, FeatureLevel, Fid, LogPosition, PartitionId, Timestamp,
-};
+use meridian_types::{BucketId, CausalToken, DatacenterId, DatacenterName, Fid, LogPosition, PartitionId, Timestamp};
 use meridian_volume::VolumeLayout;
 use meridian_wire::common::PartitionPosition;
 use meridian_wire::replication::{WriteFreezeOutcomeRequest, WriteFreezeRequest};
@@ -295,14 +293,6 @@ impl RemoteBuckets for Remote {
             reports.map(|report| report.data).fold(self.watermarks.of(source).1, Timestamp::max)
         };
         self.peers.sources().all().iter().map(|source| (source.id(), of(source))).collect()
-    }
-
-    fn feature_level(&self) -> FeatureLevel {
-        self.stable.log_feature_level()
-    }
-
-    fn is_known_below(&self, level: FeatureLevel) -> bool {
-        self.stable.is_known_below(level)
     }
 
     async fn write_freeze(

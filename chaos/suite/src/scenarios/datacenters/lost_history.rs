@@ -19,7 +19,7 @@ const SIZE: usize = 50_000;
 async fn begin(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     scene.put("dc-a", "old", SIZE).await?;
-    pass(30).await; // until both know that both record history
+    pass(30).await;
     scene.insist("dc-a", snapshots::create("bucket", "whole")).await?;
     scene.settle().await
 }

@@ -354,7 +354,7 @@ impl BucketInfo {
         let of_bucket = |report: &UsageReport| report.buckets.get(&row.id).copied().unwrap_or_default();
         BucketInfo {
             owner_name: objects.accounts().identity_by_id(&row.owner).ok().flatten().map(|it| it.name.clone()),
-            usage: usage.map(|report| UsageInfo::new(of_bucket(report), report.is_complete)),
+            usage: usage.map(|report| UsageInfo::new(of_bucket(report))),
             quota: Quota::of_bucket(row).into(),
             max_loss: meridian_object::Buckets::loss_budget(row).map(|budget| LossBudgetInfo {
                 max_loss_ms: Some(budget.max_loss_ms),

@@ -27,7 +27,7 @@ pub enum SecretKind {
     /// The access key and the secret key of the administrator.
     Admin,
     /// Not a secret: the certificates that a rotation has revoked. They travel with the secrets, so that a node that
-    /// has a newer secret also refuses the older certificates. From feature level 3 on.
+    /// has a newer secret also refuses the older certificates.
     Revocation,
 }
 
@@ -98,7 +98,7 @@ pub enum SecretsStep {
     /// `end_sessions` is true, the step does not wait for these credentials to expire.
     Retire { end_sessions: bool },
     /// Revokes all certificates that were issued before a time, except those of the nodes `without`. Refused unless
-    /// every other node responds and has a newer certificate. From feature level 3 on.
+    /// every other node responds and has a newer certificate.
     Revoke { issued_before_unix_ms: u64, without: Vec<NodePlace> },
 }
 

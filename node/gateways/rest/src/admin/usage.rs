@@ -17,12 +17,10 @@ pub struct UsageInfo {
     /// Parts of uploads that are not completed, in this datacenter only.
     pub upload_parts: u64,
     pub upload_bytes: u64,
-    /// If true, the figures are incomplete, because objects written before an upgrade are still being counted.
-    pub counting: bool,
 }
 
 impl UsageInfo {
-    pub(crate) fn new(usage: Usage, is_complete: bool) -> Self {
+    pub(crate) fn new(usage: Usage) -> Self {
         Self {
             objects: usage.objects.count,
             bytes: usage.objects.bytes,
@@ -30,7 +28,6 @@ impl UsageInfo {
             noncurrent_bytes: usage.noncurrent().bytes,
             upload_parts: usage.parts.count,
             upload_bytes: usage.parts.bytes,
-            counting: !is_complete,
         }
     }
 

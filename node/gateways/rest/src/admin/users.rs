@@ -200,7 +200,7 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
         let account = user.account.as_ref().and_then(|id| objects.accounts().identity_by_id(id).ok()?);
         user.account_name = account.map(|account| account.name.clone());
         let usage = by_owner.get(user.id.as_str()).copied().unwrap_or_default();
-        user.usage = report.as_ref().map(|report| UsageInfo::new(usage, report.is_complete));
+        user.usage = report.is_some().then(|| UsageInfo::new(usage));
         user
     };
     rows.into_iter().map(info).collect()

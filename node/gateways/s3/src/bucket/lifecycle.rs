@@ -18,7 +18,7 @@ use crate::bucket::BucketGateway;
 use crate::bucket::documents::{check_tag_texts, fingerprint};
 use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::errors::{error, invalid_request, malformed_xml};
-use crate::protocol::lifecycle_marks::Marks;
+use crate::protocol::lifecycle_marks::SIZE_MIN_VARIES;
 use crate::protocol::wire_values::format_timestamp;
 
 /// Maximum number of rules in one configuration, as in S3.
@@ -34,8 +34,6 @@ const FILTER_TAGS_MAX: usize = 10;
 /// The two settings for the minimum object size of transitions: S3's default, and the only alternative.
 const SIZE_MIN_DEFAULT: &str = "all_storage_classes_128K";
 const SIZE_MIN_OTHER: &str = "varies_by_storage_class";
-/// The response header that reveals transitions from an earlier release (`Marks::moves`).
-const TRANSITIONS_HEADER: &str = "x-meridian-transitions";
 
 impl BucketGateway {
     pub(crate) async fn on_put_bucket_lifecycle_configuration(
@@ -45,17 +43,16 @@ impl BucketGateway {
         let S3Request { input, extensions, .. } = request;
         let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let size_min = input.transition_default_minimum_object_size;
-        let size_min_varies = match size_min.as_ref().map_or(SIZE_MIN_DEFAULT, |size_min| size_min.as_str()) {
-            SIZE_MIN_DEFAULT => false,
-            SIZE_MIN_OTHER => true,
+        let mark = match size_min.as_ref().map_or(SIZE_MIN_DEFAULT, |size_min| size_min.as_str()) {
+            SIZE_MIN_DEFAULT => "",
+            SIZE_MIN_OTHER => SIZE_MIN_VARIES,
             other => return Err(invalid_request(format!("Invalid TransitionDefaultMinimumObjectSize found: {other}"))),
         };
         let lifecycle = checked_lifecycle(input.lifecycle_configuration.ok_or_else(malformed_xml)?)?;
-        let classes = target_classes(&lifecycle);
-        for class in &classes {
-            self.objects.buckets().check_transition(&row, class).await.map_err(failed(&extensions))?;
+        for class in target_classes(&lifecycle) {
+            self.objects.buckets().transition_target(&row, class).await.map_err(failed(&extensions))?;
         }
-        let text = Marks { size_min_varies, moves: !classes.is_empty() }.before(&to_text(&lifecycle)?);
+        let text = [mark, &to_text(&lifecycle)?].concat();
         let transition_default_minimum_object_size = Some(size_min_of(&text));
         self.set_document(&extensions, &row.name, DocumentKind::Lifecycle, Some(text)).await?;
         Ok(S3Response::new(dto::PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size }))
@@ -70,15 +67,10 @@ impl BucketGateway {
         let absent = || error(S3ErrorCode::NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist");
         let text = row.settings.document(DocumentKind::Lifecycle).ok_or_else(absent)?;
         let lifecycle: dto::BucketLifecycleConfiguration = from_text(text)?;
-        let is_inactive = !Marks::of(text).moves && !target_classes(&lifecycle).is_empty();
-        let mut response = S3Response::new(dto::GetBucketLifecycleConfigurationOutput {
+        Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput {
             rules: Some(lifecycle.rules),
             transition_default_minimum_object_size: Some(size_min_of(text)),
-        });
-        if is_inactive {
-            response.headers.insert(TRANSITIONS_HEADER, http::HeaderValue::from_static("inactive"));
-        }
-        Ok(response)
+        }))
     }
 }
 
@@ -91,7 +83,7 @@ fn target_classes(lifecycle: &dto::BucketLifecycleConfiguration) -> BTreeSet<&st
 }
 
 fn size_min_of(text: &str) -> dto::TransitionDefaultMinimumObjectSize {
-    let is_other = Marks::of(text).size_min_varies;
+    let is_other = text.starts_with(SIZE_MIN_VARIES);
     dto::TransitionDefaultMinimumObjectSize::from_static(if is_other { SIZE_MIN_OTHER } else { SIZE_MIN_DEFAULT })
 }
 

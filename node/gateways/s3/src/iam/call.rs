@@ -19,7 +19,7 @@ pub(super) struct Call<'a> {
     pub form: Form,
     pub principal: &'a Principal,
     /// The caller's long-lived access key. Sessions created by this call are valid only while that key is active.
-    /// `None` if the caller's session is from single sign-on, or from an older release.
+    /// `None` if the caller's session is from single sign-on.
     pub source: Option<SourceKey>,
     pub caller: UserCaller,
     pub context: Context,

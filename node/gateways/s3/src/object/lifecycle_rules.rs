@@ -15,7 +15,7 @@ use crate::object::ObjectGateway;
 use crate::object::restore::is_restorable;
 use crate::protocol::context::context_of;
 use crate::protocol::document_xml::from_text;
-use crate::protocol::lifecycle_marks::Marks;
+use crate::protocol::lifecycle_marks::SIZE_MIN_VARIES;
 use crate::protocol::version_ids::plain_read;
 use crate::protocol::wire_values::{http_date, unix_ms};
 
@@ -28,7 +28,7 @@ pub fn lifecycle_rules(text: &str) -> Vec<LifecycleRule> {
     match from_text::<dto::BucketLifecycleConfiguration>(text) {
         Ok(document) => {
             let enabled = document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled");
-            enabled.map(|rule| rule_of(rule, Marks::of(text))).collect()
+            enabled.map(|rule| rule_of(rule, text.starts_with(SIZE_MIN_VARIES))).collect()
         }
         Err(failure) => {
             tracing::error!(%failure, "a stored lifecycle document can't be read; its rules are ignored");
@@ -41,7 +41,7 @@ fn days(days: Option<i32>) -> Option<u32> {
     days.and_then(|days| u32::try_from(days).ok())
 }
 
-fn rule_of(rule: &dto::LifecycleRule, marks: Marks) -> LifecycleRule {
+fn rule_of(rule: &dto::LifecycleRule, size_min_varies: bool) -> LifecycleRule {
     let expiration = rule.expiration.as_ref();
     let by_days = expiration.and_then(|it| days(it.days)).map(Expiry::Days);
     let by_date = || expiration.and_then(|it| it.date.as_ref()).map(|date| Expiry::At(unix_ms(date)));
@@ -56,11 +56,11 @@ fn rule_of(rule: &dto::LifecycleRule, marks: Marks) -> LifecycleRule {
             keep: days(it.newer_noncurrent_versions).unwrap_or(0),
         }),
         abort_days: abort.and_then(|it| days(it.days_after_initiation)),
-        transitions: if marks.moves { transitions_of(rule, marks) } else { Vec::new() },
+        transitions: transitions_of(rule, size_min_varies),
     }
 }
 
-fn transitions_of(rule: &dto::LifecycleRule, marks: Marks) -> Vec<TransitionRule> {
+fn transitions_of(rule: &dto::LifecycleRule, size_min_varies: bool) -> Vec<TransitionRule> {
     let current = rule.transitions.iter().flatten().filter_map(|it| {
         let time = days(it.days).map(Expiry::Days).or_else(|| Some(Expiry::At(unix_ms(it.date.as_ref()?))))?;
         Some((it.storage_class.as_ref()?.as_str(), TransitionTime::Current(time)))
@@ -72,7 +72,7 @@ fn transitions_of(rule: &dto::LifecycleRule, marks: Marks) -> Vec<TransitionRule
     });
     let LifecycleFilter { size_above, size_below, .. } = filter_of(rule);
     let transitions = current.chain(older).map(|(class, time)| {
-        let takes_small = size_above.or(size_below).is_some() || (marks.size_min_varies && is_restorable(class));
+        let takes_small = size_above.or(size_below).is_some() || (size_min_varies && is_restorable(class));
         TransitionRule { class: class.to_owned(), time, size_min: if takes_small { 0 } else { TRANSITION_SIZE_MIN } }
     });
     transitions.collect()
@@ -152,15 +152,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transitions_of_earlier_releases_stay_inactive() {
+    fn the_mark_changes_the_minimum_size_of_transitions() {
         let text = "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Transition><Days>1</Days>\
             <StorageClass>GLACIER</StorageClass></Transition></Rule></LifecycleConfiguration>";
-        for (marks, size_min) in [
-            ("", None),
-            ("<!--varies_by_storage_class-->", None),
-            ("<!--transitions-->", Some(131_072)),
-            ("<!--varies_by_storage_class--><!--transitions-->", Some(0)),
-        ] {
+        for (marks, size_min) in [("", Some(131_072)), ("<!--varies_by_storage_class-->", Some(0))] {
             let rules = lifecycle_rules(&format!("{marks}{text}"));
             assert_eq!(rules[0].transitions.first().map(|it| it.size_min), size_min, "{marks}");
         }

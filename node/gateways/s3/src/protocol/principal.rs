@@ -39,6 +39,6 @@ pub struct SessionLimits {
     /// The session policy; `None` if there is none.
     pub policy: Option<Arc<str>>,
     /// The long-lived access key that the session derives from. The session is valid only while this key is active.
-    /// `None` in tokens of older releases.
+    /// `None` for a session from single sign-on.
     pub source: Option<SourceKey>,
 }

@@ -198,9 +198,8 @@ pub(crate) async fn forwarded(
             forward.await_written(to, written).await;
             body
         }
-        // `WRITTEN_HEADER` is missing if the other datacenter began its response before it knew the result, or if it
-        // runs an older release. In that case, start sending the response, and delay the end of its body until the
-        // write is applied here.
+        // `WRITTEN_HEADER` is missing if the other datacenter began its response before it knew the result. In that
+        // case, start sending the response, and delay the end of its body until the write is applied here.
         None => {
             let forward = Arc::clone(forward);
             let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };

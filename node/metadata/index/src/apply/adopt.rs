@@ -26,7 +26,7 @@ use crate::command::Response;
 use crate::kv::KvRead;
 use crate::queries::class_rows::{ClassRow, is_class_name};
 use crate::queries::copy_rows::{
-    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copy_row,
+    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copied_prefixes, copy_row,
 };
 use crate::queries::kms_rows::KmsKeyRow;
 use crate::queries::moves::MovedRow;
@@ -154,7 +154,7 @@ impl Apply<'_, '_> {
         // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
         self.state.greatest = self.state.greatest.max(part.greatest());
         copied.into_iter().try_for_each(|row| self.merge_copied(row))?;
-        self.note_copied_part(&part)?;
+        self.change_history(|_| ())?;
         copy.rows += part.rows.len() as u64;
         copy.bytes += part.rows.iter().map(|row| (row.key.len() + row.value.len()) as u64).sum::<u64>();
         copy.logs = if copy.after.is_empty() { part.logs } else { contained_in_both(&copy.logs, &part.logs) };
@@ -237,19 +237,19 @@ impl Apply<'_, '_> {
     fn copied(&self, row: &CopiedRow) -> Result<Copied, String> {
         let CopiedRow { key: place, value } = row;
         let misplaced = || format!("an invalid row with the key {}", hex::encode(&place[..place.len().min(40)]));
-        let letter = *place.first().ok_or_else(misplaced)?;
-        if b"Dbdgw".contains(&letter) != self.machine.partition.is_catalog() && !b"fk".contains(&letter) {
+        let prefix = place.get(..1).ok_or_else(misplaced)?;
+        if !copied_prefixes(self.machine.partition.is_catalog()).any(|known| known == prefix) {
             return Err(format!("{} does not belong to partition {}", misplaced(), self.machine.partition));
         }
-        match letter {
-            b'o' | b'z' => {
-                let object_row = [b"o", &place[1..]].concat();
+        match prefix {
+            keys::OBJECTS | keys::TOMBSTONES => {
+                let object_row = keys::object_of_tombstone(place);
                 let (bucket, key) = keys::parse_object_name(&object_row).ok_or_else(misplaced)?;
                 let row: ObjectVersion = decoded(value)?;
                 let is_there = keys::object_row(bucket, &key, row.version) == object_row;
                 is_there.then(|| Copied::Version { bucket, key, row: Box::new(row) }).ok_or_else(misplaced)
             }
-            b'q' => {
+            keys::RECLAIM => {
                 let (superseding, bucket, key) = keys::parse_reclaim(place).ok_or_else(misplaced)?;
                 match decoded(value)? {
                     ReclaimRow::Version(row) => {
@@ -260,54 +260,58 @@ impl Apply<'_, '_> {
                     ReclaimRow::Part { .. } => Err("parts of uploads can't be copied".to_owned()),
                 }
             }
-            b'Y' | b'{' | b'|' => CopiedHistory::parse(place, value).map(Copied::History).ok_or_else(misplaced),
-            b'k' => {
+            keys::CHANGES | keys::RETIRED => {
+                CopiedHistory::parse(place, value).map(Copied::History).ok_or_else(misplaced)
+            }
+            keys::CONFLICTS => {
                 let (bucket, key) = keys::parse_conflict(place).ok_or_else(misplaced)?;
                 Ok(Copied::Conflict { bucket, key, row: decoded(value)? })
             }
-            b'f' => {
+            keys::WRITE_FREEZES => {
                 let bucket = keys::parse_write_freeze(place).ok_or_else(misplaced)?;
                 Ok(Copied::WriteFreeze { bucket, row: decoded(value)? })
             }
-            b'M' => {
+            keys::MOVED => {
                 let (bucket, key, version) = keys::parse_moved(place).ok_or_else(misplaced)?;
                 Ok(Copied::Moved { bucket, key, version, row: decoded(value)? })
             }
-            b'R' => {
+            keys::RENAMES => {
                 let (stamp, row): (_, RenameRow) = (keys::parse_rename(place).ok_or_else(misplaced)?, decoded(value)?);
                 are_valid(&row.old_names, stamp).then_some(Copied::Rename { stamp, row }).ok_or_else(misplaced)
             }
-            b'b' => {
+            keys::BUCKETS => {
                 let stored: StoredBucket = decoded(value)?;
                 let is_there = keys::bucket(&stored.row.name) == place[..];
                 (stored.row.is_valid() && is_there).then(|| Copied::Bucket(Box::new(stored))).ok_or_else(misplaced)
             }
-            b'd' => keys::parse_bucket_name(place).map(|_| Copied::BucketName(place.clone())).ok_or_else(misplaced),
-            b'w' => {
+            keys::BUCKET_NAMES => {
+                keys::parse_bucket_name(place).map(|_| Copied::BucketName(place.clone())).ok_or_else(misplaced)
+            }
+            keys::USERS => {
                 let user: UserRow = decoded(value)?;
                 is_valid_user(&user).then(|| Copied::User(Box::new(user))).ok_or_else(misplaced)
             }
-            b'g' if place.starts_with(keys::HOLDS) => {
+            keys::HOLDS => {
                 let row: HoldRow = decoded(value)?;
                 row.is_valid().then(|| Copied::Hold(Box::new(row))).ok_or_else(misplaced)
             }
-            b'g' if place.starts_with(keys::REMOTES) => {
+            keys::REMOTES => {
                 let row: RemoteRow = decoded(value)?;
                 is_remote_name(&row.name).then(|| Copied::Remote(Box::new(row))).ok_or_else(misplaced)
             }
-            b'g' if place.starts_with(keys::CLASSES) => {
+            keys::CLASSES => {
                 let row: ClassRow = decoded(value)?;
                 is_class_name(&row.name).then(|| Copied::Class(Box::new(row))).ok_or_else(misplaced)
             }
-            b'g' if place.starts_with(keys::KMS_KEYS) => {
+            keys::KMS_KEYS => {
                 let row: KmsKeyRow = decoded(value)?;
                 row.is_valid().then(|| Copied::KmsKey(Box::new(row))).ok_or_else(misplaced)
             }
-            b'g' => {
+            keys::GROUPS => {
                 let group: GroupRow = decoded(value)?;
                 is_valid_group(&group).then(|| Copied::Group(Box::new(group))).ok_or_else(misplaced)
             }
-            b'D' => {
+            keys::DATACENTERS => {
                 let row: DatacenterRow = decoded(value)?;
                 row.is_valid().then(|| Copied::Datacenter(Box::new(row))).ok_or_else(misplaced)
             }
@@ -323,9 +327,7 @@ impl Apply<'_, '_> {
         place: &[u8],
         copied: &ObjectVersion,
     ) -> Result<(), MachineError> {
-        // Replicas below the feature level of history do not do this.
-        if copied.body().is_none_or(|body| body.annotations.is_none()) || queries::history::start(self.view)?.is_none()
-        {
+        if copied.body().is_none_or(|body| body.annotations.is_none()) {
             return Ok(());
         }
         if let Some(live) = queries::version_row(self.view, bucket, key, copied.version)?

@@ -88,7 +88,7 @@ impl Apply<'_, '_> {
                 self.state.tombstones += u64::from(may_leave_tombstone);
                 self.view.delete(place.to_vec());
                 self.view.delete(keys::tombstone(place));
-                self.write_version(place.to_vec(), &right, None)?;
+                self.write_version(place, &right, None);
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
                 if let Merge::Joined(joined) = merge(Some(&right), &known) {
@@ -98,7 +98,7 @@ impl Apply<'_, '_> {
                 }
                 right.cursors.clone_from(&known.cursors);
                 self.state.tombstones += u64::from(may_leave_tombstone && known.kind != VersionKind::Tombstone);
-                self.write_version(place.to_vec(), &right, Some(&known))?;
+                self.write_version(place, &right, Some(&known));
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) => {
                 // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries the

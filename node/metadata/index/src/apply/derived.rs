@@ -345,7 +345,7 @@ impl Apply<'_, '_> {
         if self.is_lent(bucket, key, version.stamp)? {
             return Ok(Some(Outcome::Refused(Refusal::BeingRenamed)));
         }
-        if mode != VersionMode::Versioned && self.is_locked(version, stamp, Bypass::Nothing)? {
+        if mode != VersionMode::Versioned && self.is_locked(version, stamp, Bypass::Nothing) {
             return Ok(Some(Outcome::Refused(Refusal::Locked)));
         }
         // Other datacenters refuse a log entry that is not newer than its row.

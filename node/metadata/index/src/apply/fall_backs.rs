@@ -17,12 +17,12 @@ use crate::command::{
     Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, RecoveryOperation, Refusal, RenameOperation,
 };
 use crate::keys;
+use crate::queries;
 use crate::queries::derived::position_of;
 use crate::queries::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::queries::lost_writes::LostWriteRow;
 use crate::queries::old_names::RemovedName;
 use crate::queries::reclaim::{ReclaimName, Superseded};
-use crate::queries::{self, guards_locks};
 use crate::rows::transition::{ListChange, NewList};
 use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
 
@@ -107,10 +107,10 @@ impl Apply<'_, '_> {
         };
         let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row)))
         else {
-            // An old name that was written again. Only feature level 3 has the log entry for this.
+            // An old name that was written again.
             let is_rename =
                 to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
-            return match is_rename && guards_locks(self.view)? {
+            return match is_rename {
                 true => self.keep_stranded(stamp, (bucket, key), lost),
                 false => Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             };

@@ -60,7 +60,7 @@ impl Apply<'_, '_> {
         // received it. Only tombstones that have an `Original` (the version's id and time at the source) are kept that
         // long. A version that a client wrote here has no `Original`, so its tombstone gets an empty `Original`.
         let original = existing.original.clone().filter(|it| it.restored_at.is_none()).unwrap_or_default();
-        if self.is_locked(&existing, stamp, Bypass::governance_if(bypass_governance))? {
+        if self.is_locked(&existing, stamp, Bypass::governance_if(bypass_governance)) {
             return Ok(Outcome::Refused(Refusal::Locked));
         }
         let (existed, marker) = (existing.kind.is_visible(), existing.kind == VersionKind::DeleteMarker);
@@ -114,7 +114,7 @@ impl Apply<'_, '_> {
         if existing.is_imported() {
             // Ignore the legal hold, because the source has allowed the deletion. A retention under COMPLIANCE still
             // applies.
-            if self.is_locked(&existing, stamp, Bypass::GovernanceAndHold)? {
+            if self.is_locked(&existing, stamp, Bypass::GovernanceAndHold) {
                 return Ok(Outcome::Refused(Refusal::Locked));
             }
             let (mode, kind, original) = (mode_of(version), VersionKind::Tombstone, Box::new(Original::withdrawn()));

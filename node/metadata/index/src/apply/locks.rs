@@ -7,7 +7,6 @@
 //! - The stored row is the newest row that no lock outlives. It depends only on which rows have arrived.
 //! - A row that may still win is in the reclaim queue, and can be found from the stored row through the stamps that
 //!   superseded it. Its bytes are kept until no concurrent lock can arrive (`StableTimes::reclaimable`).
-//! - Until `Operation::GuardLocks`, rows without guards are treated exactly as feature level 2 treats them.
 
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
@@ -17,13 +16,13 @@ use crate::apply::moves::is_end_of_loan;
 use crate::command::{ImportOperation, ObjectOperation, Operation, RenameOperation, UploadOperation};
 use crate::keys;
 use crate::kv::KvRead;
+use crate::queries;
 use crate::queries::lost_versions::versions_superseded_by;
 use crate::queries::reclaim::Reclaimable;
-use crate::queries::{self, guards_locks};
 use crate::rows::attributes::Change;
-use crate::rows::locks::{Bypass, Locks, SHARES_CHUNKS};
+use crate::rows::locks::{Bypass, SHARES_CHUNKS};
 use crate::rows::merge::{Merge, merge, outranks};
-use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
+use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
 
 impl Operation {
     /// The version that this operation removes or replaces permanently, or whose retention or metadata it changes.
@@ -75,7 +74,7 @@ impl Operation {
     /// Whether the locks of `row`, which is the `endangered_version`, forbid this operation at the given time.
     pub fn is_locked_at(&self, row: &ObjectVersion, unix_ms: u64) -> bool {
         let Some(body) = row.body() else { return false };
-        let locks = Locks::of(&body.attributes, body.annotations.as_deref());
+        let locks = body.locks();
         !match self {
             Self::Object(ObjectOperation::Annotate { change: Change::Retention(new), bypass_governance, .. }) => {
                 locks.allow_retention(*new, unix_ms, Bypass::governance_if(*bypass_governance))
@@ -91,24 +90,13 @@ impl Operation {
 }
 
 impl Apply<'_, '_> {
-    /// The locks of a version.
-    pub(super) fn locks_of(&self, body: &ObjectBody) -> Result<Locks, MachineError> {
-        let mut locks = Locks::of(&body.attributes, body.annotations.as_deref());
-        // At level 2, a GOVERNANCE date hides an earlier COMPLIANCE date. All replicas must reach the same outcome, and
-        // some of them may still run that release.
-        if (1..=locks.governance_until).contains(&locks.compliance_until) && !guards_locks(self.view)? {
-            locks.compliance_until = 0;
-        }
-        Ok(locks)
-    }
-
     /// Whether a local change with this stamp must not remove or alter `row`.
-    pub(super) fn is_locked(&self, row: &ObjectVersion, stamp: Stamp, bypass: Bypass) -> Result<bool, MachineError> {
-        let Some(body) = row.body() else { return Ok(false) };
+    pub(super) fn is_locked(&self, row: &ObjectVersion, stamp: Stamp, bypass: Bypass) -> bool {
+        let Some(body) = row.body() else { return false };
         // The row can show a lock before the lock's own log entry has arrived, because every change of annotations
         // carries the whole row. A removal would lose against that lock, even if it has been lifted. So refuse it.
-        Ok(!self.locks_of(body)?.allow_removal(stamp.timestamp.unix_ms(), bypass)
-            || row.has_unseen_lock(stamp, self.next_place(), &self.state.cursors))
+        !body.locks().allow_removal(stamp.timestamp.unix_ms(), bypass)
+            || row.has_unseen_lock(stamp, self.next_place(), &self.state.cursors)
     }
 
     /// Merges `incoming` into the row `place`, if a lock is involved. Returns false if none is; nothing is merged then.
@@ -183,7 +171,7 @@ impl Apply<'_, '_> {
         winner: Stamp,
         loser: ObjectVersion,
     ) -> Result<ObjectVersion, MachineError> {
-        if loser.body().is_none() || !guards_locks(self.view)? {
+        if loser.body().is_none() {
             return Ok(loser);
         }
         let place = keys::reclaim_version(winner.max(loser.order()), bucket, key, loser.stamp);

@@ -47,7 +47,7 @@ impl Apply<'_, '_> {
             return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
         let is_movable = old_names(self.view, self.datacenter(), key, &existing)?.is_some();
-        if self.is_locked(&existing, stamp, Bypass::Nothing)? {
+        if self.is_locked(&existing, stamp, Bypass::Nothing) {
             return Ok(Outcome::Refused(Refusal::Locked));
         }
         let ObjectVersion { kind: VersionKind::Object(body), origin, .. } = existing else {

@@ -13,8 +13,8 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Condition, Mutation, ObjectOutcome, Outcome, Refusal, Wanted};
 use crate::keys;
+use crate::queries;
 use crate::queries::old_names::OldName;
-use crate::queries::{self, guards_locks};
 use crate::rows::attributes::{Change, Retention, RetentionMode};
 use crate::rows::locks::Bypass;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
@@ -204,18 +204,17 @@ impl Apply<'_, '_> {
                 if !is_named_marker && !meets(Visible::of(row).as_ref(), condition) {
                     return Ok(Outcome::Refused(Refusal::PreconditionFailed));
                 }
-                if self.is_locked(row, stamp, Bypass::governance_if(bypass_governance))? {
+                if self.is_locked(row, stamp, Bypass::governance_if(bypass_governance)) {
                     return Ok(Outcome::Refused(Refusal::Locked));
                 }
             }
             // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
             // override the version. But the version can't exist if its stamp is later than the stamp of this delete.
-            // Feature level 2 also writes no tombstone before the partition has a version of the bucket.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,
                     VersionId::Stamp(removed) => {
-                        let may_be_first = removed.datacenter != stamp.datacenter && guards_locks(self.view)?;
+                        let may_be_first = removed.datacenter != stamp.datacenter;
                         existing.is_none()
                             && removed < stamp
                             && (may_be_first || queries::has_versions(self.view, bucket)?)
@@ -267,12 +266,12 @@ impl Apply<'_, '_> {
         }
         let mut row = existing.clone();
         let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
-        let (is_guarding, bypass) = (guards_locks(self.view)?, Bypass::governance_if(bypass_governance));
+        let bypass = Bypass::governance_if(bypass_governance);
         let is_allowed = match &change {
-            Change::Retention(new) => self.locks_of(body)?.allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
+            Change::Retention(new) => body.locks().allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
             // User metadata is part of the version. Clients that encrypt keep their wrapped key there.
             Change::Metadata(_) if body.annotations.as_ref().is_some_and(|it| it.locked_metadata.is_some()) => false,
-            Change::Metadata(_) => !is_guarding || !self.is_locked(&existing, stamp, Bypass::Nothing)?,
+            Change::Metadata(_) => !self.is_locked(&existing, stamp, Bypass::Nothing),
             // As in S3, a lock does not protect these.
             Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) => true,
         };
@@ -286,12 +285,9 @@ impl Apply<'_, '_> {
             annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
         }
         let annotations = body.annotations.get_or_insert_default();
-        // A row that has guards shows that all datacenters understand them, even before `Operation::GuardLocks`.
-        if is_guarding || !annotations.guards.is_empty() {
-            annotations.guards.record(stamp, self.next_place(), &change);
-            if matches!(change, Change::Retention(Some(_)) | Change::LegalHold(true)) {
-                annotations.lock_metadata(stamp);
-            }
+        annotations.guards.record(stamp, self.next_place(), &change);
+        if matches!(change, Change::Retention(Some(_)) | Change::LegalHold(true)) {
+            annotations.lock_metadata(stamp);
         }
         annotations.set(stamp, change);
         let version = row.version;
@@ -354,14 +350,12 @@ impl Apply<'_, '_> {
         };
         // The proposer chooses the mode from its copy of the bucket's settings, which may not show object lock yet.
         if let Some(existing) = &existing
-            && self.is_locked(existing, stamp, Bypass::Nothing)?
-            && guards_locks(self.view)?
+            && self.is_locked(existing, stamp, Bypass::Nothing)
         {
             return Ok(Some(Outcome::Refused(Refusal::Locked)));
         }
         if let VersionKind::Object(body) = &mut kind
             && body.attributes.has_lock()
-            && guards_locks(self.view)?
         {
             body.guard_written_locks(stamp, self.next_place());
         }

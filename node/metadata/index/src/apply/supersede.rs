@@ -18,7 +18,6 @@ use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
 use crate::apply::usage::size_of;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::guards_locks;
 use crate::rows::merge::{Merge, merge};
 use crate::rows::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
 
@@ -73,13 +72,8 @@ impl Apply<'_, '_> {
         // stamp of that older write. If the loser were queued under the older stamp, its bytes could then be deleted at
         // once. A restored row counts with its position, so that a fall-back from an older winner finds it.
         let superseding = winner.stamp.max(loser.order());
-        // A tombstone that loses to another one has no bytes, and no fall-back needs it. It is needed only if the
-        // winner later loses against a lock.
-        let are_tombstones = winner.kind == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone;
-        if !are_tombstones || guards_locks(self.view)? {
-            self.queue_version(superseding, &winner.kind, bucket, key, loser)?;
-        }
-        Ok(())
+        // Even a tombstone that loses to another one is queued, because the winner may later lose against a lock.
+        self.queue_version(superseding, &winner.kind, bucket, key, loser)
     }
 
     /// Replaces `existing` in its row by a row of another write, and updates the counts of tombstones and of usage.
@@ -95,8 +89,8 @@ impl Apply<'_, '_> {
         self.state.tombstones -= existing.map_or(0, is_tombstone).min(self.state.tombstones);
         let sizes = (size_of(existing), size_of(Some(new)));
         let current = self.current_sizes(bucket, key, existing, new)?;
-        self.write_version(row.to_vec(), new, existing)?;
-        self.version_replaced(bucket, key, row, sizes, current)
+        self.write_version(row, new, existing);
+        self.version_replaced(bucket, sizes, current)
     }
 
     /// Records that `loser` has lost against the concurrent write with the stamp `winner`.
@@ -112,29 +106,14 @@ impl Apply<'_, '_> {
         self.record_conflict(bucket, key.as_str(), &row)
     }
 
-    /// Writes a version to its row. After `Command::SeparateTombstones`, a tombstone is stored outside the key range
-    /// that listings scan.
-    pub(super) fn write_version(
-        &mut self,
-        row: Vec<u8>,
-        version: &ObjectVersion,
-        replaced: Option<&ObjectVersion>,
-    ) -> Result<(), MachineError> {
-        let tombstone = keys::tombstone(&row);
-        let is_separate = version.kind == VersionKind::Tombstone && self.view.get(keys::SEPARATE_TOMBSTONES)?.is_some();
-        let (to, other) = if is_separate { (tombstone, row) } else { (row, tombstone) };
-        // Find out whether the replaced version is stored under the row key `other`. A tombstone can be under the
-        // normal key or the separate key; any other version is always under the normal key.
-        let is_in_other = match replaced.map(|replaced| replaced.kind == VersionKind::Tombstone) {
-            None => false,
-            Some(true) => self.view.get(&other)?.is_some(),
-            Some(false) => is_separate,
-        };
-        if is_in_other {
-            self.view.delete(other);
+    /// Writes a version to its row. A tombstone is stored outside the key range that listings scan.
+    pub(super) fn write_version(&mut self, row: &[u8], version: &ObjectVersion, replaced: Option<&ObjectVersion>) {
+        let is_tombstone = |version: &ObjectVersion| version.kind == VersionKind::Tombstone;
+        let place = |version| if is_tombstone(version) { keys::tombstone(row) } else { row.to_vec() };
+        if let Some(replaced) = replaced.filter(|replaced| is_tombstone(replaced) != is_tombstone(version)) {
+            self.view.delete(place(replaced));
         }
-        self.view.put(to, version.encode());
-        Ok(())
+        self.view.put(place(version), version.encode());
     }
 
     /// Records that the bucket has a version with an id of its own. `has_name` is true if the version was imported, and

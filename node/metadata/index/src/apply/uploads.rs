@@ -77,7 +77,7 @@ impl Apply<'_, '_> {
         }
         let row = keys::part(bucket, key, upload, number);
         let replaced: Option<Part> = queries::read(self.view, &row)?;
-        self.part_replaced(bucket, &row, replaced.as_ref().map(|part| part.size), Some(part.size))?;
+        self.part_replaced(bucket, replaced.as_ref().map(|part| part.size), Some(part.size))?;
         // Put the replaced part into the reclaim queue only if its chunks differ from those of the new part. If a
         // request is applied twice, both parts have the same chunks, which are still in use
         // (retry-under-request-id).
@@ -133,7 +133,7 @@ impl Apply<'_, '_> {
         }
         for (number, size) in used {
             let row = keys::part(bucket, &key, upload, number);
-            self.part_replaced(bucket, &row, Some(size), None)?;
+            self.part_replaced(bucket, Some(size), None)?;
             self.view.delete(row);
         }
         self.drop_upload(stamp, bucket, &key, upload, stored.into_iter().chain(also_queued))?;
@@ -185,7 +185,7 @@ impl Apply<'_, '_> {
             }
             for (number, part) in used {
                 let row = keys::part(bucket, key, upload, number);
-                self.part_replaced(bucket, &row, Some(part.size), None)?;
+                self.part_replaced(bucket, Some(part.size), None)?;
                 self.view.delete(row);
             }
             self.drop_upload(stamp, bucket, key, upload, left)?;
@@ -205,7 +205,7 @@ impl Apply<'_, '_> {
         self.view.delete(keys::upload(bucket, key, upload));
         for (number, part) in parts {
             let row = keys::part(bucket, key, upload, number);
-            self.part_replaced(bucket, &row, Some(part.size), None)?;
+            self.part_replaced(bucket, Some(part.size), None)?;
             self.view.delete(row);
             self.queue_part(stamp, bucket, key, upload, number, part);
         }

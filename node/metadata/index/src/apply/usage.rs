@@ -3,48 +3,17 @@
 //! Invariants: every change of an object row or of an upload's part goes through this module. The counts are written
 //! once for each command, in the same write set as the command's other changes.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use meridian_types::{BucketId, ObjectKey, Planted};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::queries::usage::{Counted, Stored, Usage, bucket_usage, count_rows, counted_below};
+use crate::queries::usage::{Stored, Usage, bucket_usage};
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind};
 use crate::{keys, queries};
 
-/// The maximum number of rows that one command counts. Counting this many rows takes a few milliseconds, during which
-/// the partition applies nothing else.
-pub const ROWS_COUNTED_MAX: u32 = 1024;
-
-/// The counts that a command has read or changed.
-#[derive(Default)]
-pub(super) struct UsageChanges {
-    /// The position that the initial count (`count_usage`) has reached. The usage includes only the rows that sort
-    /// before this row key. `None` until the position has been read from the store.
-    below: Option<Vec<u8>>,
-    buckets: BTreeMap<BucketId, Usage>,
-}
-
 impl Apply<'_, '_> {
-    /// Continues the initial count, which adds up the rows that were written before the partition kept usage counts.
-    /// Returns true if more rows are left.
-    pub(super) fn count_usage(&mut self, rows_max: u32) -> Result<bool, MachineError> {
-        let start = counted_below(self.view)?.max(keys::OBJECTS.to_vec());
-        let rows_max = rows_max.clamp(1, ROWS_COUNTED_MAX) as usize;
-        let (found, below) = count_rows(self.view, &start, rows_max, |row| row >= start.as_slice())?;
-        for (bucket, usage) in found {
-            let counted = self.usage_of(bucket)?;
-            *counted = *counted + usage;
-        }
-        let more = below != keys::PARTS_END;
-        if below != start {
-            self.view.put(keys::COUNTED.to_vec(), Counted { below }.to_record());
-        }
-        Ok(more)
-    }
-
     /// Returns the size of a key's current object before and after `incoming` replaces `existing`. Call this function
     /// before `incoming` is written. Other rows of the key are read only if the partition has versioned buckets. Each
     /// of these rows is read once. Removing the newest version costs one more look-up.
@@ -81,47 +50,39 @@ impl Apply<'_, '_> {
         Ok((before, after))
     }
 
-    /// Updates the usage after the version in `row` was replaced. `version` is the size of that version before and
+    /// Updates the usage after a version was replaced. `version` is the size of that version before and
     /// after the change. `current` is the size of the key's current object before and after the change.
     pub(super) fn version_replaced(
         &mut self,
         bucket: BucketId,
-        key: &ObjectKey,
-        row: &[u8],
         version: (Option<u64>, Option<u64>),
         current: (Option<u64>, Option<u64>),
     ) -> Result<(), MachineError> {
         let forgets = Planted::OverwrittenBytesCounted.is_enabled() && version.1.is_some();
         let replaced = version.0.filter(|_| !forgets);
-        if replaced != version.1 && self.is_counted(row)? {
+        if replaced != version.1 {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);
         }
-        // The row of a key's null version sorts before the key's other rows. The initial count adds the key's current
-        // object at the position of that row. So the current object is included in the usage only if the initial count
-        // has passed that position.
-        if current.0 != current.1 && self.is_counted(&keys::object_null(bucket, key))? {
+        if current.0 != current.1 {
             replace(&mut self.usage_of(bucket)?.objects, current.0, current.1);
         }
         Ok(())
     }
 
-    /// Records that the part in a row was replaced; `None` stands for no part.
+    /// Records that a part was replaced; `None` stands for no part.
     pub(super) fn part_replaced(
         &mut self,
         bucket: BucketId,
-        row: &[u8],
         old: Option<u64>,
         new: Option<u64>,
     ) -> Result<(), MachineError> {
-        if self.is_counted(row)? {
-            replace(&mut self.usage_of(bucket)?.parts, old, new);
-        }
+        replace(&mut self.usage_of(bucket)?.parts, old, new);
         Ok(())
     }
 
     /// Writes the changed counts. A bucket that stores nothing has no row.
     pub(super) fn put_usage(&mut self) {
-        for (bucket, usage) in std::mem::take(&mut self.usage.buckets) {
+        for (bucket, usage) in std::mem::take(&mut self.usage) {
             match usage == Usage::default() {
                 true => self.view.delete(keys::usage(bucket)),
                 false => self.view.put(keys::usage(bucket), usage.to_record()),
@@ -129,18 +90,8 @@ impl Apply<'_, '_> {
         }
     }
 
-    fn is_counted(&mut self, row: &[u8]) -> Result<bool, MachineError> {
-        let below = match self.usage.below.take() {
-            Some(below) => below,
-            None => counted_below(self.view)?,
-        };
-        let is_counted = row < below.as_slice();
-        self.usage.below = Some(below);
-        Ok(is_counted)
-    }
-
     fn usage_of(&mut self, bucket: BucketId) -> Result<&mut Usage, MachineError> {
-        match self.usage.buckets.entry(bucket) {
+        match self.usage.entry(bucket) {
             Entry::Occupied(known) => Ok(known.into_mut()),
             Entry::Vacant(new) => Ok(new.insert(bucket_usage(self.view, bucket)?)),
         }

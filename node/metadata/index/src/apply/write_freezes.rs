@@ -20,7 +20,6 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Outcome, Refusal};
 use crate::kv::KvRead;
-use crate::queries::write_freeze_outcome::held_write_freezes;
 use crate::rows::{BucketHome, ConflictRow, Row, VersionKind, WriteFreezeAttempt, WriteFreezeRow};
 use crate::{keys, queries};
 
@@ -108,14 +107,11 @@ impl Apply<'_, '_> {
     }
 
     pub(super) fn mark_open(&mut self, bucket: BucketId, open: bool) -> Result<(), MachineError> {
-        let count = match queries::count(self.view, keys::OPEN_WRITE_FREEZE_COUNT)? {
-            Some(count) => count,
-            None => self.mark_held()?,
-        };
         let marker = keys::open_write_freeze(bucket);
         if self.view.get(&marker)?.is_some() == open {
             return Ok(());
         }
+        let count = queries::count(self.view, keys::OPEN_WRITE_FREEZE_COUNT)?.unwrap_or(0);
         let count = if open {
             self.view.put(marker, Vec::new());
             count + 1
@@ -123,23 +119,8 @@ impl Apply<'_, '_> {
             self.view.delete(marker);
             count.saturating_sub(1)
         };
-        self.put_open_count(count);
-        Ok(())
-    }
-
-    /// A one-time migration that marks all existing write freezes as open, because older releases wrote no markers.
-    /// Returns the number of buckets that were marked.
-    fn mark_held(&mut self) -> Result<u64, MachineError> {
-        let held = held_write_freezes(self.view, None, usize::MAX)?;
-        for bucket in &held {
-            self.view.put(keys::open_write_freeze(*bucket), Vec::new());
-        }
-        self.put_open_count(held.len() as u64);
-        Ok(held.len() as u64)
-    }
-
-    fn put_open_count(&mut self, count: u64) {
         self.view.put(keys::OPEN_WRITE_FREEZE_COUNT.to_vec(), count.to_be_bytes().to_vec());
+        Ok(())
     }
 
     /// The outcome with which this partition refuses the bucket's mutations, or `None` if it accepts them.

@@ -3,7 +3,7 @@
 use meridian_types::{BucketId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{HoldChange, Recording};
+use crate::HoldChange;
 
 /// An operation on holds. The outcome is `BucketUpdated`, `NoSuchBucket` or `HoldRefused`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +12,4 @@ pub enum HoldOperation {
     Change { bucket: BucketId, grace_ms: u64, is_by_admin: bool, change: HoldChange },
     /// Drops the rows that have ceased to count at the time `at` of `holds-arrive-first`. It is not replicated.
     Purge { bucket: BucketId, grace_ms: u64, at: Timestamp },
-    /// Sets the times that are not set yet.
-    Record(Recording),
 }

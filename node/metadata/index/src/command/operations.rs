@@ -30,9 +30,6 @@ pub enum Operation {
     Bucket(BucketOperation),
     Hold(Box<HoldOperation>),
     Catalog(CatalogOperation),
-    /// From now on, the partition records a guard with each lock, and refuses every change that would alter a locked
-    /// version (locks-outlive-unseen-removals).
-    GuardLocks,
 }
 
 macro_rules! subjects {
@@ -83,7 +80,6 @@ impl Operation {
             | Self::Import(_)
             | Self::Drive { .. }
             | Self::Recovery(_) => false,
-            Self::GuardLocks => false,
             Self::Restore(operation) => matches!(**operation, RestoreOperation::Job(_)),
             Self::Fork(operation) => matches!(**operation, ForkOperation::Create { .. }),
             Self::Disk(operation) => matches!(**operation, DiskOperation::Create { .. }),

@@ -50,7 +50,6 @@ pub enum Outcome {
     Class(Result<(), RowRefusal>),
     RemoteStore(Result<(), RowRefusal>),
     Datacenter(Result<(), DatacenterRefusal>),
-    LocksGuarded,
 }
 
 /// The refusals that belong to no single subject, from the partition down to the version.

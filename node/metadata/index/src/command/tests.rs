@@ -73,8 +73,6 @@ fn commands() -> Vec<Command> {
             ],
         },
         Command::TrimLog { origin: dc(2), through: place(300) },
-        Command::SeparateTombstones,
-        Command::CountUsage { rows_max: 300 },
         Command::RaiseHorizon { to: time(300) },
         Command::StartCopy { reason: CopyReason::DisksLost, began: time(300), again: false },
         Command::Adopt(Box::new(CopiedPart {
@@ -254,18 +252,11 @@ fn renames_have_fixed_bytes() {
     assert_eq!(hex::encode(&response[..response.len() - 4]), "0c0100051e01ac02011f00ac02011f011f0220");
 }
 
-#[test]
-fn guarding_locks_has_fixed_bytes() {
-    let operation = postcard::to_allocvec(&Operation::GuardLocks).unwrap();
-    assert_eq!((operation, postcard::to_allocvec(&Outcome::LocksGuarded).unwrap()), (vec![37], vec![33]));
-}
-
-const GOLDEN_OLD_NAMES: [&str; 4] = [
+const GOLDEN_OLD_NAMES: [&str; 3] = [
     "0109b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7016200000000000000000000000000000000000000000000010161c801010007",
     "0119b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70162000000000000000000000000000000000000000000000103ac0201010161\
      c801010007452e4be1",
     "011ab7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161c80101000700b9ca3b70",
-    "0b011301ac02018557b0a1",
 ];
 
 #[test]
@@ -291,8 +282,7 @@ fn old_names_have_fixed_bytes() {
         assert_eq!(Command::decode(&command.encode()).unwrap(), command);
         hex::encode(&command.encode()[21..]) // skip the request id and the stamp
     });
-    let forget = hex::encode(Command::ForgetRenames { stamps: vec![stamp(300, 1)] }.encode());
-    assert_eq!([hex::encode(renamed.encode()), take, remove, forget], GOLDEN_OLD_NAMES);
+    assert_eq!([hex::encode(renamed.encode()), take, remove], GOLDEN_OLD_NAMES);
 }
 
 #[test]

@@ -110,8 +110,6 @@ mod tests {
     fn a_missing_change_is_found_from_both_sides_but_not_an_entry_in_transit() {
         let step = |group: &mut Group, step| group.apply(&Command::History(Box::new(step)));
         let (mut a, mut b) = (Group::new(1), Group::new(2));
-        step(&mut a, HistoryStep::Start);
-        step(&mut b, HistoryStep::Start);
         for number in 0..ROWS_MAX as u64 + 9 {
             a.propose(put(&format!("{number:04}"), number));
         }

@@ -65,12 +65,8 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-fn groups(separate_tombstones: bool) -> Vec<Group> {
-    let mut groups: Vec<Group> = (1..=DATACENTERS).map(Group::new).collect();
-    if separate_tombstones {
-        groups.iter_mut().for_each(|group| drop(group.apply(&Command::SeparateTombstones)));
-    }
-    groups
+fn groups() -> Vec<Group> {
+    (1..=DATACENTERS).map(Group::new).collect()
 }
 
 fn perform(groups: &mut [Group], act: &Act, number: u64) {
@@ -145,8 +141,8 @@ fn spoil(group: &mut Group, row: &[u8], how: u8) {
 
 proptest! {
     #[test]
-    fn changes_in_transit_are_not_reported(acts in prop::collection::vec(act(), 0..120), separate: bool) {
-        let mut groups = groups(separate);
+    fn changes_in_transit_are_not_reported(acts in prop::collection::vec(act(), 0..120)) {
+        let mut groups = groups();
         for (number, act) in acts.iter().enumerate() {
             perform(&mut groups, act, number as u64);
             if number % 7 == 0 {
@@ -172,20 +168,13 @@ proptest! {
         acts in prop::collection::vec(act(), 20..120),
         place: prop::sample::Index,
         how in 0..3u8,
-        separate: bool,
     ) {
-        let mut groups = groups(separate);
+        let mut groups = groups();
         acts.iter().enumerate().for_each(|(number, act)| perform(&mut groups, act, number as u64));
         exchange_all(&mut groups);
         let rows: Vec<Vec<u8>> = groups[0].rows_of(b'o').iter().map(|(row, _)| row.to_vec()).collect();
         prop_assume!(!rows.is_empty());
         let row = place.get(&rows).clone();
-        let intact = groups[0].kv.get(&row).unwrap().unwrap();
-        if ObjectVersion::decode(&intact).unwrap().kind == VersionKind::Tombstone {
-            // Skip tombstones. Once all datacenters have a tombstone, it is settled and may be removed, so its absence
-            // is not a difference.
-            return Ok(());
-        }
         spoil(&mut groups[0], &row, how);
         // Either datacenter finds the changed row when it runs the comparison. The row is reported as wrong in
         // `groups[0]`.
@@ -331,7 +320,7 @@ fn catalog_rows_are_compared_only_by_their_replicated_content() {
 /// object's tombstone was removed.
 #[test]
 fn late_annotations_do_not_bring_a_deleted_object_back() {
-    let mut groups = groups(false);
+    let mut groups = groups();
     let write = |datacenter, key, kind| Act::Write { datacenter, key, kind };
     let pull = |to, from| Act::Pull { to, from, entries: 2 };
     let mut acts = vec![write(0, 0, 0), write(0, 1, 7), write(1, 0, 0), write(1, 0, 0)];

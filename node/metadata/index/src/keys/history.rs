@@ -1,29 +1,14 @@
 //! The row keys of history (docs/formats/history.md).
-//!
-//! ```text
-//! Y                                            since when the partition records
-//! Z bucket(16) 00 timestamp(8) key             a key to review when the bucket's floor has reached this time
-//! Z bucket(16) 01 hold(16) key                 … or when this hold is gone
-//! { … inverted stamp(9)                        a change: its object's row key, with { in place of o
-//! | bucket(16) key 00 volume(4) needle(8) n(1) retired chunks
-//! } bucket(16) key                             the head of a key's history
-//! ~ stamp(9)                                   the row key of the change that an open rename has written
-//! ```
-//!
-//! A full copy sends rows in this order, and may continue from a later view. Changes and retired chunks sort last, so
-//! that they cover the object rows and the reclaim queue that were sent before.
 
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 
-use super::{BUCKET_PREFIX_LENGTH, KEY_END, join, parse_bucket, successor};
+use super::{
+    BUCKET_PREFIX_LENGTH, CHANGES, HEADS, KEY_END, OBJECTS, OPEN_RENAMES, RETIRED, REVIEWS, join, parse_bucket,
+    successor,
+};
 use crate::rows::chunks::ChunkRef;
 use crate::rows::history::Trigger;
 use crate::rows::moment::HoldId;
-
-pub(crate) const RECORDING: &[u8] = b"Y";
-pub(crate) const REVIEWS: &[u8] = b"Z";
-pub(crate) const CHANGES: &[u8] = b"{";
-pub(crate) const RETIRED: &[u8] = b"|";
 
 /// The range of the rows that start with `prefix`.
 pub(crate) fn under(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
@@ -31,27 +16,27 @@ pub(crate) fn under(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Moves a row key, or the start of one, between the ranges of objects, tombstones and changes.
-pub(crate) fn with_letter(letter: u8, row: &[u8]) -> Vec<u8> {
-    join(letter, &[&row[1..]])
+pub(crate) fn with_prefix(prefix: &[u8], row: &[u8]) -> Vec<u8> {
+    join(prefix, &[&row[1..]])
 }
 
 /// The start of the object rows of one key.
 pub(crate) fn rows_of(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
-    join(b'o', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END]])
+    join(OBJECTS, &[&bucket.0, key.as_str().as_bytes(), &[KEY_END]])
 }
 
 /// The range of the changes of the object rows that start with `prefix`.
 pub(crate) fn changes(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    under(with_letter(b'{', prefix))
+    under(with_prefix(CHANGES, prefix))
 }
 
 pub(crate) fn change(object_row: &[u8], logged: Stamp) -> Vec<u8> {
-    join(b'{', &[&object_row[1..], &logged.to_inverted_bytes()])
+    join(CHANGES, &[&object_row[1..], &logged.to_inverted_bytes()])
 }
 
 /// The start of a row's changes that were logged at or before `time`.
 pub(crate) fn changes_through(object_row: &[u8], time: Timestamp) -> Vec<u8> {
-    join(b'{', &[&object_row[1..], &(!time.raw()).to_be_bytes()])
+    join(CHANGES, &[&object_row[1..], &(!time.raw()).to_be_bytes()])
 }
 
 /// The part of a change's key that names its object row, and the stamp of its log entry.
@@ -61,7 +46,7 @@ pub(crate) fn parse_change(row: &[u8]) -> Option<(&[u8], Stamp)> {
 }
 
 pub(crate) fn all_retired(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
-    with_letter(b'|', &rows_of(bucket, key))
+    with_prefix(RETIRED, &rows_of(bucket, key))
 }
 
 pub(crate) fn retired(bucket: BucketId, key: &ObjectKey, chunk: &ChunkRef) -> Vec<u8> {
@@ -70,7 +55,7 @@ pub(crate) fn retired(bucket: BucketId, key: &ObjectKey, chunk: &ChunkRef) -> Ve
 }
 
 pub(crate) fn head(bucket: BucketId, key: &str) -> Vec<u8> {
-    join(b'}', &[&bucket.0, key.as_bytes()])
+    join(HEADS, &[&bucket.0, key.as_bytes()])
 }
 
 pub(crate) fn parse_head(row: &[u8]) -> Option<ObjectKey> {
@@ -78,17 +63,17 @@ pub(crate) fn parse_head(row: &[u8]) -> Option<ObjectKey> {
 }
 
 pub(crate) fn open_rename(stamp: Stamp) -> Vec<u8> {
-    join(b'~', &[&stamp.to_bytes()])
+    join(OPEN_RENAMES, &[&stamp.to_bytes()])
 }
 
 pub(crate) fn reviews(bucket: BucketId) -> Vec<u8> {
-    join(b'Z', &[&bucket.0])
+    join(REVIEWS, &[&bucket.0])
 }
 
 pub(crate) fn review(bucket: BucketId, trigger: Trigger, key: &str) -> Vec<u8> {
     match trigger {
-        Trigger::Floor(time) => join(b'Z', &[&bucket.0, &[0], &time.raw().to_be_bytes(), key.as_bytes()]),
-        Trigger::Release(hold) => join(b'Z', &[&bucket.0, &[1], &hold.0, key.as_bytes()]),
+        Trigger::Floor(time) => join(REVIEWS, &[&bucket.0, &[0], &time.raw().to_be_bytes(), key.as_bytes()]),
+        Trigger::Release(hold) => join(REVIEWS, &[&bucket.0, &[1], &hold.0, key.as_bytes()]),
     }
 }
 

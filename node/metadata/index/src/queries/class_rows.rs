@@ -1,4 +1,4 @@
-//! The rows of storage classes in the catalog (docs/design/classes.md). From feature level 5 on.
+//! The rows of storage classes in the catalog (docs/design/classes.md).
 //!
 //! Invariants: a row is never removed, because volumes refer to it. Of two rows of one class, the later one wins.
 
@@ -26,7 +26,6 @@ pub struct ClassRow {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<Setting>", into = "Vec<Setting>")]
 pub struct ClassSettings {
     /// `None`: the code of the bucket.
     pub code: Option<ReplicaCode>,
@@ -35,7 +34,7 @@ pub struct ClassSettings {
     /// `None`: any disk.
     pub disk_type: Option<String>,
     pub compression: Compression,
-    /// How sealed volumes are stored, by age. Without a rule, they stay whole files. From feature level 6 on.
+    /// How sealed volumes are stored, by age. Without a rule, they stay whole files.
     pub layouts: Vec<LayoutRule>,
 }
 
@@ -47,49 +46,6 @@ pub enum Compression {
     #[default]
     Unencrypted,
     All,
-}
-
-/// Settings are stored as a list, so that a later feature level can add some. Discriminants are on disk.
-#[derive(Serialize, Deserialize)]
-enum Setting {
-    Code(ReplicaCode),
-    Datacenter(DatacenterId),
-    DiskType(String),
-    Compression(Compression),
-    Layout(LayoutRule),
-    /// The age in milliseconds, and the remote. From feature level 8 on.
-    Tier(u64, String),
-}
-
-impl From<Vec<Setting>> for ClassSettings {
-    fn from(list: Vec<Setting>) -> Self {
-        let mut settings = Self::default();
-        for setting in list {
-            match setting {
-                Setting::Code(code) => settings.code = Some(code),
-                Setting::Datacenter(id) => _ = settings.datacenters.insert(id),
-                Setting::DiskType(tag) => settings.disk_type = Some(tag),
-                Setting::Compression(compression) => settings.compression = compression,
-                Setting::Layout(rule) => settings.layouts.push(rule),
-                Setting::Tier(after_ms, name) => {
-                    settings.layouts.push(LayoutRule { after_ms, remote: Some(name), ..LayoutRule::default() })
-                }
-            }
-        }
-        settings
-    }
-}
-
-impl From<ClassSettings> for Vec<Setting> {
-    fn from(ClassSettings { code, datacenters, disk_type, compression, layouts }: ClassSettings) -> Self {
-        let places = code.map(Setting::Code).into_iter().chain(datacenters.into_iter().map(Setting::Datacenter));
-        let storage = disk_type.map(Setting::DiskType).into_iter().chain([Setting::Compression(compression)]);
-        let layout = |rule: LayoutRule| match rule.remote {
-            Some(name) => Setting::Tier(rule.after_ms, name),
-            None => Setting::Layout(rule),
-        };
-        places.chain(storage).chain(layouts.into_iter().map(layout)).collect()
-    }
 }
 
 impl ClassSettings {

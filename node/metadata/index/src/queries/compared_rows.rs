@@ -4,8 +4,7 @@
 //! reclaim queue (old versions that wait for deletion), logs and cursors (positions in the logs) are local to each
 //! datacenter and are not compared. Within a row, only the fields that replication keeps equal are compared. The
 //! comparison ignores the cursors that are stored in a row, because a datacenter may already have removed these
-//! cursors. It ignores the position of the row's log entry. A tombstone can be stored under the key of the object's row
-//! or under a separate key, and the comparison ignores this difference too.
+//! cursors. It ignores the position of the row's log entry. A tombstone is compared under the key of its object's row.
 //!
 //! Invariants: datacenters that have applied the same entries agree in all compared fields, in whatever order the
 //! entries arrived; `judge` does not report a difference if a log entry that is still in transit will resolve it.
@@ -63,22 +62,21 @@ pub(crate) enum Verdict {
 }
 
 impl ComparedRow {
-    /// Decodes `value`, which is stored under the key `row`. A tombstone may be stored under a separate key. Even then,
-    /// `row` must be the key of the object's row.
+    /// Decodes `value`, which is stored under the key `row`. For a tombstone, that is the key of the object's row.
     pub(crate) fn decode(row: &[u8], value: &[u8]) -> Result<Self, IndexError> {
-        match row.first() {
-            Some(b'o') => {
+        match row.get(..1) {
+            Some(keys::OBJECTS) => {
                 let (bucket, key) = keys::parse_object_name(row).ok_or_else(|| IndexError::key(row))?;
                 Ok(Self::Version { bucket, key, version: Box::new(decode(row, value)?) })
             }
-            Some(b'b') => decode(row, value).map(|bucket| Self::Bucket(Box::new(bucket))),
-            Some(b'w') => decode(row, value).map(|user| Self::User(Box::new(user))),
-            Some(b'g') if row.starts_with(keys::HOLDS) => decode(row, value).map(|it| Self::Hold(Box::new(it))),
-            Some(b'g') if row.starts_with(keys::REMOTES) => decode(row, value).map(|it| Self::Remote(Box::new(it))),
-            Some(b'g') if row.starts_with(keys::CLASSES) => decode(row, value).map(|it| Self::Class(Box::new(it))),
-            Some(b'g') if row.starts_with(keys::KMS_KEYS) => decode(row, value).map(|key| Self::KmsKey(Box::new(key))),
-            Some(b'g') => decode(row, value).map(|group| Self::Group(Box::new(group))),
-            Some(b'D') => decode(row, value).map(|datacenter| Self::Datacenter(Box::new(datacenter))),
+            Some(keys::BUCKETS) => decode(row, value).map(|bucket| Self::Bucket(Box::new(bucket))),
+            Some(keys::USERS) => decode(row, value).map(|user| Self::User(Box::new(user))),
+            Some(keys::HOLDS) => decode(row, value).map(|it| Self::Hold(Box::new(it))),
+            Some(keys::REMOTES) => decode(row, value).map(|it| Self::Remote(Box::new(it))),
+            Some(keys::CLASSES) => decode(row, value).map(|it| Self::Class(Box::new(it))),
+            Some(keys::KMS_KEYS) => decode(row, value).map(|key| Self::KmsKey(Box::new(key))),
+            Some(keys::GROUPS) => decode(row, value).map(|group| Self::Group(Box::new(group))),
+            Some(keys::DATACENTERS) => decode(row, value).map(|datacenter| Self::Datacenter(Box::new(datacenter))),
             _ => Err(IndexError::key(row)),
         }
     }

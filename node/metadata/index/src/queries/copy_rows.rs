@@ -174,9 +174,42 @@ impl CopiedPart {
     }
 }
 
-/// The key prefixes (see `keys`) of the rows that are copied, in ascending order. All other rows are local to a
-/// datacenter, or are derived from the copied rows.
-const COPIED: &[u8] = b"DMRYbdfgkoqwz{|";
+/// Which raft groups have a kind of row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kept {
+    Catalog,
+    Partitions,
+    Both,
+}
+
+/// The prefixes of the rows that are copied, in ascending order. All other rows are local to a datacenter, or are
+/// derived from the copied rows.
+const COPIED: &[(&[u8], Kept)] = &[
+    (keys::CLASSES, Kept::Catalog),
+    (keys::DATACENTERS, Kept::Catalog),
+    (keys::MOVED, Kept::Partitions),
+    (keys::KMS_KEYS, Kept::Catalog),
+    (keys::RENAMES, Kept::Partitions),
+    (keys::REMOTES, Kept::Catalog),
+    (keys::BUCKETS, Kept::Catalog),
+    (keys::BUCKET_NAMES, Kept::Catalog),
+    (keys::WRITE_FREEZES, Kept::Both),
+    (keys::GROUPS, Kept::Catalog),
+    (keys::HOLDS, Kept::Catalog),
+    (keys::CONFLICTS, Kept::Both),
+    (keys::OBJECTS, Kept::Partitions),
+    (keys::RECLAIM, Kept::Partitions),
+    (keys::USERS, Kept::Catalog),
+    (keys::TOMBSTONES, Kept::Partitions),
+    (keys::CHANGES, Kept::Partitions),
+    (keys::RETIRED, Kept::Partitions),
+];
+
+/// The prefixes of the rows that a copy of the catalog, or of another partition, may bring.
+pub(crate) fn copied_prefixes(is_catalog: bool) -> impl Iterator<Item = &'static [u8]> {
+    let other = if is_catalog { Kept::Partitions } else { Kept::Catalog };
+    COPIED.iter().filter(move |(_, kept)| *kept != other).map(|(prefix, _)| *prefix)
+}
 
 /// The last copy of this partition, finished or not; `None` if it was never copied.
 ///
@@ -194,13 +227,12 @@ pub fn copy_row(kv: &dyn KvRead) -> Result<Option<CopyRow>, IndexError> {
 /// `IndexError` when the store fails or a row is damaged.
 pub fn copied_rows(kv: &dyn KvRead, after: &[u8], size_max: usize) -> Result<(Vec<CopiedRow>, Bytes), IndexError> {
     let (mut rows, mut size, mut is_full) = (Vec::new(), 0, false);
-    for letter in COPIED.iter().filter(|letter| after.first().is_none_or(|first| first <= *letter)) {
-        let first = vec![*letter];
-        let end = keys::successor(first.clone());
-        let start = if after.first() == Some(letter) { [after, &[0]].concat() } else { first };
+    for &(prefix, _) in COPIED.iter().filter(|(prefix, _)| after.get(..1) <= Some(*prefix)) {
+        let end = keys::successor(prefix.to_vec());
+        let start = if after.starts_with(prefix) { [after, &[0]].concat() } else { prefix.to_vec() };
         scan(kv, &start, &end, |key, value| {
             // Parts of uploads belong to one datacenter (upload-has-one-datacenter).
-            if *letter == b'q' && matches!(decode(key, value)?, ReclaimRow::Part { .. }) {
+            if prefix == keys::RECLAIM && matches!(decode(key, value)?, ReclaimRow::Part { .. }) {
                 return Ok(Step::Next);
             }
             if !rows.is_empty() && size + key.len() + value.len() > size_max {
@@ -265,12 +297,17 @@ mod tests {
     }
 
     #[test]
+    fn rows_are_copied_in_the_order_of_their_keys() {
+        assert!(COPIED.is_sorted_by(|one, next| one.0 < next.0));
+    }
+
+    #[test]
     fn parts_cover_all_rows_once_and_split_without_a_gap() {
         let mut group = Group::new(1);
         (0..20).for_each(|number| drop(group.propose(put(&format!("k{number:02}"), number))));
         (0..5).for_each(|number| drop(group.propose(delete(&format!("k{number:02}")))));
         let (all, end) = copied_rows(&group.kv, &[], usize::MAX).unwrap();
-        assert_eq!((all.len(), &end[..]), (20 + 5, COPY_END), "objects and tombstones, and superseded versions");
+        assert_eq!((all.len(), &end[..]), (20 + 5 + 10, COPY_END), "current rows, superseded versions and changes");
         let (mut found, mut after) = (Vec::new(), Bytes::new());
         while after != COPY_END {
             let (rows, through) = copied_rows(&group.kv, &after, 400).unwrap();

@@ -11,7 +11,7 @@ mod reports;
 mod review;
 mod which;
 
-use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
+use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::error::IndexError;
 use crate::keys::{self, history};
@@ -20,7 +20,7 @@ use crate::queries::copy_rows::CopyPhase;
 use crate::queries::moves::is_elsewhere;
 use crate::queries::{collect, copy_row, decode, has_versions, read, scan};
 use crate::rows::chunks::ChunkRef;
-use crate::rows::history::{ChangeRow, Recording, Role};
+use crate::rows::history::{ChangeRow, HistoryState, Role};
 use crate::rows::moment::Moment;
 use crate::rows::{ObjectVersion, VersionId, is_derived};
 pub use losses::{Keeper, LostCounts, count_lost};
@@ -29,17 +29,12 @@ pub use reports::{Activity, DifferencePage, HeldSpace, KeyDifference, activity, 
 pub use review::{Review, Reviewer, Reviews, retirement, waiting_buckets};
 pub use which::Which;
 
-pub(crate) fn recording(kv: &dyn KvRead) -> Result<Option<Recording>, IndexError> {
-    read(kv, history::RECORDING)
-}
-
-/// The partition has recorded every change after this time. `None` if it does not record yet.
-pub fn start(kv: &dyn KvRead) -> Result<Option<Timestamp>, IndexError> {
-    Ok(recording(kv)?.map(|recording| recording.start))
+pub(crate) fn history_state(kv: &dyn KvRead) -> Result<HistoryState, IndexError> {
+    Ok(read(kv, keys::HISTORY_STATE)?.unwrap_or_default())
 }
 
 /// Whether a full copy may have brought rows, but not yet their changes.
-pub fn is_merging_rows(kv: &dyn KvRead) -> Result<bool, IndexError> {
+pub(crate) fn is_merging_rows(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(copy_row(kv)?.is_some_and(|copy| copy.phase == CopyPhase::Rows))
 }
 
@@ -146,13 +141,13 @@ pub(crate) fn scan_with_changes(
     mut visit: impl FnMut(&[u8], Result<ObjectVersion, IndexError>) -> Result<Step, IndexError>,
 ) -> Result<(), IndexError> {
     let mut has_stopped = false;
-    for letter in [keys::OBJECTS, history::CHANGES] {
-        let end = keys::successor(letter.to_vec());
+    for prefix in [keys::OBJECTS, keys::CHANGES] {
+        let end = keys::successor(prefix.to_vec());
         if has_stopped || from >= end.as_slice() {
             continue;
         }
-        scan(kv, from.max(letter), &end, |row, value| {
-            let version = match letter == keys::OBJECTS {
+        scan(kv, from.max(prefix), &end, |row, value| {
+            let version = match prefix == keys::OBJECTS {
                 true => decode(row, value),
                 false => decode::<ChangeRow>(row, value).map(|change| change.version),
             };
@@ -167,7 +162,7 @@ pub fn visit_versions(
     kv: &dyn KvRead,
     visit: &mut dyn FnMut(BucketId, &ObjectKey, &ObjectVersion),
 ) -> Result<(), IndexError> {
-    let (start, end) = history::under(history::CHANGES.to_vec());
+    let (start, end) = history::under(keys::CHANGES.to_vec());
     scan(kv, &start, &end, |place, value| {
         let (bucket, key) = keys::parse_object_name(place).ok_or_else(|| IndexError::key(place))?;
         visit(bucket, &key, &decode::<ChangeRow>(place, value)?.version);
@@ -178,7 +173,7 @@ pub fn visit_versions(
 /// Visits the chunks of all changes, and all retired chunks.
 pub(crate) fn visit_chunks(kv: &dyn KvRead, visit: &mut dyn FnMut(&ChunkRef)) -> Result<(), IndexError> {
     visit_versions(kv, &mut |_, _, version| version.chunks().iter().for_each(&mut *visit))?;
-    let (start, end) = history::under(history::RETIRED.to_vec());
+    let (start, end) = history::under(keys::RETIRED.to_vec());
     scan(kv, &start, &end, |place, value| {
         visit(&decode(place, value)?);
         Ok(Step::Next)

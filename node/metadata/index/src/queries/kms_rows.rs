@@ -1,5 +1,5 @@
 //! The rows of KMS keys in the catalog: which named keys exist, how many versions each has, and which are disabled. A
-//! row contains no key material. From feature level 3 on.
+//! row contains no key material.
 //!
 //! Invariants: a row is never removed; its number of versions only grows; only an operator's command enables a disabled
 //! key, so neither a concurrent creation nor an old `kms.toml` does.
@@ -64,8 +64,7 @@ pub fn is_kms_key_id(id: &str) -> bool {
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn kms_key_row(kv: &dyn KvRead, id: &str) -> Result<Option<KmsKeyRow>, IndexError> {
-    // Another id could name the row of a class.
-    if is_kms_key_id(id) { read(kv, &keys::kms_key(id)) } else { Ok(None) }
+    read(kv, &keys::kms_key(id))
 }
 
 /// The first `limit` KMS keys, sorted by id.
@@ -73,7 +72,9 @@ pub fn kms_key_row(kv: &dyn KvRead, id: &str) -> Result<Option<KmsKeyRow>, Index
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn kms_key_rows(kv: &dyn KvRead, limit: usize) -> Result<Vec<KmsKeyRow>, IndexError> {
-    collect(kv, keys::KMS_KEYS, keys::CLASSES, limit, |key, value| decode(key, value).map(Some))
+    collect(kv, keys::KMS_KEYS, &keys::successor(keys::KMS_KEYS.to_vec()), limit, |key, value| {
+        decode(key, value).map(Some)
+    })
 }
 
 row!(KmsKeyRow, KmsKeyRow, 1);

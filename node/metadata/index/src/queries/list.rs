@@ -98,12 +98,7 @@ fn list_versioned(kv: &dyn KvRead, start: &[u8], end: &[u8], listing: &mut Listi
             pending = Some((parse(key)?, version));
             return Ok(Step::Next);
         }
-        if version.is_tombstone() {
-            // This version was removed; an older one may be current.
-            pending = rival.map(|rival| parse(key).map(|key| (key, rival))).transpose()?;
-            return Ok(Step::Next);
-        }
-        let rival = rival.filter(|rival| !rival.is_tombstone() && rival.place > version.place);
+        let rival = rival.filter(|rival| rival.place > version.place);
         let current = rival.unwrap_or(version);
         Ok(match listing.take(key, current)? {
             // Skip the older versions of this key.
@@ -141,7 +136,6 @@ enum CurrentKind {
     /// The complete entry of the listing, including the object's key.
     Object(Box<ListedObject>),
     DeleteMarker,
-    Tombstone,
 }
 
 impl Current {
@@ -153,14 +147,10 @@ impl Current {
                 let (key, _) = keys::parse_object(row).ok_or_else(|| IndexError::key(row))?;
                 CurrentKind::Object(Box::new(body.into_listed(parse(key)?, version.stamp, modified_ms)))
             }
-            ListedKind::DeleteMarker => CurrentKind::DeleteMarker,
-            ListedKind::Tombstone => CurrentKind::Tombstone,
+            // Tombstones are stored outside the range that is scanned.
+            ListedKind::DeleteMarker | ListedKind::Tombstone => CurrentKind::DeleteMarker,
         };
         Ok(Self { place, kind })
-    }
-
-    fn is_tombstone(&self) -> bool {
-        matches!(self.kind, CurrentKind::Tombstone)
     }
 }
 

@@ -35,8 +35,7 @@
 //!   version, or can still receive such a row from another datacenter.
 
 use meridian_replicator::OriginCursor;
-use meridian_types::{BucketId, ObjectKey, PartitionId, RecordError, RecordKind, Stamp, Timestamp};
-use meridian_types::{decode_record, encode_record};
+use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -45,7 +44,7 @@ use crate::kv::{KvRead, Step};
 use crate::queries::reclaim::horizon;
 use crate::queries::{collect, decode, read, scan};
 use crate::rows::chunks::ChunkRef;
-use crate::rows::{Row, VersionMode, row};
+use crate::rows::{VersionMode, row};
 
 /// A version whose chunks another partition may take. This row exists only in the datacenter that performs the rename.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,8 +57,7 @@ pub struct LoanRow {
     pub origin: OriginCursor,
     /// The chunks that the new key gets.
     pub chunks: Vec<ChunkRef>,
-    /// Set if `chunks` are a copy of the version's bytes. Version 2 of the record stores it after the other fields.
-    #[serde(skip)]
+    /// Set if `chunks` are a copy of the version's bytes.
     pub copy: Option<CopyLoan>,
 }
 
@@ -95,26 +93,7 @@ pub struct DecisionRow {
 /// unavailable for up to this period, and still end the loan afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
-impl Row for LoanRow {
-    const KIND: RecordKind = RecordKind::LoanRow;
-    const VERSION: u8 = 2;
-
-    fn to_record(&self) -> Vec<u8> {
-        match &self.copy {
-            None => encode_record(Self::KIND, 1, self),
-            Some(copy) => encode_record(Self::KIND, Self::VERSION, &(self, copy)),
-        }
-    }
-
-    fn from_record(bytes: &[u8]) -> Result<Self, RecordError> {
-        if bytes.get(1) != Some(&Self::VERSION) {
-            return decode_record(Self::KIND, Self::VERSION, bytes);
-        }
-        let (row, copy): (Self, CopyLoan) = decode_record(Self::KIND, Self::VERSION, bytes)?;
-        Ok(Self { copy: Some(copy), ..row })
-    }
-}
-
+row!(LoanRow, LoanRow, 1);
 row!(MovedRow, MovedRow, 1);
 row!(DecisionRow, DecisionRow, 1);
 
@@ -270,6 +249,7 @@ pub(crate) fn decisions_forgotten(horizon: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::Row;
     use crate::testing::{chunk, key, place, stamp};
 
     const GOLDEN: [&str; 4] = [

@@ -6,7 +6,7 @@
 //!
 //! To prevent this, the log entry of the new name lists the old names, and each datacenter keeps this list in a
 //! [`RenameRow`]. Each datacenter checks whether the old names have been removed, removes those that are left
-//! (`RenameOperation::RemoveOldName`), and then drops the row (`Command::ForgetRenames`). An object that is renamed
+//! (`RenameOperation::RemoveOldName`), and then drops the row (`HistoryStep::EndRenames`). An object that is renamed
 //! again inherits the list, because the log entry of the intermediate name may be lost too.
 //!
 //! The opposite can also happen: the surviving datacenters have the removal of the old name, but not the new name. When

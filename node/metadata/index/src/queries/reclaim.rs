@@ -306,14 +306,6 @@ pub fn visit_chunks(kv: &dyn KvRead, visit: &mut dyn FnMut(&ChunkRef)) -> Result
     })
 }
 
-/// Whether new tombstones are written where listings do not scan them.
-///
-/// # Errors
-/// `IndexError` when the store fails.
-pub fn has_separate_tombstones(kv: &dyn KvRead) -> Result<bool, IndexError> {
-    Ok(kv.get(keys::SEPARATE_TOMBSTONES)?.is_some())
-}
-
 /// How far each log can be trimmed. Only released entries, which every member has applied, can be trimmed, and the last
 /// `kept` of them are retained. Lists only logs with at least `ENTRIES_TRIMMED_MAX / 2` entries to trim.
 ///
@@ -378,6 +370,5 @@ fn is_trim_due(trimmed: Option<Cursor>, through: OriginCursor) -> bool {
 /// The key ranges in which most rows are short-lived, as `[start, end)`: logs, the reclaim queue and the
 /// queue of reviews.
 pub fn removed_ranges() -> [(Vec<u8>, Vec<u8>); 3] {
-    [keys::LOGS, keys::RECLAIM, keys::history::REVIEWS]
-        .map(|letter| (letter.to_vec(), keys::successor(letter.to_vec())))
+    [keys::LOGS, keys::RECLAIM, keys::REVIEWS].map(|letter| (letter.to_vec(), keys::successor(letter.to_vec())))
 }

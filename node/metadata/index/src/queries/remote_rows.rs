@@ -1,4 +1,4 @@
-//! The rows of remote stores in the catalog (docs/design/remotes.md). From feature level 8 on.
+//! The rows of remote stores in the catalog (docs/design/remotes.md).
 //!
 //! Invariants: a row is never removed, and no operation changes its location. Of two additions of one name, the earlier
 //! one wins. So the location is final once the stable time has passed the addition (remote-keeps-its-location).

@@ -58,7 +58,7 @@ pub fn sealed_objects(kv: &dyn KvRead, wanted: &dyn Fn(&[u8]) -> bool) -> Result
         Ok(Step::Next)
     })?;
     let mut past = 0;
-    history::scan_with_changes(kv, keys::history::CHANGES, |row, version| {
+    history::scan_with_changes(kv, keys::CHANGES, |row, version| {
         let version = version?;
         if of_version(&version) {
             let (bucket, key) = keys::parse_object_name(row).ok_or_else(|| IndexError::key(row))?;

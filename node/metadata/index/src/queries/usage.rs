@@ -1,18 +1,14 @@
 //! Usage: how many objects, versions and parts each bucket stores in a partition, and their bytes.
 //!
-//! The state machine (`apply`) changes the counts in the same atomic write as the counted rows. A partition that an
-//! earlier release wrote has no counts. `Command::CountUsage` counts the rows of such a partition in steps, in key
-//! order, while clients continue to write. If a row that was already counted changes, the counts are updated. Any other
-//! row is counted when a step reaches it.
+//! The state machine (`apply`) changes the counts in the same atomic write as the counted rows.
 //!
-//! Invariant: the stored counts always match the rows that have been counted so far (usage-equals-rows). `miscounted`
-//! checks this.
+//! Invariant: the stored counts always match the rows (usage-equals-rows). `miscounted` checks this.
 
 pub(crate) mod contents;
 
 use std::collections::BTreeMap;
 
-use meridian_types::{BucketId, ObjectKey};
+use meridian_types::BucketId;
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -91,27 +87,7 @@ impl std::ops::Add for Usage {
     }
 }
 
-/// The progress of counting: the rows below this key are counted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counted {
-    pub(crate) below: Vec<u8>,
-}
-
 row!(Usage, UsageRow, 1);
-row!(Counted, UsageCounted, 1);
-
-/// The key below which rows are counted; empty if counting has not begun.
-pub(crate) fn counted_below(kv: &dyn KvRead) -> Result<Vec<u8>, IndexError> {
-    Ok(read::<Counted>(kv, keys::COUNTED)?.map_or_else(Vec::new, |counted| counted.below))
-}
-
-/// Whether all rows of a partition are counted. Until then its usage is too low.
-///
-/// # Errors
-/// `IndexError` when the store fails or the row is damaged.
-pub fn is_usage_counted(kv: &dyn KvRead) -> Result<bool, IndexError> {
-    Ok(counted_below(kv)? == keys::PARTS_END)
-}
 
 /// What a bucket stores in this partition.
 ///
@@ -132,44 +108,26 @@ pub fn usage(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
     Ok(rows.into_iter().collect())
 }
 
-/// Reads up to `rows_max` rows from `start` on, and counts each row for which `counts(key)` is true. Returns the usage
-/// of each bucket, and the key at which counting continues.
-pub(crate) fn count_rows(
-    kv: &dyn KvRead,
-    start: &[u8],
-    rows_max: usize,
-    counts: impl Fn(&[u8]) -> bool,
-) -> Result<(BTreeMap<BucketId, Usage>, Vec<u8>), IndexError> {
-    let (mut found, mut rows, mut last_key) = (BTreeMap::<BucketId, Usage>::new(), 0, None);
-    let mut below = keys::PARTS_END.to_vec();
-    scan(kv, start, keys::PARTS_END, |row, value| {
-        let bucket = keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?;
-        let of_bucket = found.entry(bucket).or_default();
-        if row.starts_with(keys::OBJECTS) {
-            let version: ObjectVersion = decode(row, value)?;
-            if let Some(body) = version.body().filter(|_| counts(row)) {
-                of_bucket.versions.add(body.size);
-            }
-            let key: Option<ObjectKey> = keys::parse_object(row).and_then(|(key, _)| key.parse().ok());
-            let key = key.ok_or_else(|| IndexError::key(row))?;
-            if last_key.as_ref().is_none_or(|(of, last)| (*of, last) != (bucket, &key)) {
-                // Count the current object once per object key. The row key of the null version decides whether the
-                // object is counted, because that row key sorts before those of all other versions.
-                let current = if counts(&keys::object_null(bucket, &key)) { object(kv, bucket, &key)? } else { None };
-                current.iter().filter_map(ObjectVersion::body).for_each(|body| of_bucket.objects.add(body.size));
-                last_key = Some((bucket, key));
-            }
-        } else if counts(row) {
-            of_bucket.parts.add(decode::<Part>(row, value)?.size);
+/// Computes the usage of each bucket from its rows.
+fn count_rows(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
+    let (mut found, mut last_name) = (BTreeMap::<BucketId, Usage>::new(), None);
+    scan(kv, keys::OBJECTS, &keys::successor(keys::OBJECTS.to_vec()), |row, value| {
+        let name = keys::parse_object_name(row).ok_or_else(|| IndexError::key(row))?;
+        let usage = found.entry(name.0).or_default();
+        decode::<ObjectVersion>(row, value)?.body().iter().for_each(|body| usage.versions.add(body.size));
+        if last_name.as_ref() != Some(&name) {
+            let current = object(kv, name.0, &name.1)?;
+            current.iter().filter_map(ObjectVersion::body).for_each(|body| usage.objects.add(body.size));
+            last_name = Some(name);
         }
-        rows += 1;
-        if rows < rows_max {
-            return Ok(Step::Next);
-        }
-        below = [row, &[0]].concat();
-        Ok(Step::Stop)
+        Ok(Step::Next)
     })?;
-    Ok((found, below))
+    scan(kv, keys::PARTS, &keys::successor(keys::PARTS.to_vec()), |row, value| {
+        let bucket = keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?;
+        found.entry(bucket).or_default().parts.add(decode::<Part>(row, value)?.size);
+        Ok(Step::Next)
+    })?;
+    Ok(found)
 }
 
 /// Finds a bucket whose stored counts do not match its rows. Returns the bucket, the stored counts, and the counts
@@ -178,8 +136,7 @@ pub(crate) fn count_rows(
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn miscounted(kv: &dyn KvRead) -> Result<Option<(BucketId, Usage, Usage)>, IndexError> {
-    let (counts, below) = (usage(kv)?, counted_below(kv)?);
-    let (rows, _) = count_rows(kv, keys::OBJECTS, usize::MAX, |row| row < below.as_slice())?;
+    let (counts, rows) = (usage(kv)?, count_rows(kv)?);
     let of = |usage: &BTreeMap<BucketId, Usage>, bucket| usage.get(bucket).copied().unwrap_or_default();
     let mut buckets = counts.keys().chain(rows.keys());
     let wrong = buckets.find(|bucket| of(&counts, bucket) != of(&rows, bucket));

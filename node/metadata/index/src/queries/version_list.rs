@@ -140,9 +140,6 @@ impl Listing<'_> {
                 step => return Ok(step),
             }
         }
-        if version.kind == VersionKind::Tombstone {
-            return Ok(Step::Next);
-        }
         if is_null {
             self.null = Some((key.to_owned(), version));
             return Ok(Step::Next);

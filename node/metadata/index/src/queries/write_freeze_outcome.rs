@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::{bucket_by_id, collect, count, decode, read, stored_bucket};
+use crate::queries::{bucket_by_id, collect, count, read, stored_bucket};
 use crate::rows::{BucketHome, WriteFreezeAttempt, WriteFreezeRow};
 
 /// The outcome of an attempt.
@@ -80,19 +80,14 @@ pub fn open_write_freezes(
     after: Option<BucketId>,
     limit: usize,
 ) -> Result<WriteFreezePage, IndexError> {
-    let buckets = match count(kv, keys::OPEN_WRITE_FREEZE_COUNT)? {
-        Some(0) => return Ok(WriteFreezePage::default()),
-        Some(_) => {
-            let start = after.map_or_else(
-                || keys::OPEN_WRITE_FREEZES.to_vec(),
-                |after| keys::successor(keys::open_write_freeze(after)),
-            );
-            collect(kv, &start, &keys::successor(keys::OPEN_WRITE_FREEZES.to_vec()), limit, |key, _| {
-                keys::parse_write_freeze(key).ok_or_else(|| IndexError::key(key)).map(Some)
-            })?
-        }
-        None => held_write_freezes(kv, after, limit)?,
-    };
+    if count(kv, keys::OPEN_WRITE_FREEZE_COUNT)?.unwrap_or(0) == 0 {
+        return Ok(WriteFreezePage::default());
+    }
+    let start = after
+        .map_or_else(|| keys::OPEN_WRITE_FREEZES.to_vec(), |after| keys::successor(keys::open_write_freeze(after)));
+    let buckets = collect(kv, &start, &keys::successor(keys::OPEN_WRITE_FREEZES.to_vec()), limit, |key, _| {
+        keys::parse_write_freeze(key).ok_or_else(|| IndexError::key(key)).map(Some)
+    })?;
     let next = buckets.last().copied().filter(|_| buckets.len() == limit);
     let mut write_freezes = Vec::with_capacity(buckets.len());
     for bucket in buckets {
@@ -100,20 +95,4 @@ pub fn open_write_freezes(
         write_freezes.push((bucket, row.attempts));
     }
     Ok(WriteFreezePage { write_freezes, next })
-}
-
-/// Buckets after `after` whose write freezes are held by attempts, found by a scan of all write freeze rows. This scan
-/// is needed for a partition that an older release wrote. Such a partition has no `OPEN_WRITE_FREEZES` index until the
-/// next time that a write freeze is raised or lifted.
-pub(crate) fn held_write_freezes(
-    kv: &dyn KvRead,
-    after: Option<BucketId>,
-    limit: usize,
-) -> Result<Vec<BucketId>, IndexError> {
-    let start = after.map_or_else(|| keys::WRITE_FREEZES.to_vec(), |after| keys::successor(keys::write_freeze(after)));
-    collect(kv, &start, &keys::successor(keys::WRITE_FREEZES.to_vec()), limit, |key, value| {
-        let row: WriteFreezeRow = decode(key, value)?;
-        let bucket = keys::parse_write_freeze(key).ok_or_else(|| IndexError::key(key))?;
-        Ok((!row.attempts.is_empty()).then_some(bucket))
-    })
 }

@@ -96,7 +96,6 @@ queries! { kv;
     152 Range ChangedSince { bucket: BucketId, key: ObjectKey, moment: crate::Moment } -> bool =
         restore::is_changed_since(kv, *bucket, key, moment);
     8 Range BucketIsEmpty { bucket: BucketId } -> bool = queries::bucket_is_empty(kv, *bucket);
-    /// From feature level 8 on, like the next query.
     100 Range DriveRows { bucket: BucketId, from: Option<Vec<u8>>, with_evicted: bool }
         -> (Vec<crate::DriveRow>, Option<Vec<u8>>) =
         queries::derived::drive::drive_rows(kv, *bucket, from.as_deref(), *with_evicted);
@@ -108,11 +107,8 @@ queries! { kv;
     11 Range Uploads { bucket: BucketId, prefix: String, after: Option<(ObjectKey, Option<UploadId>)>, limit: usize }
         -> Vec<UploadRow> =
         queries::uploads(kv, *bucket, prefix, after.as_ref().map(|(key, upload)| (key, *upload)), *limit);
-    /// The usage of all buckets, and whether all rows are counted.
-    12 Range AllUsage {} -> (BTreeMap<BucketId, Usage>, bool) =
-        Ok((queries::usage(kv)?, queries::is_usage_counted(kv)?));
+    12 Range AllUsage {} -> BTreeMap<BucketId, Usage> = queries::usage(kv);
     13 Lookup BucketUsage { bucket: BucketId } -> Usage = queries::bucket_usage(kv, *bucket);
-    14 Lookup GuardsLocks {} -> bool = queries::guards_locks(kv);
     15 Range Conflicts { after: Option<Stamp>, limit: usize } -> Vec<ConflictRow> =
         queries::conflicts(kv, *after, *limit);
     16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
@@ -130,7 +126,7 @@ queries! { kv;
         Ok((row, !is_written && !queries::removed_imports(kv, *bucket, key)?.is_empty()))
     };
 
-    /// Like `Row`, at a moment. From feature level 9 on, like the other queries of this group.
+    /// Like `Row`, at a moment.
     110 Lookup RowAt { bucket: BucketId, key: ObjectKey, which: Which, moment: crate::Moment }
         -> Option<ObjectVersion> = history::row_at(kv, *bucket, key, which, moment);
     111 Range ListAt { bucket: BucketId, query: ListQuery, moment: crate::Moment } -> ListPage =
@@ -147,7 +143,6 @@ queries! { kv;
         limit: usize
     } -> history::DifferencePage =
         history::differences(kv, *bucket, (prefix, after.as_ref()), (from, to.as_ref()), *limit);
-    114 Lookup HistoryStart {} -> Option<Timestamp> = history::start(kv);
     115 Partition HeldSpace { bucket: BucketId, protection: crate::Protection } -> history::HeldSpace =
         history::held_space(kv, *bucket, protection);
     116 Partition Activity { bucket: BucketId, from: Timestamp, step_ms: u64, steps: u32 } -> Vec<history::Activity> =
@@ -167,13 +162,13 @@ queries! { kv;
         -> Option<(ObjectVersion, Option<Vec<OldName>>)> = {
         let Some(version) = queries::object(kv, *bucket, key)? else { return Ok(None) };
         // Through a lock, or the removal of a later version, it may have returned after that version took its chunks.
-        // A rename reads this again during its loan, so `apply` can stay the same at all feature levels.
+        // A rename reads this again during its loan, so `apply` need not check it.
         if version.has_guards() || queries::has_versions(kv, *bucket)? {
             return Ok(Some((version, None)));
         }
         queries::old_names(kv, *own, key, &version).map(|old_names| Some((version, old_names)))
     };
-    /// The current object of a key, if an `Edit` in the datacenter `own` may keep its chunks. From feature level 9 on.
+    /// The current object of a key, if an `Edit` in the datacenter `own` may keep its chunks.
     160 Lookup Editable { bucket: BucketId, key: ObjectKey, own: DatacenterId } -> Option<ObjectVersion> =
         queries::old_names::editable(kv, (*own, queries::state(kv)?.incarnation), *bucket, key);
     /// Whether the current object of a key is lent to a rename.
@@ -208,7 +203,7 @@ queries! { kv;
         page.versions.iter_mut().for_each(|found| found.falls_back_to = None);
         Ok(page)
     };
-    /// From feature level 9 on. `volumes` is as for `UndecodableVersions`.
+    /// `volumes` is as for `UndecodableVersions`.
     170 Range LostHistory {
         from: Option<Vec<u8>>, rows_max: usize, keepers: Vec<crate::Keeper>, lost: LostBytes,
         volumes: BTreeMap<VolumeId, Remnant>
@@ -267,7 +262,6 @@ queries! { kv;
         let wanted = |it: &ObjectEvent| it.bucket == *bucket && has_key(it.key.as_str());
         crate::log::events::changes_behind(kv, *own, after.as_ref(), &wanted)
     };
-    /// From feature level 8 on, like the next two queries.
     90 Range BacklogOfBackup { scope: crate::BackupScope } -> crate::BackupBacklog =
         crate::log::backup::backlog(kv, scope);
     91 Range BackupEntries { backup: u64, state: crate::BackupState, after: Option<(u64, ObjectKey)>, limit: usize }
@@ -286,7 +280,6 @@ queries! { kv;
     181 Range Disks {} -> Vec<crate::DiskBucket> = queries::bucket_rows::disks(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
         queries::write_freeze_outcome(kv, *bucket, *attempt);
-    /// From feature level 7 on.
     76 Lookup WriteFreeze { bucket: BucketId } -> crate::WriteFreezeRow =
         queries::read(kv, &keys::write_freeze(*bucket)).map(Option::unwrap_or_default);
     64 Lookup Datacenters {} -> Vec<DatacenterRow> = queries::datacenters(kv);
@@ -294,7 +287,7 @@ queries! { kv;
     66 Range KmsKeys {} -> Vec<KmsKeyRow> = crate::kms_key_rows(kv, usize::MAX);
     74 Lookup Classes {} -> crate::ClassList = crate::ClassList::read(kv);
     77 Range Remotes {} -> Vec<crate::RemoteRow> = crate::remote_rows(kv);
-    /// The live snapshots, forks and restores. From feature level 9 on, like the next five queries.
+    /// The live snapshots, forks and restores.
     130 Range Holds { bucket: Option<BucketId> } -> Vec<crate::HoldRow> = crate::holds::live_moments(kv, *bucket);
     /// What reclaim must keep in each bucket; `None` while the catalog is being copied. `at` must not exceed the time
     /// of `holds-arrive-first` as it was before the query. `grace_ms` is the window that every bucket has.

@@ -46,16 +46,16 @@ fn a_read_has_the_last_stamps_unless_its_row_is_the_only_one() {
 #[test]
 fn a_request_has_these_bytes() {
     assert_eq!(
-        encode(&(vec![GuardsLocks {}; 2], User { name: "ann".to_owned() }))[..],
-        *b"\x01\0\x02\x0e\x0e\x43\x03ann"
+        encode(&(vec![StableMeta {}; 2], User { name: "ann".to_owned() }))[..],
+        *b"\x01\0\x02\x65\x65\x43\x03ann"
     );
 }
 
 #[test]
 fn invalid_requests_and_replies_are_errors() {
     let partition = filled();
-    for request in [&[][..], &[2, 14], &[1, 255], &[1, 3], &[1, 0]] {
-        decode_reply::<GuardsLocks>(&respond(&partition.kv, request)).unwrap_err();
+    for request in [&[][..], &[2, 101], &[1, 255], &[1, 3], &[1, 0]] {
+        decode_reply::<StableMeta>(&respond(&partition.kv, request)).unwrap_err();
     }
-    decode_reply::<GuardsLocks>(&[]).unwrap_err();
+    decode_reply::<StableMeta>(&[]).unwrap_err();
 }

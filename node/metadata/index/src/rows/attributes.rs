@@ -76,27 +76,19 @@ pub struct Annotations {
     pub acl: Option<Stamped<Option<String>>>,
     /// The furthest retention date that was ever set in COMPLIANCE mode. It applies regardless of `retention`.
     pub compliance_until_unix_ms: u64,
-    /// Changed user metadata. `stored_annotations` serializes it separately, because rows of older releases do not have
-    /// this field.
-    #[serde(skip)]
+    /// Changed user metadata.
     pub metadata: Option<Stamped<Vec<(String, String)>>>,
-    /// Which datacenters have set locks, including the locks of the write itself. `stored_annotations` serializes this
-    /// field separately too.
-    #[serde(skip)]
+    /// Which datacenters have set locks, including the locks of the write itself.
     pub guards: Guards,
     /// The value of `metadata` that the first added lock has seen, with the stamp of that lock. It applies instead of
-    /// `metadata`, which a datacenter that did not know of the lock may have changed. Stored only with `guards`.
-    #[serde(skip)]
+    /// `metadata`, which a datacenter that did not know of the lock may have changed.
     pub locked_metadata: Option<Stamped<Option<UserMetadata>>>,
     /// No client has made this change, so `stamps` omits it. So does `join`, because it is merged together with the
     /// chunks (`ObjectVersion::adopt_list`).
-    #[serde(skip)]
     pub transition: Option<Transition>,
-    /// Set in a cloud drive, if the remote has this version. It is then the only annotation.
-    #[serde(skip)]
+    /// Set in a cloud drive, if the remote has this version.
     pub remote: Option<Stamped<super::drive::RemoteCopy>>,
     /// See `ObjectBody::shares_chunks`. It is set with the write and never changes.
-    #[serde(skip)]
     pub shares_chunks: bool,
 }
 
@@ -110,8 +102,7 @@ pub enum Change {
     Retention(Option<Retention>),
     LegalHold(bool),
     Acl(Option<String>),
-    /// Replaces the user metadata. Requires feature level 2 or higher, because older releases do not understand this
-    /// change.
+    /// Replaces the user metadata.
     Metadata(Vec<(String, String)>),
 }
 
@@ -205,5 +196,36 @@ impl Attributes {
             self.retention = locks.retention(changed.stamp.timestamp.unix_ms());
         }
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::drive::RemoteCopy;
+    use crate::testing::{place, stamp};
+
+    #[test]
+    fn annotations_have_fixed_bytes() {
+        assert_eq!(postcard::to_allocvec(&Annotations::default()).unwrap(), [0; 11]);
+        let at = stamp(5, 1);
+        let mut all = Annotations {
+            transition: Some(Transition { stamp: at, class: Some("C".to_owned()), first_fids: Vec::new() }),
+            remote: Some(Stamped { stamp: at, value: RemoteCopy::default() }),
+            shares_chunks: true,
+            ..Annotations::default()
+        };
+        let pairs = vec![("k".to_owned(), "v".to_owned())];
+        let retention = Change::Retention(Some(Retention { mode: RetentionMode::Compliance, until_unix_ms: 9 }));
+        let changes = [Change::Tags(pairs.clone()), retention, Change::LegalHold(false), Change::Acl(None)];
+        for change in changes.into_iter().chain([Change::Metadata(pairs)]) {
+            all.guards.record(at, place(7), &change);
+            all.set(at, change);
+        }
+        all.lock_metadata(at);
+        let bytes = postcard::to_allocvec(&all).unwrap();
+        let golden = "GOLDEN";
+        assert_eq!(hex::encode(&bytes), golden);
+        assert_eq!(postcard::from_bytes::<Annotations>(&bytes).unwrap(), all);
     }
 }

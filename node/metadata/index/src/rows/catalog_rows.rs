@@ -43,29 +43,28 @@ pub enum DocumentKind {
     Accelerate,
     RequestPayment,
     Replication,
-    /// From feature level 2 on.
     Quota,
-    /// If this document is present, objects of the bucket may have a time to live. From feature level 2 on.
+    /// If this document is present, objects of the bucket may have a time to live.
     ExpiringObjects,
-    /// The limit on the writes that may be lost with a datacenter (`loss-within-budget`). From feature level 2 on.
+    /// The limit on the writes that may be lost with a datacenter (`loss-within-budget`).
     LossBudget,
     /// The store that the bucket is imported from. This document is present until the import is finished
-    /// (import-yields). From feature level 2 on.
+    /// (import-yields).
     Import,
-    /// The progress of that import. From feature level 2 on.
+    /// The progress of that import.
     ImportProgress,
-    /// The name of the storage class of objects that name none. From feature level 5 on.
+    /// The name of the storage class of objects that name none.
     StorageClass,
     /// The account that owns the bucket instead of its creator, and the earlier owners, one on each line. It is never
-    /// removed. From feature level 7 on.
+    /// removed.
     Owner,
-    /// The backups of the bucket. From feature level 8 on.
+    /// The backups of the bucket.
     Backups,
-    /// The remote bucket that a cloud drive shows. It is set when the bucket is created. From feature level 8 on.
+    /// The remote bucket that a cloud drive shows. It is set when the bucket is created.
     Drive,
-    /// The parent of a fork. It is set when the bucket is created. From feature level 9 on.
+    /// The parent of a fork. It is set when the bucket is created.
     Fork,
-    /// The label of a virtual disk. It is set when the bucket is created. From feature level 10 on.
+    /// The label of a virtual disk. It is set when the bucket is created.
     Disk,
 }
 

@@ -12,7 +12,6 @@
 //! - A run never crosses a horizon. A horizon is a point in time: a needle that is older than the horizon may be
 //!   deleted if no row refers to the needle (horizon-before-sweep). Horizons lie at multiples of `HORIZON_STEP`, so the
 //!   stamps of all needles of a run lie between two consecutive horizons.
-//! - A reference to a single chunk has the same stored form as it had before runs were introduced.
 
 pub(crate) mod edit_plan;
 
@@ -22,16 +21,8 @@ use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// `StoredRef::length` holds the number of full chunks in the bits from this position upwards. The lower bits are
-/// enough for the length of a chunk.
-const COUNT_SHIFT: u32 = 24;
-/// This bit of `StoredRef::length` says that the chunks are compressed (compression-is-invisible). `end_offset` then
-/// holds the stored length of the last chunk in the bits from `STORED_SHIFT` upwards. From feature level 5 on.
-const COMPRESSED: u32 = 1 << (COUNT_SHIFT - 1);
-const STORED_SHIFT: u32 = 40;
-const _: () = assert!(meridian_types::limits::VOLUME_SIZE_MAX >> STORED_SHIFT == 0);
 /// The maximum number of chunks that one reference can name.
-pub const CHUNKS_IN_RUN_MAX: usize = 1 << (u32::BITS - COUNT_SHIFT);
+pub const CHUNKS_IN_RUN_MAX: usize = 1 << u8::BITS;
 
 /// The time between two horizons is `1 << HORIZON_STEP_BITS` milliseconds, which is about 33 s.
 const HORIZON_STEP_BITS: u32 = 15;
@@ -50,7 +41,6 @@ fn step_of(at: Timestamp) -> u64 {
 /// A piece of an object: one needle or a run of needles. A mirror of the volume contains the piece if the mirror's
 /// length is at least `end_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredRef", into = "StoredRef")]
 pub struct ChunkRef {
     /// The first needle. Each further needle of a run has the next higher needle key.
     pub fid: Fid,
@@ -120,40 +110,10 @@ impl ChunkRef {
     }
 }
 
-/// The form on disk and in the log: the highest byte of `length` is the count of full chunks.
-#[derive(Serialize, Deserialize)]
-struct StoredRef {
-    fid: Fid,
-    length: u32,
-    end_offset: u64,
-    stamp: Timestamp,
-}
-
-impl From<StoredRef> for ChunkRef {
-    fn from(stored: StoredRef) -> Self {
-        let StoredRef { fid, length, end_offset, stamp } = stored;
-        let whole_before = (length >> COUNT_SHIFT) as u8;
-        let compressed = (length & COMPRESSED != 0).then_some((end_offset >> STORED_SHIFT) as u32);
-        let end_offset = compressed.map_or(end_offset, |_| end_offset & ((1 << STORED_SHIFT) - 1));
-        Self { fid, whole_before, length: length & (COMPRESSED - 1), compressed, end_offset, stamp }
-    }
-}
-
-impl From<ChunkRef> for StoredRef {
-    fn from(chunk: ChunkRef) -> Self {
-        let ChunkRef { fid, whole_before, length, compressed, end_offset, stamp } = chunk;
-        assert!(length < COMPRESSED, "the chunk length overflows its field in the reference");
-        let length = compressed.map_or(length, |_| length | COMPRESSED);
-        let end_offset = end_offset | u64::from(compressed.unwrap_or(0)) << STORED_SHIFT;
-        Self { fid, length: u32::from(whole_before) << COUNT_SHIFT | length, end_offset, stamp }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::chunk;
-    use meridian_types::{RecordKind, decode_record, encode_record};
 
     const WHOLE: u32 = CHUNK_SIZE_MAX as u32;
 
@@ -206,10 +166,9 @@ mod tests {
             ChunkRef { compressed, ..follower(&first, place, WHOLE) }.append_to(&mut chunks, WHOLE);
         }
         let [_, run] = chunks[..] else { panic!("{chunks:?}") };
-        let stored =
-            encode_record(RecordKind::PartRow, 1, &(run.fid, 0x01c0_0000_u32, 800 << 40 | run.end_offset, run.stamp));
-        assert_eq!(encode_record(RecordKind::PartRow, 1, &run), stored);
-        assert_eq!(decode_record::<ChunkRef>(RecordKind::PartRow, 1, &stored).unwrap(), run);
+        let bytes = postcard::to_allocvec(&run).unwrap();
+        assert_eq!(hex::encode(&bytes), "GOLDEN");
+        assert_eq!(postcard::from_bytes::<ChunkRef>(&bytes).unwrap(), run);
     }
 
     #[test]
@@ -221,15 +180,5 @@ mod tests {
             ChunkRef { fid, ..first }.append_to(&mut chunks, WHOLE);
         }
         assert_eq!(chunks.iter().map(ChunkRef::count).collect::<Vec<_>>(), [CHUNKS_IN_RUN_MAX, 3]);
-    }
-
-    #[test]
-    fn a_single_chunk_reference_keeps_its_stored_format() {
-        let one = chunk(5, WHOLE + 1024);
-        let fields = (one.fid, one.length, one.end_offset, one.stamp);
-        assert_eq!(encode_record(RecordKind::PartRow, 1, &one), encode_record(RecordKind::PartRow, 1, &fields));
-        let run = ChunkRef { whole_before: 255, ..one };
-        let stored = encode_record(RecordKind::PartRow, 1, &run);
-        assert_eq!(decode_record::<ChunkRef>(RecordKind::PartRow, 1, &stored).unwrap(), run);
     }
 }

@@ -1,4 +1,4 @@
-//! The rows and operations of the buckets of virtual disks (docs/design/disk-fences.md). From feature level 10 on.
+//! The rows and operations of the buckets of virtual disks (docs/design/disk-fences.md).
 //!
 //! Invariant: a disk is stored under a random name, so it never merges with another one. Discriminants are on disk.
 

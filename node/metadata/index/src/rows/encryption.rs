@@ -13,12 +13,11 @@ use crate::rows::attributes::Attributes;
 
 /// How one version's bytes are encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Stored", into = "Stored")]
 pub struct Encryption {
     pub method: EncryptionMethod,
     /// The sealed data key. It is bound to the bucket, the object's name and `method` (docs/formats/sealed.md).
     pub sealed_key: Vec<u8>,
-    /// Sorted by offset. Empty unless an edit has put together chunks of several writes. From feature level 9 on.
+    /// Sorted by offset. Empty unless an edit has put together chunks of several writes.
     pub places: Vec<KeyPlace>,
 }
 
@@ -51,42 +50,6 @@ pub struct KeyPlace {
     pub index: u32,
 }
 
-/// The form on disk. The first three variants are those of `EncryptionMethod`, followed by the sealed key.
-#[derive(Serialize, Deserialize)]
-enum Stored {
-    Managed(u32, Vec<u8>),
-    Kms(String, u32, Option<String>, bool, Vec<u8>),
-    Customer(Vec<u8>),
-    Edited(EncryptionMethod, Vec<u8>, Vec<KeyPlace>),
-}
-
-impl From<Encryption> for Stored {
-    fn from(Encryption { method, sealed_key, places }: Encryption) -> Self {
-        match method {
-            method if !places.is_empty() => Self::Edited(method, sealed_key, places),
-            EncryptionMethod::Managed { version } => Self::Managed(version, sealed_key),
-            EncryptionMethod::Kms { key_id, version, context, bucket_key } => {
-                Self::Kms(key_id, version, context, bucket_key, sealed_key)
-            }
-            EncryptionMethod::Customer => Self::Customer(sealed_key),
-        }
-    }
-}
-
-impl From<Stored> for Encryption {
-    fn from(stored: Stored) -> Self {
-        let (method, sealed_key) = match stored {
-            Stored::Edited(method, sealed_key, places) => return Self { method, sealed_key, places },
-            Stored::Managed(version, key) => (EncryptionMethod::Managed { version }, key),
-            Stored::Kms(key_id, version, context, bucket_key, key) => {
-                (EncryptionMethod::Kms { key_id, version, context, bucket_key }, key)
-            }
-            Stored::Customer(key) => (EncryptionMethod::Customer, key),
-        };
-        Self { method, sealed_key, places: Vec::new() }
-    }
-}
-
 impl Attributes {
     /// See `Encryption::places`.
     pub fn key_places(&self) -> &[KeyPlace] {
@@ -99,16 +62,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_places_change_the_stored_bytes() {
+    fn golden_bytes() {
         let kms = EncryptionMethod::Kms { key_id: "k".to_owned(), version: 3, context: None, bucket_key: true };
-        for method in [EncryptionMethod::Managed { version: 2 }, kms, EncryptionMethod::Customer] {
-            let old = postcard::to_allocvec(&(&method, vec![9_u8])).unwrap();
-            let edited = [&[3], &old[..], &[1, 0xac, 2, 4, 5]].concat();
-            for (places, bytes) in [(Vec::new(), old), (vec![KeyPlace { offset: 300, part: 4, index: 5 }], edited)] {
-                let encryption = Encryption { method: method.clone(), sealed_key: vec![9], places };
-                assert_eq!(postcard::to_allocvec(&encryption).unwrap(), bytes);
-                assert_eq!(postcard::from_bytes::<Encryption>(&bytes).unwrap(), encryption);
-            }
+        let places = vec![KeyPlace { offset: 300, part: 4, index: 5 }];
+        for (method, places, golden) in [
+            (EncryptionMethod::Managed { version: 2 }, Vec::new(), "0002010900"),
+            (kms, Vec::new(), "01016b030001010900"),
+            (EncryptionMethod::Customer, places, "02010901ac020405"),
+        ] {
+            let encryption = Encryption { method, sealed_key: vec![9], places };
+            let bytes = postcard::to_allocvec(&encryption).unwrap();
+            assert_eq!(hex::encode(&bytes), golden);
+            assert_eq!(postcard::from_bytes::<Encryption>(&bytes).unwrap(), encryption);
         }
     }
 }

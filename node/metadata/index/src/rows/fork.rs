@@ -123,7 +123,7 @@ impl BucketRow {
     }
 
     /// The bucket and the moment, if this is the row of a bucket under its name `BUCKET--at-MOMENT`. `None` for a
-    /// bucket that got such a name before it was reserved.
+    /// fork whose own name has that form.
     pub fn past_name(&self) -> Option<(&str, &str)> {
         self.name.split_past().filter(|_| self.derived_id() != Some(self.id))
     }

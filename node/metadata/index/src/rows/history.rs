@@ -1,4 +1,4 @@
-//! The rows and commands of history (docs/design/history.md, docs/formats/history.md). From feature level 9 on.
+//! The rows and commands of history (docs/design/history.md, docs/formats/history.md).
 //! Discriminants are on disk: never reuse one.
 
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
@@ -37,13 +37,9 @@ pub(crate) enum Role {
     },
 }
 
-/// Exists once a partition records changes.
+/// One row for each partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Recording {
-    /// No entry after this time was applied without being recorded.
-    pub start: Timestamp,
-    /// The `CopyRow::began` of the last full copy whose source was recording.
-    pub copied: Timestamp,
+pub(crate) struct HistoryState {
     /// Counts the commands that have edited history, and the parts of copies.
     pub epoch: u64,
     /// The greatest `until` of the provisional changes that the source of a copy had.
@@ -64,7 +60,7 @@ pub struct HistoryHead {
 }
 
 row!(ChangeRow, HistoryChange, 1);
-row!(Recording, HistoryRecording, 1);
+row!(HistoryState, HistoryState, 1);
 row!(HistoryHead, HistoryHead, 1);
 row!(ChunkRef, RetiredChunks, 1);
 
@@ -78,9 +74,7 @@ pub(crate) enum Trigger {
 /// The content of `Command::History`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryStep {
-    /// Begins to record, unless a full copy is merging rows.
-    Start,
-    /// Like `Command::ForgetRenames`. All old names were removed at or before `ended`.
+    /// Drops the rows of these renames (see `old_names`). All their old names were removed at or before `ended`.
     EndRenames { stamps: Vec<Stamp>, ended: Timestamp },
     /// Refused if `epoch` is set and history was edited since it was read.
     Edit { epoch: Option<u64>, keys: Vec<KeyEdits> },

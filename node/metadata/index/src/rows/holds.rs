@@ -1,5 +1,5 @@
 //! Holds: the rows of the catalog that keep past states of a bucket. Windows and schedules are rows of the same type,
-//! so that all share one merge. From feature level 9 on. docs/design/snapshots.md explains them.
+//! so that all share one merge. docs/design/snapshots.md explains them.
 //!
 //! Invariants: the kind and the moment of a row never change. `merged` is commutative, associative and idempotent. A
 //! removal that lies before the end of any lock has no effect (`history-outlives-credentials`).
@@ -85,14 +85,6 @@ pub struct Turn {
     pub began_unix_ms: u64,
     /// No schedule deletes the snapshot before this time, however it is changed.
     pub expires_unix_ms: u64,
-}
-
-/// Since when partitions record history. This row of the catalog is not replicated.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recording {
-    /// In all partitions of this datacenter.
-    pub here: Option<Timestamp>,
-    pub everywhere: Option<Timestamp>,
 }
 
 /// Discriminants are on disk.
@@ -260,4 +252,3 @@ pub fn holds_in_words(rows: &[HoldRow]) -> String {
 }
 
 row!(HoldRow, HoldRow, 1);
-row!(Recording, RecordingRow, 1);

@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::rows::attributes::{Annotations, Retention};
 use crate::rows::chunks::ChunkRef;
 use crate::rows::encryption::Encryption;
-use crate::rows::{ChecksumAlgorithm, ObjectVersion, Row, StoredId, VersionId, place_of};
+use crate::rows::{ChecksumAlgorithm, ObjectVersion, Row, VersionId, place_of};
 
 /// An object as returned by a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,8 +61,9 @@ pub struct ListedChecksum {
 #[derive(Deserialize)]
 pub(crate) struct ListedVersion<'r> {
     pub(crate) stamp: Stamp,
+    version: VersionId,
     #[serde(borrow)]
-    id: StoredId<ListedOriginal<'r>>,
+    original: Option<ListedOriginal<'r>>,
     #[serde(borrow)]
     pub(crate) kind: ListedKind<'r>,
 }
@@ -72,6 +73,7 @@ pub(crate) struct ListedVersion<'r> {
 struct ListedOriginal<'r> {
     modified_ms: Option<u64>,
     _version_id: Option<&'r str>,
+    restored_at: Option<Stamp>,
 }
 
 /// The variants of `VersionKind`, in the same order.
@@ -96,7 +98,6 @@ pub(crate) struct Body<'r> {
     _parts: Passed<(u16, u64, Option<&'r [u8]>)>,
     #[serde(borrow)]
     checksums: Vec<(ChecksumAlgorithm, &'r [u8], bool)>,
-    #[serde(with = "crate::rows::stored_annotations")]
     annotations: Option<Box<Annotations>>,
 }
 
@@ -152,23 +153,15 @@ impl<'r> ListedVersion<'r> {
 
     /// As `ObjectVersion::modified_ms`.
     pub(crate) fn modified_ms(&self) -> u64 {
-        let original = match &self.id {
-            StoredId::Null | StoredId::Stamp(_) | StoredId::Restored(..) => None,
-            StoredId::ImportedNull(original) | StoredId::ImportedStamp(_, original) => original.modified_ms,
-        };
+        let original = self.original.as_ref().and_then(|original| original.modified_ms);
         original.unwrap_or_else(|| self.stamp.timestamp.unix_ms())
     }
 
     /// As `ObjectVersion::place`.
     pub(crate) fn place(&self) -> Stamp {
-        let (version, original_ms) = match &self.id {
-            StoredId::Restored(_, position) => return *position,
-            StoredId::Null => (VersionId::Null, None),
-            StoredId::Stamp(place) => (VersionId::Stamp(*place), None),
-            StoredId::ImportedNull(original) => (VersionId::Null, original.modified_ms),
-            StoredId::ImportedStamp(place, original) => (VersionId::Stamp(*place), original.modified_ms),
-        };
-        place_of(self.stamp, version, original_ms)
+        let original = self.original.as_ref();
+        let order = original.and_then(|original| original.restored_at).unwrap_or(self.stamp);
+        place_of(order, self.version, original.and_then(|original| original.modified_ms))
     }
 }
 

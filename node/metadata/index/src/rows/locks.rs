@@ -9,14 +9,12 @@
 //! against a lock stays lost, whatever arrives later. A change of a lock replaces only the locks that it has seen.
 
 use meridian_replicator::{CursorVector, OriginCursor};
-use meridian_types::{FeatureLevel, Planted, Stamp, Timestamp};
+use meridian_types::{Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode};
 use crate::rows::{ObjectBody, ObjectVersion};
 
-/// The feature level that all datacenters need before `Operation::GuardLocks` may be proposed.
-pub const GUARD_LOCKS_LEVEL: FeatureLevel = FeatureLevel(3);
 /// The value of the row `keys::guarded_nulls` if `may_share_chunks` is true.
 pub(crate) const SHARES_CHUNKS: &[u8] = &[1];
 /// The end of a legal hold, which has no date.
@@ -55,10 +53,6 @@ impl Claim {
 }
 
 impl Guards {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The stamp of the last change of each datacenter.
     pub(crate) fn stamps(&self) -> impl Iterator<Item = Stamp> + '_ {
         self.0.iter().map(|guard| guard.changed)
@@ -194,9 +188,13 @@ impl Attributes {
 }
 
 impl ObjectBody {
+    pub(crate) fn locks(&self) -> Locks {
+        Locks::of(&self.attributes, self.annotations.as_deref())
+    }
+
     /// The retention that applies at the given time, in milliseconds since 1970.
     pub fn retention_at(&self, now_unix_ms: u64) -> Option<Retention> {
-        Locks::of(&self.attributes, self.annotations.as_deref()).retention(now_unix_ms)
+        self.locks().retention(now_unix_ms)
     }
 
     /// Whether a client has changed the version since it was written, for example its tags or locks.

@@ -8,7 +8,7 @@ use super::{
     Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectVersion, Original, Part, PartSize, PartitionState,
     ReclaimRow, Row, StableRow, UploadChecksum, UploadRow, VersionId, VersionKind, WriteFreezeRow,
 };
-use crate::queries::usage::{Counted, Stored, Usage};
+use crate::queries::usage::{Stored, Usage};
 use crate::rows::attributes::{Change, Retention, RetentionMode};
 use crate::rows::catalog_rows::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingName, SettingStamp,
@@ -149,7 +149,6 @@ fn golden_bytes() {
         (user_row().to_record(), GOLDEN_USER),
         (group_row().to_record(), GOLDEN_GROUP),
         (usage().to_record(), GOLDEN_USAGE),
-        (Counted { below: b"q".to_vec() }.to_record(), GOLDEN_COUNTED),
     ];
     let found: Vec<String> = golden.iter().map(|(record, _)| hex::encode(record)).collect();
     let wanted: Vec<&str> = golden.iter().map(|(_, wanted)| *wanted).collect();
@@ -157,7 +156,6 @@ fn golden_bytes() {
 }
 
 const GOLDEN_USAGE: &str = "3c0101ac0202d804000011e3f458";
-const GOLDEN_COUNTED: &str = "3d010171dbcb1513";
 const GOLDEN_OBJECT: &str = "0101808080f6e1f39f8005020000ef070100000000000000000000000000000007000000000000000\
      0000000000000000181068780c0c4e78a8d09a18695bb08ef07878080804480808080e0f39f8005000000008080808080200\
      2010080808080802003008080808080203518e017";
@@ -224,7 +222,6 @@ fn rows_round_trip_and_corruption_is_rejected() {
     check_round_trip(&user_row());
     check_round_trip(&group_row());
     check_round_trip(&usage());
-    check_round_trip(&Counted { below: b"o".to_vec() });
     check_round_trip(&Cursor::start(crate::testing::dc(3)));
 }
 

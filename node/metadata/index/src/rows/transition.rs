@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::rows::chunks::ChunkRef;
 use crate::rows::{ObjectBody, ObjectVersion, VersionId, VersionKind};
 
-/// The annotation that belongs to the current list. From feature level 8 on.
+/// The annotation that belongs to the current list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
     pub stamp: Stamp,

@@ -85,7 +85,7 @@ pub enum MemberKind {
     Role,
     /// A policy that an account manages.
     Policy,
-    /// An OpenID Connect provider that an account trusts. From feature level 7 on.
+    /// An OpenID Connect provider that an account trusts.
     Provider,
 }
 
@@ -210,7 +210,7 @@ pub enum UserChange {
         attached: bool,
     },
     /// Replaces the sealed secret key `from` with `to`. Both contain the same secret, sealed under different versions
-    /// of the cluster key. Refused if the stored value is no longer `from`. Available from feature level 2 on.
+    /// of the cluster key. Refused if the stored value is no longer `from`.
     ResealAccessKey {
         access_key: String,
         from: Secret,

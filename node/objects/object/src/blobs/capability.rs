@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_control::TTL_MS_MAX;
-use meridian_rows::require_feature;
 use meridian_sigv4::{ClusterKeys, Deriver, KeyVersion, Purpose};
 use meridian_types::{Cookie, DatacenterName, Fid, NeedleKey, ReplicaCode, VolumeId};
 use parking_lot::RwLock;
@@ -194,11 +193,7 @@ impl Blobs {
                 let reason = "it is longer than 50 years; leave it out for blobs that do not expire".to_owned();
                 return Err(BlobError::InvalidArgument { argument: "ttl", reason });
             }
-            Some(ttl_ms) => {
-                let supported = require_feature(|| self.control.has_expiring_volumes(), "assign fids with a ttl").await;
-                supported.map_err(|error| BlobError::Unavailable(error.to_string()))?;
-                self.control.lease_expiring_volume(code, ttl_ms).await?
-            }
+            Some(ttl_ms) => self.control.lease_expiring_volume(code, ttl_ms).await?,
             None => self.control.lease_volume(code).await?,
         };
         let bits = row_bits(count);

@@ -5,7 +5,6 @@
 //! allow, and only if their class names no other datacenter than that of the bucket (class-names-datacenters).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyStorage, is_compressed_already};
@@ -14,14 +13,10 @@ use meridian_index::{
     STANDARD_CLASS, SettingChange, is_class_name, query,
 };
 use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
-use meridian_types::{
-    BucketName, ClassId, DatacenterId, FeatureLevel, LAYOUTS_LEVEL, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
-};
+use meridian_types::{BucketName, ClassId, DatacenterId, PartitionId, Planted, ReplicaCode, Scope, Timestamp};
 
 use super::Buckets;
 
-/// From this feature level on, there are classes and compressed chunks.
-const CLASSES_LEVEL: FeatureLevel = FeatureLevel(5);
 /// The maximum number of classes. Each class that a node writes to keeps two volumes open there.
 pub const CLASSES_MAX: usize = 32;
 /// The maximum number of layouts of one class.
@@ -66,8 +61,7 @@ impl Buckets {
     /// class again with the same settings succeeds. A `dry_run` only checks the change.
     ///
     /// # Errors
-    /// `Refused` or `InvalidArgument` says what is wrong; `Busy` after a concurrent change; `Unavailable`, also below
-    /// feature level 5.
+    /// `Refused` or `InvalidArgument` says what is wrong; `Busy` after a concurrent change; `Unavailable`.
     pub async fn put_class(
         &self,
         name: &str,
@@ -75,9 +69,6 @@ impl Buckets {
         change: impl FnOnce(&mut ClassSettings),
     ) -> Result<ClassSettings, ObjectError> {
         let classes = self.classes().await?;
-        if classes.0.is_empty() {
-            self.rows.require_level(CLASSES_LEVEL, "have storage classes").await?;
-        }
         let known = classes.named(name);
         let before = known.map(|row| row.settings.clone()).or((name == STANDARD_CLASS).then(ClassSettings::default));
         let mut settings = before.clone().filter(|_| !is_new).unwrap_or_default();
@@ -92,7 +83,6 @@ impl Buckets {
         if !settings.layouts.is_empty() {
             self.check_layouts(&settings)?;
             self.check_class_of_disks(name, &settings).await?;
-            self.rows.require_level(LAYOUTS_LEVEL, "have erasure codes").await?;
         }
         for rule in &settings.layouts {
             if let Some(remote) = &rule.remote
@@ -266,17 +256,7 @@ impl Buckets {
         };
         let is_useless =
             is_compressed_already(attributes.content_type.as_deref(), attributes.content_encoding.as_deref());
-        Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless && self.has_level() })
-    }
-
-    /// Checks a lifecycle rule with a transition to the class `name`, before it is stored.
-    ///
-    /// # Errors
-    /// Those of `transition_target`; `Unavailable` below feature level 8.
-    #[boxed]
-    pub async fn check_transition(&self, bucket: &BucketRow, name: &str) -> Result<(), ObjectError> {
-        self.transition_target(bucket, name).await?;
-        self.rows.require_level(meridian_types::TIERS_LEVEL, "have lifecycle transitions").await
+        Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless })
     }
 
     /// # Errors
@@ -328,15 +308,6 @@ impl Buckets {
     pub fn names_of(&self, class: &ClassSettings) -> Vec<String> {
         let present = class.datacenters.iter().filter(|id| self.node.control.is_in_cluster(**id));
         present.map(|id| self.rows.name_of(*id)).collect()
-    }
-
-    /// A level never falls, so it is looked up only until it is reached.
-    fn has_level(&self) -> bool {
-        let reached = &self.node.has_classes_level;
-        if !reached.load(Ordering::Relaxed) && self.rows.others().feature_level() >= CLASSES_LEVEL {
-            reached.store(true, Ordering::Relaxed);
-        }
-        reached.load(Ordering::Relaxed)
     }
 
     fn with_default_class<T>(&self, bucket: &BucketRow, read: impl FnOnce(&ClassRow) -> T) -> Option<T> {

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use meridian_boxed::boxed;
 use meridian_index::query;
 use meridian_rows::ObjectError;
-use meridian_types::{BucketName, TIERS_LEVEL};
+use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -28,12 +28,9 @@ pub struct Duplicates {
 
 impl Buckets {
     /// # Errors
-    /// `NoSuchBucket`; `Unavailable`, also below feature level 8.
+    /// `NoSuchBucket`; `Unavailable`.
     #[boxed]
     pub async fn duplicates(&self, name: &BucketName) -> Result<Duplicates, ObjectError> {
-        if self.node.control.feature_level() < TIERS_LEVEL {
-            return Err(ObjectError::unavailable("a node runs an older release".to_owned()));
-        }
         let partitions = self.rows.partitions();
         let query =
             query::Contents { bucket: self.bucket_row(name).await?.id, rows_max: ROWS_MAX / u32::from(partitions) };

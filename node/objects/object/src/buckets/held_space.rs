@@ -247,8 +247,8 @@ impl Buckets {
             Some(EndingWindow { window_ms, until_unix_ms: row.ended()?.timestamp.unix_ms().saturating_add(window_ms) })
         });
         let since = match row {
-            Some(row) => self.history_since(row, holds).filter(|_| check_has_history(row).is_ok()),
-            None => holds.recorded_since.max(Some(holds.floor(holds.closed, self.grace_ms()))),
+            Some(row) => check_has_history(row).is_ok().then(|| self.history_since(row, holds)),
+            None => Some(holds.floor(holds.closed, self.grace_ms())),
         };
         let frees = |hold: &HoldRow| measured.as_ref()?.of_hold.get(&hold.id).copied();
         BucketHistory {

@@ -24,9 +24,6 @@ const OWNERS_MAX: usize = 256;
 pub struct UsageReport {
     /// Buckets that store nothing are omitted.
     pub buckets: BTreeMap<BucketId, Usage>,
-    /// False after an upgrade, until everything that the earlier release wrote is counted. Until then the reported
-    /// usage is too low.
-    pub is_complete: bool,
 }
 
 impl Buckets {
@@ -36,10 +33,8 @@ impl Buckets {
     /// `Unavailable` when a partition can't be read.
     #[boxed]
     pub async fn usage(&self) -> Result<UsageReport, ObjectError> {
-        let mut report = UsageReport { buckets: BTreeMap::new(), is_complete: true };
-        for (usages, is_counted) in self.rows.query_all(vec![query::AllUsage {}; self.rows.partitions().into()]).await?
-        {
-            report.is_complete &= is_counted;
+        let mut report = UsageReport::default();
+        for usages in self.rows.query_all(vec![query::AllUsage {}; self.rows.partitions().into()]).await? {
             for (bucket, usage) in usages {
                 let sum = report.buckets.entry(bucket).or_default();
                 *sum = *sum + usage;
@@ -59,10 +54,9 @@ impl Buckets {
     /// Gives a bucket to another account, with the objects that its owner has written.
     ///
     /// # Errors
-    /// `NoSuchBucket`, `Busy`; `Unavailable`, also below feature level 7.
+    /// `NoSuchBucket`, `Busy`; `Unavailable`.
     #[boxed]
     pub async fn set_owner(&self, name: &BucketName, account: String) -> Result<Arc<BucketRow>, ObjectError> {
-        self.rows.require_level(meridian_types::FeatureLevel(7), "change the owner of a bucket").await?;
         let row = self.bucket_row_linearizable(name).await?;
         let former = [&*row.owner].into_iter().chain(row.former_owners()).filter(|id| *id != account);
         let owners: Vec<&str> = [&*account].into_iter().chain(former).collect();

@@ -176,7 +176,7 @@ impl Buckets {
         if unix_ms > self.rows.now_unix_ms() + LOGS_WAIT.as_millis() as u64 {
             return Err(missing(format!("{} is in the future; times are in UTC", compact_time(unix_ms))));
         }
-        let since = self.history_since(bucket, holds).ok_or_else(not_recorded)?;
+        let since = self.history_since(bucket, holds);
         let time = Timestamp::from_raw(Timestamp::from_unix_ms(unix_ms + 1).raw().saturating_sub(1));
         if time < since {
             let since = compact_time(since.unix_ms());
@@ -187,14 +187,14 @@ impl Buckets {
         Ok(Past { moment: Moment::at(time), hold: None, is_incomplete: false })
     }
 
-    /// The earliest time at which a bucket can be read now. `None` until all datacenters record history.
-    pub fn history_since(&self, bucket: &BucketRow, holds: &BucketHolds) -> Option<Timestamp> {
+    /// The earliest time at which a bucket can be read now.
+    pub fn history_since(&self, bucket: &BucketRow, holds: &BucketHolds) -> Timestamp {
         // An import has filled the bucket bit by bit. But it must not cut off a window that is older.
         let imported = bucket.changes.get(&SettingName::Document(DocumentKind::Import)).map(|change| change.stamp);
         let is_older =
             |at: Timestamp| holds.windows(holds.closed).any(|(row, _)| at.ms_since(row.moment.time) > self.grace_ms());
         let filled = imported.filter(|at| !is_older(at.timestamp)).unwrap_or(bucket.created);
-        Some(holds.recorded_since?.max(holds.floor(holds.closed, self.grace_ms())).max(filled.timestamp))
+        holds.floor(holds.closed, self.grace_ms()).max(filled.timestamp)
     }
 
     /// The state that a hold keeps.
@@ -273,12 +273,6 @@ pub(super) fn missing(message: String) -> ObjectError {
 
 pub(super) fn no_longer_kept() -> ObjectError {
     missing("this moment is no longer kept: it has left the window, or its snapshot was deleted".to_owned())
-}
-
-pub(super) fn not_recorded() -> ObjectError {
-    ObjectError::unavailable(
-        "not all datacenters record history yet: upgrade them, or retry when `meridian replication status` shows all",
-    )
 }
 
 /// Formats milliseconds since the Unix epoch so that they fit into a bucket name: `20261231t063700123z`.

@@ -36,7 +36,7 @@ impl Buckets {
         }
         match self.bucket_row(name).await {
             Err(ObjectError::Refused { .. }) => {}
-            other => return other, // a bucket may be older than the reservation of its name
+            other => return other, // the own name of a fork can have this form
         }
         let bucket: BucketName = bucket.parse().map_err(|_| ObjectError::NoSuchBucket(name.clone()))?;
         let present = self.bucket_row(&bucket).await?;

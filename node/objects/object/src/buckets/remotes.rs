@@ -14,7 +14,7 @@ use meridian_index::{
 use meridian_remote::{RemoteSettings, Remotes, Traffic, probe};
 use meridian_rows::{ObjectError, RefusalCode, index_error, unexpected};
 use meridian_sigv4::key_version;
-use meridian_types::{PartitionId, Planted, TIERS_LEVEL, Timestamp};
+use meridian_types::{PartitionId, Planted, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::Buckets;
@@ -71,10 +71,6 @@ impl Buckets {
     /// Like `remote_rows`, with the removed ones.
     #[boxed]
     pub async fn all_remote_rows(&self) -> Result<Vec<RemoteRow>, ObjectError> {
-        // A leader of an older release does not know the query.
-        if self.node.control.feature_level() < TIERS_LEVEL {
-            return meridian_index::remote_rows(&self.rows.local_view(PartitionId::CATALOG)?).map_err(index_error);
-        }
         self.rows.query(PartitionId::CATALOG, query::Remotes {}).await
     }
 
@@ -128,14 +124,13 @@ impl Buckets {
     /// Registers a remote, and waits up to ten seconds until it can be used. Repeating the call succeeds.
     ///
     /// # Errors
-    /// `Refused` says what is wrong with the settings or the store; `Busy`; `Unavailable`, also below feature level 8.
+    /// `Refused` says what is wrong with the settings or the store; `Busy`; `Unavailable`.
     #[boxed]
     pub async fn add_remote(&self, name: &str, settings: RemoteSettings) -> Result<RemoteRow, ObjectError> {
         if !is_remote_name(name) {
             return Err(refused("the name of a remote has up to 32 letters, digits, `-` and `_`"));
         }
         let settings = settings.checked().map_err(refused)?;
-        self.rows.require_level(TIERS_LEVEL, "have remotes").await?;
         let location = RemoteLocation { url: settings.url.clone(), endpoint: settings.endpoint.clone() };
         let taken = || refused(format!("the name {name} stands for another location for good; choose another name"));
         let rows = self.all_remote_rows().await?;

@@ -17,11 +17,11 @@ use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Buckets;
-use super::moments::{POLL_PAUSE, Past, check_has_history, compact_time, missing, no_longer_kept, not_recorded};
+use super::moments::{POLL_PAUSE, Past, check_has_history, compact_time, missing, no_longer_kept};
 use super::schedules::{SCHEDULED_PREFIX, scheduled_name};
 
-/// How long a new cluster may take until all datacenters record history and know that of each other.
-const RECORDING_WAIT: Duration = Duration::from_secs(25);
+/// How long a new cluster may take until this datacenter has a watermark for each other one.
+const WATERMARKS_WAIT: Duration = Duration::from_secs(25);
 /// How long a snapshot waits for the bytes of the remote writes that are visible here.
 const BYTES_WAIT: Duration = Duration::from_secs(5);
 /// A snapshot starts again if the watermarks have leapt, as they do at the end of a cut.
@@ -103,7 +103,8 @@ impl Buckets {
         Err(ObjectError::unavailable("this datacenter is catching up with the others: retry"))
     }
 
-    /// Checks that a bucket can have a history, and waits until all datacenters record it.
+    /// Checks that a bucket can have a history, and waits for the first watermarks of a new cluster. Without them, a
+    /// moment would include nothing that another datacenter has written.
     #[boxed]
     pub async fn prepare_history(&self, bucket: &BucketRow) -> Result<(), ObjectError> {
         if !bucket.is_active() {
@@ -112,14 +113,15 @@ impl Buckets {
         check_has_history(bucket)?;
         self.rows.check_writable()?;
         let began = Instant::now();
-        while began.elapsed() < RECORDING_WAIT {
-            let (holds, watermarks) = (self.holds_of(bucket.id).await?, self.data_watermarks().await?);
-            if holds.recorded_since.is_some_and(|since| watermarks.values().all(|time| *time >= since)) {
+        while began.elapsed() < WATERMARKS_WAIT {
+            if self.data_watermarks().await?.values().all(|time| *time > Timestamp::ZERO) {
                 return Ok(());
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
-        Err(not_recorded())
+        Err(ObjectError::unavailable(
+            "a datacenter has not been reached yet: retry when `meridian replication status` shows all",
+        ))
     }
 
     #[boxed]
@@ -262,7 +264,6 @@ impl Buckets {
         Ok(())
     }
 
-    /// The caller has seen that history is recorded or that the bucket has a hold. Either proves the feature level.
     async fn change_holds(&self, bucket: BucketId, change: HoldChange) -> Result<Result<(), HoldRefusal>, ObjectError> {
         let (grace_ms, is_by_admin) = (self.grace_ms(), self.is_by_admin);
         let operation = Operation::Hold(Box::new(HoldOperation::Change { bucket, grace_ms, is_by_admin, change }));

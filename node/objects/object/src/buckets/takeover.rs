@@ -18,13 +18,12 @@ use meridian_index::{
 };
 use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_rows::{ObjectError, index_error, meta_error};
-use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, PartitionId, Planted, RequestId, Timestamp};
+use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Planted, RequestId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 
 use super::Buckets;
 use super::write_freezing::WriteFreezeCoordinator;
 
-const TAKEOVER_LEVEL: FeatureLevel = FeatureLevel(7);
 /// If all members respond within this time, the home moves in the ordinary way.
 const PROBE_WAIT: Duration = Duration::from_secs(3);
 /// How often a node compares the homes in its partitions with those in the catalog.
@@ -43,10 +42,6 @@ impl Buckets {
             None => return self.set_home(name, Some(own)).await.map(|_| None),
             Some(home) => home,
         };
-        // No other datacenter sees a new format, so their levels need not be known.
-        if self.node.control.feature_level() < TAKEOVER_LEVEL {
-            return Err(ObjectError::unavailable("a takeover needs feature level 7: upgrade the nodes here first"));
-        }
         self.check_home(Self::default_class(&row), Some(own)).await?;
         let busy = || ObjectError::BucketBeingDeleted(name.clone());
         let mut attempt = WriteFreezeCoordinator::start(self, row.id).ok_or_else(busy)?;

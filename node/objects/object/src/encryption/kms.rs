@@ -1,7 +1,7 @@
 //! The named encryption keys of SSE-KMS: which keys exist, their versions, and which are disabled.
 //!
-//! This state is in the catalog (`key-state-in-the-catalog`). A node may also have a list in a file (`kms.toml`), as
-//! all nodes had before feature level 3. The list counts from the node's start on, and the node adds it to the catalog.
+//! This state is in the catalog (`key-state-in-the-catalog`). A node may also have a list in a file (`kms.toml`).
+//! The list counts from the node's start on, and the node adds it to the catalog.
 //! Neither contains key material: a key's versions are derived from the cluster key (see the module `encryption`), so a
 //! node can read an object before the row of its key has arrived.
 //!
@@ -16,18 +16,16 @@ use std::time::Duration;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::{
-    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Outcome, is_kms_key_id, kms_key_row, kms_key_rows, query,
+    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Outcome, is_kms_key_id, kms_key_row, query,
 };
 use meridian_rows::{ObjectError, RefusalCode, RequestTrace, Rows, index_error, unexpected};
-use meridian_types::{FeatureLevel, PartitionId, Timestamp};
+use meridian_types::{PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::MANAGED_KEY_ID;
 
-/// From this feature level on, the catalog has rows of KMS keys.
-pub const KMS_CATALOG_LEVEL: FeatureLevel = FeatureLevel(3);
 /// No key is created while the cluster has this many.
 pub const KMS_KEYS_MAX: usize = 10_000;
 /// How often a node looks for entries of its list that the catalog does not have yet.
@@ -133,7 +131,7 @@ impl Kms {
 
     /// # Errors
     /// `InvalidArgument` for an id that clients can't use. `Refused` with the code `KMS.AlreadyExistsException` if the
-    /// key exists, or `KMS.LimitExceededException` at `KMS_KEYS_MAX` keys. `Unavailable` below `KMS_CATALOG_LEVEL`.
+    /// key exists, or `KMS.LimitExceededException` at `KMS_KEYS_MAX` keys. `Unavailable`.
     #[boxed]
     pub async fn create_kms_key(&self, id: &str) -> Result<KmsKey, ObjectError> {
         if !is_kms_key_id(id) {
@@ -154,7 +152,7 @@ impl Kms {
     /// Adds a version to a key.
     ///
     /// # Errors
-    /// `Refused` with the code `KMS.NotFoundException`; `Unavailable` below `KMS_CATALOG_LEVEL`.
+    /// `Refused` with the code `KMS.NotFoundException`; `Unavailable`.
     pub async fn rotate_kms_key(&self, id: &str) -> Result<KmsKey, ObjectError> {
         self.change_kms_key(id, KmsKeyChange::Rotate).await
     }
@@ -248,20 +246,7 @@ impl Kms {
         Ok(key)
     }
 
-    /// Whether all datacenters understand the rows. A node that has started during a cut does not know their levels,
-    /// but any stored row proves the level.
-    fn has_kms_level(&self) -> bool {
-        let has_row = || {
-            let view = self.rows.meta().local_view(PartitionId::CATALOG);
-            view.is_ok_and(|view| kms_key_rows(&view, 1).is_ok_and(|rows| !rows.is_empty()))
-        };
-        self.rows.others().feature_level() >= KMS_CATALOG_LEVEL || has_row()
-    }
-
     async fn propose_kms(&self, id: &str, change: KmsKeyChange) -> Result<(), ObjectError> {
-        if !self.has_kms_level() {
-            self.rows.require_level(KMS_CATALOG_LEVEL, "keep KMS keys in the catalog").await?;
-        }
         let operation = CatalogOperation::ChangeKmsKey { id: id.to_owned(), change };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::KmsKey(Ok(())) => Ok(()),
@@ -291,8 +276,7 @@ impl Worker for ListedKeys {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        let listed = if self.kms.has_kms_level() { self.kms.listed.all() } else { Vec::new() };
-        for key in listed {
+        for key in self.kms.listed.all() {
             if self.adopted.get(&key.id) == Some(&key) {
                 continue;
             }

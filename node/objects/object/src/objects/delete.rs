@@ -9,7 +9,6 @@ use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{
     BucketRow, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, VersionId,
-    query,
 };
 use meridian_rows::{FailedCondition, ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
@@ -23,8 +22,6 @@ pub const DELETES_IN_REQUEST_MAX: usize = 1000;
 const DELETES_IN_FLIGHT_MAX: usize = 128;
 /// A version id that is further ahead of this node's clock counts as invented.
 const VERSION_AHEAD_MS_MAX: u64 = 5_000;
-const NOT_ARRIVED: &str = "the version has not arrived in this datacenter, and some nodes run an older release; retry, \
-    or remove it in the datacenter that wrote it";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOutcome {
@@ -79,7 +76,7 @@ impl Objects {
     }
 
     /// Removes a version that another datacenter has `written`, even if it is still in transit. The partition leaves a
-    /// tombstone for such a version only if it guards its locks, and if the removal has the greater stamp.
+    /// tombstone for such a version only if the removal has the greater stamp.
     async fn remove_foreign(
         &self,
         partition: PartitionId,
@@ -90,10 +87,7 @@ impl Objects {
         let is_absent =
             matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: false, marker: false, .. }));
         let ahead_ms = written.unix_ms().saturating_sub(self.rows.now_unix_ms());
-        let Operation::Object(ObjectOperation::DeleteVersion {
-            bucket, key, version, condition: Condition::None, ..
-        }) = &removal
-        else {
+        let Operation::Object(ObjectOperation::DeleteVersion { condition: Condition::None, .. }) = &removal else {
             return Ok(outcome);
         };
         if !is_absent || ahead_ms > VERSION_AHEAD_MS_MAX {
@@ -101,12 +95,7 @@ impl Objects {
         }
         // The id comes from a client, so it must not push the clock ahead.
         tokio::time::sleep(Duration::from_millis(ahead_ms)).await;
-        let is_guarding = self.rows.guard_locks(partition).await?;
-        let outcome = self.rows.propose(partition, removal.clone(), written).await.outcome?;
-        if !is_guarding && self.rows.row(*bucket, key, query::Which::Version(*version)).await?.is_none() {
-            return Err(ObjectError::unavailable(NOT_ARRIVED.to_owned()));
-        }
-        Ok(outcome)
+        self.rows.propose(partition, removal, written).await.outcome
     }
 
     async fn delete_object(&self, bucket: &BucketRow, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {

@@ -12,7 +12,7 @@ use meridian_index::{
     ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
 };
 use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
-use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VDISK_LEVEL};
+use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use crate::{Objects, Past, RestoreReport, RestoreState};
 
@@ -83,13 +83,6 @@ impl DiskBuckets {
         settings: BucketSettings,
         owner: &str,
     ) -> Result<DiskBucket, ObjectError> {
-        let rows = self.objects.rows();
-        // An existing disk proves the level, which a node that has started during a cut does not know.
-        if rows.others().feature_level() < VDISK_LEVEL
-            && !self.objects.buckets().list_buckets().await?.iter().any(|row| row.id.is_disk())
-        {
-            rows.require_level(VDISK_LEVEL, "have virtual disks").await?;
-        }
         self.check_new(&label, owner).await?;
         let name = self.objects.buckets().create_disk(label, settings, owner).await?;
         self.find(&name).await?.ok_or(ObjectError::NoSuchBucket(name))

@@ -21,7 +21,7 @@ use meridian_index::{
 };
 use meridian_rows::{FailedCondition, ObjectError, RefusalCode};
 use meridian_types::limits::{OBJECT_SIZE_MAX, PART_SIZE_MAX};
-use meridian_types::{BucketName, HISTORY_LEVEL, ObjectKey, Planted, UploadId};
+use meridian_types::{BucketName, ObjectKey, Planted, UploadId};
 
 use self::patches::Patches;
 use super::Objects;
@@ -103,14 +103,10 @@ impl Objects {
         match bucket.settings.home.filter(|home| *home != self.rows.datacenter()) {
             Some(home) => {
                 let is_unmoved = info.stamp.datacenter == home && info.written_class == info.attributes.storage_class;
-                is_unmoved && self.shares_in(&bucket) && self.parts.data_keys.is_current(&bucket, &info.attributes)
+                is_unmoved && !bucket.settings.is_drive() && self.parts.data_keys.is_current(&bucket, &info.attributes)
             }
             None => matches!(self.editable(&bucket, &info.key).await, Ok(Some(_))),
         }
-    }
-
-    fn shares_in(&self, bucket: &BucketRow) -> bool {
-        self.rows.others().feature_level() >= HISTORY_LEVEL && !bucket.settings.is_drive()
     }
 
     /// The current object, if its chunks may be kept, and are encrypted and placed as those of a new write would be.
@@ -119,7 +115,7 @@ impl Objects {
         bucket: &BucketRow,
         key: &ObjectKey,
     ) -> Result<Option<ObjectVersion>, ObjectError> {
-        if !self.shares_in(bucket) {
+        if bucket.settings.is_drive() {
             return Ok(None);
         }
         let editable = query::Editable { bucket: bucket.id, key: key.clone(), own: self.rows.datacenter() };

@@ -21,7 +21,7 @@ use meridian_index::{
     Attributes, BucketRow, Condition, LoanDecision, LoanOutcome, ObjectBody, ObjectOperation, ObjectOutcome,
     ObjectVersion, OldName, Operation, Outcome, Refusal, RenameOperation, VersionMode, directly_after, query,
 };
-use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, is_importing, refusal, unexpected};
+use meridian_rows::{ObjectError, expires_unix_ms, is_importing, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
 
 use self::loans::Loan;
@@ -201,7 +201,6 @@ impl Objects {
         copy: &'c mut Option<StoredCopy>,
     ) -> Result<&'c mut StoredCopy, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
-        self.rows.require_level(DERIVED_LEVEL, "rename this object safely").await?;
         // During an import, the object may exist only in the source store.
         self.bring(from_bucket, &request.from, None).await?;
         // A loan needs a row, so that only one of several renames succeeds.

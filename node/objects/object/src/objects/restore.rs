@@ -16,7 +16,7 @@ use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_index::{
     Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, ObjectOutcome, Outcome, Refusal, query,
 };
-use meridian_rows::{DERIVED_LEVEL, FailedCondition, ObjectError, refusal, unexpected};
+use meridian_rows::{FailedCondition, ObjectError, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 
@@ -46,7 +46,6 @@ impl Objects {
         loser: Stamp,
     ) -> Result<PutOutcome, ObjectError> {
         let bucket = self.bucket_for_write(&bucket).await?;
-        self.rows.require_level(DERIVED_LEVEL, "restore a write safely").await?;
         let partition = self.rows.partition(bucket.id, &key);
         let kept = query::KeptLoser { bucket: bucket.id, key: key.clone(), loser, now: self.rows.wall() };
         let (kept, current) =

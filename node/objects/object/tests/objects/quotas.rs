@@ -1,16 +1,10 @@
 //! Tests usage counting and quotas on a complete single-node stack.
 
 use meridian_object::{BucketSettings, NewKey, NewUser, ObjectError, Quota, Stored};
-use meridian_types::{BucketName, PartitionId};
+use meridian_types::BucketName;
 use tempfile::tempdir;
 
-use crate::stack::{PARTITIONS, Stack, delete_item};
-
-async fn count(stack: &Stack) {
-    for partition in (0..PARTITIONS).map(PartitionId) {
-        while stack.meta.count_usage(partition).await.unwrap() {}
-    }
-}
+use crate::stack::{Stack, delete_item};
 
 fn quota(bytes: u64) -> Quota {
     Quota { bytes: Some(bytes), objects: None }
@@ -23,10 +17,8 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
     let name = stack.bucket("small").await;
     let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     stack.put(&name, "a", &[1; 600]).await.unwrap();
-    assert!(!stack.objects.buckets().usage().await.unwrap().is_complete);
-    count(&stack).await;
     let usage = stack.objects.buckets().usage().await.unwrap();
-    assert_eq!((usage.is_complete, usage.buckets[&id].objects), (true, Stored { count: 1, bytes: 600 }));
+    assert_eq!(usage.buckets[&id].objects, Stored { count: 1, bytes: 600 });
 
     stack.objects.buckets().set_bucket_quota(&name, quota(1000)).await.unwrap();
     let refused = stack.put(&name, "b", &[1; 401]).await;
@@ -48,7 +40,6 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
 async fn a_user_quota_covers_all_buckets_of_the_user_and_cannot_be_set_on_an_account_member() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
-    count(&stack).await;
     let new = |name: &str, account: Option<&str>| NewUser {
         name: name.to_owned(),
         id: Some(format!("{name}-id")),

@@ -15,19 +15,16 @@ use meridian_index::{
 };
 use meridian_partitions::MetaError;
 use meridian_traces::Traced;
-use meridian_types::{FeatureLevel, PartitionId, Timestamp};
+use meridian_types::{PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Rows;
-use super::guard_locks::changes_locks;
 use crate::error::{ObjectError, meta_error};
 
 /// How long one mutation is retried, including elections.
-pub(super) const PROPOSE_WAIT: Duration = Duration::from_secs(10);
+const PROPOSE_WAIT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
-/// At this level or higher, every datacenter understands derived changes (`derived-follows-read`) and guarded retries.
-pub const DERIVED_LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// The result of a proposal.
 pub struct Proposed {
@@ -61,12 +58,6 @@ impl Rows {
         }
         if let Err(refusal) = self.check_writable() {
             return Proposed { outcome: Err(refusal), certain: true };
-        }
-        // Boxed, so that this rare step does not enlarge the future of every write.
-        if changes_locks(operation)
-            && let Err(failure) = Box::pin(self.admit_lock(partition)).await
-        {
-            return Proposed { outcome: Err(failure), certain: true };
         }
         // Virtual disks have no locks.
         if draft.pass.is_none() && operation.endangered_version().is_some() && self.is_time_in_doubt() {

@@ -80,11 +80,6 @@ impl Vdisks {
         if time < parent.row.created.timestamp {
             return Err(early());
         }
-        if self.buckets.holds_of(parent.row.id).await?.recorded_since.is_none() {
-            return Err(ObjectError::unavailable(
-                "not all datacenters have reported that they record history: retry, or `meridian dc forget` a lost one",
-            ));
-        }
         // The past of an owner that has left may be reclaimed. But without a rescue, its present is whole.
         let is_present = !self.is_member(now.owner) && now.has_needs(|writer| self.watermark(writer, own));
         watermarks.retain(|_, watermark| *watermark < time);

@@ -8,9 +8,9 @@ use meridian_types::{BucketId, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{HoldOperation, Mutation, Outcome, Refusal};
-use crate::holds::{BucketHolds, CONFIRM_MS_MAX, passed, recording};
+use crate::holds::{BucketHolds, CONFIRM_MS_MAX, passed};
 use crate::rows::Row;
-use crate::rows::holds::{HOLDS_MAX, HoldChange, HoldKind, HoldRefusal, HoldRow, Recording};
+use crate::rows::holds::{HOLDS_MAX, HoldChange, HoldKind, HoldRefusal, HoldRow};
 use crate::rows::moment::{HoldId, Moment};
 use crate::{keys, queries};
 
@@ -38,11 +38,6 @@ impl Apply<'_, '_> {
                         self.view.delete(keys::hold(bucket, row.id));
                     }
                 }
-            }
-            HoldOperation::Record(new) => {
-                let Recording { here, everywhere } = recording(self.view)?;
-                let row = Recording { here: here.or(new.here), everywhere: everywhere.or(new.everywhere) };
-                self.view.put(keys::RECORDING.to_vec(), row.to_record());
             }
         }
         Ok(Outcome::Hold(Ok(())))

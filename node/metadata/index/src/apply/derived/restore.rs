@@ -79,7 +79,7 @@ impl Apply<'_, '_> {
             if self.is_lent(bucket, &key, current.stamp)? {
                 return Ok(Outcome::Refused(Refusal::BeingRenamed));
             }
-            if mode != VersionMode::Versioned && self.is_locked(current, stamp, Bypass::Nothing)? {
+            if mode != VersionMode::Versioned && self.is_locked(current, stamp, Bypass::Nothing) {
                 return Ok(Outcome::Refused(Refusal::Locked));
             }
         }

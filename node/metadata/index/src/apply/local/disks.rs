@@ -123,7 +123,6 @@ impl Operation {
             Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
             // A client's DeleteBucket has a write freeze, which no disk allows.
             Self::Bucket(BucketOperation::Create { .. } | BucketOperation::Delete { .. }) => None,
-            Self::GuardLocks => None,
             Self::Rename(RenameOperation::DecideLoan { .. }) | Self::Disk(_) | Self::Hold(_) | Self::Catalog(_) => None,
         }
     }

@@ -26,10 +26,6 @@ impl Apply<'_, '_> {
             Operation::Bucket(operation) => self.bucket_operation(stamp, operation),
             Operation::Hold(operation) => self.hold(stamp, *operation),
             Operation::Catalog(operation) => self.catalog_operation(stamp, operation),
-            Operation::GuardLocks => {
-                self.view.put(keys::GUARDS_LOCKS.to_vec(), Vec::new());
-                Ok(Outcome::LocksGuarded)
-            }
         }
     }
 

@@ -51,7 +51,7 @@ impl Apply<'_, '_> {
         if let Some((upload, _)) = upload {
             for (number, part) in adopted {
                 let row = keys::part(bucket, &key, upload, number);
-                self.part_replaced(bucket, &row, Some(part.size), None)?;
+                self.part_replaced(bucket, Some(part.size), None)?;
                 self.view.delete(row);
             }
             self.drop_upload(stamp, bucket, &key, upload, unused)?;

@@ -9,12 +9,11 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::keys::{self, history};
 use crate::kv::KvRead;
-use crate::queries::copy_rows::CopiedPart;
 use crate::queries::history::fold::{outranks_all_through, shown};
-use crate::queries::history::{is_merging_rows, recording};
+use crate::queries::history::history_state;
 use crate::queries::{self, collect, decode, read};
 use crate::rows::chunks::ChunkRef;
-use crate::rows::history::{ChangeRow, HistoryEdit, HistoryHead, HistoryStep, KeyEdits, Recording, Role, Trigger};
+use crate::rows::history::{ChangeRow, HistoryEdit, HistoryHead, HistoryState, HistoryStep, KeyEdits, Role, Trigger};
 use crate::rows::merge::{Merge, merge, outranks};
 use crate::rows::moment::Moment;
 use crate::rows::{ObjectVersion, Row, VersionId, is_derived};
@@ -23,7 +22,6 @@ type Name<'k> = (BucketId, &'k ObjectKey);
 
 /// A history row of another datacenter.
 pub(in crate::apply) enum CopiedHistory {
-    Start(Timestamp),
     Change(BucketId, ObjectKey, Stamp, Box<ChangeRow>),
     Retired(BucketId, ObjectKey, ChunkRef),
 }
@@ -31,11 +29,8 @@ pub(in crate::apply) enum CopiedHistory {
 impl CopiedHistory {
     /// `None` if the row is invalid.
     pub(in crate::apply) fn parse(place: &[u8], value: &[u8]) -> Option<Self> {
-        if place == history::RECORDING {
-            return Some(Self::Start(Recording::from_record(value).ok()?.start));
-        }
         let (bucket, key) = keys::parse_object_name(place)?;
-        if place.starts_with(history::RETIRED) {
+        if place.starts_with(keys::RETIRED) {
             let chunk = ChunkRef::from_record(value).ok()?;
             return (history::retired(bucket, &key, &chunk) == place).then_some(Self::Retired(bucket, key, chunk));
         }
@@ -53,14 +48,7 @@ impl Apply<'_, '_> {
         incoming: &ObjectVersion,
         existing: Option<&ObjectVersion>,
     ) -> Result<(), MachineError> {
-        if !self.is_recording {
-            self.is_recording = self.view.get(history::RECORDING)?.is_some();
-        }
-        // Only history protects shared chunks. Such a version also proves that all nodes understand history.
-        if !self.is_recording && incoming.body().is_some_and(|body| body.shares_chunks()) {
-            self.raise_start(self.state.greatest)?;
-        }
-        if !self.is_recording || (self.logged.is_none() && merge(existing, incoming) == Merge::Same) {
+        if self.logged.is_none() && merge(existing, incoming) == Merge::Same {
             return Ok(());
         }
         let is_plain = !is_derived(incoming.stamp) && incoming.body().is_none_or(|body| body.annotations.is_none());
@@ -169,32 +157,21 @@ impl Apply<'_, '_> {
         }
     }
 
-    fn change_recording(&mut self, change: impl FnOnce(&mut Recording)) -> Result<(), MachineError> {
-        let mut row = recording(self.view)?.unwrap_or_default();
+    /// Also invalidates the running reviews.
+    pub(in crate::apply) fn change_history(
+        &mut self,
+        change: impl FnOnce(&mut HistoryState),
+    ) -> Result<(), MachineError> {
+        let mut row = history_state(self.view)?;
         change(&mut row);
         row.epoch += 1;
-        self.view.put(history::RECORDING.to_vec(), row.to_record());
-        self.is_recording = true;
+        self.view.put(keys::HISTORY_STATE.to_vec(), row.to_record());
         Ok(())
-    }
-
-    fn raise_start(&mut self, start: Timestamp) -> Result<(), MachineError> {
-        self.change_recording(|row| row.start = row.start.max(start))
     }
 
     /// Returns false if the step is refused.
     pub(in crate::apply) fn history_step(&mut self, step: HistoryStep) -> Result<bool, MachineError> {
-        let known = recording(self.view)?;
         match step {
-            HistoryStep::Start if known.is_some() => {}
-            HistoryStep::Start if is_merging_rows(self.view)? => return Ok(false),
-            HistoryStep::Start => {
-                let logs = queries::copied_logs(self.view, self.datacenter())?;
-                let last = logs.iter().map(|log| log.last).max().unwrap_or_default();
-                // Copied rows can be ahead of the logs.
-                let is_copying = queries::copy_row(self.view)?.is_some_and(|copy| !copy.is_done());
-                self.raise_start(if is_copying { self.state.greatest } else { last })?;
-            }
             HistoryStep::EndRenames { stamps, ended } => {
                 for stamp in stamps {
                     self.view.delete(keys::rename(stamp));
@@ -202,10 +179,11 @@ impl Apply<'_, '_> {
                 }
             }
             HistoryStep::Edit { epoch, keys } => {
-                if known.is_none_or(|known| epoch.is_some_and(|epoch| epoch != known.epoch)) {
+                let current = history_state(self.view)?.epoch;
+                if epoch.is_some_and(|epoch| epoch != current) {
                     return Ok(false);
                 }
-                self.change_recording(|_| ())?;
+                self.change_history(|_| ())?;
                 for KeyEdits { bucket, key, edits } in keys {
                     edits.into_iter().try_for_each(|edit| self.edit_history((bucket, &key), edit))?;
                 }
@@ -273,16 +251,6 @@ impl Apply<'_, '_> {
 
     pub(in crate::apply) fn merge_copied_history(&mut self, copied: CopiedHistory) -> Result<(), MachineError> {
         match copied {
-            CopiedHistory::Start(start) => {
-                // A partition that serves requests has rows of its own, whose changes it has not recorded so far.
-                if recording(self.view)?.is_none() && !self.state.is_incomplete {
-                    self.raise_start(self.state.greatest)?;
-                }
-                let began = queries::copy_row(self.view)?.map(|copy| copy.began).unwrap_or_default();
-                self.change_recording(|row| (row.start, row.copied) = (row.start.max(start), began))
-            }
-            // The source has begun to record in the middle of the copy.
-            _ if recording(self.view)?.is_none() => Ok(()),
             CopiedHistory::Change(bucket, key, logged, change) => self.merge_change((bucket, &key), logged, *change),
             // A partition that has not lost its rows has queued these chunks itself.
             CopiedHistory::Retired(..) if !self.state.is_incomplete => Ok(()),
@@ -321,18 +289,11 @@ impl Apply<'_, '_> {
             (Some(_), _) => None,
         };
         if let Some(Role::Provisional { until }) = role {
-            self.change_recording(|row| row.guessed = row.guessed.max(until))?;
+            self.change_history(|row| row.guessed = row.guessed.max(until))?;
         }
         if let Some(role) = role {
             self.put_change(&row, logged, role, version);
         }
         self.edit_history((bucket, key), HistoryEdit::Request(logged.timestamp))
-    }
-
-    /// Invalidates the running reviews. If the source of the copy does not record, history begins after its rows.
-    pub(in crate::apply) fn note_copied_part(&mut self, part: &CopiedPart) -> Result<(), MachineError> {
-        let Some(known) = recording(self.view)? else { return Ok(()) };
-        let has_gap = known.copied != part.began && part.through[..] > *history::RECORDING;
-        self.raise_start(if has_gap { part.greatest() } else { Timestamp::ZERO })
     }
 }

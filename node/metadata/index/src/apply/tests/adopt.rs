@@ -109,7 +109,6 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     b.pull(&c);
     assert_eq!(visible(&c), visible(&b));
     // The usage counts agree with the rows.
-    c.apply(&Command::CountUsage { rows_max: 1000 });
     assert_eq!(queries::miscounted(&c.kv).unwrap(), None);
     assert!(queries::bucket_usage(&c.kv, BUCKET).unwrap().objects != Stored::default());
 }

@@ -155,8 +155,6 @@ fn a_tag_that_arrives_after_an_expiry_does_not_free_the_bytes_earlier() {
 #[test]
 fn the_bytes_of_a_version_that_outlived_its_expiry_stay_until_every_datacenter_has_its_delete() {
     let (mut a, mut b) = pair(VersionMode::Null);
-    a.propose(Operation::GuardLocks);
-    b.propose(Operation::GuardLocks);
     b.propose(annotate("k", None, Change::LegalHold(true)));
     expire(&mut a, VersionMode::Null);
     a.pull(&b);

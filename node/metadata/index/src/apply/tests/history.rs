@@ -13,7 +13,7 @@ use super::adopt::{copy, end, merge_part, settle, start};
 use crate::kv::{KvError, KvRead, Visit};
 use crate::queries::history::{self, PastView, Reviewer, Reviews, Which};
 use crate::rows::Row;
-use crate::rows::history::{ChangeRow, Recording, Role};
+use crate::rows::history::{ChangeRow, HistoryState, Role};
 use crate::testing::{BUCKET, Group, annotate, body, chunk, dc, delete, key, put, request, stamp, time, version};
 use crate::{
     Activity, Change, ChunkList, ChunkRef, Command, Condition, CopyReason, HistoryHead, HistoryStep, HoldId,
@@ -37,13 +37,6 @@ fn commit(group: &mut Group, steps: Vec<HistoryStep>) {
     assert!(steps.into_iter().all(|it| step(group, it)));
 }
 
-fn recording(datacenter: u8) -> Group {
-    let mut group = Group::new(datacenter);
-    group.propose(Operation::GuardLocks);
-    assert!(step(&mut group, HistoryStep::Start));
-    group
-}
-
 fn write(group: &mut Group, at: u64, operation: Operation) -> Outcome {
     let stamp = Stamp::new(ms(at), group.machine.datacenter);
     group.submit(Proposal::new(request(1000 + at), stamp, operation))
@@ -51,7 +44,7 @@ fn write(group: &mut Group, at: u64, operation: Operation) -> Outcome {
 
 /// A partition that has applied the operations at the times 1, 2 and so on.
 fn after(operations: impl IntoIterator<Item = Operation>) -> Group {
-    let mut group = recording(1);
+    let mut group = Group::new(1);
     operations.into_iter().zip(1..).for_each(|(operation, at)| drop(write(&mut group, at, operation)));
     group
 }
@@ -141,21 +134,6 @@ fn a_first_write_costs_no_history_row() {
 }
 
 #[test]
-fn moments_before_the_start_are_refused_also_in_a_copy() {
-    let (mut source, mut early, mut late) = (Group::new(1), recording(2), Group::new(3));
-    (1..=2).for_each(|at| drop(write(&mut source, at, put("a", at))));
-    assert_eq!(history_rows(&source), 0);
-    copy(&mut early, &source, CopyReason::Joining);
-    step(&mut source, HistoryStep::Start);
-    write(&mut source, 3, put("a", 3));
-    copy(&mut late, &source, CopyReason::Joining);
-    for group in [source, early, late] {
-        assert!(matches!(PastView::new(&group.kv, BUCKET, &Moment::at(ms(1))), Err(IndexError::NoHistory(_))));
-        assert_eq!(shown(&group.kv, "a", 2), Some(2));
-    }
-}
-
-#[test]
 fn a_hold_keeps_only_its_own_state_and_is_not_reviewed_again() {
     let mut group = after([put("a", 1), put("a", 2), put("a", 3), delete("a")]);
     assert_eq!(reclaim(&mut group, &protection(9, &[2]), ms(9)), needles(&[1, 3]));
@@ -201,7 +179,7 @@ fn a_kept_loser_keeps_the_needles_that_it_shares() {
         put("a", 1),
         Operation::Object(ObjectOperation::Put { bucket: BUCKET, key: key("a"), mode, body, condition }),
     ]);
-    let mut other = recording(2);
+    let mut other = Group::new(2);
     write(&mut other, 3, put("a", 3));
     group.pull(&other);
     assert_eq!(reclaim(&mut group, &protection(2, &[]), ms(2)), needles(&[]));
@@ -212,7 +190,7 @@ fn a_kept_loser_keeps_the_needles_that_it_shares() {
 #[test]
 fn a_review_reports_that_it_waits_for_the_reclaim_queue() {
     let awaits_queue = |group: &Group| reviews(group, &protection(9, &[]), ms(9)).keys[0].awaits_queue;
-    let (mut group, mut other) = (after([put("a", 1), put("a", 2)]), recording(2));
+    let (mut group, mut other) = (after([put("a", 1), put("a", 2)]), Group::new(2));
     assert!(!awaits_queue(&group));
     write(&mut other, 3, put("a", 3));
     group.pull(&other);
@@ -253,7 +231,7 @@ fn state(group: &Group, at: u64) -> Vec<ListedVersion> {
 fn a_copy_from_an_unfinished_copy_dates_no_change_back() {
     for parts in 0..30 {
         let mut writer = after([put("a", 1), put("b", 2)]);
-        let (mut second, mut third) = (recording(2), recording(3));
+        let (mut second, mut third) = (Group::new(2), Group::new(3));
         second.pull(&writer);
         write(&mut writer, 5, expire("a", 1, VersionMode::Null));
         write(&mut writer, 6, tag("b", 1));
@@ -285,7 +263,7 @@ fn a_copy_from_an_unfinished_copy_dates_no_change_back() {
 #[test]
 fn a_transition_during_a_copy_is_not_dated_back() {
     for parts in 0..6 {
-        let (mut writer, mut second) = (after([put("a", 1), put("b", 2), put("c", 3)]), recording(2));
+        let (mut writer, mut second) = (after([put("a", 1), put("b", 2), put("c", 3)]), Group::new(2));
         start(&mut second, CopyReason::AwayTooLong);
         let mut is_done = (0..parts).any(|_| merge_part(&mut second, &writer, 1).has_all_rows());
         let row = writer.object("a").unwrap();
@@ -308,7 +286,7 @@ fn a_transition_during_a_copy_is_not_dated_back() {
 #[test]
 fn a_lock_restores_the_tags_that_only_a_copy_has_brought() {
     for removal in [delete("a"), put("a", 3)] {
-        let (mut writer, mut locker, mut third) = (after([put("a", 1)]), recording(2), recording(3));
+        let (mut writer, mut locker, mut third) = (after([put("a", 1)]), Group::new(2), Group::new(3));
         locker.pull(&writer);
         third.pull(&writer);
         write(&mut writer, 2, tag("a", 1));
@@ -353,7 +331,7 @@ fn reads_skip_other_states_and_the_keys_behind_a_delimiter() {
 
 #[test]
 fn the_reviews_of_a_hot_key_read_each_change_a_few_times() {
-    let (mut group, mut rows) = (recording(1), 0);
+    let (mut group, mut rows) = (Group::new(1), 0);
     for at in 1..=3000 {
         write(&mut group, at, put("hot", at));
         rows += review(&mut group, &protection(at.saturating_sub(1000), &[]), ms(at)).1;
@@ -392,8 +370,8 @@ fn rows_have_fixed_bytes_and_damage_is_detected() {
         R::from_record(&bytes).unwrap_err();
     }
     let version = version(stamp(5, 1), 7, &[], VersionKind::Tombstone);
-    check(ChangeRow { role: Role::NewName { ended: Some(time(6)) }, version }, "aa0103010605010002000700");
-    check(Recording { start: time(1), copied: time(2), epoch: 3, guessed: time(4) }, "ab0101020304");
+    check(ChangeRow { role: Role::NewName { ended: Some(time(6)) }, version }, "aa010301060501000002000700");
+    check(HistoryState { epoch: 3, guessed: time(4) }, "ab010304");
     check(HistoryHead { additions: 2, due: Some(time(3)), pause: time(4), has_retired: true }, "ac010201030401");
     let place = keys::history::change(&keys::object_null(BUCKET, &key("a")), stamp(1, 1));
     assert_eq!(hex::encode(place), format!("7b{}610000fffffffffffffffefe", "b7".repeat(16)));

@@ -9,8 +9,8 @@ use crate::rows::Row;
 use crate::testing::{BUCKET, Group, dc, put, stamp, time};
 use crate::{
     BucketHolds, BucketOperation, Command, ComparedRow, CopiedPart, CopyReason, HoldChange, HoldId, HoldKind, HoldLoss,
-    HoldOperation, HoldRefusal, HoldRow, Moment, Mutation, Operation, Outcome, Recording, Schedule, is_snapshot_name,
-    keys, queries,
+    HoldOperation, HoldRefusal, HoldRow, Moment, Mutation, Operation, Outcome, Schedule, is_snapshot_name, keys,
+    queries,
 };
 
 const GRACE_MS: u64 = 60_000;
@@ -40,8 +40,6 @@ fn create(group: &mut Group, owner: &str) {
 fn catalog(datacenter: u8) -> Group {
     let mut group = Group::catalog(datacenter);
     create(&mut group, "ann");
-    let recording = Recording { here: Some(second(1)), everywhere: Some(second(1)) };
-    group.propose(Operation::Hold(Box::new(HoldOperation::Record(recording))));
     advance(&mut group, 1000);
     group
 }
@@ -127,7 +125,6 @@ fn a_hold_is_confirmed_only_while_its_moment_is_protected() {
     let mut a = catalog(1);
     let unprotected = Outcome::Hold(Err(HoldRefusal::Unprotected));
     assert_eq!(hold(&mut a, 1, HoldKind::Restore, 500, Timestamp::MAX), unprotected);
-    assert_eq!(hold(&mut a, 2, HoldKind::Restore, 0, second(0)), unprotected, "nothing was recorded then");
     assert_eq!(hold(&mut a, 3, HoldKind::Restore, 500, second(500)), DONE, "a cut has stopped reclaim");
     assert_eq!(hold(&mut a, 4, HoldKind::Restore, 500, Timestamp::MAX), DONE, "another hold keeps the moment");
     assert_eq!([remove(&mut a, 3), remove(&mut a, 4)], [DONE, DONE]);
@@ -264,8 +261,8 @@ proptest! {
             let source = groups[from].clone();
             groups[at].pull(&source);
         }
-        prop_assert_eq!(groups[0].rows_of(b'g'), groups[1].rows_of(b'g'));
-        prop_assert_eq!(groups[0].rows_of(b'g'), groups[2].rows_of(b'g'));
+        prop_assert_eq!(groups[0].rows_of(b'h'), groups[1].rows_of(b'h'));
+        prop_assert_eq!(groups[0].rows_of(b'h'), groups[2].rows_of(b'h'));
     }
 }
 
@@ -315,5 +312,4 @@ fn holds_have_fixed_bytes() {
     assert_eq!(ComparedRow::decode(&place, &record).unwrap(), ComparedRow::Hold(Box::new(row)));
     record[5] ^= 1;
     assert!(HoldRow::from_record(&record).is_err());
-    assert_eq!(hex::encode(&Recording { here: Some(time(3)), everywhere: None }.to_record()[..5]), "b001010300");
 }

@@ -55,6 +55,6 @@ fn kms_keys_have_fixed_bytes() {
         Vec::new(),
     );
     assert_eq!(hex::encode(operation.unwrap()), "0b02016b030201");
-    assert_eq!(keys::kms_key("k"), b"g\0k");
-    assert_eq!(ComparedRow::decode(b"g\0k", &record).unwrap(), ComparedRow::KmsKey(Box::new(row)));
+    assert_eq!(keys::kms_key("k"), b"Pk");
+    assert_eq!(ComparedRow::decode(b"Pk", &record).unwrap(), ComparedRow::KmsKey(Box::new(row)));
 }

@@ -11,13 +11,10 @@ use crate::{
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Three datacenters that guard their locks, and that have each stored a version of another key.
+/// Three datacenters that have each stored a version of another key.
 fn datacenters() -> [Group; 3] {
     [1, 2, 3].map(|id| {
         let mut group = Group::new(id);
-        group.apply(&Command::SeparateTombstones);
-        group.apply(&Command::CountUsage { rows_max: 9 });
-        assert_eq!(group.propose(Operation::GuardLocks), Outcome::LocksGuarded);
         group.propose(put_in(VersionMode::Versioned, "other", 90 + u64::from(id)));
         group
     })
@@ -56,10 +53,7 @@ fn wait(group: &mut Group, ms: u64) {
 
 /// The states after the logs have reached each of the datacenters, and a fourth one, in every order.
 fn after_every_order(groups: &[Group; 3]) -> Vec<Group> {
-    let mut fourth = Group::new(4);
-    fourth.apply(&Command::SeparateTombstones);
-    fourth.apply(&Command::CountUsage { rows_max: 9 });
-    fourth.propose(Operation::GuardLocks);
+    let fourth = Group::new(4);
     let mut results: Vec<Group> = Vec::new();
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         for receiver in groups.iter().chain([&fourth]) {

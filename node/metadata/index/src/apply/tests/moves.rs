@@ -113,7 +113,10 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     assert!(!queries::has_renames_before(&other_new.kv, dc(1), Incarnation(0)).unwrap());
     let (copied, _) = queries::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
     assert!(copied.iter().any(|row| row.key.starts_with(b"R")), "the rename row must be copied");
-    other_new.apply(&Command::ForgetRenames { stamps: vec![rename.stamp] });
+    other_new.apply(&Command::History(Box::new(crate::HistoryStep::EndRenames {
+        stamps: vec![rename.stamp],
+        ended: meridian_types::Timestamp::MAX,
+    })));
     assert_eq!(open_renames(&other_new), []);
 }
 
@@ -146,7 +149,10 @@ fn an_object_has_a_limited_number_of_old_names() {
     };
     assert_eq!((0..20).take_while(|number| rename(&mut group, *number)).count(), 16);
     let stamps = open_renames(&group).iter().map(|rename| rename.stamp).collect();
-    group.apply(&Command::ForgetRenames { stamps });
+    group.apply(&Command::History(Box::new(crate::HistoryStep::EndRenames {
+        stamps,
+        ended: meridian_types::Timestamp::MAX,
+    })));
     assert!(rename(&mut group, 16), "forgotten old names must not count against the limit");
 }
 
@@ -254,7 +260,7 @@ fn a_mark_stays_until_the_old_version_is_reclaimed() {
     assert_eq!((old.object("a"), old.rows_of(b'M').len()), (None, 1));
     assert_eq!(drop_reclaimed(&mut old), 1);
     forget_settled(&mut old, behind);
-    assert!(b"oLMN".iter().all(|letter| old.rows_of(*letter).is_empty()));
+    assert!(b"ozLMN".iter().all(|letter| old.rows_of(*letter).is_empty()));
 }
 
 #[test]
@@ -274,7 +280,7 @@ fn a_mark_stays_until_every_datacenter_knows_of_the_move() {
     assert_eq!((old.object("a"), dead_chunks(&mut old)), (None, 0));
     assert_eq!(drop_reclaimed(&mut old), 1);
     forget(&mut old);
-    assert!(b"oLMN".iter().all(|letter| old.rows_of(*letter).is_empty()));
+    assert!(b"ozLMN".iter().all(|letter| old.rows_of(*letter).is_empty()));
 }
 
 #[test]

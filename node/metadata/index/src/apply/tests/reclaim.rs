@@ -156,25 +156,21 @@ fn one_command_trims_a_bounded_number_of_entries() {
 }
 
 #[test]
-fn new_tombstones_are_stored_separately_from_objects() {
+fn tombstones_are_stored_separately_from_objects() {
     let mut group = Group::new(1);
     let versioned = VersionMode::Versioned;
     for name in ["early", "late", "again"] {
         group.propose(put(name, 1));
     }
     group.propose(delete("early"));
-    group.apply(&Command::SeparateTombstones);
-    assert!(queries::has_separate_tombstones(&group.kv).unwrap());
     for name in ["late", "again", "late"] {
         group.propose(delete(name));
     }
-    assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2), "an older tombstone must not move");
+    assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (0, 3));
     for name in ["early", "late", "again"] {
         assert!(group.row(name).is_some_and(|row| row.kind == VersionKind::Tombstone), "{name}");
     }
-    // A tombstone is stored either among the objects (`o`) or separately (`z`). A new object replaces a tombstone in
-    // either location. A new tombstone is stored separately, and any older tombstone of the same key is removed from
-    // among the objects.
+    // A tombstone replaces a tombstone, and so does an object.
     group.propose(delete("early"));
     group.propose(put("again", 2));
     assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2));

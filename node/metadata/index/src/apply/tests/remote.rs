@@ -256,7 +256,7 @@ fn recovering_the_completion_of_an_upload_moves_its_parts_to_the_object() {
     b.pull(&a);
     let own = last.head_of(dc(1));
     last.deliver(b.batch(&Cursor { position: own.position, applied_through: own.closed }, 99));
-    for rows in [b'o', b'u', b'p', b'q'] {
+    for rows in [b'o', b'z', b'u', b'p', b'q'] {
         assert_eq!(last.rows_of(rows), a.rows_of(rows), "{}", char::from(rows));
     }
 }

@@ -87,7 +87,6 @@ proptest! {
         let (first, mut made) = (written().0, vec![(0, 1)]);
         let mut groups = [first.clone(), Group::new(2), Group::new(3)];
         groups[1].pull(&first);
-        groups.iter_mut().for_each(|group| drop(group.propose(Operation::GuardLocks)));
         for ((at, choice), number) in steps.into_iter().zip(2..) {
             let operation = match (choice, groups[at].object("a")) {
                 (0, _) => put("a", number),

@@ -47,7 +47,7 @@ fn suspended_versioning_replaces_and_deletes_the_null_version() {
         "{outcome:?}"
     );
     assert_eq!((etag(&group), group.row("a").unwrap().kind), (None, VersionKind::DeleteMarker));
-    assert_eq!(group.rows_of(b'o').len(), 2, "the marker must replace the null version");
+    assert_eq!(group.object_rows().len(), 2, "the marker must replace the null version");
     assert_eq!(queued(&group).len(), 1);
     let outcome = group.propose(remove("a", VersionId::Null));
     assert!(
@@ -71,7 +71,7 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
     group.propose(remove("a", first));
     assert_eq!(group.object("a"), None);
     assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
-    let rows = group.rows_of(b'o').len();
+    let rows = group.object_rows().len();
     assert!(
         matches!(group.propose(remove("a", first)), Outcome::Object(ObjectOutcome::Deleted { existed: false, .. })),
         "again"
@@ -81,7 +81,7 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
         group.propose(remove("a", future)),
         Outcome::Object(ObjectOutcome::Deleted { existed: false, .. })
     ));
-    assert_eq!(group.rows_of(b'o').len(), rows, "a version that can't exist needs no tombstone");
+    assert_eq!(group.object_rows().len(), rows, "a version that can't exist needs no tombstone");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn unversioned_buckets_delete_only_their_null_version() {
     let mut group = Group::new(1);
     group.propose(put("a", 1));
     group.propose(remove("a", VersionId::Stamp(stamp(1, 1))));
-    assert_eq!((etag(&group), group.rows_of(b'o').len(), group.rows_of(b'v').len()), (Some(body(1).etag), 1, 0));
+    assert_eq!((etag(&group), group.object_rows().len(), group.rows_of(b'v').len()), (Some(body(1).etag), 1, 0));
     group.propose(remove("a", VersionId::Null));
     assert_eq!(group.row("a").unwrap().kind, VersionKind::Tombstone);
 }
@@ -198,12 +198,12 @@ fn conditional_deletes_check_their_version_and_succeed_if_it_is_missing() {
         group.propose(with(size(1001))),
         Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: true, .. })
     ));
-    let rows = group.rows_of(b'o').len();
+    let rows = group.object_rows().len();
     assert!(matches!(
         group.propose(with(etag(2))),
         Outcome::Object(ObjectOutcome::Deleted { existed: false, version: None, .. })
     ));
-    assert_eq!(group.rows_of(b'o').len(), rows);
+    assert_eq!(group.object_rows().len(), rows);
     assert!(matches!(
         group.propose(of_version(etag(1))),
         Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use meridian_types::{BucketId, BucketName};
 
-use crate::keys;
-use crate::kv::{KvError, KvRead, MemoryKv, Visit, WriteSet};
+use crate::kv::{KvError, KvRead, MemoryKv, Visit};
 use crate::testing::{BUCKET, Group, attempt, dc, put};
 use crate::{
     ATTEMPTS_MAX, BucketOperation, BucketOutcome, BucketSettings, Command, Draft, ObjectOutcome, Operation, Outcome,
@@ -219,16 +218,12 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
 }
 
 #[test]
-fn write_freezes_written_by_older_releases_are_found_and_indexed() {
+fn open_write_freezes_are_listed_in_pages() {
     let mut group = Group::new(1);
     let held: Vec<BucketId> = (0..5).map(|number| BucketId([number; 16])).collect();
     for bucket in &held {
         write_freeze(&mut group, *bucket, attempt(1, 1), true);
     }
-    let marks =
-        held.iter().map(|bucket| keys::open_write_freeze(*bucket)).chain([keys::OPEN_WRITE_FREEZE_COUNT.to_vec()]);
-    group.kv.apply(marks.map(|key| (key, None)).collect::<WriteSet>());
-
     let open = |group: &Group, after, limit| {
         let page = queries::open_write_freezes(&group.kv, after, limit).unwrap();
         (page.write_freezes.into_iter().map(|(bucket, _)| bucket).collect::<Vec<_>>(), page.next)

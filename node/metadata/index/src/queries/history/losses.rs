@@ -92,15 +92,7 @@ pub fn count_lost(
 mod tests {
     use super::*;
     use crate::testing::{BUCKET, Group, body, chunk, dc, delete, key, put};
-    use crate::{
-        Command, Condition, Encryption, EncryptionMethod, HistoryStep, ObjectOperation, Operation, VersionMode,
-    };
-
-    fn recording() -> Group {
-        let mut group = Group::new(1);
-        group.apply(&Command::History(Box::new(HistoryStep::Start)));
-        group
-    }
+    use crate::{Command, Condition, Encryption, EncryptionMethod, ObjectOperation, Operation, VersionMode};
 
     fn keeper_after(group: &mut Group, operation: Operation) -> Keeper {
         group.propose(operation);
@@ -109,7 +101,7 @@ mod tests {
 
     #[test]
     fn lost_versions_are_counted_once_for_each_keeper_and_never_replaced_in_it() {
-        let mut group = recording();
+        let mut group = Group::new(1);
         let writes = [put("k", 1), put("k", 2), put("k", 3), put("new", 4)];
         let mut keepers = writes.map(|write| keeper_after(&mut group, write)).to_vec();
         keepers.push(Keeper { is_window: true, ..keepers[0].clone() });
@@ -131,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_version_that_only_history_has_keeps_its_key_and_is_verified_and_named() {
-        let (mut group, mut body) = (recording(), body(1));
+        let (mut group, mut body) = (Group::new(1), body(1));
         let method = EncryptionMethod::Managed { version: 1 };
         body.attributes.encryption = Some(Box::new(Encryption { method, sealed_key: vec![7], places: Vec::new() }));
         let (mode, condition) = (VersionMode::Null, Condition::None);

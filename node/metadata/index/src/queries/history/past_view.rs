@@ -8,7 +8,7 @@ use bytes::Bytes;
 use meridian_types::{BucketId, Stamp, decode_front};
 
 use super::fold::{Fold, counts, shown};
-use super::{has_changes, has_head, is_merging_rows, recording};
+use super::{has_changes, has_head, history_state, is_merging_rows};
 use crate::error::IndexError;
 use crate::keys::{self, history};
 use crate::kv::{KvError, KvRead, Step, Visit};
@@ -31,23 +31,21 @@ pub struct PastView<'v> {
 
 impl<'v> PastView<'v> {
     /// # Errors
-    /// `IndexError::NoHistory` if the moment is before the partition's `start`, while a full copy merges rows, or
-    /// while a provisional change of the copy's source may falsify the moment.
+    /// `IndexError::NoHistory` while a full copy merges rows, or while a provisional change of the copy's source may
+    /// falsify the moment.
     pub fn new(kv: &'v dyn KvRead, bucket: BucketId, moment: &'v Moment) -> Result<Self, IndexError> {
         if is_merging_rows(kv)? {
             return Err(IndexError::NoHistory("it is being copied from another datacenter; try again later"));
         }
-        let Some(recording) = recording(kv)?.filter(|it| it.start <= moment.earliest()) else {
-            return Err(IndexError::NoHistory("it began after this moment; choose a later one"));
-        };
-        if moment.earliest() < recording.guessed && stable(kv)?.meta < recording.guessed {
+        let guessed = history_state(kv)?.guessed;
+        if moment.earliest() < guessed && stable(kv)?.meta < guessed {
             return Err(IndexError::NoHistory("after its copy, it needs the logs of all datacenters; try again later"));
         }
         Ok(Self { kv, bucket, moment })
     }
 
     fn covers(&self, row: &[u8]) -> bool {
-        matches!(row.first(), Some(b'o' | b'z')) && keys::parse_bucket(row) == Some(self.bucket)
+        matches!(row.get(..1), Some(keys::OBJECTS | keys::TOMBSTONES)) && keys::parse_bucket(row) == Some(self.bucket)
     }
 
     pub(super) fn has_guarded_nulls(&self) -> Result<bool, KvError> {
@@ -72,12 +70,12 @@ impl<'v> PastView<'v> {
     }
 
     fn rows(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), IndexError> {
-        let (letter, has_guarded_nulls, latest) = (start[0], self.has_guarded_nulls()?, self.moment.latest());
+        let (prefix, has_guarded_nulls, latest) = (&start[..1], self.has_guarded_nulls()?, self.moment.latest());
         let (from, ahead) = (start.to_vec(), VecDeque::new());
         let mut out = Output { view: self, visit, from, end, ahead, ahead_bytes: AHEAD_BYTES_MIN, has_more: true };
-        let as_change = |row: &[u8]| match row[0] == letter {
-            true => history::with_letter(b'{', row),
-            false => keys::successor(history::CHANGES.to_vec()),
+        let as_change = |row: &[u8]| match row.starts_with(prefix) {
+            true => history::with_prefix(keys::CHANGES, row),
+            false => keys::successor(keys::CHANGES.to_vec()),
         };
         let (mut current, mut steps, mut has_ended) = (None::<(Vec<u8>, Fold<'_>)>, 0, false);
         scan(self.kv, &as_change(start), &as_change(end), |place, value| {
@@ -90,7 +88,7 @@ impl<'v> PastView<'v> {
             let (row, fold) = match &mut current {
                 Some(current) => current,
                 None => {
-                    let row = history::with_letter(letter, slot);
+                    let row = history::with_prefix(prefix, slot);
                     out.live_before(&row)?;
                     if out.from.as_slice() >= end {
                         return Ok(Step::Stop);

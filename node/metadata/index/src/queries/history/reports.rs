@@ -63,7 +63,7 @@ pub fn differences(
             false => Step::Seek(behind),
         })
     })?;
-    let (start, end) = (history::with_letter(b'}', &start), keys::successor(history::head(bucket, prefix)));
+    let (start, end) = (history::with_prefix(keys::HEADS, &start), keys::successor(history::head(bucket, prefix)));
     names.extend(collect(kv, &start, &end, KEYS_COMPARED_MAX, |row, _| head_key(row).map(Some))?);
     let (mut page, mut bytes) = (DifferencePage::default(), 0);
     for (key, compared) in names.into_iter().zip(1..) {

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{BucketId, NeedleKey, ObjectKey, Stamp, Timestamp, VolumeId};
 
+use super::history_state;
 use super::keeping::Changes;
-use super::recording;
 use crate::error::IndexError;
 use crate::keys::{self, history};
 use crate::kv::{KvRead, Step};
@@ -104,12 +104,13 @@ impl Reviewer<'_> {
     /// # Errors
     /// `IndexError` when the store fails.
     pub fn review(&self, kv: &dyn KvRead, rows_max: usize) -> Result<Reviews, IndexError> {
-        let (Some(recording), true) = (recording(kv)?, copy_row(kv)?.is_none_or(|copy| copy.is_done())) else {
+        if copy_row(kv)?.is_some_and(|copy| !copy.is_done()) {
             return Ok(Reviews::default());
-        };
+        }
         // In an idle partition, `unread` stops at the last write.
         let limit = if self.unread >= state(kv)?.greatest { Timestamp::MAX } else { self.unread };
-        let (mut reviews, mut seen) = (Reviews { epoch: recording.epoch, ..Reviews::default() }, BTreeSet::new());
+        let (mut reviews, mut seen) =
+            (Reviews { epoch: history_state(kv)?.epoch, ..Reviews::default() }, BTreeSet::new());
         for (&bucket, protection) in self.protections {
             let protection = Protection { floor: protection.floor.min(limit), ..protection.clone() };
             let behind = |trigger| Ok(Step::Seek(keys::successor(history::review(bucket, trigger, ""))));
@@ -291,7 +292,7 @@ pub(super) fn visit_live(
 pub fn retirement(kv: &dyn KvRead, live: &LiveChunks<'_>, row: &Reclaimable) -> Result<Option<KeyEdits>, IndexError> {
     let version = if let ReclaimRow::Version(version) = &row.row { Some(version.version) } else { None };
     let may_share = (kv.get(&history::head(row.bucket, row.key.as_str()))?.is_some() && may_be_in_changes(kv, row)?)
-        || (version.is_some() && !row.chunks().is_empty() && has_versions(kv, row.bucket)? && recording(kv)?.is_some());
+        || (version.is_some() && !row.chunks().is_empty() && has_versions(kv, row.bucket)?);
     if !may_share {
         return Ok(None);
     }
@@ -326,7 +327,7 @@ fn may_be_in_changes(kv: &dyn KvRead, row: &Reclaimable) -> Result<bool, IndexEr
 
 /// The buckets in which a key waits for a review.
 pub fn waiting_buckets(kv: &dyn KvRead) -> Result<Vec<BucketId>, IndexError> {
-    let ((start, end), mut buckets) = (history::under(history::REVIEWS.to_vec()), Vec::new());
+    let ((start, end), mut buckets) = (history::under(keys::REVIEWS.to_vec()), Vec::new());
     scan(kv, &start, &end, |row, _| {
         let bucket = keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?;
         buckets.push(bucket);

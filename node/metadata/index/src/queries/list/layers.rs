@@ -68,7 +68,7 @@ pub fn list_layer(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery, hides: b
     for version in page.versions {
         let item = match Current::of(&keys::object_null(bucket, &version.key), &version.row.encode())?.kind {
             CurrentKind::Object(object) => LayerItem::Object(object),
-            CurrentKind::DeleteMarker | CurrentKind::Tombstone => LayerItem::Marker,
+            CurrentKind::DeleteMarker => LayerItem::Marker,
         };
         items.insert(version.key.to_string(), item);
     }

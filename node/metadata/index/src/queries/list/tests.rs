@@ -67,13 +67,17 @@ fn load(bucket: &BTreeMap<String, Rows>, versioned: bool) -> MemoryKv {
     if versioned {
         writes.insert(keys::versions_marker(BUCKET), Some(Bytes::new()));
     }
+    let place = |row: Vec<u8>, kind| if kind == Kind::Tombstone { keys::tombstone(&row) } else { row };
     for (text, rows) in bucket {
         if let Some((kind, raw)) = rows.null {
-            writes.insert(keys::object_null(BUCKET, &key(text)), Some(stored(raw, kind).encode().into()));
+            writes.insert(place(keys::object_null(BUCKET, &key(text)), kind), Some(stored(raw, kind).encode().into()));
         }
         for (raw, kind) in &rows.versions {
             let version = ObjectVersion { version: VersionId::Stamp(stamp(*raw, 1)), ..stored(*raw, *kind) };
-            writes.insert(keys::object_version(BUCKET, &key(text), version.stamp), Some(version.encode().into()));
+            writes.insert(
+                place(keys::object_version(BUCKET, &key(text), version.stamp), *kind),
+                Some(version.encode().into()),
+            );
         }
     }
     // Rows of neighbouring buckets must never be listed.

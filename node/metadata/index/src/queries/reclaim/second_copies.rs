@@ -4,8 +4,6 @@
 //! does not find that copy when it meets the version again:
 //! - A concurrent change, such as a tag, queues the version under the old stamp of the derived row.
 //! - A concurrent lock restores the version and leaves the copy queued. The version may be deleted again later.
-//!
-//! The reader decides this, because replicas of all releases must write the same rows.
 
 use std::collections::BTreeSet;
 

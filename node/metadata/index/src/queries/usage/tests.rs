@@ -1,6 +1,5 @@
-//! Runs random writes, deletes and uploads in several datacenters. Meanwhile, the usage is counted for the first time,
-//! a few rows at a time. After each operation the counts must match the rows. At the end, the counts must match what a
-//! client can list.
+//! Runs random writes, deletes and uploads in several datacenters. After each operation the counts must match the rows.
+//! At the end, the counts must match what a client can list.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
@@ -10,8 +9,8 @@ use meridian_types::BucketId;
 
 use crate::testing::{BUCKET, Group, body, chunk, create_upload, delete_in, key, put_in, remove, time, upload_id};
 use crate::{
-    Command, Condition, ObjectOperation, Operation, Outcome, Part, PartChoice, Refusal, Response, Stored,
-    UploadOperation, Usage, VersionListQuery, VersionMode, list_versions, queries,
+    Command, Condition, ObjectOperation, Operation, Outcome, Part, PartChoice, Refusal, Stored, UploadOperation, Usage,
+    VersionListQuery, VersionMode, list_versions, queries,
 };
 
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "b"];
@@ -81,24 +80,14 @@ fn listed(group: &Group) -> Usage {
 fn run(seed: u64) -> u64 {
     let mut random = Random::new(seed);
     let is_versioned = random.index(3) > 0;
-    let begins_at = random.index(STEPS as usize) as u64;
     let mut groups: Vec<Group> = (1..=2 + random.index(2) as u8).map(Group::new).collect();
     for number in 1..=STEPS {
         let (index, source) = (random.index(groups.len()), random.index(groups.len()));
         step(&mut groups[index], &mut random, is_versioned, number);
-        match random.index(12) {
-            0..=3 if index != source => {
-                let cursor = groups[index].cursor(source as u8 + 1);
-                let batch = groups[source].batch(&cursor, 1 + random.index(5));
-                groups[index].deliver(batch);
-            }
-            4 | 5 if number >= begins_at => {
-                groups[index].apply(&Command::CountUsage { rows_max: 1 + random.index(4) as u32 });
-            }
-            6 => {
-                groups[index].apply(&Command::SeparateTombstones);
-            }
-            _ => {}
+        if random.index(3) == 0 && index != source {
+            let cursor = groups[index].cursor(source as u8 + 1);
+            let batch = groups[source].batch(&cursor, 1 + random.index(5));
+            groups[index].deliver(batch);
         }
         assert_eq!(queries::miscounted(&groups[index].kv), Ok(None), "seed {seed}, step {number}");
     }
@@ -109,8 +98,6 @@ fn run(seed: u64) -> u64 {
         }
     }
     for group in &mut groups {
-        while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Progress { more: true }) {}
-        assert_eq!(queries::is_usage_counted(&group.kv), Ok(true));
         // Tombstones are removed once every datacenter has them. Their removal must not change the counts.
         let at = group.greatest();
         group.apply(&Command::Stable(StableTimes { meta: at, data: at, settled: at }));
@@ -127,27 +114,6 @@ fn usage_always_matches_the_rows() {
 }
 
 #[test]
-fn a_partition_written_by_an_earlier_release_is_counted_in_bounded_steps() {
-    let mut group = Group::new(1);
-    for (number, text) in (1..).zip(KEYS) {
-        group.propose(put_in(VersionMode::Versioned, text, number));
-        group.propose(put_in(VersionMode::Versioned, text, number));
-    }
-    assert_eq!(queries::usage(&group.kv).unwrap().len(), 0);
-    let mut steps = 0;
-    while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Progress { more: true }) {
-        assert_eq!((queries::is_usage_counted(&group.kv), queries::miscounted(&group.kv)), (Ok(false), Ok(None)));
-        steps += 1;
-    }
-    assert_eq!(steps, 2);
-    let usage = queries::bucket_usage(&group.kv, BUCKET).unwrap();
-    assert_eq!((usage.objects, usage.versions.count), (Stored { count: 4, bytes: 4010 }, 8));
-    let before = group.kv.clone();
-    assert_eq!(group.apply(&Command::CountUsage { rows_max: 3 }), Response::Progress { more: false });
-    assert_eq!(group.kv, before, "counting again changed the rows");
-}
-
-#[test]
 fn equal_keys_of_two_buckets_are_counted_in_both() {
     let mut group = Group::new(1);
     let other = BucketId([0xb8; 16]);
@@ -155,7 +121,6 @@ fn equal_keys_of_two_buckets_are_counted_in_both() {
         let (key, mode, condition) = (key("a"), VersionMode::Null, Condition::None);
         group.propose(ObjectOperation::Put { bucket, key, mode, body: body(1), condition });
     }
-    group.apply(&Command::CountUsage { rows_max: 9 });
     for bucket in [BUCKET, other] {
         let one = Stored { count: 1, bytes: 1001 };
         let usage = queries::bucket_usage(&group.kv, bucket).unwrap();
@@ -166,7 +131,6 @@ fn equal_keys_of_two_buckets_are_counted_in_both() {
 #[test]
 fn an_empty_bucket_has_no_counts() {
     let mut group = Group::new(1);
-    group.apply(&Command::CountUsage { rows_max: 9 });
     group.propose(put_in(VersionMode::Null, "a", 1));
     assert_eq!(queries::usage(&group.kv).unwrap().len(), 1);
     group.propose(delete_in(VersionMode::Null, "a"));

@@ -74,8 +74,11 @@ fn version() -> impl Strategy<Value = ObjectVersion> {
         1 => Just(VersionKind::DeleteMarker),
         1 => Just(VersionKind::Tombstone),
     ];
-    let original = (proptest::option::of(any::<u64>()), text())
-        .prop_map(|(modified_ms, version_id)| Box::new(Original { modified_ms, version_id, restored_at: None }));
+    let original = (proptest::option::of(any::<u64>()), text(), proptest::option::of(any::<u64>())).prop_map(
+        |(modified_ms, version_id, restored)| {
+            Box::new(Original { modified_ms, version_id, restored_at: restored.map(|raw| stamp(raw, 1)) })
+        },
+    );
     (any::<u32>(), any::<bool>(), proptest::option::of(original), kind).prop_map(|(raw, is_null, original, kind)| {
         let stamp = stamp(u64::from(raw), 2);
         let version = if is_null { VersionId::Null } else { VersionId::Stamp(stamp) };

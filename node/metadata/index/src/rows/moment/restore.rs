@@ -1,4 +1,4 @@
-//! The rows and operations that return a bucket to a moment (docs/design/restores.md). From feature level 9 on.
+//! The rows and operations that return a bucket to a moment (docs/design/restores.md).
 //!
 //! A job and its fences exist only in the datacenter that restores. Discriminants are on disk.
 

@@ -8,7 +8,7 @@ use meridian_index::{
     RestorePhase, RestoreProgress, query,
 };
 use meridian_rows::{ObjectError, RefusalCode, is_importing, unexpected};
-use meridian_types::{BucketId, HISTORY_LEVEL, ObjectKey, PartitionId, Timestamp};
+use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -116,7 +116,6 @@ impl Restores {
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
         let (rows, buckets) = (&self.objects.rows, &self.objects.buckets);
-        rows.require_level(HISTORY_LEVEL, "restore buckets").await?;
         self.check_restorable(bucket)?;
         if !request.prefix.is_empty() && request.prefix.parse::<ObjectKey>().is_err() {
             return Err(ObjectError::InvalidArgument { argument: "prefix", reason: "no key begins with it".into() });

@@ -14,7 +14,7 @@ use meridian_index::{
     RestorePhase, RestoreProgress, query,
 };
 use meridian_rows::{ObjectError, meta_error, unexpected};
-use meridian_types::{BucketId, HISTORY_LEVEL, ObjectKey, PartitionId, Timestamp};
+use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -197,7 +197,7 @@ impl Restores {
     /// Removes the holds whose job was never stored, or was lost with the disks of its datacenter.
     async fn remove_left_holds(&self) -> Result<(), ObjectError> {
         let rows = &self.objects.rows;
-        if !rows.meta().serving(PartitionId::CATALOG) || rows.others().feature_level() < HISTORY_LEVEL {
+        if !rows.meta().serving(PartitionId::CATALOG) {
             return Ok(());
         }
         let now_ms = rows.trusted_unix_ms();

@@ -28,8 +28,7 @@ use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
 use meridian_replicator::KnownCopy;
 use meridian_store::{SharedMemory, Store};
 use meridian_types::{
-    BucketId, BucketName, ClusterId, DatacenterId, DatacenterName, FeatureLevel, Fid, NodeId, ObjectKey, ReplicaCode,
-    Timestamp,
+    BucketId, BucketName, ClusterId, DatacenterId, DatacenterName, Fid, NodeId, ObjectKey, ReplicaCode, Timestamp,
 };
 use meridian_volume::{VolumeOptions, VolumeSet};
 use meridian_wire::LocalNode;
@@ -268,14 +267,6 @@ impl RemoteBuckets for Elsewhere {
 
     fn data_watermarks(&self) -> Vec<(meridian_types::DatacenterId, meridian_types::Timestamp)> {
         Vec::new()
-    }
-
-    fn feature_level(&self) -> FeatureLevel {
-        FeatureLevel::NEWEST
-    }
-
-    fn is_known_below(&self, _: FeatureLevel) -> bool {
-        false
     }
 
     async fn write_freeze(

@@ -6,7 +6,7 @@ use proptest::prelude::{prop_assert_eq, proptest};
 
 use crate::queries::derived::restore::{last_job, object_at, open_jobs};
 use crate::rows::Row;
-use crate::rows::history::HistoryStep;
+
 use crate::rows::moment::restore::RestoreFence;
 use crate::testing::{
     BUCKET, Group, annotate, body, chunk, dc, delete, delete_in, key, put, put_in, stamp, time, version,
@@ -21,12 +21,6 @@ const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, Vers
 
 fn second(number: u64) -> Timestamp {
     Timestamp::from_unix_ms(1_790_000_000_000 + number * 1000)
-}
-
-fn group(datacenter: u8) -> Group {
-    let mut group = Group::new(datacenter);
-    group.apply(&Command::History(Box::new(HistoryStep::Start)));
-    group
 }
 
 /// Applies the operation just after the beginning of a second.
@@ -70,7 +64,7 @@ fn number_of(row: Option<ObjectVersion>) -> Option<u64> {
 
 /// Object 1 is written in second 1, and object 2 in second 2. Both datacenters have them.
 fn overwritten(mode: VersionMode) -> (Group, Group) {
-    let (mut a, mut b) = (group(1), group(2));
+    let (mut a, mut b) = (Group::new(1), Group::new(2));
     at(&mut a, 1, put_in(mode, "k", 1));
     at(&mut a, 2, put_in(mode, "k", 2));
     b.pull(&a);
@@ -227,7 +221,7 @@ proptest! {
         mode in 0..3_usize,
         steps in proptest::collection::vec((0..3_usize, 0..6_usize), 1..24),
     ) {
-        let (mode, mut groups, mut last) = (MODES[mode], [1, 2, 3].map(group), None);
+        let (mode, mut groups, mut last) = (MODES[mode], [1, 2, 3].map(Group::new), None);
         for (now, (here, kind)) in (1..).zip(steps) {
             if kind < 2 {
                 let write = if kind == 0 { put_in(mode, "k", now) } else { delete_in(mode, "k") };

@@ -180,7 +180,7 @@ impl World {
     }
 
     fn can_read(&self, at: usize, moment: &Moment) -> bool {
-        let guessed = history::recording(&self.groups[at].kv).unwrap().unwrap_or_default().guessed;
+        let guessed = history::history_state(&self.groups[at].kv).unwrap().guessed;
         !self.is_copying(at)
             && guessed <= ms(self.settled).max(moment.earliest())
             && (0..3).all(|log| self.missing(at, log).iter().all(|it| !moment.includes(it.stamp)))
@@ -195,7 +195,6 @@ impl World {
 
     fn check(&self, moment: &Moment) {
         let mut fresh = Group::new(9);
-        fresh.propose(Operation::GuardLocks);
         let mut entries: Vec<_> = self.logs.iter().flatten().filter(|it| moment.includes(it.stamp)).cloned().collect();
         entries.sort_by_key(|entry| entry.stamp);
         for mut entry in entries {
@@ -248,7 +247,6 @@ impl World {
                 self.groups[at] = Group::new(at as u8 + 1);
                 self.start_copy(at, CopyReason::DisksLost);
                 self.settle();
-                self.propose(at, Operation::GuardLocks);
                 self.written.clear(); // it does not learn what the others have reclaimed already
             }
             31 if !self.is_copying(at) => self.start_copy(at, CopyReason::AwayTooLong),
@@ -281,7 +279,7 @@ proptest! {
         actions in prop::collection::vec((0..36_u8, 0..4_usize, any::<[u8; 3]>()), 0..120),
     ) {
         let (logs, written, deleted, loans) = Default::default();
-        let (groups, protection) = ((1..=3).map(recording).collect(), protection(0, &[]));
+        let (groups, protection) = ((1..=3).map(Group::new).collect(), protection(0, &[]));
         let mut world = World { groups, logs, now: 0, settled: 0, protection, written, deleted, has_versions, loans };
         actions.into_iter().for_each(|(what, at, choices)| world.act(what, at % 3, choices));
         world.end_loans();
