@@ -40,7 +40,6 @@ dev: build ## run a cluster of three datacenters in one process; Ctrl-C stops it
 
 test: build ## run the Rust tests, and the tests with boto3 and the AWS command line
 	. .ci/env.sh; use_rocksdb_archive
-	bash .ci/previous-release.sh
 	bash .ci/test.sh basic
 
 test-integrations: build ## run the tests with a browser, other servers and further clients; needs micromamba
@@ -92,7 +91,6 @@ unit: install ## run the unit tests of one crate: CRATE=meridian-volume [ARGS=FI
 
 e2e: build ## run one file of tests/tests, against real processes: TEST=users or users::NAME
 	. .ci/env.sh; use_rocksdb_archive
-	[ "$(TEST)" != upgrade ] || bash .ci/previous-release.sh
 	bash .ci/nextest.sh --test end_to_end --ignore-default-filter --status-level pass \
 	    -E 'test(/(^|::)$(if $(findstring ::,$(TEST)),$(TEST),$(TEST)::)/)' $(ARGS)
 

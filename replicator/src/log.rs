@@ -21,14 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CursorVector, OriginCursor};
 
-/// The version of the durable form without a trace context.
 const LOG_ENTRY_VERSION: u8 = 1;
-/// The version of the durable form with a trace context at the end. It is written only when all nodes understand it
-/// (feature level 2 and later).
-const TRACED_ENTRY_VERSION: u8 = 2;
-/// The versions with a `Requester` at the end, without and with a trace context before it. From feature level 7 on.
-const REQUESTED_ENTRY_VERSION: u8 = 3;
-const NEWEST_ENTRY_VERSION: u8 = 4;
 
 /// The request that has caused a mutation, for its event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,13 +39,16 @@ pub enum RequestKind {
     Other,
     Form,
     Copy,
-    /// No client: the mutation reverts a lost write. From feature level 8 on.
+    /// No client: the mutation reverts a lost write.
     FallBack,
 }
 
 /// One mutation in the log of its origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
+    /// The trace span in which the write was committed, if the write was sampled for tracing. It is the first field, so
+    /// that `is_traced` need not decode the entry.
+    pub trace: Option<TraceContext>,
     pub stamp: Stamp,
     pub incarnation: Incarnation,
     /// The number of the entry in the origin's log of this partition. Numbers start at 1 and have no gaps. The origin
@@ -64,44 +60,24 @@ pub struct LogEntry {
     pub cursors: CursorVector,
     /// The mutation, as encoded by the object index. It is opaque to this crate.
     pub mutation: Bytes,
-    /// The trace span in which the write was committed, if the write was sampled for tracing. The version of the record
-    /// shows whether this field is present.
-    #[serde(skip)]
-    pub trace: Option<TraceContext>,
-    /// Present if the bucket had event rules, and for a fall-back. The version of the record shows that too.
-    #[serde(skip)]
+    /// Present if the bucket had event rules, and for a fall-back.
     pub requester: Option<Box<Requester>>,
 }
 
 impl LogEntry {
     pub fn encode(&self) -> Vec<u8> {
-        let kind = RecordKind::LogEntry;
-        match (self.trace, &self.requester) {
-            (None, None) => encode_record(kind, LOG_ENTRY_VERSION, self),
-            (Some(trace), None) => encode_record(kind, TRACED_ENTRY_VERSION, &(self, trace)),
-            (None, Some(requester)) => encode_record(kind, REQUESTED_ENTRY_VERSION, &(self, requester)),
-            (Some(trace), Some(requester)) => encode_record(kind, NEWEST_ENTRY_VERSION, &(self, trace, requester)),
-        }
+        encode_record(RecordKind::LogEntry, LOG_ENTRY_VERSION, self)
     }
 
     /// # Errors
     /// The bytes are not a valid entry. The error names the check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        fn read<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
-            decode_record(RecordKind::LogEntry, NEWEST_ENTRY_VERSION, bytes)
-        }
-        let (entry, trace, requester) = match bytes.get(1).copied() {
-            Some(TRACED_ENTRY_VERSION) => read(bytes).map(|(entry, trace)| (entry, Some(trace), None))?,
-            Some(REQUESTED_ENTRY_VERSION) => read(bytes).map(|(entry, requester)| (entry, None, Some(requester)))?,
-            Some(NEWEST_ENTRY_VERSION) => read(bytes).map(|(entry, trace, it)| (entry, Some(trace), Some(it)))?,
-            _ => return read(bytes),
-        };
-        Ok(Self { trace, requester, ..entry })
+        decode_record(RecordKind::LogEntry, LOG_ENTRY_VERSION, bytes)
     }
 
     /// Whether an encoded entry has a trace context, without decoding it.
     pub fn is_traced(bytes: &[u8]) -> bool {
-        matches!(bytes.get(1), Some(&(TRACED_ENTRY_VERSION | NEWEST_ENTRY_VERSION)))
+        bytes.get(2) == Some(&1)
     }
 
     /// The position of the entry without its hash.
@@ -165,13 +141,13 @@ mod tests {
         assert_eq!(LogEntry::decode(&encoded).unwrap(), golden());
     }
 
-    /// Also in docs/formats/log-entry.md. Existing disks contain this form, so it must not change.
-    const GOLDEN: &str = "0201858080808080010201ac020201018001030201086d75746174696f6ec4d8d97e";
-    const GOLDEN_TRACED: &str = "0202858080808080010201ac020201018001030201086d75746174696f6e\
-                                 ababababababababababababababababcdcdcdcdcdcdcdcd395dea6a";
+    /// Also in docs/formats/log-entry.md.
+    const GOLDEN: &str = "020100858080808080010201ac020201018001030201086d75746174696f6e00bb304925";
+    const GOLDEN_TRACED: &str = "020101ababababababababababababababababcdcdcdcdcdcdcdcd\
+                                 858080808080010201ac020201018001030201086d75746174696f6e002f5e89bd";
 
     #[test]
-    fn a_trace_context_is_encoded_at_the_end_of_the_entry() {
+    fn a_trace_context_is_encoded_at_the_start_of_the_entry() {
         let trace = Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] });
         let traced = LogEntry { trace, ..golden() };
         let encoded = traced.encode();
@@ -182,15 +158,15 @@ mod tests {
     }
 
     #[test]
-    fn a_requester_is_encoded_after_the_trace_context() {
+    fn a_requester_is_encoded_at_the_end_of_the_entry() {
         let (principal, address, request_id) = (Some("u".to_owned()), Some([10, 0, 0, 1].into()), "R".to_owned());
         let requester = Some(Box::new(Requester { kind: RequestKind::Copy, principal, address, request_id }));
-        for (version, trace) in [(3, None), (4, Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] }))] {
+        for trace in [None, Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] })] {
             let entry = LogEntry { trace, requester: requester.clone(), ..golden() };
             let (encoded, plain) = (entry.encode(), LogEntry { trace, ..golden() }.encode());
-            let added = [2, 1, 1, b'u', 1, 0, 10, 0, 0, 1, 1, b'R'];
-            assert_eq!(encoded[..encoded.len() - 4], [&[2, version], &plain[2..plain.len() - 4], &added].concat());
-            assert_eq!((LogEntry::decode(&encoded).unwrap(), LogEntry::is_traced(&encoded)), (entry, version == 4));
+            let added = [1, 2, 1, 1, b'u', 1, 0, 10, 0, 0, 1, 1, b'R'];
+            assert_eq!(encoded[..encoded.len() - 4], [&plain[..plain.len() - 5], &added].concat());
+            assert_eq!((LogEntry::decode(&encoded).unwrap(), LogEntry::is_traced(&encoded)), (entry, trace.is_some()));
         }
     }
 

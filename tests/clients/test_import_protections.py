@@ -5,7 +5,6 @@ import datetime
 import http.server
 import json
 import os
-import re
 import subprocess
 import threading
 import time
@@ -174,7 +173,7 @@ def one_node(tmp_path):
     node.process = subprocess.Popen(words, stdout=node.log, stderr=node.log)
     try:
         deadline = time.monotonic() + DEADLINE_S
-        while not re.search(r'"log_feature_level": *([3-9]|\d\d)', node.cli("status", "--json", codes=range(4))):
+        while subprocess.run([node.program, "ready", "--ready-file", node.ready_file], capture_output=True).returncode:
             assert time.monotonic() < deadline and node.process.poll() is None
             time.sleep(0.5)
         yield node

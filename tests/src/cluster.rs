@@ -1,6 +1,5 @@
 //! A cluster of real processes: a single `meridian dev` process, or one `meridian node` process per node.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -47,9 +46,6 @@ pub struct ClusterOptions {
     pub partitions: u16,
     /// The cluster's default replica code. With `None`, every datacenter keeps a copy of every object.
     pub code: Option<&'static str>,
-    /// The binary that creates the cluster and runs its nodes. `None` selects the binary under test. `set_program`
-    /// overrides it for one process.
-    pub program: Option<PathBuf>,
     /// Runs one process under a wrapper command such as `strace`. The pair is the name of the process and the wrapper
     /// command. Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
@@ -72,7 +68,6 @@ impl ClusterOptions {
             racks: 1,
             partitions: 2,
             code: None,
-            program: None,
             wrapper: None,
             lifecycle_day_seconds: None,
             tls: false,
@@ -88,8 +83,6 @@ pub struct Cluster {
     ready: Value,
     processes: Vec<Process>,
     options: ClusterOptions,
-    /// The binaries chosen with `set_program`, by process name.
-    programs: BTreeMap<String, PathBuf>,
     ports: PortRange,
     _own_directory: Option<TempDir>,
 }
@@ -206,15 +199,15 @@ impl Cluster {
             (None, Some(own)) => own.path().join("cluster"),
             (None, None) => unreachable!("a temporary directory is created if none is given"),
         };
-        let (ready, processes, programs) = (Value::Null, Vec::new(), BTreeMap::new());
-        Ok(Self { directory, ready, processes, options, programs, ports, _own_directory: own })
+        let (ready, processes) = (Value::Null, Vec::new());
+        Ok(Self { directory, ready, processes, options, ports, _own_directory: own })
     }
 
     fn initialise(&mut self) -> Result<()> {
         let (datacenters, base) = (self.options.datacenters.to_string(), self.ports.base().to_string());
         let partitions = self.options.partitions.to_string();
         let (nodes, racks) = (self.options.nodes.to_string(), self.options.racks.to_string());
-        let output = Command::new(self.options.program.clone().unwrap_or_else(program))
+        let output = Command::new(program())
             .args(["init", "--datacenters", &datacenters, "--port-base", &base, "--partitions", &partitions])
             .args(["--nodes", &nodes, "--racks", &racks])
             .args(self.options.code.iter().flat_map(|code| ["--replication", code]))
@@ -357,18 +350,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes `TEST_PROFILE` into a node's configuration. An earlier release would refuse these keys, so they are
-    /// removed if the node runs another binary.
+    /// Writes `TEST_PROFILE` into a node's configuration.
     fn apply_test_profile(&self, name: &str) -> Result<()> {
         let path = self.node_directory(name).join("node.toml");
         let mut file = read_node_file(&path)?;
         for (section, key, value) in TEST_PROFILE {
             let section = file.entry(section).or_insert_with(|| toml::Table::new().into());
             let section = section.as_table_mut().context("a section is a table")?;
-            match self.program_of(name) == program() {
-                true => drop(section.entry(key).or_insert(value.into())),
-                false => drop(section.remove(key)),
-            }
+            section.entry(key).or_insert(value.into());
         }
         Ok(std::fs::write(&path, toml::to_string(&file)?)?)
     }
@@ -403,17 +392,8 @@ impl Cluster {
         self.options.wrapper = wrapper;
     }
 
-    /// Sets the binary of one process. Takes effect at the next `spawn`.
-    pub fn set_program(&mut self, name: &str, program: PathBuf) {
-        self.programs.insert(name.to_owned(), program);
-    }
-
-    fn program_of(&self, name: &str) -> PathBuf {
-        self.programs.get(name).or(self.options.program.as_ref()).cloned().unwrap_or_else(program)
-    }
-
     fn command(&self, name: &str) -> Command {
-        let program = self.program_of(name);
+        let program = program();
         match self.wrapper(name) {
             Some(words) => {
                 let mut command = Command::new(&words[0]);

@@ -53,14 +53,18 @@ fn root() -> PathBuf {
 }
 
 fn rust_files(directory: &Path) -> Vec<PathBuf> {
+    files(directory, &["rs"])
+}
+
+fn files(directory: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
             if !path.ends_with("target") && !path.ends_with(".git") {
-                found.extend(rust_files(&path));
+                found.extend(files(&path, extensions));
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|extension| extensions.iter().any(|wanted| extension == *wanted)) {
             found.push(path);
         }
     }
@@ -309,4 +313,32 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
         }
     }
     demand_none("planted bugs that could reach the binary", &problems);
+}
+
+/// The numbers above 1 that follow "feature level", "from level" or "below level", even across a line end or a link.
+fn higher_levels(text: &str) -> Vec<u32> {
+    let mut parts = text.split("](");
+    let first = parts.next().unwrap_or_default();
+    let unlinked = parts.map(|part| part.split_once(')').map_or(part, |(_, rest)| rest));
+    let text = [first].into_iter().chain(unlinked).collect::<String>().to_lowercase();
+    let words: Vec<&str> = text.split_whitespace().filter(|word| !["//", "///", "//!", "#"].contains(word)).collect();
+    let level = |words: &[&str]| {
+        let is_named = ["feature", "from", "below"].contains(&words[0].trim_start_matches(['(', '[', '*']))
+            && ["level", "levels"].contains(&words[1].trim_end_matches('*'));
+        words[2].trim_end_matches(|end: char| end.is_ascii_punctuation()).parse().ok().filter(|_| is_named)
+    };
+    words.windows(3).filter_map(level).filter(|level| *level > 1).collect()
+}
+
+/// Delete this test when a release needs a second level.
+#[test]
+fn no_document_or_comment_names_a_feature_level_above_the_first() {
+    assert_eq!(higher_levels("From feature\n/// level 7 on. A [feature level](a.md) 2. Feature level 1."), [7, 2]);
+    let this_file = Path::new(file!()).file_name();
+    let mut problems = Vec::new();
+    for path in files(&root(), &["md", "rs", "proto", "py"]).iter().filter(|path| path.file_name() != this_file) {
+        let levels = higher_levels(&fs::read_to_string(path).unwrap());
+        problems.extend(levels.iter().map(|level| format!("{} names feature level {level}", shown(path))));
+    }
+    demand_none("there is only one feature level", &problems);
 }

@@ -18,7 +18,7 @@ use meridian_env::Random;
 use meridian_index::Machine;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_topology::{LocalSet, Node, Policy, RepairBudget, RepairNode, Standing, Tree, plan_repair};
-use meridian_types::{DatacenterId, Epoch, FeatureLevel, NodeId, ReplicaCode, RequestId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Epoch, NodeId, ReplicaCode, RequestId, Timestamp, VolumeId};
 
 use crate::tally::Tally;
 use crate::{Checked, Violation};
@@ -84,10 +84,9 @@ fn broken(what: impl Into<String>) -> Violation {
 impl Datacenter {
     /// Creates a datacenter in which every volume is sealed (closed for appends), and is complete on all of its nodes.
     fn new(rng: &mut Random) -> Checked<Self> {
-        let control = ControlMachine { datacenter: own() };
+        let control = ControlMachine::new(own());
         let (nodes, late) = (BTreeMap::new(), Vec::new());
         let mut datacenter = Self { control, kv: MemoryKv::new(), nodes, late, source_is_lost: false, now: 0 };
-        datacenter.commit(&Command::RaiseFeatureLevel { to: FeatureLevel(1) })?;
         for id in 1..=rng.between(5, 7) as u32 {
             let rack = format!("rack-{}", id % 3);
             let address = "127.0.0.1:9000".to_owned();
@@ -129,7 +128,7 @@ impl Datacenter {
         let Ok(LocalSet { primary, secondaries }) = placed else { return Ok(()) }; // too few racks or nodes
         let created = Timestamp::from_raw(1);
         let replicas: Vec<NodeId> = secondaries.iter().copied().chain([primary]).collect();
-        let created = Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created };
+        let created = Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created, ttl_ms: None };
         let Response::Volume(record) = self.commit(&created)? else { return Err(broken("no volume was created")) };
         let volume = record.id;
         self.commit(&Command::BeginSeal { volume, epoch: record.epoch })?;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cloud::{self, Cloud};
 use crate::history::{Call, Loss, Site, Value};
 use crate::journal::{Journal, Violation, check};
-use crate::plan::{NEWEST_RELEASE, NO_CACHE, Settings, pick};
+use crate::plan::{NEXT_RELEASE, NO_CACHE, Settings, pick};
 use crate::requests::Connections;
 use crate::testbed::{Machine, Stop, Testbed};
 
@@ -78,7 +78,7 @@ pub struct Cluster {
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
-    /// Whether new nodes have the newest feature level, whatever the settings say.
+    /// Whether new nodes have the artificial feature level.
     pub is_upgraded: Cell<bool>,
     /// Whether a home was taken over, so that two datacenters may have evaluated the conditions of writes.
     pub has_had_two_homes: Cell<bool>,
@@ -154,7 +154,7 @@ impl Cluster {
                 machine.set(NO_CACHE)?;
                 self.settings.options.iter().try_for_each(|option| machine.set(*option))?;
                 if self.is_upgraded.get() {
-                    machine.set(NEWEST_RELEASE)?;
+                    machine.set(NEXT_RELEASE)?;
                 }
                 self.testbed.add(&machine)?;
                 self.nodes.borrow_mut().push(Rc::new(Node::new(machine, Rc::clone(&datacenter))));

@@ -17,7 +17,7 @@ use crate::data_disks::DataDisks;
 use crate::faults::stop_for;
 use crate::history::Loss;
 use crate::journal::check;
-use crate::plan::{NEWEST_RELEASE, Operation, Workload, pick};
+use crate::plan::{NEXT_RELEASE, Operation, Workload, pick};
 use crate::requests::Request;
 use crate::testbed::{BULK_CUT, CLEAN_STOP_MAX, DiskChange, LOGS_CUT, Stop};
 use crate::transitions;
@@ -158,22 +158,18 @@ impl<'o> Operator<'o> {
         let (cluster, has_others) = (self.cluster, !self.outside().is_empty());
         // What a datacenter has inherited from one that is gone may be on a single disk.
         let survives_lost_disk = !cluster.has_shrunk.get() && cluster.settings.local_copies() > 1;
-        let is_newest = cluster.is_upgraded.get() || !cluster.settings.begins_with_previous_release();
-        let has_disks = is_newest && cluster.testbed.simulator().is_some();
+        let has_disks = cluster.testbed.simulator().is_some();
         match operation {
             Operation::AddNode | Operation::AddDatacenter => cluster.nodes().len() < NODES_MAX,
             Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
-            Operation::ChangeBackups => is_newest,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
-            Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout | Operation::ChangeTier => {
-                is_newest
-            }
+            Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout | Operation::ChangeTier => true,
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
-            Operation::TakeOverHome => is_newest && has_others && self.workloads.has(Workload::HomeRegisters),
-            Operation::ChangeOwner | Operation::Transition | Operation::ChangeRemote => is_newest,
+            Operation::TakeOverHome => has_others && self.workloads.has(Workload::HomeRegisters),
+            Operation::ChangeOwner | Operation::Transition | Operation::ChangeRemote | Operation::ChangeBackups => true,
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }
@@ -257,13 +253,13 @@ impl<'o> Operator<'o> {
         self.run(Some(&node), &format!("bucket set archive --owner {user}")).await
     }
 
-    /// Restarts the nodes one at a time with the newest feature level, within about `lasts`.
+    /// Restarts the nodes one at a time with the artificial feature level, within about `lasts`.
     async fn upgrade(&mut self, lasts: Duration) -> Result<()> {
         let (cluster, mut old) = (self.cluster, self.cluster.nodes());
         let pause = lasts / old.len() as u32;
         while !old.is_empty() {
             let node = old.swap_remove(self.random.index(old.len()));
-            node.machine.set(NEWEST_RELEASE)?;
+            node.machine.set(NEXT_RELEASE)?;
             stop_for(cluster, &[Rc::clone(&node)], Stop::Clean, Duration::ZERO).await?;
             self.run(Some(&node), "ready").await?;
             sleep(pause).await;

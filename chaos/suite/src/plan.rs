@@ -20,9 +20,8 @@ const LEAD: Duration = Duration::from_secs(3);
 
 /// A section of `node.toml`, a key and its value.
 pub type NodeOption = (&'static str, &'static str, u64);
-/// A node with a lower feature level uses only the formats of an earlier release.
-const PREVIOUS_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64 - 1);
-pub const NEWEST_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64);
+/// Makes a node behave as one of the next release.
+pub const NEXT_RELEASE: NodeOption = ("node", "test_only_feature_level", FeatureLevel::ARTIFICIAL.0 as u64);
 const SMALL_CODED_VOLUMES: NodeOption = ("limits", "coded_kib_min", 1);
 /// A cache would hide a loss. So nodes have none unless their plan says so, and never during the final checks.
 pub const NO_CACHE: NodeOption = ("limits", "object_cache_mib", 0);
@@ -233,10 +232,6 @@ impl Settings {
         Self { datacenters, nodes, code: [remote, racks, same_rack], partitions, distance_ms, options }
     }
 
-    pub fn begins_with_previous_release(&self) -> bool {
-        self.options.contains(&PREVIOUS_RELEASE)
-    }
-
     pub fn local_copies(&self) -> u64 {
         1 + self.code[1] + self.code[2]
     }
@@ -287,7 +282,6 @@ impl Plan {
         let group = pick(random, &groups);
         let operated_per_mille = *pick(random, &[400, 1000, 1000]);
         let upgrade_round = random.chance(80).then(|| random.below(2));
-        plan.settings.options.extend(upgrade_round.map(|_| PREVIOUS_RELEASE));
         let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));
         // Cuts make writes concurrent, which is what most rules are about.
         faults.extend(random.chance(500).then_some(Fault::CutOff));

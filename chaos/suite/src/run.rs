@@ -69,8 +69,7 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     let workloads = Workloads::create(cluster, kinds).await?;
     cluster.settle().await?;
     for round in &plan.rounds {
-        let is_newest = cluster.is_upgraded.get() || !cluster.settings.begins_with_previous_release();
-        if is_newest && round.iter().any(|step| matches!(step.action, Action::Operator(Operation::ChangeBackups))) {
+        if round.iter().any(|step| matches!(step.action, Action::Operator(Operation::ChangeBackups))) {
             cluster.add_remote().await?;
         }
         let steps = try_join_all(round.iter().map(|step| Box::pin(perform(cluster, &workloads, *step))));

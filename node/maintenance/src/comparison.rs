@@ -48,7 +48,6 @@ pub struct ComparisonListing {
 
 /// What one node has compared with other datacenters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct NodeComparison {
     pub node: String,
     /// Everything is compared within this time.
@@ -82,7 +81,6 @@ impl NodeComparison {
 
 /// A metadata row or a needle (one blob in a volume) that differed between two datacenters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct DifferenceListing {
     /// Milliseconds since the Unix epoch.
     pub found_ms: u64,
@@ -109,7 +107,6 @@ impl DifferenceListing {
 
 /// A requested comparison on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct ComparisonRun {
     /// The datacenter to compare with. If `None`, the other datacenters are tried in turn until one responds.
     pub with: Option<String>,

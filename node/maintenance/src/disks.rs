@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
-use meridian_types::{DiskId, FeatureLevel};
+use meridian_types::DiskId;
 use meridian_volume::{DiskStatus, SegmentName, VolumeSet};
 use meridian_wire::call;
 use meridian_wire::replication::DisksRequest;
@@ -21,13 +21,10 @@ use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tonic::Code;
 use utoipa::ToSchema;
 
 pub use smart::SmartReport;
 
-/// An older release would not see the volumes on added disks.
-const DISKS_LEVEL: FeatureLevel = FeatureLevel(5);
 /// How long a command may take. A disk that returns opens all of its volumes.
 pub const DISK_COMMAND_DEADLINE: Duration = Duration::from_secs(120);
 /// The maximum length of the type of a disk and of the name of its device, in bytes.
@@ -223,7 +220,6 @@ impl Disks {
         let (request, mut client) = (DisksRequest { caller: self.local.caller(), change }, sibling.client());
         match call(deadline, request, |request| async move { client.disks(request).await }).await {
             Ok(reply) => serde_json::from_str(&reply.outcome).map_err(|error| unavailable(&format!("sent {error}")))?,
-            Err(status) if status.code() == Code::Unimplemented => Err(unavailable("runs an older release")),
             Err(status) => Err(unavailable(&format!("does not respond: {}", reason_of(&status)))),
         }
     }
@@ -269,7 +265,6 @@ impl Disks {
         let (request, mut client) = (DisksRequest { caller: self.local.caller(), change }, source.client());
         match call(deadline, request, |request| async move { client.datacenter_disks(request).await }).await {
             Ok(reply) => serde_json::from_str(&reply.outcome).map_err(|error| unavailable(&format!("sent {error}")))?,
-            Err(status) if status.code() == Code::Unimplemented => Err(unavailable("runs an older release")),
             Err(status) => Err(unavailable(&format!("does not respond: {}", reason_of(&status)))),
         }
     }
@@ -316,9 +311,6 @@ impl Disks {
     }
 
     fn check(&self, request: &DiskRequest) -> Result<(), String> {
-        if self.local.control.feature_level() < DISKS_LEVEL {
-            return Err(format!("disks need feature level {DISKS_LEVEL}; upgrade all nodes of the datacenter first"));
-        }
         for tag in request.disk_type.iter().chain(&request.device) {
             if request.action != DiskAction::Add {
                 return Err("only `add` takes a type or a device".to_owned());

@@ -24,7 +24,7 @@ use meridian_env::Backoff;
 use meridian_index::STANDARD_CLASS;
 use meridian_replicas::Layouts;
 use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, TierStatus, tier_status};
-use meridian_types::{ClassId, LAYOUTS_LEVEL, NodeId, PlacedLayout, VolumeId};
+use meridian_types::{ClassId, NodeId, PlacedLayout, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
@@ -48,7 +48,6 @@ pub struct LayoutListing {
     pub datacenters: Vec<DatacenterLayouts>,
     /// The datacenters and nodes that did not respond, with the reasons.
     pub silent: BTreeMap<String, String>,
-    #[serde(default)]
     pub tiers: Vec<TierStatus>,
 }
 
@@ -61,7 +60,6 @@ pub struct DatacenterLayouts {
 
 /// The segments of one datacenter, according to its committed rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct LayoutSummary {
     /// The volumes of any datacenter that have segments here.
     pub coded_volumes: u64,
@@ -79,7 +77,6 @@ pub struct LayoutSummary {
 
 /// The work of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct NodeLayouts {
     pub node: String,
     pub running: Vec<LayoutWork>,
@@ -178,10 +175,6 @@ impl Conversions {
         workers.spawn(remotes::RemoteKeeper::new(&conversions, remote_delete_ms));
         workers.spawn(files::FileKeeper(Arc::clone(&conversions)));
         conversions
-    }
-
-    fn has_level(&self) -> bool {
-        self.local.control.feature_level() >= LAYOUTS_LEVEL
     }
 
     /// The nodes with a replica or the mirror of a volume. The first decides about its conversions.

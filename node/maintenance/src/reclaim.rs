@@ -489,10 +489,7 @@ impl Reclaim {
             needles.keys.iter().copied().chain(needles.of_mirror.iter().map(|fid| fid.key)).map(|key| (*volume, key))
         });
         let wanted = wanted.collect();
-        let shared = match self.local.control.feature_level() >= meridian_types::HISTORY_LEVEL {
-            true => self.used_needles(query::SharedOf { needles: wanted }).await?,
-            false => self.used_needles(query::UsedOf { needles: wanted }).await?,
-        };
+        let shared = self.used_needles(query::SharedOf { needles: wanted }).await?;
         for (volume, needles) in needles {
             needles.keys.retain(|key| !shared.contains(&(*volume, *key)));
             needles.of_mirror.retain(|fid| !shared.contains(&(*volume, fid.key)));

@@ -27,33 +27,26 @@ pub struct RepairListing {
     pub missing_bytes: u64,
     pub copies: Vec<CopyProgress>,
     /// The nodes that are leaving, and the data that they still store.
-    #[serde(default)]
     pub leaving: Vec<RemovedNode>,
     /// The number of complete mirrors in this datacenter, counting only volumes that are sealed.
     pub mirrors_whole: u64,
     /// The number of mirrors of sealed volumes that are incomplete and are being fetched again.
     pub mirrors_fetched: u64,
     /// The number of mirrors in this datacenter whose node is missing from gossip.
-    #[serde(default)]
     pub mirrors_missing: u64,
     /// The number of sealed volumes of this datacenter with a mirror that no reachable datacenter has reported as
     /// complete (`count-what-exists`).
-    #[serde(default)]
     pub volumes_short_of_mirrors: u64,
     /// Deleted data that still occupies the disks of this datacenter, mirrors included.
-    #[serde(default)]
     pub deleted_bytes: u64,
     /// The space that the responding node has freed since it started.
-    #[serde(default)]
     pub freed_bytes: u64,
     pub bytes_per_second: u64,
     /// None while no copy makes progress.
     pub seconds_left: Option<u64>,
     /// Overwritten and deleted data whose space has not been reclaimed yet.
-    #[serde(default)]
     pub reclaim: ReclaimListing,
     /// How far the nodes have verified their volumes, and the damage that they have found.
-    #[serde(default)]
     pub verification: VerificationListing,
 }
 

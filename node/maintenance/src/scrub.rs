@@ -48,7 +48,6 @@ pub struct VerificationListing {
 
 /// The verification progress of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct NodeVerification {
     pub node: String,
     /// All data is read again within this time.
@@ -86,7 +85,6 @@ impl NodeVerification {
 
 /// Damaged bytes of a volume's file on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct DamageListing {
     pub volume: u32,
     /// The file is the copy of another datacenter's volume.
@@ -103,7 +101,6 @@ pub struct DamageListing {
 
 /// A requested verification on one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct VerificationRun {
     /// One volume, or None for all.
     pub volume: Option<u32>,
@@ -115,7 +112,6 @@ pub struct VerificationRun {
     pub seconds: u64,
     pub ended: bool,
     /// The first remote segments that are damaged, with some of their objects, or that could not be checked.
-    #[serde(default)]
     pub remote_problems: Vec<String>,
 }
 

@@ -108,7 +108,7 @@ impl PeerReports {
                 }
                 version
             }
-            Ok(_) => 0, // older releases send their own datacenter's map
+            Ok(_) => 0,
             Err(error) => {
                 tracing::error!(%error, "a cluster map can't be read");
                 0

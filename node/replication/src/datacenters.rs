@@ -47,7 +47,7 @@ use crate::layouts::SharedLayouts;
 use crate::local::Local;
 use crate::nodes::NodeEntry;
 use crate::peers::Peers;
-use crate::progress::{Closing, DATACENTERS_LEVEL, Progress, Stable, Waits, Watermarks};
+use crate::progress::{Closing, Progress, Stable, Waits, Watermarks};
 use crate::renames::Renames;
 use crate::report::Reporter;
 use crate::status::Inspection;
@@ -214,7 +214,7 @@ impl Datacenters {
     /// a datacenter that has not joined yet returns the same result.
     ///
     /// # Errors
-    /// `BadDatacenter` for an entry that is not valid, a name that was used before, or a release that is too old.
+    /// `BadDatacenter` for an entry that is not valid, or a name that was used before.
     pub async fn add_datacenter(&self, entry: DatacenterEntry) -> Result<AddedDatacenter, ReplicationError> {
         let refused =
             |reason: String| ReplicationError::BadDatacenter { name: entry.name.clone(), reason, is_conflict: false };
@@ -227,9 +227,6 @@ impl Datacenters {
         let nodes = entry.nodes.iter().map(row_node).collect::<Result<Vec<_>, _>>().map_err(&refused)?;
         if nodes.is_empty() || nodes.len() > DATACENTER_NODES_MAX {
             return Err(refused(format!("it needs 1 to {DATACENTER_NODES_MAX} nodes")));
-        }
-        if self.stable.log_feature_level() < DATACENTERS_LEVEL {
-            return Err(taken("a datacenter runs an older release, or can't be reached: upgrade all nodes first"));
         }
         let rows = self.catalog_rows().await?;
         // Retry for a while, because the nodes of the other datacenters are not known right after a cluster starts.
@@ -293,15 +290,6 @@ impl Datacenters {
     pub async fn change_datacenter(&self, row: DatacenterRow, before: Option<Stamp>) -> Result<(), ReplicationError> {
         let name = row.name.to_string();
         let (request, until) = (meridian_env::entropy::request_id(), Instant::now() + CHANGE_WAIT_MAX);
-        // If the row already exists, all datacenters are known to support datacenter rows. Otherwise wait until they
-        // all report a sufficient feature level. Shortly after a node starts, the reported levels may still be too low.
-        while before.is_none() && !self.stable.understands_rows(row.id) {
-            if Instant::now() + CHANGE_PAUSE >= until {
-                let reason = "a datacenter runs an older release: upgrade all nodes first".to_owned();
-                return Err(ReplicationError::BadDatacenter { name, reason, is_conflict: true });
-            }
-            tokio::time::sleep(CHANGE_PAUSE).await;
-        }
         let operation = Operation::Catalog(CatalogOperation::ChangeDatacenter { row: Box::new(row), before });
         loop {
             let proposed =

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_index::{CopyPhase, CopyReason, CopyRow, queries};
-use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Planted, Sequence, Timestamp};
+use meridian_types::{DatacenterId, PartitionId, Planted, Sequence, Timestamp};
 use meridian_wire::replication::{CopyStatus, CountAsEmptyRequest};
 use meridian_wire::{call, fields};
 use meridian_workers::{Next, WorkError, Worker, Workers};
@@ -37,8 +37,6 @@ use crate::local::Local;
 use crate::peers::{LaneState, Peers, Source};
 use crate::progress::{Progress, Stable};
 
-/// The first feature level at which nodes understand the raft commands of a full copy.
-const COPY_LEVEL: FeatureLevel = FeatureLevel(2);
 /// How often the partitions that this node leads are checked.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of partitions that this node copies concurrently.
@@ -189,7 +187,7 @@ impl FullCopy {
     /// copy continues.
     ///
     /// # Errors
-    /// A partition has no leader, or a node runs an older release. The call can be retried.
+    /// A partition has no leader. The call can be retried.
     pub async fn start_copy(&self, reason: CopyReason) -> Result<(), ReplicationError> {
         let datacenter = self.local.own();
         let failed = |source| ReplicationError::Meta { what: "begin the copy of a partition", datacenter, source };
@@ -405,7 +403,7 @@ impl Worker for CopyStarter {
 /// Begins to copy the partitions that need log entries that a member has already removed.
 async fn start_outdated(full_copy: &FullCopy, running: &BTreeMap<PartitionId, JoinHandle<()>>) {
     let outdated = full_copy.outdated.lock().clone();
-    if outdated.is_empty() || full_copy.local.control.feature_level() < COPY_LEVEL {
+    if outdated.is_empty() {
         return;
     }
     if full_copy.is_new() && !full_copy.is_incomplete() {

@@ -15,7 +15,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
-use http::StatusCode;
 use meridian_control::LayoutChange;
 use meridian_index::DatacenterState;
 use meridian_replicas::{LayoutContext, Layouts, PeerClient, PeerError, Refusal};
@@ -36,7 +35,6 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const STATUS_DEADLINE: Duration = Duration::from_secs(4);
 /// A request is sent to at most this many nodes of a datacenter.
 const NODES_TRIED_MAX: usize = 3;
-const OLD_RELEASE: &str = "it runs a release without layouts";
 
 /// Variants are identified by their position, so add new ones at the end.
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,7 +56,7 @@ enum Request {
     },
     /// The response is the number of volumes that still need the segments in this datacenter.
     CodedIn(DatacenterId),
-    /// The response is those of these layouts that the datacenter has. From feature level 8 on, like the next.
+    /// The response is those of these layouts that the datacenter has.
     Uses(Vec<(VolumeId, LayoutId)>),
     /// See `RemoteObjects::confirmed`.
     ConfirmDeletes(Timestamp),
@@ -122,9 +120,6 @@ impl SharedLayouts {
             match link.bulk.post(LAYOUTS_PATH, body, limits.0, limits.1).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(PeerError::Refused { refusal, .. }) => return Err(refusal),
-                Err(PeerError::Status { status: StatusCode::METHOD_NOT_ALLOWED, .. }) => {
-                    OLD_RELEASE.clone_into(&mut reason)
-                }
                 Err(error) => reason = error.to_string(),
             }
         }

@@ -172,13 +172,6 @@ impl Local {
         }
     }
 
-    /// Whether the catalog has a row of a datacenter. Rows are written only once all datacenters understand them, so a
-    /// datacenter with a row supports at least `DATACENTERS_LEVEL`.
-    pub(crate) fn has_row(&self, datacenter: DatacenterId) -> bool {
-        let view = self.meta.local_view(PartitionId::CATALOG).ok();
-        view.is_some_and(|view| queries::datacenter(&view, datacenter).is_ok_and(|row| row.is_some()))
-    }
-
     /// The name of a bucket, or its id if the catalog does not know it.
     pub fn bucket_name(&self, bucket: BucketId) -> String {
         let catalog = self.meta.local_view(PartitionId::CATALOG).ok();

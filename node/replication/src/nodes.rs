@@ -89,16 +89,12 @@ pub struct RemovedNode {
     /// `mirror_bytes` are the same figures for the mirrors on the node.
     pub replicas: u64,
     pub bytes: u64,
-    #[serde(default)]
     pub mirrors: u64,
-    #[serde(default)]
     pub mirror_bytes: u64,
     /// The estimated duration of the move, at `COPY_SPEED_ASSUMED`.
-    #[serde(default)]
     pub seconds: u64,
     /// For a lost node: an upper bound for the bytes of its volumes that no other reachable node has. `None` if that is
-    /// not known, because a datacenter runs an older release.
-    #[serde(default)]
+    /// not known, because a datacenter has not listed its files.
     pub unreadable_bytes: Option<u64>,
 }
 

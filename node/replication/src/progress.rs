@@ -13,7 +13,6 @@ pub(crate) use closing::{Closing, PeriodicClosing};
 pub use lags::Lags;
 pub(crate) use rates::MinuteCount;
 pub(crate) use sibling_volumes::SiblingVolumes;
-pub(crate) use stable::DATACENTERS_LEVEL;
 pub use stable::{Stable, StableStatus};
 pub(crate) use volume_changes::VolumeChanges;
 pub(crate) use waits::NOT_CLOSED;

@@ -72,16 +72,12 @@ pub struct ReplicationStatus {
     pub exposure: Vec<Exposure>,
     /// An upper bound for the bytes of volumes that no running node has. The last reports of unreachable datacenters
     /// count.
-    #[serde(default)]
     pub unreadable_bytes: u64,
     /// For each remote that is a tier, what would be lost with it.
-    #[serde(default)]
     pub tiers: Vec<TierStatus>,
     /// The buckets with a loss budget: a limit on the time span of writes that may be lost with a datacenter.
-    #[serde(default)]
     pub budgets: Vec<BudgetStatus>,
     /// The backups of buckets in remote stores.
-    #[serde(default)]
     pub backups: Vec<BackupStatus>,
 }
 
@@ -91,7 +87,6 @@ pub struct DatacenterStatus {
     pub name: String,
     pub id: u8,
     pub control_leader: Option<u32>,
-    #[serde(default)]
     pub control_leader_name: Option<String>,
     pub control_term: u64,
     /// The number of nodes that gossip considers alive. `nodes_registered` is the number of registered nodes.
@@ -101,7 +96,6 @@ pub struct DatacenterStatus {
     pub clock_offset_ms: Option<i64>,
     /// The value is `clock` if `clock_offset_ms` exceeds the tolerated offset, `warn` if it exceeds half of the
     /// tolerated offset, and otherwise `ok`. It is `unknown` while the datacenter is unreachable.
-    #[serde(default)]
     pub clock_state: LagState,
     /// The size of the replication log that the datacenter keeps, estimated from a sample of its entries.
     /// `log_oldest_age_ms` is the age of the oldest entry.
@@ -109,18 +103,13 @@ pub struct DatacenterStatus {
     pub log_oldest_age_ms: Option<u64>,
     /// The configured size limit of the log. `log_lasts_ms` is the time until the log reaches this limit, at its
     /// average rate of growth.
-    #[serde(default)]
     pub log_retain_bytes: u64,
-    #[serde(default)]
     pub log_lasts_ms: Option<u64>,
     /// Overwritten and deleted data whose space has not been reclaimed yet.
-    #[serde(default)]
     pub reclaim: ReclaimListing,
     /// The progress of a full copy, if this datacenter is copying the metadata of other datacenters.
-    #[serde(default)]
     pub copy: Option<FullCopyProgress>,
     /// The datacenter lost all of its disks, and gets its data back from the others.
-    #[serde(default)]
     pub rebuild: Option<RebuildProgress>,
     /// `catalog_sequence` is the sequence number of the last catalog change that this datacenter made itself.
     /// `catalog_position` is the number of entries that the catalog has applied, from all datacenters.
@@ -128,7 +117,6 @@ pub struct DatacenterStatus {
     pub catalog_position: u64,
     /// The newest changes that are missing from this datacenter's catalog, such as `bucket photos`. Only changes that
     /// the responding datacenter has received can be listed.
-    #[serde(default)]
     pub catalog_lacks: Vec<String>,
     /// The number of writes that lost a conflict, as recorded in this datacenter. `conflicts_24h` counts only the last
     /// day.
@@ -139,19 +127,15 @@ pub struct DatacenterStatus {
     pub proxied_failed_1m: u64,
     /// When all of the datacenter's data was last compared with other datacenters, in milliseconds since the Unix
     /// epoch. `differences` counts the differences that were not repaired.
-    #[serde(default)]
     pub compared_ms: Option<u64>,
-    #[serde(default)]
     pub differences: u64,
     /// The age of the datacenter's report, in milliseconds. `None` if the datacenter never sent a report to this node.
     pub report_age_ms: Option<u64>,
     /// The datacenter did not respond in time; this is its last report.
     pub stale: bool,
     /// The datacenter does not respond to other calls either.
-    #[serde(default)]
     pub unreachable: bool,
     /// `joining`, `member` or `leaving`.
-    #[serde(default)]
     pub state: String,
 }
 
@@ -197,15 +181,12 @@ pub struct LinkStatus {
     pub parked: u64,
     pub retrying: u32,
     /// How long each write at the source waits because this destination does not keep up (`replication_backpressure`).
-    #[serde(default)]
     pub backpressure_ms: u64,
     pub reason: String,
     pub stale: bool,
     /// The destination does not respond to other calls either.
-    #[serde(default)]
     pub unreachable: bool,
     /// The datacenter that relays the changes while the destination can't reach the source.
-    #[serde(default)]
     pub through: Option<String>,
 }
 
@@ -218,26 +199,20 @@ pub struct Exposure {
     pub writes_without_copy: u64,
     /// The number of deleted blobs, and of reclaimed chunks of objects, that every mirror still has. The blobs would
     /// exist again.
-    #[serde(default)]
     pub deletes_without_copy: u64,
     /// The bytes of volumes, of any owner, that can be read now and can't be read without this datacenter.
-    #[serde(default)]
     pub only_here_bytes: u64,
     /// The part of `only_here_bytes` that is in volumes of which another datacenter has lost its copy.
-    #[serde(default)]
     pub lost_copy_bytes: u64,
     pub missing: Vec<MissingBytes>,
     /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,
     /// When another datacenter has lost its disks, this datacenter may have the only copy of some of the lost data
     /// until the rebuild is complete. These two fields count the writes and the bytes of such data.
-    #[serde(default)]
     pub returning_writes: u64,
-    #[serde(default)]
     pub returning_bytes: u64,
     /// The unreachable datacenters. The figures assume that each of these datacenters still has the copies that it last
     /// reported.
-    #[serde(default)]
     pub assumed_copies: Vec<String>,
     /// The datacenter's report is outdated. Writes that it has acknowledged since that report are not counted.
     pub stale: bool,

@@ -6,6 +6,7 @@
 
 pub mod address;
 mod exposure;
+mod feature_level;
 mod secrets;
 mod services;
 mod traces;
@@ -146,6 +147,9 @@ pub struct NodeSection {
     /// rolled back to the older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u16>,
+    /// Only for tests of upgrades: the node pretends to be of a release with this feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_only_feature_level: Option<u16>,
     /// The directory with the output of `smartctl --json`, as `DEVICE.json`. Default: `/run/meridian-smart`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub smart_reports: Option<PathBuf>,
@@ -277,7 +281,7 @@ impl Default for TimingSection {
     }
 }
 
-/// The default is not written to the file, because older releases would reject the unknown key.
+/// The default is not written to the file.
 fn is_default<const DEFAULT: u64>(value: &u64) -> bool {
     *value == DEFAULT
 }
@@ -660,6 +664,7 @@ impl NodeConfig {
         if file.cluster.account.as_ref().is_some_and(|id| id.len() != 12 || !id.bytes().all(|it| it.is_ascii_digit())) {
             return Err(field("cluster.account", "is not 12 digits", "copy it from another node"));
         }
+        let feature_level = feature_level::check(&file.node)?;
         let webhooks = webhooks::check(&file.webhooks, base)?;
         Ok(Self {
             exposure: exposure::check(&file, &webhooks, base)?,
@@ -676,7 +681,7 @@ impl NodeConfig {
             founding_mark: base.join(FOUNDING_MARK),
             smart_reports: base.join(file.node.smart_reports.as_deref().unwrap_or(Path::new("/run/meridian-smart"))),
             tls: base.join(&file.node.tls),
-            feature_level: FeatureLevel(file.node.feature_level_max.unwrap_or(u16::MAX)).min(FeatureLevel::NEWEST),
+            feature_level,
             joins: file.node.joins,
             datacenter_joins: file.node.datacenter_joins,
             limits: file.limits,

@@ -18,7 +18,8 @@ use meridian_control::{RememberedBoot, Renewal};
 use meridian_replication::PeerReports;
 use meridian_topology::DiskState;
 use meridian_types::{
-    ClusterId, DatacenterId, Incarnation, NodeId, RecordError, RecordKind, decode_record, encode_record,
+    ClusterId, DatacenterId, FORMAT_NUMBER, Incarnation, NodeId, RecordError, RecordKind, decode_front, decode_record,
+    encode_record,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,9 +29,7 @@ pub const METADATA: &str = "meta";
 /// groups. The file is written at that moment. It is deleted when the new groups have committed that decision.
 const FOUNDS_AGAIN: &str = "founding-again";
 
-const IDENTITY_VERSION: u8 = 2;
-/// The older record version, which has no `Layout`.
-const WITHOUT_LAYOUT: u8 = 1;
+const IDENTITY_VERSION: u8 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
@@ -41,6 +40,12 @@ pub enum IdentityError {
          under a new id", path.display()
     )]
     Damaged { path: PathBuf, source: RecordError },
+    #[error(
+        "node.data: {} was written by another build of Meridian, whose formats this build can't read; nothing was \
+         changed. Run the build that wrote it, or create a new cluster in an empty directory and copy the objects with \
+         `meridian import`", directory.display()
+    )]
+    OtherBuild { directory: PathBuf },
     #[error(
         "node.data: {} belongs to {found}, but this configuration is for {wanted}; point node.data elsewhere",
         path.display()
@@ -140,8 +145,8 @@ impl Identity {
     /// started.
     ///
     /// # Errors
-    /// If the directory belongs to another node, if another process is using it, or if `layout` differs from the
-    /// recorded layout.
+    /// If the directory belongs to another node or has other formats, if another process is using it, or if `layout`
+    /// differs from the recorded layout.
     pub fn take(
         directory: &Path,
         cluster: ClusterId,
@@ -153,16 +158,20 @@ impl Identity {
             let path = path.to_owned();
             move |source| IdentityError::Io { step, path, source }
         };
+        let path = directory.join("identity");
+        if std::fs::read(&path).is_ok_and(|bytes| is_of_another_build(&bytes)) {
+            return Err(IdentityError::OtherBuild { directory: directory.to_owned() });
+        }
         std::fs::create_dir_all(directory).map_err(io("create", directory))?;
         let lock_path = directory.join("lock");
         let lock = File::create(&lock_path).map_err(io("create", &lock_path))?;
         lock.try_lock().map_err(|_| IdentityError::InUse { path: directory.to_owned() })?;
 
-        let path = directory.join("identity");
         let (boot_counter, renewal, disk) = match std::fs::read(&path) {
             Ok(bytes) => {
-                let (stored, found) =
-                    decode(&bytes).map_err(|source| IdentityError::Damaged { path: path.clone(), source })?;
+                let (_, stored, found): (u32, Stored, Layout) =
+                    decode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &bytes)
+                        .map_err(|source| IdentityError::Damaged { path: path.clone(), source })?;
                 if (stored.cluster, stored.datacenter, stored.node) != (cluster, datacenter, node) {
                     let show =
                         |c: ClusterId, d: DatacenterId, n: NodeId| format!("node {n} of datacenter {d} of cluster {c}");
@@ -172,11 +181,9 @@ impl Identity {
                         wanted: show(cluster, datacenter, node),
                     });
                 }
-                if let Some(found) = found {
-                    found.check(&layout)?;
-                    if found.nodes.is_empty() {
-                        layout.nodes.clear();
-                    }
+                found.check(&layout)?;
+                if found.nodes.is_empty() {
+                    layout.nodes.clear();
                 }
                 // The identity file may survive while the metadata directory is lost. The disk then counts as unused.
                 let has_metadata = directory.join(METADATA).is_dir();
@@ -293,8 +300,7 @@ impl Identity {
     }
 
     /// Clears the recorded node list once the cluster map differs from it. From then on the map defines the nodes, and
-    /// the configured list is not checked. The list is kept as long as possible, because an older release would refuse
-    /// to start with an empty list, and would report a misleading reason.
+    /// the configured list is not checked.
     ///
     /// # Errors
     /// If the record can't be written.
@@ -321,7 +327,8 @@ impl Identity {
     }
 
     fn write(&self) -> Result<(), IdentityError> {
-        let bytes = encode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &(&self.stored, &self.layout));
+        let bytes =
+            encode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &(FORMAT_NUMBER, &self.stored, &self.layout));
         self.written("write", &self.path, crate::private_files::write_atomically(&self.path, &bytes))
     }
 
@@ -334,11 +341,11 @@ impl Identity {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<(Stored, Option<Layout>), RecordError> {
-    match decode_record(RecordKind::NodeIdentity, WITHOUT_LAYOUT, bytes) {
-        Err(RecordError::Version { .. }) => decode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, bytes)
-            .map(|(stored, layout)| (stored, Some(layout))),
-        stored => stored.map(|stored| (stored, None)),
+/// Whether an identity file is intact, but does not begin with this build's `FORMAT_NUMBER`.
+fn is_of_another_build(bytes: &[u8]) -> bool {
+    match decode_front::<u32>(RecordKind::NodeIdentity, IDENTITY_VERSION, bytes) {
+        Ok(number) => number != FORMAT_NUMBER,
+        Err(error) => matches!(error, RecordError::Version { .. } | RecordError::Body { .. }),
     }
 }
 
@@ -389,13 +396,19 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_file_without_a_layout_adopts_the_configured_layout() {
-        let dir = tempfile::tempdir().unwrap();
-        let stored = take(dir.path(), 1, 1).unwrap().stored.clone();
-        let bytes = encode_record(RecordKind::NodeIdentity, WITHOUT_LAYOUT, &stored);
-        std::fs::write(dir.path().join("identity"), bytes).unwrap();
-        assert_eq!(take_as(dir.path(), 1, 1, layout(8, &[1])).unwrap().boot_counter(), 2);
-        assert!(take(dir.path(), 1, 1).is_err());
+    fn a_directory_of_another_build_is_refused_and_stays_as_it_is() {
+        let first = tempfile::tempdir().unwrap();
+        let Identity { stored, layout, .. } = take(first.path(), 1, 1).unwrap();
+        let numbered = |number| encode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &(number, &stored, &layout));
+        let unnumbered = encode_record(RecordKind::NodeIdentity, 2, &(&stored, &layout));
+        for bytes in [numbered(FORMAT_NUMBER - 1), numbered(FORMAT_NUMBER + 1), unnumbered] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("identity"), &bytes).unwrap();
+            let refusal = take(dir.path(), 1, 1).unwrap_err().to_string();
+            assert!(refusal.contains("another build") && refusal.contains("create a new cluster"), "{refusal}");
+            assert_eq!(std::fs::read(dir.path().join("identity")).unwrap(), bytes);
+            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a file was created");
+        }
     }
 
     #[test]

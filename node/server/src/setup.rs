@@ -292,6 +292,7 @@ impl ClusterPlan {
                 tls: "tls".into(),
                 secrets: "secrets.toml".into(),
                 feature_level_max: None,
+                test_only_feature_level: None,
                 smart_reports: None,
                 joins: false,
                 datacenter_joins: false,

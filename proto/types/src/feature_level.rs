@@ -4,32 +4,37 @@
 //! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. That release can always
 //! read the new version, but writes the new version only when all members (the nodes, or for the replication log the
 //! datacenters) understand the new level. So nodes can be upgraded one at a time. An upgraded node can be rolled back
-//! as long as at least one node has not been upgraded. docs/formats/README.md lists the levels.
+//! as long as at least one node has not been upgraded. See docs/formats/README.md.
 
 use serde::{Deserialize, Serialize};
 
+/// Identifies all stored and transmitted formats together. A node refuses a data directory, and the requests of a node,
+/// with another number. Until release 0.1.0, raise it with every change of a format. After that, use feature levels.
+pub const FORMAT_NUMBER: u32 = 2;
+
 /// Identifies the set of command and row formats that a release understands. A release also understands all lower
 /// levels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 
-/// From this feature level on, there are remotes, lifecycle transitions and deduplicated segments.
-pub const TIERS_LEVEL: FeatureLevel = FeatureLevel(8);
-
-/// From this feature level on, there are history, snapshots, forks, restores, and versions that share chunks.
-pub const HISTORY_LEVEL: FeatureLevel = FeatureLevel(9);
-
-/// From this feature level on, there are virtual disks.
-pub const VDISK_LEVEL: FeatureLevel = FeatureLevel(10);
-
 impl FeatureLevel {
+    /// Every node has this level from its first start.
+    pub const FIRST: Self = Self(1);
     /// The level of this release.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self::FIRST;
+    /// The level of a pretended next release, for tests of upgrades. It changes only the version of the control group's
+    /// commands. A node has it only with the setting `node.test_only_feature_level`.
+    pub const ARTIFICIAL: Self = Self(Self::NEWEST.0 + 1);
 
-    /// Returns the newest level that all members understand. A member whose level is unknown counts as level 0, that of
-    /// the first release.
+    /// Returns the newest level that all members understand. A member whose level is unknown has the first.
     pub fn in_force(members: impl IntoIterator<Item = Option<Self>>) -> Self {
         members.into_iter().map(Option::unwrap_or_default).min().unwrap_or_default()
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::FIRST
     }
 }
 
@@ -48,7 +53,7 @@ mod tests {
         let in_force =
             |levels: &[Option<u16>]| FeatureLevel::in_force(levels.iter().map(|level| level.map(FeatureLevel))).0;
         assert_eq!(in_force(&[Some(3), Some(2), Some(5)]), 2);
-        assert_eq!(in_force(&[Some(3), None]), 0);
-        assert_eq!(in_force(&[]), 0);
+        assert_eq!(in_force(&[Some(3), None]), 1);
+        assert_eq!(in_force(&[]), 1);
     }
 }

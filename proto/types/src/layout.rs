@@ -11,10 +11,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use self::remote::{RemoteDamage, RemoteObjects, RemotePlace, RetiredLayout};
-use crate::{DatacenterId, FeatureLevel, FileGeneration, NeedleKey, NodeId, ReplicaCode, Timestamp, VolumeId};
+use crate::{DatacenterId, FileGeneration, NeedleKey, NodeId, ReplicaCode, Timestamp, VolumeId};
 
-/// From this feature level on, there are layouts. All datacenters must have it.
-pub const LAYOUTS_LEVEL: FeatureLevel = FeatureLevel(6);
 /// The maximum number of segments of one layout.
 pub const SEGMENTS_MAX: usize = 32;
 
@@ -150,7 +148,6 @@ pub struct Layout {
     /// Each of them must confirm the layout before an earlier one is released (holder-checks-replacement).
     pub datacenters: Vec<DatacenterId>,
     /// `None`: the replicas and mirrors are whole files again.
-    #[serde(with = "remote")]
     pub coding: Option<Coding>,
 }
 
@@ -169,8 +166,7 @@ pub struct Coding {
     pub built: Timestamp,
     /// The data segments, followed by the parity segments.
     pub segments: Vec<Segment>,
-    /// With a remote, no datacenter stores a segment. `Layout` encodes this field.
-    #[serde(skip)]
+    /// With a remote, no datacenter stores a segment.
     pub remote: Option<RemotePlace>,
 }
 
@@ -302,8 +298,6 @@ pub struct LayoutRecord {
     pub cancelled: Vec<LayoutId>,
     /// The volume has no live needle.
     pub is_dropped: bool,
-    /// The row of the control group encodes this field.
-    #[serde(skip)]
     pub objects: RemoteObjects,
 }
 

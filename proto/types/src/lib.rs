@@ -22,15 +22,15 @@ mod trace_context;
 
 pub use causal_token::{CausalToken, CausalTokenError};
 pub use code::{ClassId, ParseCodeError, ReplicaCode};
-pub use feature_level::{FeatureLevel, HISTORY_LEVEL, TIERS_LEVEL, VDISK_LEVEL};
+pub use feature_level::{FORMAT_NUMBER, FeatureLevel};
 pub use fid::{Fid, ParseFidError};
 pub use ids::{
     BucketId, ClusterId, Cookie, DatacenterId, DiskId, Epoch, FileGeneration, IdError, Incarnation, NeedleKey, NodeId,
     PartitionId, RequestId, UploadId, VolumeId,
 };
 pub use layout::{
-    Coding, LAYOUTS_LEVEL, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio, Remnant,
-    RemoteDamage, RemoteObjects, RemotePlace, RetiredLayout, SEGMENTS_MAX, Scope, Segment, SegmentPlace,
+    Coding, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio, Remnant, RemoteDamage,
+    RemoteObjects, RemotePlace, RetiredLayout, SEGMENTS_MAX, Scope, Segment, SegmentPlace,
 };
 pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};
 pub use placement::partition_of;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
-use meridian_types::{ClusterId, DatacenterId, NodeId};
+use meridian_types::{ClusterId, DatacenterId, FORMAT_NUMBER, NodeId};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -26,9 +26,9 @@ use crate::fields::{self, FieldError};
 use crate::link_gate::LinkGate;
 
 /// The newest protocol version that this program supports, and the version that it sends.
-pub const PROTOCOL_VERSION: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = FORMAT_NUMBER;
 /// The oldest protocol version that this program supports.
-pub const PROTOCOL_VERSION_MIN: u32 = 1;
+pub const PROTOCOL_VERSION_MIN: u32 = FORMAT_NUMBER;
 
 /// The key in the metadata of the refusal that a node of a forgotten datacenter gets (`forgotten-gets-notice`).
 const FORGOTTEN_KEY: &str = "meridian-forgotten";
@@ -338,7 +338,7 @@ mod tests {
     fn another_cluster_or_protocol_is_a_failed_precondition() {
         let here = local(1, 2, 7);
         assert_eq!(code(here.check(local(2, 2, 7).caller().as_ref())), Code::FailedPrecondition);
-        for protocol_version in [0, PROTOCOL_VERSION + 1, u32::MAX] {
+        for protocol_version in [0, PROTOCOL_VERSION_MIN - 1, PROTOCOL_VERSION + 1, u32::MAX] {
             let caller = Caller { protocol_version, ..here.caller().unwrap() };
             assert_eq!(code(here.check(Some(&caller))), Code::FailedPrecondition, "{protocol_version}");
         }

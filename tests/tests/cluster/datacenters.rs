@@ -50,14 +50,8 @@ fn body(key: &str, round: usize) -> Bytes {
     format!("{key} in round {round} ").repeat(200).into()
 }
 
-/// Waits until a datacenter can be added. Every datacenter must support feature level 2 of the replication log, and
-/// must know the nodes of the others.
-async fn wait_for_level(cluster: &Cluster) -> Result<()> {
-    let is_in_force = async || {
-        let status = json_at(cluster, "dc-a", &["status"]).await;
-        status.is_ok_and(|status| status["log_feature_level"].as_u64() >= Some(2))
-    };
-    wait_until("the feature level", SETTLED, is_in_force).await?;
+/// Waits until a datacenter can be added. Every datacenter must know the nodes of the others.
+async fn wait_for_nodes(cluster: &Cluster) -> Result<()> {
     let are_nodes_known = async || {
         let listed = json_at(cluster, "dc-a", &["dc", "list"]).await.unwrap_or_default();
         let mut rows = listed.as_array().into_iter().flatten();
@@ -205,7 +199,7 @@ async fn compare(one: &S3, other: &S3) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { partitions: 4, ..ClusterOptions::new(Shape::Nodes) }).await?;
-    wait_for_level(&cluster).await?;
+    wait_for_nodes(&cluster).await?;
     let (upload, etag) = prepare(&cluster).await?;
     let clients = Clients::start(&cluster);
     clients.write_more(100).await?;
@@ -277,7 +271,7 @@ async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
 async fn adding_a_datacenter_requires_all_existing_datacenters_to_respond() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
-    wait_for_level(&cluster).await?;
+    wait_for_nodes(&cluster).await?;
     let ports = port_base(&cluster)?;
     cluster.kill("dc-b")?;
     let words = ["dc", "add", "dc-c", "--port-base", &ports, "--wait", "1s"];

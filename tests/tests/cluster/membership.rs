@@ -162,8 +162,10 @@ fn files(cluster: &Cluster, nodes: &[&str]) -> Result<BTreeMap<(String, String),
 }
 
 async fn wait_for_map(cluster: &Cluster, node: &str) -> Result<()> {
-    wait_until("the feature level with cluster maps", SETTLED, async || {
-        json(cluster, node, &["status"]).is_ok_and(|status| status["feature_level"].as_u64() >= Some(2))
+    wait_until("the cluster maps", SETTLED, async || {
+        let has_nodes = |row: &Value| row["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty());
+        json(cluster, node, &["dc", "list"])
+            .is_ok_and(|rows| rows.as_array().is_some_and(|rows| rows.iter().all(has_nodes)))
     })
     .await
 }

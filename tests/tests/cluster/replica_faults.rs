@@ -397,12 +397,6 @@ async fn an_idle_volume_that_loses_a_copy_is_sealed_reported_and_repaired() -> R
         Ok(())
     };
     wait_until("all nodes being known", MISSED, async || repair(&cluster, "pause").is_ok()).await?;
-    wait_until("the feature level of repair", MISSED, async || {
-        let output = cluster.cli_at(&primary, &["status", "--json"]);
-        let status = output.ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok());
-        status.is_some_and(|status| status["feature_level"].as_u64() >= Some(1))
-    })
-    .await?;
     cluster.kill(&copy)?;
     let listed = async |cluster: &Cluster| -> Result<Vec<Value>> {
         let output = cluster.cli_at(&primary, &["status", "--json"])?;

@@ -137,8 +137,10 @@ async fn a_datacenter_is_restarted_from_its_only_surviving_node() -> Result<()> 
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     let output = cluster.cli_at("dc-a-1", &["bucket", "create", PAIRS, "--replication", paired])?;
     ensure!(output.status.success(), "{}", error(&output));
-    wait_until("the feature level with cluster maps", SETTLED, async || {
-        json(&cluster, "dc-a-1", &["status"]).is_ok_and(|status| status["feature_level"].as_u64() >= Some(2))
+    wait_until("the cluster maps", SETTLED, async || {
+        let has_nodes = |row: &Value| row["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty());
+        json(&cluster, "dc-a-1", &["dc", "list"])
+            .is_ok_and(|rows| rows.as_array().is_some_and(|rows| rows.iter().all(has_nodes)))
     })
     .await?;
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;

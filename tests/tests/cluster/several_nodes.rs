@@ -377,42 +377,6 @@ async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
     Ok(())
 }
 
-/// Simulates a node of an older release by limiting its feature level (`feature_level_max`), the version of the formats
-/// that the node understands.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_feature_level_rises_once_all_nodes_support_it_and_older_nodes_are_then_refused() -> Result<()> {
-    let old = NODES[2];
-    let mut cluster = Cluster::create(options())?;
-    let path = cluster.node_directory(old).join("node.toml");
-    let newest = std::fs::read_to_string(&path)?;
-    let older = newest.replace("[node]\n", "[node]\nfeature_level_max = 0\n");
-    std::fs::write(&path, &older)?;
-    cluster.run().await?;
-    let level = |cluster: &Cluster| {
-        let status = status(cluster, NODES[0]).ok()?;
-        status.as_array().map_or(&status, |all| &all[0])["feature_level"].as_u64()
-    };
-    let heard =
-        async || response(&cluster, NODES[0], &["node", "list", "--json"]).to_string().matches("\"live\"").count() == 3;
-    wait_until("all nodes being live", SETTLED, heard).await?;
-    // A node may not respond at once on a busy machine.
-    wait_until("the first feature level", SETTLED, async || level(&cluster).is_some()).await?;
-    ensure!(level(&cluster) == Some(0), "the level rose although one node supports only level 0");
-
-    cluster.stop(old)?;
-    std::fs::write(&path, &newest)?;
-    cluster.spawn(old)?;
-    wait_until("the new feature level", SETTLED * 2, async || level(&cluster) > Some(0)).await?;
-
-    cluster.stop(old)?;
-    std::fs::write(&path, &older)?;
-    cluster.spawn(old)?;
-    let is_refused =
-        async || cluster.log(old).contains("understands feature level 0, and its datacenter has used level");
-    let refused = wait_until("the older node being refused", STOPPED, is_refused).await;
-    refused.with_context(|| cluster.log(old))
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_waiting_for_a_quorum_can_be_stopped() -> Result<()> {
     let mut cluster = Cluster::start(options()).await?;

@@ -1,14 +1,11 @@
-//! A rolling upgrade under load: two datacenters of three nodes go from the previous release to this one, node by node.
+//! A rolling upgrade under load: two datacenters of three nodes go from this release to the next, node by node.
 //!
-//! A feature level is the version of the commands and rows that a binary understands. The *previous release* is the
-//! newest release whose feature level is lower than that of this build. Its commit is named in
-//! `tests/previous-release`. The previous binary also creates the files of the cluster, as in a real installation.
-//! After each release, put the commit of that release into `tests/previous-release`.
+//! A feature level is the version of the commands and rows that a binary understands. The *next release* is this
+//! binary with the artificial level (`FeatureLevel::ARTIFICIAL`).
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -17,9 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
-use meridian_tests::{
-    Cluster, ClusterOptions, HttpResponse, S3, Shape, object_path, previous_release, program, skipped, wait_until,
-};
+use meridian_tests::{Cluster, ClusterOptions, HttpResponse, S3, Shape, object_path, wait_until};
+use meridian_types::FeatureLevel;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -35,6 +31,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const SERVED: Duration = Duration::from_secs(60);
 /// Number of concurrent reads in the final check of all objects.
 const READS_AT_ONCE: usize = 16;
+
+const OLD: u64 = FeatureLevel::NEWEST.0 as u64;
+const NEW: u64 = FeatureLevel::ARTIFICIAL.0 as u64;
 
 type Objects = BTreeMap<String, Bytes>;
 
@@ -97,35 +96,28 @@ fn usage(cluster: &Cluster, node: &str) -> Option<Value> {
     Some(bucket["usage"].take())
 }
 
-async fn restart(cluster: &mut Cluster, node: &str, program: &Path) -> Result<()> {
+/// Stops a node, and starts it as a release with this feature level.
+fn install(cluster: &mut Cluster, node: &str, level: u64) -> Result<()> {
     cluster.stop(node)?;
-    cluster.set_program(node, program.to_owned());
-    cluster.spawn(node)?;
+    let path = cluster.node_directory(node).join("node.toml");
+    let mut file: toml::Table = toml::from_str(&std::fs::read_to_string(&path)?)?;
+    let section = file["node"].as_table_mut().context("a section is a table")?;
+    section.insert("test_only_feature_level".to_owned(), (level as i64).into());
+    std::fs::write(&path, toml::to_string(&file)?)?;
+    cluster.spawn(node)
+}
+
+async fn restart(cluster: &mut Cluster, node: &str, level: u64) -> Result<()> {
+    install(cluster, node, level)?;
     cluster.wait_ready().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_level_rises() -> Result<()> {
-    let previous = match previous_release() {
-        Ok(previous) => previous,
-        Err(why) => {
-            skipped("nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_level_rises", &why);
-            return Ok(());
-        }
-    };
-    let options = ClusterOptions {
-        datacenters: 2,
-        nodes: 3,
-        partitions: 4,
-        program: Some(previous.clone()),
-        ..ClusterOptions::new(Shape::Nodes)
-    };
+    let options = ClusterOptions { datacenters: 2, nodes: 3, partitions: 4, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
     cluster.s3(FIRST[0]).create_bucket(BUCKET).await?;
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
-    let is_in_force = async || level(&cluster, FIRST[0], "log_feature_level") > Some(0);
-    wait_until("the feature level of the previous release", SERVED, is_in_force).await?;
-    let before = level(&cluster, FIRST[0], "feature_level").context("a feature level")?;
 
     let (stop, mut load) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
     for (datacenter, nodes) in [("a", FIRST), ("b", SECOND)] {
@@ -133,7 +125,7 @@ async fn nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_le
             load.spawn(client(format!("{datacenter}{number}"), clients(&cluster, nodes), Arc::clone(&stop)));
         }
     }
-    upgrade(&mut cluster, &previous, before).await?;
+    upgrade(&mut cluster).await?;
     stop.store(true, Ordering::Relaxed);
     let mut written = Objects::new();
     while let Some(ended) = load.join_next().await {
@@ -147,44 +139,41 @@ async fn nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_le
     }
     println!("{} objects were written during the upgrade", written.len());
 
-    // The previous release did not count the usage of buckets, so the new release must count the existing objects too.
     let bytes = written.values().map(Bytes::len).sum::<usize>();
     for node in [FIRST[0], SECOND[0]] {
-        let is_counted = async || usage(&cluster, node).is_some_and(|usage| usage["counting"] == false);
-        wait_until("the usage of the bucket", SERVED, is_counted).await?;
-        let usage = usage(&cluster, node).context("the usage")?;
-        ensure!(usage["objects"] == written.len() && usage["bytes"] == bytes, "{node}: {usage}, expected: {bytes}");
+        let is_right = |usage: Value| usage["objects"] == written.len() && usage["bytes"] == bytes;
+        let waited =
+            wait_until("the usage of the bucket", SERVED, async || usage(&cluster, node).is_some_and(is_right));
+        waited.await.with_context(|| format!("{node}: {:?}, expected: {bytes}", usage(&cluster, node)))?;
     }
     Ok(())
 }
 
-async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<()> {
-    let (newest, [one, two, last]) = (program(), FIRST);
-    restart(cluster, one, &newest).await?;
-    restart(cluster, two, &newest).await?;
-    restart(cluster, one, previous).await.context("a rollback")?;
-    restart(cluster, one, &newest).await?;
-    ensure!(level(cluster, two, "feature_level") == Some(before), "the level rose before {last} was upgraded");
-    restart(cluster, last, &newest).await?;
+async fn upgrade(cluster: &mut Cluster) -> Result<()> {
+    let [one, two, last] = FIRST;
+    restart(cluster, one, NEW).await?;
+    restart(cluster, two, NEW).await?;
+    restart(cluster, one, OLD).await.context("a rollback")?;
+    restart(cluster, one, NEW).await?;
+    ensure!(level(cluster, two, "feature_level") == Some(OLD), "the level rose before {last} was upgraded");
+    restart(cluster, last, NEW).await?;
     // The test rolls back `last` below, so wait for that node too. On a busy machine it can learn the level late.
-    let is_raised = async || [one, last].iter().all(|node| level(cluster, node, "feature_level") > Some(before));
+    let is_raised = async || [one, last].iter().all(|node| level(cluster, node, "feature_level") > Some(OLD));
     wait_until("the new feature level", SERVED, is_raised).await?;
 
-    // The nodes may now write data that the previous release can't read, so a rollback must be refused.
-    cluster.stop(last)?;
-    cluster.set_program(last, previous.to_owned());
-    cluster.spawn(last)?;
-    let refusal = format!("understands feature level {before}, and its datacenter has used level");
+    // The nodes may now write data that the old release can't read, so a rollback must be refused.
+    install(cluster, last, OLD)?;
+    let refusal = format!("understands feature level {OLD}, and its datacenter has used level");
     let refused = wait_until("the rollback being refused", SERVED, async || cluster.log(last).contains(&refusal));
     refused.await.with_context(|| cluster.log(last))?;
-    restart(cluster, last, &newest).await?;
+    restart(cluster, last, NEW).await?;
 
     // The replication logs use only a feature level that both datacenters understand.
     let in_logs = level(cluster, one, "log_feature_level");
-    ensure!(in_logs == Some(before), "the log level rose before dc-b was upgraded: {in_logs:?}");
+    ensure!(in_logs == Some(OLD), "the log level rose before dc-b was upgraded: {in_logs:?}");
     for node in SECOND {
-        restart(cluster, node, &newest).await?;
+        restart(cluster, node, NEW).await?;
     }
-    let is_raised = async || level(cluster, one, "log_feature_level") > Some(before);
+    let is_raised = async || level(cluster, one, "log_feature_level") > Some(OLD);
     wait_until("the new feature level in the logs", SERVED, is_raised).await
 }

@@ -136,15 +136,6 @@ fn is_complete(listing: &Value) -> bool {
         && nodes.all(|node| node["problem"].is_null())
 }
 
-async fn wait_for_level(cluster: &Cluster) -> Result<()> {
-    wait_until("the feature level that secrets need", SETTLED, async || {
-        let status =
-            run(cluster, &["status", "--json"]).ok().and_then(|text| serde_json::from_str::<Value>(&text).ok());
-        status.is_some_and(|status| status["log_feature_level"].as_u64() >= Some(3))
-    })
-    .await
-}
-
 async fn wait_complete(cluster: &Cluster) -> Result<()> {
     wait_until("every node having all versions", SETTLED, async || {
         listing(cluster).is_ok_and(|listing| is_complete(&listing))
@@ -181,7 +172,6 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     let nodes = ["dc-a-1", "dc-a-2", "dc-a-3"];
     run(&cluster, &["user", "create", "load", "--admin", "--access-key", USER.0, "--secret-key", USER.1])?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
-    wait_for_level(&cluster).await?;
     let old_blob = store_blob(&cluster, "dc-a-1").await?;
     let mut clients = Clients::start(&user_clients(&cluster, &nodes));
     clients.go_on().await?;
@@ -250,7 +240,6 @@ async fn a_datacenter_that_missed_a_rotation_can_read_data_sealed_under_the_new_
     let mut cluster = Cluster::start(options).await?;
     let a = cluster.s3("dc-a");
     a.create_bucket(BUCKET).await?;
-    wait_for_level(&cluster).await?;
     let put = async |key: &str| -> Result<()> {
         a.call(Method::PUT, &object_path(BUCKET, key), &[ENCRYPTED], Bytes::from_static(b"text")).await?.ok().map(drop)
     };
@@ -294,7 +283,6 @@ async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()
     cluster.run().await?;
     let a = cluster.s3("dc-a");
     a.create_bucket(BUCKET).await?;
-    wait_for_level(&cluster).await?;
     run(&cluster, &["user", "create", "load", "--access-key", USER.0, "--secret-key", USER.1])?;
     let path = object_path(BUCKET, "old");
     a.call(Method::PUT, &path, &[ENCRYPTED], Bytes::from_static(b"text")).await?.ok()?;
@@ -370,7 +358,6 @@ fn responds(stream: &mut NodeConnection) -> bool {
 async fn a_replaced_certificate_opens_nothing() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
-    wait_for_level(&cluster).await?;
     let old = copy_identity(&cluster, "dc-b")?;
     ensure!(is_served(&cluster, &old, "grpc")?.0);
     let (was_served, mut open) = is_served(&cluster, &old, "bulk")?;
@@ -394,7 +381,6 @@ async fn a_replaced_certificate_opens_nothing() -> Result<()> {
     }
 
     // A stopped node keeps its certificate, and the command says so.
-    wait_for_level(&cluster).await?;
     cluster.stop("dc-b")?;
     let output = cluster.cli(&["secrets", "rotate", "certificates", "--without", "dc-b-1"])?;
     let remarks = String::from_utf8_lossy(&output.stderr);

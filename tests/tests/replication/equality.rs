@@ -62,14 +62,6 @@ async fn filled() -> Result<Cluster> {
     }
     cluster.s3("dc-a").delete(BUCKET, &key(OBJECTS - 1)).await?;
     cluster.wait_replicated("dc-a,dc-b", &[])?;
-    wait_until("log feature level 2 in all datacenters", SETTLED, async || {
-        let levels = ["dc-a", "dc-b"].map(|node| {
-            let output = cluster.cli_at(node, &["status", "--json"]).ok()?;
-            serde_json::from_slice::<Value>(&output.stdout).ok()?["log_feature_level"].as_u64()
-        });
-        levels.into_iter().all(|level| level >= Some(2))
-    })
-    .await?;
     Ok(cluster)
 }
 

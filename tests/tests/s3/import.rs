@@ -44,16 +44,6 @@ async fn wait_for_state(cluster: &Cluster, states: &[&str]) -> Result<()> {
     waited.await.with_context(|| format!("not {states:?}: {last:#}"))
 }
 
-/// Waits until the cluster reaches the feature level (the version of the data formats) that imports need. A new cluster
-/// raises its feature level only after it has learned the software version of every node.
-async fn wait_until_imports_are_known(cluster: &Cluster) -> Result<()> {
-    let are_known = async || {
-        let status = json(cluster, &["status"]).unwrap_or_default();
-        status.as_array().map_or(&status, |all| &all[0])["log_feature_level"].as_u64() >= Some(2)
-    };
-    wait_until("all nodes to understand imports", SOON, are_known).await
-}
-
 async fn get(s3: &S3, bucket: &str, key: &str) -> Result<HttpResponse> {
     s3.call(Method::GET, &object_path(bucket, key), &[], Bytes::new()).await
 }
@@ -98,7 +88,6 @@ async fn clients_use_the_new_cluster_while_their_buckets_are_imported() -> Resul
     let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
     let plan = json(&new, &source_words(&["import", "plan"], &endpoint, keys))?;
     assert_eq!(plan["versions"], OBJECTS as u64 + 1 + 6, "{plan:#}");
-    wait_until_imports_are_known(&new).await?;
     json(&new, &source_words(&["import", "start", NAME, "--bandwidth", "4MiB"], &endpoint, keys))?;
 
     new.wait_replicated("dc-b", &[])?;
@@ -174,7 +163,6 @@ async fn changes_are_written_back_after_a_pause_and_emptied_folders_are_not_list
         there.put("plain", key, "old").await?;
     }
     let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
-    wait_until_imports_are_known(&new).await?;
     json(&new, &source_words(&["import", "start", NAME, "--write-back"], &endpoint, keys))?;
     wait_for_state(&new, &["following"]).await?;
     json(&new, &["import", "pause", NAME])?;
@@ -214,7 +202,6 @@ async fn an_import_can_be_finished_after_its_source_is_lost() -> Result<()> {
     for key in ["a", "b"] {
         there.put("lost", key, vec![1; 1 << 20]).await?;
     }
-    wait_until_imports_are_known(&new).await?;
     let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
     // At this bandwidth, importing one object takes a quarter of an hour. The limit does not apply to reads by clients.
     json(&new, &source_words(&["import", "start", NAME, "--bandwidth", "1KiB"], &endpoint, keys))?;
@@ -238,7 +225,6 @@ async fn an_emptied_source_blocks_the_import_and_wrong_credentials_are_refused()
         there.put("wiped", key, key).await?;
     }
     let (endpoint, (access_key, secret_key)) = (there.endpoint().to_owned(), old.keys());
-    wait_until_imports_are_known(&new).await?;
     let wrong = new.cli(&source_words(&["import", "start", NAME], &endpoint, (access_key, "wrong")))?;
     assert!(!wrong.status.success() && !String::from_utf8_lossy(&wrong.stderr).contains("panicked"), "{wrong:?}");
     json(&new, &source_words(&["import", "start", NAME], &endpoint, (access_key, secret_key)))?;
@@ -288,7 +274,6 @@ async fn absurd_listings_of_the_source_fail_the_import_and_end_no_node() -> Resu
         }
     });
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
-    wait_until_imports_are_known(&cluster).await?;
     json(&cluster, &source_words(&["import", "start", NAME], &endpoint, ("key", "secret")))?;
     size.store(1 << 63, Ordering::Relaxed);
     cluster.wait_for_failing_worker("dc-a", Some("is not the size of an object")).await?;

@@ -47,7 +47,6 @@ async fn locks_outlive_what_another_datacenter_does_during_a_cut() -> Result<()>
     let (held, lifted) = (put_version(&a, "held", &[]).await?, put_version(&a, "lifted", &[]).await?);
     let free = put_version(&a, "free", &[]).await?;
     for version in [&late, &hidden, &held, &lifted] {
-        // This also waits until dc-a has learned the feature level of dc-b, which it can't learn during the cut.
         hold(&a, version, "OFF").await?;
     }
     replicate(cluster, "dc-a", &BOTH, &BOTH).await?;

@@ -162,7 +162,7 @@ async fn send(s3: &S3, method: Method, path: &str, headers: &[(&str, &str)], bod
     s3.call(method, path, &[headers, checked.as_slice()].concat(), body.to_owned()).await
 }
 
-/// Runs a command until it succeeds. Some are refused until the feature levels of all datacenters are known.
+/// Runs a command until it succeeds.
 async fn command(cluster: &Cluster, words: &[&str]) -> Result<()> {
     let mut last = None;
     let succeeds = async || {

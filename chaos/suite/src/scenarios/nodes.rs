@@ -1,17 +1,22 @@
 //! Faults and commands that concern single nodes of a datacenter.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use meridian_env::Disk;
 use meridian_env::disk::Fault;
+use meridian_env::{Disk, Random};
 use meridian_simulator::Link;
+use meridian_types::FeatureLevel;
 
 use super::scene::{Scene, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
+use crate::faults::stop_for;
+use crate::plan::{NEXT_RELEASE, Workload};
 use crate::requests::Request;
 use crate::testbed::{BULK_CUT, LOGS_CUT, Stop};
+use crate::workloads::Workloads;
 
 pub fn all() -> Vec<Scenario> {
     let small_volumes = shape(2, 3).with("limits", "volume_size_mib", 1).with("timing", "silent_after_ms", 900_000);
@@ -31,6 +36,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(node_lost_during_the_copy_of_a_volume, shape(1, 3).with("limits", "volume_size_mib", 1)),
         scenario!(delete_after_a_missed_commit, shape(1, 3), MissedCommitBlocksDeletes),
         scenario!(link_failure_at_a_former_leader, shape(2, 3), OldPullFailureReported),
+        scenario!(rolling_upgrade, shape(3, 3)),
     ]
 }
 
@@ -264,4 +270,72 @@ async fn removal_through_the_removed_node(scene: Scene<'_>) -> Result<()> {
     scene.heal_links(slow)?;
     scene.run("dc-a-2", "node remove dc-a-1").await?;
     scene.retire(&[node]).await
+}
+
+/// Nodes go to the next release one at a time while clients work. They can go back until the feature level rises.
+async fn rolling_upgrade(scene: Scene<'_>) -> Result<()> {
+    const KINDS: [Workload; 3] = [Workload::Registers, Workload::Versions, Workload::Blobs];
+    scene.settle().await?;
+    let (workloads, is_done) = (Workloads::create(&scene, KINDS.into_iter()).await?, Cell::new(false));
+    scene.settle().await?;
+    let client = async |kind: Workload| {
+        while !is_done.get() {
+            workloads.run(&scene, kind, Duration::from_secs(10), Random::new(scene.new_number() as u64)).await?;
+        }
+        anyhow::Ok(())
+    };
+    let upgrade = async { Box::pin(upgrade_all(scene)).await.map(|()| is_done.set(true)) };
+    tokio::try_join!(upgrade, try_join_all(KINDS.map(client)))?;
+    pass(30).await;
+    scene.settle().await?;
+    workloads.verify(&scene).await
+}
+
+async fn upgrade_all(scene: Scene<'_>) -> Result<()> {
+    let (old, new) = (u64::from(FeatureLevel::NEWEST.0), NEXT_RELEASE.2);
+    let install = async |place: &str, level: u64| {
+        scene.node(place).machine.set((NEXT_RELEASE.0, NEXT_RELEASE.1, level))?;
+        stop_for(&scene, &scene.at(place), Stop::Clean, Duration::ZERO).await
+    };
+    let switch = async |place: &str, level: u64| {
+        install(place, level).await?;
+        scene.run(place, "ready").await.map(drop)
+    };
+    // A level never falls, so this fails if one has risen too early.
+    let expect_levels = async |place: &str, own: u64, of_logs: u64| {
+        pass(8).await;
+        let has_levels = |status: &serde_json::Value| {
+            let status = status.get(0).unwrap_or(status);
+            status["feature_level"] == own && status["log_feature_level"] == of_logs
+        };
+        scene.shown(place, "status", has_levels).await.map(drop)
+    };
+    for (place, level) in [("dc-a-1", new), ("dc-a-2", new), ("dc-a-1", old), ("dc-a-3", new)] {
+        switch(place, level).await?;
+        expect_levels("dc-a-1", old, old).await?;
+    }
+    // A node that is down may return with the old release.
+    scene.kill("dc-a-1").await?;
+    pass(20).await;
+    scene.start("dc-a-1");
+    scene.run("dc-a-1", "ready").await?;
+    expect_levels("dc-a-2", old, old).await?;
+
+    switch("dc-a-1", new).await?;
+    expect_levels("dc-a-3", new, old).await?;
+    install("dc-a-3", old).await?;
+    pass(20).await;
+    ensure!(scene.command(Some(&scene.node("dc-a-3")), "ready").await.is_err(), "a rollback was not refused");
+    switch("dc-a-3", new).await?;
+
+    for place in ["dc-b-1", "dc-c-1", "dc-b-2", "dc-c-2", "dc-b-3"] {
+        switch(place, new).await?;
+    }
+    expect_levels("dc-b-1", new, old).await?;
+    expect_levels("dc-c-3", old, old).await?;
+    switch("dc-c-3", new).await?;
+    for place in ["dc-a-1", "dc-b-2", "dc-c-3"] {
+        expect_levels(place, new, new).await?;
+    }
+    Ok(())
 }

@@ -51,8 +51,7 @@ impl Registers {
             Workload::DriveRegisters => ("drive", None),
             _ => ("registers", None),
         };
-        // The previous release has no cloud drives.
-        let is_drive = kind == Workload::DriveRegisters && !cluster.settings.begins_with_previous_release();
+        let is_drive = kind == Workload::DriveRegisters;
         if is_drive {
             cluster.add_remote().await?;
             let line = "bucket create drive --remote cloud/drive --cache-size 16KiB";

@@ -35,7 +35,7 @@ pub use key::{Scope, SecretKey};
 pub use payload::{Chunked, PayloadClaim, PayloadHash, PayloadHasher};
 pub use percent::{form_decoded, is_percent_encoded, percent_decoded, percent_encoded};
 pub use seal::{
-    BlobIdKey, ClusterKey, Deriver, NONCE_LENGTH, Purpose, SealError, key_version, sealed_prefixes, split_sealed,
+    BlobIdKey, ClusterKey, Deriver, NONCE_LENGTH, Purpose, SealError, key_version, sealed_prefix, split_sealed,
 };
 pub use sign::{Credentials, SignError, sign, sign_claim};
 pub use verify::presigned::PresignedUrl;

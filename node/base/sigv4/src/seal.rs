@@ -2,11 +2,10 @@
 //! every datacenter of the cluster and nowhere else. Stored secret keys and session tokens are sealed.
 //!
 //! ```text
-//! version u8 = 1 |                     nonce 12 | ciphertext | tag 16         AES-256-GCM
-//! version u8 = 2 | key version u32 LE | nonce 12 | ciphertext | tag 16
+//! version u8 = 1 | key version u32 LE | nonce 12 | ciphertext | tag 16         AES-256-GCM
 //! ```
 //!
-//! The first format is used with the cluster's original key. The second format is used with later versions of the key
+//! The key version is 0 for the cluster's original key. Other numbers identify the later versions of the key
 //! (`ClusterKeys`). A sealed byte string is called a text. Each text is sealed for a purpose (`Purpose`) and a context.
 //! The context is a string, such as the access key that the text belongs to. The encryption key for a purpose is
 //! HMAC-SHA256(cluster key, "meridian seal 1 " + purpose). The header consists of the bytes before the nonce. The
@@ -24,9 +23,8 @@ use zeroize::Zeroizing;
 /// Length of the caller's nonce, in bytes. It must be random.
 pub const NONCE_LENGTH: usize = 12;
 const VERSION: u8 = 1;
-/// The format version whose header contains the key version.
-const VERSION_WITH_KEY: u8 = 2;
-const KEY_VERSION_LENGTH: usize = 4;
+/// The format version and the key version.
+const HEADER_LENGTH: usize = 5;
 const KEY_LENGTH: usize = 32;
 const TAG_LENGTH: usize = 16;
 
@@ -78,7 +76,7 @@ pub enum SealError {
     Key,
     #[error("a sealed text is too short")]
     Short,
-    #[error("a sealed text has version {0}, newest known {VERSION_WITH_KEY}")]
+    #[error("a sealed text has version {0}, newest known {VERSION}")]
     Version(u8),
     #[error("version {0:08x} of the cluster key is not known here yet")]
     UnknownKey(u32),
@@ -140,14 +138,8 @@ impl ClusterKey {
         plain: &[u8],
         nonce: [u8; NONCE_LENGTH],
     ) -> Vec<u8> {
-        let mut sealed = Vec::with_capacity(1 + KEY_VERSION_LENGTH + NONCE_LENGTH + plain.len() + TAG_LENGTH);
-        match version {
-            0 => sealed.push(VERSION),
-            _ => {
-                sealed.push(VERSION_WITH_KEY);
-                sealed.extend_from_slice(&version.to_le_bytes());
-            }
-        }
+        let mut sealed = Vec::with_capacity(HEADER_LENGTH + NONCE_LENGTH + plain.len() + TAG_LENGTH);
+        sealed.extend_from_slice(&sealed_prefix(version));
         let (key, additional) = (self.cipher(purpose), additional(&sealed, context));
         sealed.extend_from_slice(&nonce);
         let begin = sealed.len();
@@ -161,7 +153,8 @@ impl ClusterKey {
     /// # Errors
     /// `Forged` unless the text was sealed with this key for this purpose and context.
     pub fn open(&self, purpose: Purpose, context: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let (header, rest) = sealed.split_at(header(sealed)?.1);
+        key_version(sealed)?;
+        let (header, rest) = sealed.split_at(HEADER_LENGTH);
         let (nonce, text) = rest.split_first_chunk::<NONCE_LENGTH>().ok_or(SealError::Short)?;
         let mut plain = Zeroizing::new(text.to_vec());
         let key = self.cipher(purpose);
@@ -228,32 +221,22 @@ impl Deriver {
 /// # Errors
 /// `Short`, `Version`.
 pub fn key_version(sealed: &[u8]) -> Result<u32, SealError> {
-    Ok(header(sealed)?.0)
+    match sealed.split_first().ok_or(SealError::Short)? {
+        (&VERSION, rest) => Ok(u32::from_le_bytes(*rest.first_chunk().ok_or(SealError::Short)?)),
+        (other, _) => Err(SealError::Version(*other)),
+    }
 }
 
 /// Splits bytes into a sealed text whose plaintext has `plain_length` bytes, and whatever follows that text.
 pub fn split_sealed(bytes: &[u8], plain_length: usize) -> (&[u8], &[u8]) {
-    let length = header(bytes).map_or(0, |(_, header)| header) + NONCE_LENGTH + plain_length + TAG_LENGTH;
+    let length = HEADER_LENGTH + NONCE_LENGTH + plain_length + TAG_LENGTH;
     bytes.split_at(length.min(bytes.len()))
 }
 
-/// The bytes with which a text can begin that is sealed under this version of the cluster key.
-pub fn sealed_prefixes(key_version: u32) -> Vec<Vec<u8>> {
-    let with_key = [&[VERSION_WITH_KEY][..], &key_version.to_le_bytes()].concat();
-    [with_key].into_iter().chain((key_version == 0).then(|| vec![VERSION])).collect()
-}
-
-/// The version of the key, and how many bytes are before the nonce.
-fn header(sealed: &[u8]) -> Result<(u32, usize), SealError> {
-    let (version, rest) = sealed.split_first().ok_or(SealError::Short)?;
-    match *version {
-        VERSION => Ok((0, 1)),
-        VERSION_WITH_KEY => {
-            let key = rest.first_chunk::<KEY_VERSION_LENGTH>().ok_or(SealError::Short)?;
-            Ok((u32::from_le_bytes(*key), 1 + KEY_VERSION_LENGTH))
-        }
-        other => Err(SealError::Version(other)),
-    }
+/// The bytes with which a text begins that is sealed under this version of the cluster key.
+pub fn sealed_prefix(key_version: u32) -> [u8; HEADER_LENGTH] {
+    let [a, b, c, d] = key_version.to_le_bytes();
+    [VERSION, a, b, c, d]
 }
 
 fn additional(header: &[u8], context: &str) -> Vec<u8> {
@@ -268,7 +251,6 @@ mod tests {
         ClusterKey::new([byte; KEY_LENGTH])
     }
 
-    /// This format is stored on disk and must never change. A new format needs a new format version.
     #[test]
     fn golden_bytes() {
         let sealed = key(7).seal(Purpose::SecretKey, "AK", b"hush", [9; NONCE_LENGTH]);
@@ -276,13 +258,13 @@ mod tests {
         assert_eq!(&**key(7).open(Purpose::SecretKey, "AK", &sealed).unwrap(), b"hush");
     }
 
-    const GOLDEN: &str = "010909090909090909090909093826ffb4ce8e72fc6defca9179bfb006c9c3c36d";
+    const GOLDEN: &str = "01000000000909090909090909090909093826ffb4bbf133236e4f22a87ad3f3444b752fce";
 
     #[test]
     fn texts_sealed_with_a_later_key_have_the_key_version_in_their_header() {
         let sealed = key(7).seal_as(0x0102_0304, Purpose::SecretKey, "AK", b"hush", [9; NONCE_LENGTH]);
         // The ciphertext is the same as in `GOLDEN`. The tag differs, because it also covers the key's version.
-        assert_eq!(hex::encode(&sealed[..21]), "02040302010909090909090909090909093826ffb4");
+        assert_eq!(hex::encode(&sealed[..21]), "01040302010909090909090909090909093826ffb4");
         assert_eq!((key_version(&sealed), sealed.len()), (Ok(0x0102_0304), 37));
         assert_eq!(&**key(7).open(Purpose::SecretKey, "AK", &sealed).unwrap(), b"hush");
         assert_eq!(key_version(&hex::decode(GOLDEN).unwrap()), Ok(0));

@@ -1,8 +1,8 @@
 //! `meridian kms`: the named keys that objects are encrypted under.
 //!
 //! The keys are in the catalog, and the command changes them through the admin API. It edits the nodes' key lists
-//! (`kms.toml`) instead if `--file` is given, or if the catalog can't take the change: no node runs, or the cluster is
-//! below `KMS_CATALOG_LEVEL`. The command then says so. Nodes add their lists to the catalog.
+//! (`kms.toml`) instead if `--file` is given, or if no node runs. The command then says so. Nodes add their lists to
+//! the catalog.
 //!
 //! Invariant: when a command changes a key, the key gets the same number of versions in every list that the command
 //! edits.
@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use meridian_object::{KMS_CATALOG_LEVEL, KmsKey};
-use meridian_rest::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest, Status};
+use meridian_object::KmsKey;
+use meridian_rest::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
 use meridian_server::secrets::key_list::KeyList;
@@ -44,8 +44,9 @@ pub async fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<Exi
         Err(error) => error,
         done => return done,
     };
-    match (why_no_catalog(&client).await, lists(connection, &place)) {
-        (Some(reason), Ok(lists)) => in_lists(connection, &lists, request.as_ref(), reason),
+    let is_down = client.texts("/healthz").await.iter().all(|(_, text)| text.is_none());
+    match lists(connection, &place) {
+        Ok(lists) if is_down => in_lists(connection, &lists, request.as_ref(), "no node responds"),
         _ => Err(error),
     }
 }
@@ -65,16 +66,6 @@ async fn in_catalog(
     let code = show(connection, &done, || rows_of(&[key]))?;
     warn_unconfirmed(&done.change, still);
     Ok(code)
-}
-
-/// Why the catalog can't hold keys now, if that is so.
-async fn why_no_catalog(client: &AdminClient) -> Option<&'static str> {
-    if client.texts("/healthz").await.iter().all(|(_, text)| text.is_none()) {
-        return Some("no node responds");
-    }
-    let status: Status = client.get("/admin/v1/status").await.ok()?;
-    let is_old = status.log_feature_level < KMS_CATALOG_LEVEL.0;
-    is_old.then_some("not all datacenters have confirmed that they keep keys in the catalog")
 }
 
 fn in_lists(

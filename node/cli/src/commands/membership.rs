@@ -23,13 +23,10 @@ use crate::output::{remark, say, say_json};
 const LEAVING_POLL: Duration = Duration::from_secs(1);
 /// How often the progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// After `replace` has removed a lost node, it retries adding the new node for this long. The datacenter may need this
-/// time to commit its first cluster map (the list of its nodes and of the members of its raft groups).
+/// When `replace` finds a lost node, it retries adding the new node for this long. The datacenter may need this time to
+/// elect a leader, and to commit its first cluster map (the list of its nodes and of the members of its raft groups).
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The lowest feature level (the version of the formats that all nodes understand) at which a datacenter has a cluster
-/// map.
-const MAP_LEVEL: u16 = 2;
 /// How long a node without volumes is asked about its own removal.
 const OWN_REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -103,20 +100,10 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
         return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
     }
     check_free(&directory, &name)?;
-    // As long as a lost node is a member, it blocks every change that all nodes must agree to, such as the creation of
-    // the first cluster map. So if the datacenter has no cluster map yet, remove the lost node before adding the new
-    // one.
-    let status: Status = client.get("/admin/v1/status").await?;
-    let has_map = status.feature_level >= MAP_LEVEL;
-    let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };
-    let wait = if removed.is_some() { MAP_WAIT_MAX } else { Duration::ZERO };
-    // In all other cases, add the new node before removing the old one. The old node's data is then copied directly to
-    // the new node, and not to another node first.
-    let added = register(&client, &entry, wait).await?;
-    let replaces = match removed {
-        Some(removed) => Some(removed),
-        None => Some(remove(false).await?),
-    };
+    // Add the new node before removing the old one. The old node's data is then copied directly to the new node, and
+    // not to another node first.
+    let added = register(&client, &entry, if is_lost { MAP_WAIT_MAX } else { Duration::ZERO }).await?;
+    let replaces = Some(remove(false).await?);
     let is_gone = Some(args.old.as_str()).filter(|_| is_lost);
     let (id, config) = (Some(added.id), Some(directory.write(&added, &place, is_gone)?));
     advise_rotation(&args.old);

@@ -283,7 +283,7 @@ impl Rotation<'_> {
         let without = nodes.into_iter().filter(|node| self.without().contains(node.node.as_str()));
         let without = without.map(|node| NodePlace { datacenter: node.datacenter, node: node.node }).collect();
         match self.revoke(validity.issued_unix_ms, without).await {
-            // Retiring the CA has already locked the old certificates out, at any feature level.
+            // Retiring the CA has already locked the old certificates out.
             Err(error) if new_ca && retire => tracing::debug!(%error, "no revocation was stored"),
             revoked => revoked?,
         }

@@ -45,10 +45,9 @@ pub struct ControlConfig {
 }
 
 impl ControlConfig {
-    /// The feature level that all nodes of this datacenter currently understand. The node `lost` is ignored.
-    pub(crate) fn understood_level(&self, registry: &Registry, lost: Option<NodeId>) -> FeatureLevel {
+    /// The feature level that all nodes of this datacenter currently understand.
+    pub(crate) fn understood_level(&self, registry: &Registry) -> FeatureLevel {
         let nodes = registry.expected_nodes(self.datacenter, &self.members);
-        let others = nodes.into_iter().filter(|node| lost != Some(*node));
-        FeatureLevel::in_force(others.map(|node| self.liveness.feature_level(node)))
+        FeatureLevel::in_force(nodes.into_iter().map(|node| self.liveness.feature_level(node)))
     }
 }

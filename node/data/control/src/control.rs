@@ -34,6 +34,7 @@ use crate::repair::local::LocalRepair;
 use crate::space::Space;
 use crate::state::command::{Command, Refusal, Response};
 use crate::state::error::{ControlError, unexpected_response};
+use crate::state::machine::ControlMachine;
 use crate::writable::Writable;
 use crate::writable::directory::Directory;
 
@@ -80,7 +81,9 @@ impl Control {
     ) -> Result<Control, ControlError> {
         let (datacenter, node, name) = (config.datacenter, config.node, config.datacenter_name.clone());
         let wait = Duration::from_millis(config.wait_ms_max);
-        let proposing = Arc::new(Proposing::start((datacenter, node), &config.members, &host, clock, wait).await?);
+        let machine =
+            ControlMachine { datacenter, understood: config.liveness.feature_level(node).unwrap_or_default() };
+        let proposing = Arc::new(Proposing::start((machine, node), &config.members, &host, clock, wait).await?);
         let members = config.mirrors_to.iter().copied().chain([datacenter]).collect();
         let place =
             PlacementView::new((datacenter, name.clone()), node, members, config.liveness.clone(), replicas.clone());
@@ -167,15 +170,13 @@ impl Inner {
     fn start_workers(&self, replicas: Replicas) {
         let Self { config, proposing, place, writable, space, wake, workers, .. } = self;
         let local_wake = Arc::new(Notify::new());
-        let planner =
-            RepairPlanner::new(config.missing, proposing.clone(), place.clone(), writable.clone(), space.clone());
+        let planner = RepairPlanner::new(config.missing, proposing.clone(), place.clone(), writable.clone());
         let maintenance = Maintenance::new(
             config.clone(),
             proposing.clone(),
             planner,
             writable.clone(),
             self.keys.clone(),
-            space.clone(),
             local_wake.clone(),
         );
         workers.run("volumes and repair plans", |health| maintenance.run(wake.clone(), health));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_types::NodeId;
 use meridian_workers::Health;
 use tokio::sync::{Notify, watch};
 
@@ -10,8 +11,7 @@ use crate::config::ControlConfig;
 use crate::keys::NeedleKeys;
 use crate::proposing::Proposing;
 use crate::repair::RepairPlanner;
-use crate::space::Space;
-use crate::state::command::{Command, MAP_LEVEL};
+use crate::state::command::Command;
 use crate::state::error::ControlError;
 use crate::writable::Writable;
 
@@ -26,7 +26,6 @@ pub(crate) struct Maintenance {
     planner: RepairPlanner,
     writable: Arc<Writable>,
     keys: Arc<NeedleKeys>,
-    space: Arc<Space>,
     /// Wakes `LocalRepair`.
     local_wake: Arc<Notify>,
 }
@@ -38,10 +37,9 @@ impl Maintenance {
         planner: RepairPlanner,
         writable: Arc<Writable>,
         keys: Arc<NeedleKeys>,
-        space: Arc<Space>,
         local_wake: Arc<Notify>,
     ) -> Self {
-        Self { config, proposing, planner, writable, keys, space, local_wake }
+        Self { config, proposing, planner, writable, keys, local_wake }
     }
 
     /// A failure does not delay the next round, because writers may wait for it.
@@ -74,7 +72,7 @@ impl Maintenance {
         }
         self.writable.leave_full_disk();
         self.writable.retire_unusable();
-        if self.space.is_level_in_force() && !self.proposing.registry().repair.paused {
+        if !self.proposing.registry().repair.paused {
             self.writable.leave_garbage();
         }
         // Creating and sealing volumes can each wait seconds for an unresponsive replica. They run concurrently,
@@ -100,7 +98,7 @@ impl Maintenance {
     /// Once every node is live and understands a newer feature level, enables that level.
     async fn raise_feature_level(&self) {
         let registry = self.proposing.registry();
-        let to = self.config.understood_level(&registry, None);
+        let to = self.config.understood_level(&registry);
         if to > registry.feature_level {
             match self.proposing.propose(Command::RaiseFeatureLevel { to }).await {
                 Ok(_) => {
@@ -111,11 +109,15 @@ impl Maintenance {
         }
     }
 
-    /// Commits the first cluster map, which comes from the configuration. Runs on the leader.
+    /// Commits the first cluster map, which comes from the configuration. Runs on the leader. It waits until every
+    /// node has registered, because the map lists them all as members.
     async fn commit_first_map(&self) -> Result<(), ControlError> {
         let registry = self.proposing.registry();
+        let is_registered = |node: &NodeId| registry.nodes.iter().any(|record| record.id == *node);
+        let are_registered =
+            || registry.expected_nodes(self.config.datacenter, &self.config.members).iter().all(is_registered);
         match &self.config.first_map {
-            Some(first) if registry.feature_level >= MAP_LEVEL && !registry.maps.contains_key(&first.datacenter) => {
+            Some(first) if !registry.maps.contains_key(&first.datacenter) && are_registered() => {
                 self.proposing.commit_repair(Command::LearnMap(first.clone())).await
             }
             _ => Ok(()),

@@ -23,7 +23,7 @@ use meridian_raft::{
     decode_forwarded, encode_forwarded,
 };
 use meridian_store::GroupId;
-use meridian_types::{DatacenterId, NodeId, Timestamp};
+use meridian_types::{FeatureLevel, NodeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -63,21 +63,21 @@ pub(crate) struct Proposing {
 impl Proposing {
     /// Starts this node's member of the raft group. `wait` is the longest that a command waits for its outcome.
     pub(crate) async fn start(
-        (datacenter, node): (DatacenterId, NodeId),
+        (machine, node): (ControlMachine, NodeId),
         members: &GroupMembers,
         host: &Arc<RaftHost>,
         clock: Arc<HybridClock>,
         wait: Duration,
     ) -> Result<Self, ControlError> {
         let changes = Arc::new(Changes::default());
-        let machine = ControlMachine { datacenter };
+        let understood = machine.understood;
         let machine = Arc::new(NotingMachine::new(machine, Arc::clone(&changes)));
         let started = host.start_group(GroupId::CONTROL, machine, members.clone()).await;
         let group = started.map_err(|error| ControlError::Unavailable { reason: format!("start: {error}") })?;
         let damaged = |error: RowError| ControlError::Damaged { reason: error.to_string() };
         let cache = RegistryCache::new(group.clone(), changes).map_err(damaged)?;
         let leadership = group.leadership();
-        let commands: Arc<dyn ForwardHandler> = Arc::new(CommandsOfOthers { group: group.clone(), wait });
+        let commands: Arc<dyn ForwardHandler> = Arc::new(CommandsOfOthers { group: group.clone(), understood, wait });
         host.handle_forwarded(GroupId::CONTROL, &commands);
         let route = host.route(GroupId::CONTROL, members.clone(), Some(group.clone()));
         Ok(Self { group, route, clock, cache, leadership, node, wait, _commands: commands })
@@ -125,7 +125,7 @@ impl Proposing {
     /// returned as `Ok(Response::Refused)`, and the caller must handle it.
     #[boxed]
     pub(crate) async fn propose(&self, command: Command) -> Result<Response, ControlError> {
-        let (bytes, until) = (command.encode(), Instant::now() + self.wait);
+        let (bytes, until) = (command.encode_at(self.registry().feature_level), Instant::now() + self.wait);
         let mut is_unknown = false;
         loop {
             // failed-sync-is-final: the group has stopped here, and waiting does not help.
@@ -250,13 +250,14 @@ impl Proposing {
 /// no longer leads, it reports that and does not forward the command again.
 struct CommandsOfOthers {
     group: Group,
+    understood: FeatureLevel,
     wait: Duration,
 }
 
 #[async_trait]
 impl ForwardHandler for CommandsOfOthers {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {
-        Command::decode(&body).map_err(|error| error.to_string())?;
+        Command::decode(&body, self.understood).map_err(|error| error.to_string())?;
         let reply = tokio::time::timeout(self.wait, self.group.propose(body)).await;
         let reply = reply.unwrap_or(Err(ProposeError::Unknown));
         Ok(encode_forwarded(&reply.map(|bytes| bytes.to_vec())))

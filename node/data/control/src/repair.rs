@@ -26,9 +26,8 @@ use tokio::time::Instant;
 use self::missing_nodes::MissingNodes;
 use crate::placement::{PLACEMENT_FREE_BYTES_MIN, PlacementView};
 use crate::proposing::Proposing;
-use crate::space::Space;
 use crate::state::cluster_map::NodeState;
-use crate::state::command::{Command, MAP_LEVEL, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL};
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::state::error::ControlError;
 use crate::state::layout_rows::LayoutChange;
 use crate::state::records::{VolumeRecord, VolumeState};
@@ -70,7 +69,6 @@ pub(crate) struct RepairPlanner {
     proposing: Arc<Proposing>,
     place: Arc<PlacementView>,
     writable: Arc<Writable>,
-    space: Arc<Space>,
     /// How long each node has been missing from gossip.
     missing: MissingNodes,
 }
@@ -81,9 +79,8 @@ impl RepairPlanner {
         proposing: Arc<Proposing>,
         place: Arc<PlacementView>,
         writable: Arc<Writable>,
-        space: Arc<Space>,
     ) -> Self {
-        Self { limits, proposing, place, writable, space, missing: MissingNodes::default() }
+        Self { limits, proposing, place, writable, missing: MissingNodes::default() }
     }
 
     /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
@@ -97,9 +94,6 @@ impl RepairPlanner {
     pub(crate) async fn repair(&mut self) -> Result<(), ControlError> {
         let registry = self.proposing.registry();
         let state = self.observe(&registry);
-        // Below `REPAIR_LEVEL`, only seals and mirror moves are committed: an older node may not know the other
-        // commands.
-        let is_understood = registry.feature_level >= REPAIR_LEVEL;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
         // A progress row records how far a node has mirrored the volumes of a source datacenter. The data watermark
@@ -111,7 +105,7 @@ impl RepairPlanner {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Missed);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
             let mut held = registry.mirrors.iter().filter(|(volume, holder)| *holder == node && is_growing(volume));
-            if is_understood && is_silent && !held.any(|(volume, _)| volume.datacenter() == *source) {
+            if is_silent && !held.any(|(volume, _)| volume.datacenter() == *source) {
                 moved.entry((*node, self.proposing.node())).or_default();
             }
         }
@@ -122,7 +116,6 @@ impl RepairPlanner {
         for step in plan_repair(&state, BUDGET) {
             match step {
                 RepairStep::Seal { volume } => sealed.push(volume),
-                RepairStep::Cancel { .. } | RepairStep::Drop { .. } | RepairStep::Copy { .. } if !is_understood => {}
                 RepairStep::MoveMirror { volume, .. } if is_paused && registry.sealed_mirrors.contains_key(&volume) => {
                 }
                 RepairStep::MoveMirror { volume, from, to } => moved.entry((from, to)).or_default().push(volume),
@@ -174,7 +167,7 @@ impl RepairPlanner {
 
     /// Drops the volumes that have expired.
     async fn drop_expired(&self, registry: &Registry) -> Result<(), ControlError> {
-        if registry.expiries.is_empty() || registry.repair.paused || !self.space.is_level_in_force() {
+        if registry.expiries.is_empty() || registry.repair.paused {
             return Ok(());
         }
         let at = self.proposing.clock().confirmed();
@@ -236,7 +229,8 @@ impl RepairPlanner {
             replaced: replaced.collect(),
             elsewhere: elsewhere.unwrap_or_default(),
             awaits_node,
-            balances: registry.feature_level >= MAP_LEVEL && is_complete,
+            // Without a map, some nodes may not have started yet.
+            balances: map.is_some() && is_complete,
         }
     }
 }

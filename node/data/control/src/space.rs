@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use meridian_types::{FeatureLevel, VolumeId};
+use meridian_types::VolumeId;
 use meridian_volume::{VolumeError, VolumeSet, VolumeStatus};
 use meridian_workers::Health;
 use tokio::time::Instant;
@@ -23,10 +23,6 @@ use crate::proposing::Proposing;
 use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::state::error::ControlError;
 use crate::state::records::VolumeState;
-
-/// The feature level (version of the data formats) that allows holes in volume files and the dropping of volumes. No
-/// space is freed until all nodes of all datacenters support this level.
-pub(crate) const SPACE_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The pause between two searches for deleted data.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,22 +52,12 @@ pub(crate) struct Space {
     freed_bytes: AtomicU64,
     /// The file system can't free a part of a file.
     has_no_holes: AtomicBool,
-    /// The feature level that the nodes of all datacenters understand.
-    cluster_level: AtomicU16,
 }
 
 impl Space {
     pub(crate) fn new(proposing: Arc<Proposing>, volumes: Arc<VolumeSet>) -> Self {
-        let (freed_bytes, has_no_holes, cluster_level) = Default::default();
-        Self { proposing, volumes, freed_bytes, has_no_holes, cluster_level }
-    }
-
-    pub(crate) fn cluster_level(&self) -> FeatureLevel {
-        FeatureLevel(self.cluster_level.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn set_cluster_level(&self, level: FeatureLevel) {
-        self.cluster_level.store(level.0, Ordering::Relaxed);
+        let (freed_bytes, has_no_holes) = Default::default();
+        Self { proposing, volumes, freed_bytes, has_no_holes }
     }
 
     pub(crate) fn freed_bytes(&self) -> u64 {
@@ -82,16 +68,12 @@ impl Space {
         self.has_no_holes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_level_in_force(&self) -> bool {
-        self.cluster_level() >= SPACE_LEVEL
-    }
-
     pub(crate) async fn run(self: Arc<Self>, health: Health) {
         let mut searched = Searched::new();
         loop {
             tokio::time::sleep(SEARCH_INTERVAL).await;
             sort_indexes(&self.volumes).await;
-            if self.is_level_in_force() && !self.proposing.registry().repair.paused {
+            if !self.proposing.registry().repair.paused {
                 self.round(&mut searched).await.map_or_else(|error| health.failed(error), |()| health.succeeded());
             }
         }

@@ -464,10 +464,7 @@ impl Writable {
         };
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
-            match class.ttl_ms {
-                None => Command::CreateVolume { code, primary, secondaries, mirrors, created },
-                Some(ttl_ms) => Command::CreateExpiringVolume { code, primary, secondaries, mirrors, created, ttl_ms },
-            }
+            Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: class.ttl_ms }
         };
         self.proposing.propose_stamped(command).await
     }

@@ -217,8 +217,14 @@ async fn a_node_with_a_rolled_back_registry_refuses_to_start() {
 async fn a_registered_volume_without_a_file_gets_one() {
     let directory = tempfile::tempdir().unwrap();
     let mirrors = vec![datacenter(2), datacenter(3)];
-    let create =
-        Command::CreateVolume { code: code("200"), primary: NODE, secondaries: vec![], mirrors, created: at(1) };
+    let create = Command::CreateVolume {
+        code: code("200"),
+        primary: NODE,
+        secondaries: vec![],
+        mirrors,
+        created: at(1),
+        ttl_ms: None,
+    };
     propose_raw(directory.path(), 1, [create]).await;
     let stack = Stack::start(directory.path(), 2).await;
     let volume = VolumeId::new(1, datacenter(1)).unwrap();
@@ -233,8 +239,14 @@ async fn a_registered_volume_without_a_file_gets_one() {
 async fn a_volume_abandoned_before_file_creation_is_sealed_with_only_a_header() {
     let directory = tempfile::tempdir().unwrap();
     let mirrors = vec![datacenter(2), datacenter(3)];
-    let create =
-        Command::CreateVolume { code: code("200"), primary: NODE, secondaries: vec![], mirrors, created: at(1) };
+    let create = Command::CreateVolume {
+        code: code("200"),
+        primary: NODE,
+        secondaries: vec![],
+        mirrors,
+        created: at(1),
+        ttl_ms: None,
+    };
     let volume = VolumeId::new(1, datacenter(1)).unwrap();
     propose_raw(directory.path(), 1, [create, Command::AbandonVolume { volume }]).await;
     for life in 2..4 {

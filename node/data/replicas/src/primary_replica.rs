@@ -44,7 +44,7 @@ const BATCH_BYTES_MAX: usize = 3 << 20;
 /// Longest delay until secondaries learn the committed length.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum size of one batch. A node of the previous release adds a needle of the largest size to nearly 8 MiB.
+/// Maximum size of one batch that a replica accepts. It is well above `BATCH_BYTES_MAX` plus the largest needle.
 pub(crate) const BATCH_SIZE_MAX: usize = (9 << 20) + meridian_volume::NEEDLE_SPAN_MAX as usize;
 
 type Reply = oneshot::Sender<Result<Appended, ReplicaError>>;

@@ -111,7 +111,7 @@ impl Comparisons {
 
     async fn current_files(&self) -> Result<Arc<FileCensus>, String> {
         let census = self.reporter.reachable_files(REPORT_DEADLINE).await;
-        census.map(Arc::new).ok_or_else(|| "a datacenter runs an older release".to_owned())
+        census.map(Arc::new).ok_or_else(|| "a datacenter has not listed its files".to_owned())
     }
 
     /// Decides about a doubtful version. `None` if it can be read or no longer exists.

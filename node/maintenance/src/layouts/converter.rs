@@ -70,7 +70,7 @@ impl Worker for Converter {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let (conversions, control) = (&self.0, &self.0.local.control);
-        if !conversions.has_level() || !control.is_led() {
+        if !control.is_led() {
             return Ok(Next::After(INTERVAL));
         }
         // No conversion runs here now, so one that names this node has failed, or was interrupted by a restart.
@@ -284,9 +284,7 @@ impl Conversions {
         let header = self.volumes.state(volume).ok_or("its file is gone")?.header;
         let (division, list) = self.layouts.divide(volume, ratio).await?;
         // In a remote, the reference to an equal chunk would cost each read a second request.
-        let division = division.deduplicated(
-            !matches!(target, Target::Remote(_)) && control.cluster_level() >= meridian_types::TIERS_LEVEL,
-        );
+        let division = division.deduplicated(!matches!(target, Target::Remote(_)));
         let before = control.layouts(volume);
         let id = next_id(
             before.as_ref().map(|it| it.newest_id()).unwrap_or_default(),

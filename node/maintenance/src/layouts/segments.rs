@@ -54,7 +54,7 @@ impl Worker for SegmentKeeper {
     async fn step(&mut self) -> Result<Next, WorkError> {
         let (conversions, control) = (&self.0, &self.0.local.control);
         conversions.layouts.free_unused();
-        if !conversions.has_level() || !control.is_led() {
+        if !control.is_led() {
             return Ok(Next::After(INTERVAL));
         }
         let volumes = Arc::clone(&conversions.volumes);

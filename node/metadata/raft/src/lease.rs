@@ -11,15 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use meridian_env::{Clock, SystemClock};
-use meridian_types::{FeatureLevel, NodeId, Planted};
+use meridian_types::{NodeId, Planted};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::lease::state::{LeaseState, Renewal, Roster, Ticket};
-
-/// From this feature level on, every node that becomes a leader respects leases.
-pub const LEASES_LEVEL: FeatureLevel = FeatureLevel(4);
 
 /// If a holder has not stored a committed entry by then, a renewal announces the entry, which needs no disk.
 const ANNOUNCE_AFTER: Duration = Duration::from_millis(20);
@@ -28,8 +25,6 @@ const APPLY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// What the leases of a node share.
 pub(crate) struct Leases {
-    /// Whether leases are granted and used. Those of other nodes are always respected.
-    pub are_enabled: AtomicBool,
     /// Notified while a committed entry waits for a holder.
     pub overdue: Notify,
     started: Instant,
@@ -37,7 +32,7 @@ pub(crate) struct Leases {
 
 impl Leases {
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { are_enabled: AtomicBool::new(false), overdue: Notify::new(), started: Instant::now() })
+        Arc::new(Self { overdue: Notify::new(), started: Instant::now() })
     }
 
     /// Milliseconds on a clock that continues while the machine is suspended.
@@ -128,8 +123,7 @@ impl Lease {
         };
         let is_running = !self.is_stopped.load(Ordering::Acquire);
         let nodes: Vec<_> = state.followers().filter(|node| is_running && is_wanted(*node) && is_due(*node)).collect();
-        let grants = self.leases.are_enabled.load(Ordering::Relaxed);
-        nodes.into_iter().map(|node| (node, (state.renewal(node, grants, now), now))).collect()
+        nodes.into_iter().map(|node| (node, (state.renewal(node, now), now))).collect()
     }
 
     /// Ends the lease, and the wait in `released`.
@@ -141,13 +135,13 @@ impl Lease {
 
     fn ticket(&self) -> Option<Ticket> {
         let state = self.state.lock();
-        state.ticket(self.leases.now()).filter(|_| self.leases.are_enabled.load(Ordering::Relaxed))
+        state.ticket(self.leases.now())
     }
 
     /// See `LeaseState::read_index`.
     pub fn read_index(&self) -> Option<u64> {
         let state = self.state.lock();
-        state.read_index(self.leases.now()).filter(|_| self.leases.are_enabled.load(Ordering::Relaxed))
+        state.read_index(self.leases.now())
     }
 
     /// A read is counted when it succeeds at once, or else when it goes on to `read`.

@@ -30,7 +30,6 @@ pub use group::members::GroupMembers;
 pub use group::{Group, ProposalReceiver};
 pub use host::service::RaftService;
 pub use host::{HostConfig, RaftHost};
-pub use lease::LEASES_LEVEL;
 pub use meridian_streams::PeerChannels;
 pub use route::{EncodedQuery, Forwarded, ReadAt, Route, SentQuery};
 pub use salvage::{SalvageSources, salvage_replica};

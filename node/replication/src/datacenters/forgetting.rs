@@ -96,13 +96,10 @@ pub struct DepartureProgress {
     /// written more entries after its last report.
     pub unknown_writes: u64,
     /// Bytes of the lost datacenter's volumes that survive on a single disk only.
-    #[serde(default)]
     pub bytes_on_one_disk: u64,
     /// Buckets whose home is the datacenter `name`. They accept no writes until they get another home.
-    #[serde(default)]
     pub homes: Vec<String>,
     /// The virtual disks that it owns. The admin API adds them to a dry run and to the last step.
-    #[serde(default)]
     pub vdisks: Vec<String>,
 }
 
@@ -527,7 +524,6 @@ impl Datacenters {
         lost: DatacenterId,
     ) -> BTreeMap<VolumeId, Remnant> {
         let is_gone = |id| (request.dry_run && id == lost) || self.peers.is_given_up(id);
-        // A datacenter that lists no files runs a release without layouts.
         let census = self.reporter.reachable_files(REPORT_DEADLINE).await.unwrap_or_default();
         census.undecodable_without(|holder| is_gone(holder.datacenter))
     }

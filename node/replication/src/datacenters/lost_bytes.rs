@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{DatacenterState, LostBytes, query};
-use meridian_types::{DatacenterId, PartitionId, TIERS_LEVEL, VolumeId};
+use meridian_types::{DatacenterId, PartitionId, VolumeId};
 
 use crate::datacenters::Datacenters;
 use crate::error::ReplicationError;
@@ -23,9 +23,7 @@ impl Datacenters {
         datacenter: DatacenterId,
         lengths: &BTreeMap<VolumeId, u64>,
     ) -> Result<LostBytes, ReplicationError> {
-        if self.local.control.feature_level() >= TIERS_LEVEL {
-            self.layouts.catch_up(Some(datacenter)).await.map_err(|reason| Self::conflict(name, reason))?;
-        }
+        self.layouts.catch_up(Some(datacenter)).await.map_err(|reason| Self::conflict(name, reason))?;
         let mut lost = self.lost_inheritance(name, Some(datacenter)).await?;
         lost.add(datacenter, None, lengths.clone().into_iter().chain(self.tiered_lengths(datacenter)));
         Ok(lost)

@@ -138,11 +138,6 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
         let had: Lengths = lanes.local.volumes.growing_lengths();
         let reply = call(deadline, request, |request| async move { client.list_volumes(request).await }).await;
         let problem = match reply {
-            Ok(reply) if is_relayed && reply.origin != u32::from(source.id().get()) => {
-                source.choice.lock().relay_failed(lanes.local.monotonic_ms(), via.id());
-                known_version = 0;
-                format!("{} runs an older release, which relays nothing", via.peer.name)
-            }
             Ok(reply) => {
                 take_map(&lanes, &source, &workers, &reply.cluster_map);
                 super::delete_sets::take_tokens(&source, &reply.deletes_tokens);

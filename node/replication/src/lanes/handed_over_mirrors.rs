@@ -77,7 +77,7 @@ impl Lanes {
     async fn copy_mirror(&self, from: &Sibling, file: NodeVolume, volume: VolumeId) -> Result<(), String> {
         let generation = file.generation;
         if self.local.volumes.state(volume).is_none() {
-            let code = file.code.ok_or("its replica code is not known")?;
+            let code = file.code;
             let (files, header) = (self.files.clone(), VolumeHeader { volume, generation, epoch: file.epoch, code });
             let is_stub = self.layout.wants_stub(volume) && self.layout.remote_of(volume).is_some();
             let create = move || if is_stub { files.create_stub(header, true) } else { files.create_mirror(header) };

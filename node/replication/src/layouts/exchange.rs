@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_control::{Control, LayoutChange};
-use meridian_types::{DatacenterId, LAYOUTS_LEVEL, Layout, LayoutId, LayoutRecord, VolumeId};
+use meridian_types::{DatacenterId, Layout, LayoutId, LayoutRecord, VolumeId};
 use meridian_workers::{Next, WorkError, Worker};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -73,7 +73,7 @@ impl Worker for LayoutExchange {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let control = &self.shared.local.control;
-        if !control.is_leader() || control.feature_level() < LAYOUTS_LEVEL {
+        if !control.is_leader() {
             (self.lists, self.requested) = Default::default();
             return Ok(Next::After(3 * INTERVAL));
         }

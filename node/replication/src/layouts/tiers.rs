@@ -12,13 +12,12 @@ use meridian_types::{Coding, DatacenterId, Layout, LayoutId, PartitionId, Plante
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{DEADLINE, LayoutExchange, OLD_RELEASE, Request, SharedLayouts};
+use super::{DEADLINE, LayoutExchange, Request, SharedLayouts};
 use crate::local::Local;
 
 /// What the volumes of all datacenters have in one remote, as the responding datacenter knows it. Field names are part
 /// of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct TierStatus {
     pub remote: String,
     pub volumes: u64,
@@ -84,7 +83,7 @@ impl SharedLayouts {
         ids.retain(|id| {
             Some(*id) != without && !self.peers.is_given_up(*id) && self.local.state_of(*id) != DatacenterState::Joining
         });
-        match LayoutExchange::new(self).round(ids).await?.iter().find(|(_, it)| !it.ends_with(OLD_RELEASE)) {
+        match LayoutExchange::new(self).round(ids).await?.first() {
             Some((id, reason)) => Err(format!("{} has not sent its layouts: {reason}", self.peers.name_of(*id))),
             None => Ok(()),
         }

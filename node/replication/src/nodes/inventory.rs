@@ -23,7 +23,6 @@ pub struct VolumeListing {
     pub volume: u32,
     pub code: String,
     /// The name of its storage class.
-    #[serde(default)]
     pub class: String,
     /// `creating`, `open`, `sealing`, `sealed` or `dropped`.
     pub state: String,
@@ -35,13 +34,10 @@ pub struct VolumeListing {
     pub committed: Option<u64>,
     /// The time to live of the volume's blobs, and the time at which the last blob expires. Both are `None` if the
     /// blobs do not expire.
-    #[serde(default)]
     pub ttl_ms: Option<u64>,
-    #[serde(default)]
     pub expires_unix_ms: Option<u64>,
     /// How its bytes are stored: `files`, an erasure code such as `4+2`, or one such as `5+4 across`. A conversion that
     /// is not finished adds ` -> ` and the next layout.
-    #[serde(default)]
     pub layout: String,
     pub copies: Vec<CopyListing>,
 }
@@ -76,10 +72,8 @@ pub struct NodeListing {
     /// The node gets no new volumes.
     pub draining: bool,
     /// One of `joining` (added but never started), `member`, `leaving` (its data is being moved away) and `removed`.
-    #[serde(default)]
     pub state: String,
     /// Bytes of all volumes on the node.
-    #[serde(default)]
     pub bytes: u64,
     /// `replicas` counts this datacenter's volumes that have a replica on the node. `primaries` counts the volumes of
     /// which the node is the primary. `mirrors` counts the mirrors that the node stores for other datacenters.

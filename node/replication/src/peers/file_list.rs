@@ -19,8 +19,7 @@ const REMOVED_MAX: usize = if cfg!(test) { 3 } else { 256 };
 pub struct NodeVolume {
     pub generation: FileGeneration,
     pub epoch: Epoch,
-    /// `None` if the node runs an older release, which does not report the code.
-    pub code: Option<ReplicaCode>,
+    pub code: ReplicaCode,
     pub committed: u64,
     pub closed: Timestamp,
     pub mirror: bool,
@@ -45,7 +44,6 @@ pub(crate) type Volumes = BTreeMap<VolumeId, NodeVolume>;
 /// A state of a node's list. Later states are greater, because the boot counter only rises (rollback-detected).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
-    /// 0 for the list of a node with an older release, which does not number its changes.
     pub boot_counter: u64,
     pub sequence: u64,
 }
@@ -97,7 +95,7 @@ impl FileList {
         Self { version: Version { boot_counter, sequence: 1 }, ..Self::default() }
     }
 
-    /// `None` if the changes of this list are not numbered by its node.
+    /// `None` for a copy that has not received any changes.
     pub fn version(&self) -> Option<Version> {
         Some(self.version).filter(|version| version.boot_counter > 0)
     }
@@ -203,7 +201,7 @@ mod tests {
         NodeVolume {
             generation: FileGeneration(1),
             epoch: Epoch(1),
-            code: None,
+            code: "000".parse().unwrap(),
             committed,
             closed: Timestamp::ZERO,
             mirror: false,

@@ -44,7 +44,7 @@ impl Peers {
             return Some((header.code.encode(), header.generation.0, header.epoch.0));
         }
         let file = self.siblings.get(node)?.volume(volume)?;
-        Some((file.code?.encode(), file.generation.0, file.epoch.0))
+        Some((file.code.encode(), file.generation.0, file.epoch.0))
     }
 
     /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.

@@ -75,19 +75,17 @@ pub struct KnownVolumes {
 }
 
 impl KnownVolumes {
-    /// Records a volume list that came from the source itself or from a relay. Lists from older releases do not name
-    /// the datacenters that must store a volume, and can't be relayed.
+    /// Records a volume list that came from the source itself or from a relay.
     ///
     /// `registry_closed` is the timestamp up to which the recorded list is complete. A volume is not recorded if the
     /// sender does not know its state (`unreported`). If such a volume was not recorded earlier either, the list is
     /// incomplete, and `registry_closed` does not advance. If it advanced, this node would relay an incomplete list as
     /// complete, and the data watermark at the destinations would be too high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
-        let (repeatable, other): (Vec<_>, Vec<_>) =
-            reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());
-        self.volumes.extend(repeatable.into_iter().map(|info| (info.volume, info.clone())));
+        self.volumes
+            .extend(reply.volumes.iter().filter(|info| !info.unreported).map(|info| (info.volume, info.clone())));
         let is_known = |info: &VolumeInfo| self.volumes.contains_key(&info.volume);
-        if other.is_empty() && reply.volumes.iter().all(is_known) {
+        if reply.volumes.iter().all(is_known) {
             self.registry_closed = self.registry_closed.max(reply.registry_closed);
         }
     }
@@ -170,15 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn only_lists_that_say_where_volumes_are_stored_are_relayed() {
+    fn a_list_with_an_unknown_volume_is_not_relayed_as_complete() {
         let mut known = KnownVolumes::default();
         let reply = |registry_closed, volumes| VolumesReply { registry_closed, volumes, ..VolumesReply::default() };
         known.take(&reply(5, vec![info(0x101, 10, &[1, 2]), info(0x201, 20, &[1])]));
         assert_eq!((known.registry_closed, known.volumes.len()), (5, 2));
-        // An older release does not report where a volume is stored. Such a volume must not be recorded, and
-        // `registry_closed` must not advance.
-        known.take(&reply(9, vec![info(0x101, 30, &[1, 2]), info(0x301, 1, &[])]));
-        assert_eq!((known.registry_closed, known.volumes.len()), (5, 2));
+        known.take(&reply(9, vec![info(0x101, 30, &[1, 2])]));
+        assert_eq!((known.registry_closed, known.volumes.len()), (9, 2));
         assert_eq!(known.volumes[&0x101].committed_bytes, 30);
         let unreported = VolumeInfo { unreported: true, ..info(0x101, 0, &[1, 2]) };
         known.take(&reply(12, vec![unreported]));

@@ -4,7 +4,7 @@ use meridian_types::{Epoch, FileGeneration, NodeId, Timestamp, VolumeId};
 use meridian_wire::fields;
 use meridian_wire::replication::{self as wire, NodeChanges, NodeVersion, RemovedFile, ToldLag};
 
-use crate::peers::file_list::{Changes, NodeFacts, NodeVolume, Version, Volumes};
+use crate::peers::file_list::{Changes, NodeFacts, NodeVolume, Version};
 
 pub(crate) fn file_message(volume: VolumeId, sequence: u64, file: &NodeVolume) -> wire::NodeVolume {
     wire::NodeVolume {
@@ -16,7 +16,7 @@ pub(crate) fn file_message(volume: VolumeId, sequence: u64, file: &NodeVolume) -
         sealed: file.sealed,
         live_bytes: file.live_bytes,
         occupied_bytes: file.occupied_bytes,
-        code: file.code.map(|code| code.encode()).unwrap_or_default(),
+        code: file.code.encode(),
         epoch: file.epoch.0,
         needles: file.needles,
         deletes: file.deletes,
@@ -24,11 +24,11 @@ pub(crate) fn file_message(volume: VolumeId, sequence: u64, file: &NodeVolume) -
     }
 }
 
-fn file_of(message: &wire::NodeVolume) -> NodeVolume {
-    NodeVolume {
+fn file_of(message: &wire::NodeVolume) -> Result<NodeVolume, String> {
+    Ok(NodeVolume {
         generation: FileGeneration(message.generation),
         epoch: Epoch(message.epoch),
-        code: fields::code("code", &message.code).ok(),
+        code: fields::code("code", &message.code).map_err(|error| error.to_string())?,
         committed: message.committed_bytes,
         closed: Timestamp::from_raw(message.closed),
         mirror: message.mirror,
@@ -37,15 +37,11 @@ fn file_of(message: &wire::NodeVolume) -> NodeVolume {
         occupied_bytes: message.occupied_bytes,
         needles: message.needles,
         deletes: message.deletes,
-    }
+    })
 }
 
 fn volume_of(raw: u32) -> Result<VolumeId, String> {
     fields::volume("volume", raw).map_err(|error| error.to_string())
-}
-
-pub(crate) fn listed_volumes(files: &[wire::NodeVolume]) -> Result<Volumes, String> {
-    files.iter().map(|file| Ok((volume_of(file.volume)?, file_of(file)))).collect()
 }
 
 pub(crate) fn version_message(node: NodeId, Version { boot_counter, sequence }: Version) -> NodeVersion {
@@ -74,7 +70,7 @@ pub(crate) fn changes_of(message: &NodeChanges) -> Result<(NodeId, Changes), Str
     let files = message.files.iter().map(|file| (file.volume, file.sequence, Some(file_of(file))));
     let files = files.chain(message.removed.iter().map(|file| (file.volume, file.sequence, None)));
     let files = files.map(|(volume, sequence, file)| match (1..=version.sequence).contains(&sequence) {
-        true => Ok((volume_of(volume)?, sequence, file)),
+        true => Ok((volume_of(volume)?, sequence, file.transpose()?)),
         false => Err(format!("a file of node {node} has the sequence {sequence}, outside its list")),
     });
     let facts = NodeFacts { has_failed_disk: message.has_failed_disk, deletes_token: message.deletes_token };
@@ -90,8 +86,8 @@ mod tests {
 
     #[test]
     fn changes_have_fixed_bytes_and_invalid_ones_are_refused() {
-        let bytes = b"\x0a\x06\x08\x07\x10\x02\x18\x09\x10\x04\x18\x03\x22\x08\x08\x81\x02\x18\x40\xb0\x01\x09\
-            \x2a\x05\x08\x81\x04\x10\x05\x30\x01\x39\x0b\0\0\0\0\0\0\0";
+        let bytes = b"\x0a\x06\x08\x07\x10\x02\x18\x09\x10\x04\x18\x03\x22\x0d\x08\x81\x02\x18\x40\
+            \x4a\x03000\xb0\x01\x09\x2a\x05\x08\x81\x04\x10\x05\x30\x01\x39\x0b\0\0\0\0\0\0\0";
         let message = NodeChanges::decode(&bytes[..]).unwrap();
         let (node, changes) = changes_of(&message).unwrap();
         assert_eq!((node, changes.version), (NodeId(7), Version { boot_counter: 2, sequence: 9 }));

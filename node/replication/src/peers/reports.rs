@@ -83,8 +83,8 @@ pub(crate) fn lost_report() -> StatusReply {
     StatusReply { rebuild: Some(RebuildMessage::default()), ..StatusReply::default() }
 }
 
-/// Combines the reports of datacenters. One that has never reported has no files. `None` if a report is from an older
-/// release, which lists no files.
+/// Combines the reports of datacenters. One that has never reported has no files. `None` if a report was requested
+/// without files.
 pub(crate) fn census_of<'r>(reports: impl Iterator<Item = (DatacenterId, &'r StatusReply)>) -> Option<FileCensus> {
     let mut census = FileCensus::default();
     for (datacenter, report) in reports.filter(|(_, report)| report.datacenter != 0) {

@@ -27,7 +27,7 @@ use tonic::transport::Channel;
 
 use crate::config::{PeerNode, ReplicationConfig};
 use crate::error::ReplicationError;
-use crate::peers::file_list::{Change, Changes, FileList, NodeFacts, NodeVolume, Version, Volumes};
+use crate::peers::file_list::{Change, Changes, FileList, NodeFacts, NodeVolume, Version};
 use crate::peers::neighbours::{DIRECT_NODES_MAX, followed};
 use crate::peers::report_messages::changes_message;
 use crate::peers::{ClockOffset, Peers};
@@ -120,23 +120,13 @@ impl Sibling {
         self.files.lock().as_ref()?.file(volume)
     }
 
-    /// The version of its list. `None` if the sibling has not reported yet, or runs an older release.
+    /// The version of its list. `None` if the sibling has not reported yet.
     pub(crate) fn version(&self) -> Option<Version> {
         self.files.lock().as_ref()?.version()
     }
 
     fn facts(&self) -> NodeFacts {
         self.files.lock().as_ref().map(FileList::facts).unwrap_or_default()
-    }
-
-    /// Stores the list of a node with an older release. Unless `is_whole`, the list may omit sealed files.
-    pub(crate) fn take_list(&self, listed: &Volumes, is_whole: bool, has_failed_disk: bool) -> Change {
-        let mut files = self.files.lock();
-        files.take_if(|files| files.version().is_some()); // the node went back to that release
-        let is_first = files.is_none();
-        let change =
-            files.get_or_insert_default().record(listed, is_whole, NodeFacts { has_failed_disk, deletes_token: 0 });
-        if is_first { Change { is_any: true, has_grown: false } } else { change }
     }
 
     /// Returns `None` if the changes are known already.
@@ -304,7 +294,7 @@ impl Peers {
         // The lock keeps a removed sibling from being left out after `set` has woken its worker.
         let siblings = self.siblings.0.read();
         let boots: BTreeMap<NodeId, u64> = registered.iter().map(|node| (node.id, node.boot_counter)).collect();
-        // After a restart, a node may run an older release, whose list nobody passes on.
+        // After a restart, the list of a node may not have been passed on yet.
         let is_current = |sibling: &Sibling| {
             sibling
                 .version()

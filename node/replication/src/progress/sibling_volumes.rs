@@ -12,7 +12,7 @@ use meridian_workers::Health;
 use crate::error::reason_of;
 use crate::local::Local;
 use crate::peers::file_list::Change;
-use crate::peers::report_messages::{changes_of, listed_volumes, version_message};
+use crate::peers::report_messages::{changes_of, version_message};
 use crate::peers::{Peers, Sibling};
 use crate::progress::{Lags, Progress, VolumeChanges};
 
@@ -25,11 +25,10 @@ pub(crate) struct SiblingVolumes {
     sibling: Arc<Sibling>,
 }
 
-/// What the previous response has said. Only the start of the node that sent it understands these numbers.
+/// What the previous response has said. Only the start of the node that sent it understands the version.
 #[derive(Clone, Copy, Default)]
 struct Previous {
     version: u64,
-    sealed_token: u64,
     relays: bool,
 }
 
@@ -83,22 +82,16 @@ impl SiblingVolumes {
             caller: self.local.caller(),
             known_version: if relays == previous.relays { previous.version } else { 0 },
             wait_ms: limits.long_poll.as_millis() as u32,
-            sealed_known: previous.sealed_token,
             known_lists: Some(KnownLists { versions, relays }),
             ..VolumesRequest::default()
         };
         let (mut client, deadline) = (self.sibling.client(), limits.long_poll + limits.call_grace);
         let reply = call(deadline, request, |request| async move { client.node_volumes(request).await }).await;
         let reply = reply.map_err(|status| reason_of(&status))?;
-        if reply.has_changes {
-            self.take_changes(&reply)?;
-        } else {
-            let is_whole = reply.sealed_token == 0 || reply.sealed_token != previous.sealed_token;
-            self.announce(self.sibling.take_list(&listed_volumes(&reply.volumes)?, is_whole, reply.has_failed_disk));
-        }
+        self.take_changes(&reply)?;
         self.sibling.responded(self.local.monotonic_ms(), Timestamp::from_raw(reply.wall));
         self.take_lags(&reply.lags);
-        Ok(Previous { version: reply.version, sealed_token: reply.sealed_token, relays })
+        Ok(Previous { version: reply.version, relays })
     }
 
     fn take_changes(&self, reply: &NodeVolumesReply) -> Result<(), String> {

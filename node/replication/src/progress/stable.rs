@@ -29,8 +29,6 @@ use crate::error::reason_of;
 use crate::local::Local;
 use crate::peers::Peers;
 
-/// The first feature level that includes datacenter rows.
-pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member may take to respond; the next round requests its report again.
@@ -147,26 +145,11 @@ impl Stable {
     }
 
     /// The highest feature level that all datacenters understand. Entries of a replication log must not use the formats
-    /// of a higher level.
+    /// of a higher level. A datacenter that has not reported since this node started has the first level.
     pub fn log_feature_level(&self) -> FeatureLevel {
         let levels = self.feature_levels.lock().clone();
-        let others = self.peers.sources().ids().into_iter().map(|other| {
-            let reported = levels.get(&other).copied();
-            // A datacenter that is listed in the catalog understands at least the feature level `DATACENTERS_LEVEL`. Do
-            // not rely on its report, because a new datacenter may not be running yet, or may report the lowest level
-            // while it starts.
-            if self.local.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
-        });
+        let others = self.peers.sources().ids().into_iter().map(|other| levels.get(&other).copied());
         FeatureLevel::in_force(others.chain([Some(self.local.control.feature_level())]))
-    }
-
-    /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
-    /// have reported. Datacenters that have not reported are ignored. If they counted and two datacenters were lost,
-    /// each of the two would block the change of the other's row.
-    pub(crate) fn understands_rows(&self, changed: DatacenterId) -> bool {
-        let levels = self.feature_levels.lock();
-        let mut others = levels.iter().filter(|(other, _)| **other != changed);
-        self.local.control.feature_level() >= DATACENTERS_LEVEL && others.all(|(_, level)| *level >= DATACENTERS_LEVEL)
     }
 
     /// Starts the rounds. `own_report` returns a report of this node that is at most the given number of milliseconds
@@ -188,7 +171,6 @@ impl Stable {
 
     async fn round(&self, own_report: &OwnReport) {
         follow_members(self, own_report).await;
-        self.local.control.set_cluster_level(self.log_feature_level());
         let times = self.times();
         let led = self.local.meta.partitions().filter(|partition| self.local.meta.serving(*partition));
         let led: Vec<PartitionId> = led.collect();

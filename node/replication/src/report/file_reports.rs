@@ -205,7 +205,7 @@ impl Reporter {
     }
 
     /// The files that can be read now: those of this datacenter, and of the others that respond within
-    /// `deadline`. `None` if one of them runs an older release, which lists no files.
+    /// `deadline`. `None` if one of them has not listed its files.
     pub async fn reachable_files(&self, deadline: Duration) -> Option<FileCensus> {
         let sources = self.peers.sources().all().into_iter().filter(|source| !source.is_silent());
         let requests = sources.map(|source| async move {

@@ -67,7 +67,7 @@ pub(super) fn list_files(volumes: &VolumeStates, sealed_known: u64) -> Listed {
     let file = |state: &VolumeStatus| NodeVolume {
         generation: state.header.generation,
         epoch: state.header.epoch,
-        code: Some(state.header.code),
+        code: state.header.code,
         committed: state.committed,
         closed: state.closed,
         mirror: state.mirror,

@@ -106,7 +106,7 @@ impl VolumeLists {
         let tokens = self.peers.siblings().iter().map(|sibling| (sibling.node, sibling.known_deletes()));
         let tokens = tokens.chain([(self.local.node(), self.changes.deletes_token())]);
         let deletes_tokens = tokens.map(|(node, token)| DeletesToken { node: node.0, token }).collect();
-        Ok(VolumesReply { version, registry_closed, volumes, sealed_token, cluster_map, origin: 0, deletes_tokens })
+        Ok(VolumesReply { version, registry_closed, volumes, sealed_token, cluster_map, deletes_tokens })
     }
 
     pub async fn of_node(&self, request: VolumesRequest) -> Result<NodeVolumesReply, Status> {
@@ -120,11 +120,10 @@ impl VolumeLists {
         let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
         let mut reply = NodeVolumesReply { version, lags: lags.collect(), ..NodeVolumesReply::default() };
         if let Some(known) = &request.known_lists {
-            (reply.has_changes, reply.changes) = (true, self.changes_after(known, &reply.lags));
+            reply.changes = self.changes_after(known, &reply.lags);
         } else {
-            let listed = list_files(&self.local.volumes, request.sealed_known);
+            let listed = list_files(&self.local.volumes, 0);
             reply.volumes = listed.files.iter().map(|(volume, file)| file_message(*volume, 0, file)).collect();
-            (reply.sealed_token, reply.has_failed_disk) = (listed.sealed_token, listed.has_failed_disk);
         }
         Ok(NodeVolumesReply { wall: self.local.clock.wall().raw(), ..reply })
     }
@@ -201,14 +200,12 @@ impl VolumeLists {
         if request.sealed_known == sealed_token {
             listed.retain(|info| !is_settled(info));
         }
-        let origin = u32::from(origin.id().get());
         Ok(VolumesReply {
             version,
             registry_closed,
             volumes: listed,
             sealed_token,
             cluster_map: bytes::Bytes::new(),
-            origin,
             deletes_tokens: Vec::new(),
         })
     }

@@ -33,7 +33,6 @@ pub struct BacklogQuery {
 
 /// A page of writes that a datacenter does not have. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct BacklogPage {
     pub to: String,
     pub writes: Vec<MissingWrite>,
@@ -51,7 +50,6 @@ pub struct BacklogPage {
 
 /// One write.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
 pub struct MissingWrite {
     /// `None` for a change of the catalog.
     pub bucket: Option<String>,

@@ -30,7 +30,6 @@ pub struct Conflict {
     pub loser: WrittenAt,
     pub winner: WrittenAt,
     /// Names the lost write in a `RestoreRequest`; `None` if the write can no longer be restored.
-    #[serde(default)]
     pub restore_id: Option<String>,
 }
 
@@ -84,7 +83,6 @@ pub struct ConflictPage {
     pub next: Option<String>,
     /// The datacenters that were unreachable. A conflict is missing from this page if only these datacenters have
     /// recorded it.
-    #[serde(default)]
     pub not_asked: Vec<String>,
 }
 

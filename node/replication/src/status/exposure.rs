@@ -78,17 +78,13 @@ pub(crate) fn sole_copies(
 fn holding(reply: &StatusReply) -> HoldingReport {
     let bytes = |to: &DatacenterBytes| Some((id_of(to.datacenter)?, to.bytes));
     let mirrored_to: BTreeMap<DatacenterId, u64> = reply.mirrored_to.iter().filter_map(bytes).collect();
-    // An older release does not report the total size of its volumes. In that case, use the largest number of bytes
-    // that any other datacenter has to mirror. This number is a lower bound for the total.
-    let volume_bytes = reply.volume_bytes.max(mirrored_to.values().copied().max().unwrap_or(0));
     let copies = |source: &SourceStatus| {
         let (applied, durable) = (sequences(&source.applied), sequences(&source.durable));
-        let applied = if applied.is_empty() { durable.clone() } else { applied };
         Some((id_of(source.source)?, HeldCopies { applied, durable, mirrored_bytes: source.mirrored_bytes }))
     };
     HoldingReport {
         heads: sequences(&reply.heads),
-        volume_bytes,
+        volume_bytes: reply.volume_bytes,
         mirrored_to,
         unmirrored_bytes: reply.unmirrored_bytes,
         sources: reply.sources.iter().filter_map(copies).collect(),
@@ -130,11 +126,25 @@ mod tests {
     fn own(mirrored: [u64; 2]) -> StatusReply {
         let bytes = |(datacenter, bytes)| DatacenterBytes { datacenter, bytes };
         let mirrored_to = [2, 3].into_iter().zip(mirrored).map(bytes).collect();
-        StatusReply { datacenter: 1, heads: at([10, 20]), mirrored_to, unmirrored_bytes: 5, ..StatusReply::default() }
+        let volume_bytes = mirrored[0].max(mirrored[1]);
+        StatusReply {
+            datacenter: 1,
+            heads: at([10, 20]),
+            volume_bytes,
+            mirrored_to,
+            unmirrored_bytes: 5,
+            ..StatusReply::default()
+        }
     }
 
     fn destination(durable: [u64; 2], mirrored_bytes: u64) -> StatusReply {
-        let source = SourceStatus { source: 1, durable: at(durable), mirrored_bytes, ..SourceStatus::default() };
+        let source = SourceStatus {
+            source: 1,
+            applied: at(durable),
+            durable: at(durable),
+            mirrored_bytes,
+            ..SourceStatus::default()
+        };
         StatusReply { sources: vec![source], ..StatusReply::default() }
     }
 
@@ -166,11 +176,11 @@ mod tests {
         assert_eq!(sole(1, &[&owner, &report(2, 0, true)]), (900, 900, 4));
         assert_eq!(sole(2, &[&report(1, 0, true), &whole]), (900, 900, 4));
         assert_eq!(sole(2, &[&whole]), (900, 900, 4));
-        assert_eq!(census_of([(dc(1), &own([0, 0]))].into_iter()), None, "an older release lists no files");
+        assert_eq!(census_of([(dc(1), &own([0, 0]))].into_iter()), None, "the report lists no files");
     }
 
     #[test]
-    fn the_reports_of_older_releases_are_understood() {
+    fn the_exposure_follows_from_the_reports() {
         let (b, c) = (destination([7, 20], 600), destination([9, 3], 1000));
         let exposed = exposed(dc(1), &own([1000, 1000]), &[(dc(2), &b), (dc(3), &c)].into());
         assert_eq!((exposed.writes_without_copy, exposed.unmirrored_bytes), (1, 5));

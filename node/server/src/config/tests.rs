@@ -32,6 +32,7 @@ fn file() -> NodeFile {
             tls: "tls".into(),
             secrets: "secrets.toml".into(),
             feature_level_max: None,
+            test_only_feature_level: None,
             smart_reports: None,
             joins: false,
             datacenter_joins: false,
@@ -104,6 +105,23 @@ fn each_mistake_is_reported_with_its_fix() {
     assert!(refusal(|f| f.datacenters[1].id = 0).contains("1..=254"));
     assert!(refusal(|f| f.datacenters[1].nodes[0].s3 = f.datacenters[0].nodes[0].s3.clone()).contains("also used"));
     assert!(refusal(|f| f.node.name = "nobody".into()).contains("node.name"));
+}
+
+#[test]
+fn only_the_setting_for_tests_gives_a_node_the_artificial_feature_level() {
+    let level = |max, pretended| {
+        let mut file = file();
+        (file.node.feature_level_max, file.node.test_only_feature_level) = (max, pretended);
+        NodeConfig::check(file, Path::new("/x"), secrets()).map(|config| config.feature_level).ok()
+    };
+    let (newest, artificial) = (FeatureLevel::NEWEST, FeatureLevel::ARTIFICIAL);
+    assert_eq!([level(None, None), level(Some(newest.0), None)], [Some(newest); 2]);
+    assert_eq!(level(None, Some(artificial.0)), Some(artificial));
+    assert_eq!(level(Some(newest.0), Some(artificial.0)), Some(newest));
+    assert_eq!(level(None, Some(artificial.0 + 1)), None);
+    for max in [0, artificial.0] {
+        assert!(refusal(|f| f.node.feature_level_max = Some(max)).contains("node.feature_level_max"));
+    }
 }
 
 #[test]

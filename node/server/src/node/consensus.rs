@@ -177,7 +177,6 @@ impl Consensus {
             identity.renewed()?;
         }
         workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));
-        workers.serving.task("start of leases", enable_leases(Arc::clone(&host), control.clone()));
         workers.serving.spawn(Fitness { host: Arc::clone(&host), storage: storage.clone(), unfit_since: None });
         let maintenance = maintenance_config(config);
         let identity = Arc::new(Mutex::new(identity));
@@ -229,14 +228,6 @@ impl Worker for Fitness {
         }
         Ok(Next::After(LEAD_LOOK_INTERVAL))
     }
-}
-
-/// Enables read leases once no node can run a release that would ignore them.
-async fn enable_leases(host: Arc<RaftHost>, control: Control) {
-    while control.feature_level() < meridian_raft::LEASES_LEVEL {
-        tokio::time::sleep(LEAD_LOOK_INTERVAL).await;
-    }
-    host.enable_leases();
 }
 
 /// Notifies `control` as soon as gossip reports a change in the set of live nodes.

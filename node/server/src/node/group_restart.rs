@@ -131,7 +131,7 @@ impl<'a> Restart<'a> {
     fn new(config: &NodeConfig, storage: &'a Storage) -> Result<Self> {
         let (datacenter, mut config) = (config.datacenter.id, config.clone());
         ClusterMap::load(&config, &storage.store)?.apply_to(&mut config);
-        let machine = ControlMachine { datacenter };
+        let machine = ControlMachine { datacenter, understood: config.feature_level };
         let maps = change(&storage.store, GroupId::CONTROL, &machine, None, |view| Ok(cluster_maps(&*view)?))?;
         let map = maps.get(&datacenter).cloned().with_context(|| {
             format!(
@@ -312,7 +312,7 @@ impl<'a> Restart<'a> {
         let files = self.storage.volumes.states();
         let control = GroupRestart { datacenter, members: &members, node, files: &files, kept, incarnation };
         let mut batch = store.batch();
-        let machine = ControlMachine { datacenter };
+        let machine = ControlMachine { datacenter, understood: self.config.feature_level };
         let into = Some((node, &mut batch));
         let restarted = change(store, GroupId::CONTROL, &machine, into, |view| Ok(control.apply(view)?))?;
         let raise = Command::RaiseIncarnation { to: restarted.incarnation }.encode();

@@ -260,9 +260,8 @@ impl NodeView for View {
     }
 
     async fn change_secrets(&self, step: SecretsStep, signed_with: &SecretKey) -> Result<SealedReport, String> {
-        let level = self.replication.progress.stable.log_feature_level();
         let write_ms_max = self.config.timing.write_ms_max;
-        let changed = secrets::change(&self.secrets, (level, write_ms_max), step, signed_with).await;
+        let changed = secrets::change(&self.secrets, write_ms_max, step, signed_with).await;
         changed.map_err(|error| format!("{error:#}"))
     }
 

@@ -37,7 +37,7 @@ use crate::private_files::write_atomically;
 
 /// The name of the file in the data directory.
 const FILE: &str = "certificate";
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 1;
 /// Maximum number of signing CAs that are remembered; the oldest is forgotten first.
 const SIGNERS_MAX: usize = 64;
 /// The gossip key under which a node announces when its certificate expires. The value is in milliseconds since the
@@ -48,7 +48,7 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// The SHA-256 hash of a certificate.
 type Fingerprint = [u8; 32];
 
-/// A renewed identity, all in PEM form. In format version 1, the file contains only this structure.
+/// A renewed identity, all in PEM form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Renewed {
     /// The certificate in `node.tls` that this identity replaces.
@@ -68,11 +68,7 @@ struct Stored {
 
 impl Stored {
     fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        match decode_record::<Renewed>(RecordKind::Certificate, 1, bytes) {
-            Ok(renewed) => Ok(Self { renewed, signers: Vec::new() }),
-            Err(RecordError::Version { .. }) => decode_record(RecordKind::Certificate, FORMAT, bytes),
-            Err(error) => Err(error),
-        }
+        decode_record(RecordKind::Certificate, FORMAT, bytes)
     }
 }
 

@@ -391,7 +391,6 @@ fn in_words(status: &Status) -> String {
         _ if Untrusted::has_caused(status) => {
             format!("{Untrusted}; copy its `tls` from the cluster directory, and restart it")
         }
-        Code::Unimplemented => "its release does not support this; upgrade it".to_owned(),
         Code::Unavailable | Code::DeadlineExceeded => "does not respond".to_owned(),
         _ => status.message().to_owned(),
     }

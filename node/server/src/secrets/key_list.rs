@@ -1,5 +1,5 @@
-//! `kms.toml`: named keys of SSE-KMS that a node adds to the catalog. `meridian kms` writes the file only when the
-//! catalog can't take a change: before the cluster runs, and below feature level 3.
+//! `kms.toml`: named keys of SSE-KMS that a node adds to the catalog. `meridian kms` writes the file only while no node
+//! runs, or with `--file`.
 //!
 //! ```text
 //! version = 1

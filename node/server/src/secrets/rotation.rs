@@ -15,7 +15,6 @@ use meridian_rest::{
     VersionListing,
 };
 use meridian_sigv4::{NONCE_LENGTH, Purpose, SecretKey};
-use meridian_types::FeatureLevel;
 use meridian_wire::Revocation;
 use meridian_wire::tls::server_name;
 
@@ -25,10 +24,6 @@ use crate::secrets::versions::{RotatedSecret, Versions};
 /// The context string with which the report of a step is sealed (encrypted). The command needs the same string to
 /// decrypt the report.
 pub const REPORT_CONTEXT: &str = "secrets";
-/// The lowest feature level (version of the data formats) at which nodes support versions of secrets.
-const LEVEL: FeatureLevel = FeatureLevel(2);
-/// The lowest feature level at which nodes refuse revoked certificates.
-const REVOCATION_LEVEL: FeatureLevel = FeatureLevel(3);
 /// The longest time that the nodes need, during a rotation, to switch to the new version.
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
@@ -88,31 +83,20 @@ fn version_listing(
     }
 }
 
-/// Performs a step. `level` is the feature level that all datacenters support, and `write_ms_max` is the longest time
-/// that a write takes.
+/// Performs a step. `write_ms_max` is the longest time that a write takes.
 ///
 /// # Errors
 /// If the step is refused. The error explains why.
 pub async fn change(
     exchange: &SecretExchange,
-    (level, write_ms_max): (FeatureLevel, u64),
+    write_ms_max: u64,
     step: SecretsStep,
     signed_with: &SecretKey,
 ) -> Result<SealedReport> {
-    if level < LEVEL {
-        bail!(
-            "rotating secrets needs feature level {LEVEL} in all datacenters, but only level {level} is \
-             confirmed; upgrade all nodes, and check that every datacenter can be reached"
-        );
-    }
     let report = match step {
         SecretsStep::Create { kind } | SecretsStep::Use { kind, .. } if !KINDS.contains(&kind) => {
             bail!("a revocation has no versions: use the step `revoke`");
         }
-        SecretsStep::Revoke { .. } if level < REVOCATION_LEVEL => bail!(
-            "the old certificates stay valid: revoking them needs feature level {REVOCATION_LEVEL} in all datacenters, \
-             but only level {level} is confirmed; upgrade all nodes, or replace the CA with --new-ca --retire"
-        ),
         SecretsStep::Revoke { issued_before_unix_ms, without } => {
             revoke(exchange, issued_before_unix_ms, &without).await?
         }

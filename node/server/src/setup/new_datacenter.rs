@@ -151,6 +151,7 @@ impl ClusterFiles {
                 tls: "tls".into(),
                 secrets: "secrets.toml".into(),
                 feature_level_max: None,
+                test_only_feature_level: None,
                 smart_reports: None,
                 joins: false,
                 datacenter_joins: true,

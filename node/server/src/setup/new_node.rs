@@ -237,6 +237,7 @@ impl ClusterDirectory {
             tls: "tls".into(),
             secrets: "secrets.toml".into(),
             feature_level_max: None,
+            test_only_feature_level: None,
             smart_reports: None,
             joins: true,
             // The new node gets the catalog (buckets and users) from the existing nodes of its datacenter, not from

@@ -1,6 +1,6 @@
-//! What the rows of layouts say about segments in a remote store (docs/design/tiers.md). From feature level 8 on.
+//! What the rows of layouts say about segments in a remote store (docs/design/tiers.md).
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::{Coding, Layout, LayoutId, LayoutRecord, PlacedLayout};
 use crate::Timestamp;
@@ -76,28 +76,4 @@ impl LayoutRecord {
     pub fn released_remote(&self) -> Option<&RemotePlace> {
         self.layout(self.released)?.layout.remote()
     }
-}
-
-/// The encoding of `Layout::coding`. The first two variants have the bytes of an `Option`.
-#[derive(Serialize, Deserialize)]
-enum Stored {
-    Files,
-    Coded(Coding),
-    Remote(RemotePlace, Coding),
-}
-
-pub(super) fn serialize<S: Serializer>(coding: &Option<Coding>, serializer: S) -> Result<S::Ok, S::Error> {
-    let stored = coding.clone().map_or(Stored::Files, |mut coding| match coding.remote.take() {
-        Some(place) => Stored::Remote(place, coding),
-        None => Stored::Coded(coding),
-    });
-    stored.serialize(serializer)
-}
-
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Coding>, D::Error> {
-    Ok(match Stored::deserialize(deserializer)? {
-        Stored::Files => None,
-        Stored::Coded(coding) => Some(coding),
-        Stored::Remote(place, coding) => Some(Coding { remote: Some(place), ..coding }),
-    })
 }

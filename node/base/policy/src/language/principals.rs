@@ -9,8 +9,7 @@
 //! ```
 //!
 //! Names are reused: a new user with a deleted user's name must not get the grants of the deleted user. A policy is
-//! therefore stored with ids and shown with names; if the user no longer exists, the id is shown. Older releases stored
-//! policies with names. In those policies, callers are still matched by name.
+//! therefore stored with ids and shown with names; if the user no longer exists, the id is shown.
 //!
 //! Invariant: converting names to ids never widens a policy. The stored policy matches a principal only if the
 //! submitted policy matched that principal at the time of the conversion.
@@ -365,7 +364,7 @@ mod tests {
         assert_eq!(
             named("arn:aws:iam:::user/bob", bob, "5f3a"),
             Some(Closeness::Session),
-            "a name stored by an older release must still match"
+            "a name must match, so that it can be converted to an id"
         );
         assert_eq!(named("arn:aws:iam:::user/bob", bob, "77b0"), None);
     }

@@ -25,7 +25,6 @@ pub struct Forecast {
     /// no remote copy.
     pub unmirrored_bytes: u64,
     /// The number of bytes, of any owner, that can't be read without the datacenter that is cut off.
-    #[serde(default)]
     pub only_here_bytes: u64,
     /// Buckets whose home is the datacenter that is cut off. All other datacenters refuse writes to these buckets
     /// during the drill.
@@ -129,19 +128,24 @@ mod tests {
     #[test]
     fn a_forecast_names_homes_budgets_and_losses() {
         let exposure = json!([{
-            "datacenter": "dc-a", "writes_without_copy": 12, "missing": [], "unmirrored_bytes": 2048, "stale": false
+            "datacenter": "dc-a", "writes_without_copy": 12, "missing": [], "unmirrored_bytes": 2048, "stale": false,
+            "deletes_without_copy": 0, "only_here_bytes": 0, "lost_copy_bytes": 0, "returning_writes": 0,
+            "returning_bytes": 0, "assumed_copies": []
         }]);
         let row = |name: &str| {
             json!({
                 "name": name, "id": 1, "control_leader": null, "control_term": 1, "nodes_live": 1,
                 "nodes_registered": 1, "clock_offset_ms": 0, "log_bytes": 0, "log_oldest_age_ms": null,
                 "catalog_sequence": 1, "catalog_position": 1, "conflicts": 0, "conflicts_24h": 0, "proxied_ok_1m": 0,
-                "proxied_failed_1m": 0, "report_age_ms": 0, "stale": false
+                "proxied_failed_1m": 0, "report_age_ms": 0, "stale": false, "clock_state": "ok", "log_retain_bytes": 0,
+                "reclaim": meridian_replication::ReclaimListing::default(), "catalog_lacks": [], "differences": 0,
+                "unreachable": false, "state": "member"
             })
         };
         let status: ReplicationStatus = serde_json::from_value(json!({
             "cluster": "c", "now_ms": 5, "asked": "dc-b", "verdict": "ok", "summary": "OK", "lag": [], "links": [],
-            "datacenters": [row("dc-a"), row("dc-b"), row("dc-c")], "exposure": exposure
+            "datacenters": [row("dc-a"), row("dc-b"), row("dc-c")], "exposure": exposure, "unreadable_bytes": 0,
+            "tiers": [], "budgets": [], "backups": []
         }))
         .unwrap();
         let bucket = |name: &str, home: Option<&str>| {

@@ -269,9 +269,8 @@ fn placeholder_of(user: &MinioUser) -> String {
     format!("importing-{}", user.name)
 }
 
-/// An older node sends no name, and its administrator's id is that name.
 fn is_of_administrator(user: &UserInfo) -> bool {
-    user.account_name.as_ref().or(user.account.as_ref()).is_some_and(|name| name == ADMINISTRATOR)
+    user.account_name.as_ref().is_some_and(|name| name == ADMINISTRATOR)
 }
 
 /// Whether an earlier import has created `known` for `user`. Otherwise it is another user, even if it has that name.
@@ -371,6 +370,7 @@ mod tests {
             let user = json!({
                 "name": name, "id": name, "display_name": name, "account": ADMINISTRATOR, "admin": false,
                 "created_unix_ms": 0, "access_keys": keys, "policies": policies, "groups": [],
+                "account_name": ADMINISTRATOR,
             });
             serde_json::from_value::<UserInfo>(user).unwrap()
         };

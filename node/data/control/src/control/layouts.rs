@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_topology::{SegmentNodes, Standing};
-use meridian_types::{LAYOUTS_LEVEL, LayoutRecord, NodeId, Timestamp, VolumeId};
+use meridian_types::{LayoutRecord, NodeId, Timestamp, VolumeId};
 
 use super::Control;
 use crate::repair::repair_nodes;
@@ -33,10 +33,10 @@ impl Control {
     /// Commits the changes. The caller reads the records afterwards to see which of them had an effect.
     ///
     /// # Errors
-    /// `Unavailable` below the feature level of layouts, and the errors that any command can return. A retry is safe.
+    /// The errors that any command can return. A retry is safe.
     pub async fn change_layouts(&self, changes: Vec<(VolumeId, LayoutChange)>) -> Result<(), ControlError> {
         for changes in changes.chunks(MIRRORS_IN_COMMAND_MAX) {
-            self.commit_at_layouts_level(Command::Layouts(changes.to_vec())).await?;
+            self.inner.proposing.commit_repair(Command::Layouts(changes.to_vec())).await?;
         }
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Control {
         if self.inner.proposing.registry().disks.get(&node).copied().unwrap_or(1) == count {
             return Ok(());
         }
-        self.commit_at_layouts_level(Command::ReportDisks(NodeDisks { node, count })).await
+        self.inner.proposing.commit_repair(Command::ReportDisks(NodeDisks { node, count })).await
     }
 
     /// Asks all nodes of this datacenter to free the deleted bytes of coded volumes, whatever its share.
@@ -59,18 +59,11 @@ impl Control {
     /// # Errors
     /// As `change_layouts`.
     pub async fn request_compaction(&self) -> Result<(), ControlError> {
-        self.commit_at_layouts_level(Command::Compact { at: self.inner.proposing.stamp().await? }).await
+        self.inner.proposing.commit_repair(Command::Compact { at: self.inner.proposing.stamp().await? }).await
     }
 
     /// The time of the last `request_compaction`, or zero.
     pub fn compaction_requested(&self) -> Timestamp {
         self.inner.proposing.registry().compaction
-    }
-
-    async fn commit_at_layouts_level(&self, command: Command) -> Result<(), ControlError> {
-        if self.feature_level() < LAYOUTS_LEVEL {
-            return Err(ControlError::Unavailable { reason: "not all nodes support erasure codes yet".to_owned() });
-        }
-        self.inner.proposing.commit_repair(command).await
     }
 }

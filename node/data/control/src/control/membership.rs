@@ -5,8 +5,7 @@
 //! the raft groups; and the removal of nodes that are no longer needed. `cluster_map` defines the effect of each change
 //! on the map.
 //!
-//! Invariants: no map is written before all nodes support the feature level `MAP_LEVEL`; only nodes that have joined
-//! and are not leaving are chosen as voters.
+//! Invariant: only nodes that have joined and are not leaving are chosen as voters.
 
 use meridian_boxed::boxed;
 use meridian_raft::{GroupMembers, MemberChange};
@@ -17,7 +16,7 @@ use meridian_types::{DatacenterId, NodeId};
 use super::Control;
 use crate::placement::datacenters::KnownDatacenters;
 use crate::state::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState};
-use crate::state::command::{Command, MAP_LEVEL, Refusal, Response};
+use crate::state::command::{Command, Refusal, Response};
 use crate::state::error::{ControlError, unexpected_response};
 use crate::state::records::{NodeRecord, PeerRecord};
 use crate::state::registry::Registry;
@@ -39,7 +38,7 @@ impl Control {
         self.inner.proposing.registry().state_of(self.inner.config.datacenter, node)
     }
 
-    /// The map of this datacenter; `None` until all its nodes support cluster maps.
+    /// The map of this datacenter; `None` until all its nodes have registered.
     pub fn map(&self) -> Option<DatacenterMap> {
         self.inner.proposing.registry().maps.get(&self.inner.config.datacenter).cloned()
     }
@@ -56,7 +55,7 @@ impl Control {
     pub async fn learn_map(&self, map: DatacenterMap) -> Result<(), ControlError> {
         let registry = self.inner.proposing.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
-        if registry.feature_level < MAP_LEVEL || known >= map.version || !self.is_in_cluster(map.datacenter) {
+        if known >= map.version || !self.is_in_cluster(map.datacenter) {
             // Ignoring the map is safe, because its datacenter sends it again.
             return Ok(());
         }
@@ -196,10 +195,10 @@ impl Control {
 
     fn check_map(&self) -> Result<(), ControlError> {
         let registry = self.inner.proposing.registry();
-        if registry.feature_level >= MAP_LEVEL && registry.maps.contains_key(&self.inner.config.datacenter) {
+        if registry.maps.contains_key(&self.inner.config.datacenter) {
             return Ok(());
         }
-        let reason = "all nodes of the datacenter must be running this version; remove a lost node first";
+        let reason = "the datacenter has no cluster map yet; start each of its nodes once";
         Err(ControlError::Unavailable { reason: reason.to_owned() })
     }
 

@@ -6,7 +6,7 @@ use meridian_types::{DatacenterId, NodeId, VolumeId};
 
 use super::Control;
 use crate::placement::liveness::Liveness;
-use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL, Response};
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, Response};
 use crate::state::error::{ControlError, unexpected_response};
 use crate::state::records::{HELD_REASON_LENGTH_MAX, NodeReport, VolumeRecord, VolumeState, WatermarkReport};
 use crate::state::registry::Registry;
@@ -122,9 +122,6 @@ impl Control {
     /// The errors that any command can return. A retry is always safe.
     pub async fn complete_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let node = self.inner.config.node;
-        if self.feature_level() < REPAIR_LEVEL && !volumes.is_empty() {
-            return Err(ControlError::Unavailable { reason: "not all nodes support repair yet".to_owned() });
-        }
         for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
             self.inner.proposing.commit_repair(Command::CompleteMirrors { node, volumes: volumes.to_vec() }).await?;
         }
@@ -150,9 +147,6 @@ impl Control {
     /// # Errors
     /// The errors of any control command. The call is safe to retry after any error.
     pub async fn renew_mirror_sets(&self, has_replica: impl Fn(&VolumeRecord) -> bool) -> Result<usize, ControlError> {
-        if self.feature_level() < REPAIR_LEVEL {
-            return Ok(0);
-        }
         let (place, own) = (&self.inner.place, self.inner.config.datacenter);
         let registry = self.registry();
         let present = registry.volumes().iter().filter(|volume| volume.state != VolumeState::Dropped);

@@ -1,9 +1,9 @@
 //! The state of repair and of freed space, and the rebuild of a datacenter that has lost all of its disks.
 
-use meridian_types::{FeatureLevel, Incarnation, NeedleKey, NodeId};
+use meridian_types::{Incarnation, NeedleKey, NodeId};
 
 use super::Control;
-use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL, Refusal, Response};
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
 use crate::state::error::{ControlError, unexpected_response};
 use crate::state::kept_volumes::KeptVolume;
 use crate::state::rebuild::{RebuildRecord, RebuildStage};
@@ -53,7 +53,6 @@ impl Control {
     /// # Errors
     /// The errors that any command can return. A retry is always safe.
     pub async fn pause_repair(&self, paused: bool) -> Result<(), ControlError> {
-        self.check_level(None)?;
         self.inner.proposing.commit_repair(Command::SetRepair(RepairSettings { paused })).await
     }
 
@@ -62,7 +61,6 @@ impl Control {
     /// # Errors
     /// `NoSuchNode`, and the errors that any command can return. A retry is always safe.
     pub async fn lose_node(&self, node: NodeId) -> Result<(), ControlError> {
-        self.check_level(Some(node))?;
         match self.inner.proposing.propose(Command::LoseNode { node }).await? {
             Response::RepairCommitted => Ok(()),
             Response::Refused(Refusal::NoSuchNode(node)) => Err(ControlError::NoSuchNode { node }),
@@ -79,27 +77,6 @@ impl Control {
         let kept = registry.volumes.iter().filter(|record| record.state != VolumeState::Dropped);
         let with_missed = kept.map(|record| (record.clone(), missed(record)));
         with_missed.filter(|(_, missed)| !missed.is_empty()).collect()
-    }
-
-    /// Fails unless all nodes except `lost` understand the repair commands.
-    fn check_level(&self, lost: Option<NodeId>) -> Result<(), ControlError> {
-        let registry = self.inner.proposing.registry();
-        if registry.feature_level.max(self.inner.config.understood_level(&registry, lost)) >= REPAIR_LEVEL {
-            return Ok(());
-        }
-        let reason = "all other nodes must be running this version; try again when they are".to_owned();
-        Err(ControlError::Unavailable { reason })
-    }
-
-    /// Sets the feature level that the nodes of all datacenters understand. Holes are punched into volumes only if this
-    /// level shows that all nodes can read volumes with holes.
-    pub fn set_cluster_level(&self, level: FeatureLevel) {
-        self.inner.space.set_cluster_level(level);
-    }
-
-    /// The feature level that all datacenters are known to have.
-    pub fn cluster_level(&self) -> FeatureLevel {
-        self.inner.space.cluster_level()
     }
 
     pub fn space(&self) -> SpaceView {

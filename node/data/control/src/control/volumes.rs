@@ -7,7 +7,6 @@ use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use tokio::sync::watch;
 
 use super::Control;
-use crate::space::SPACE_LEVEL;
 use crate::state::command::{Command, KEYS_IN_LEASE_MAX, Response};
 use crate::state::error::{ControlError, unexpected_response};
 use crate::state::expiring_volumes::{VolumeClass, VolumeExpiry};
@@ -153,12 +152,6 @@ impl Control {
     /// A counter that increases only when a volume's record or the registry's closed timestamp changes.
     pub fn registry_changed(&self) -> watch::Receiver<u64> {
         self.inner.registry_changed.subscribe()
-    }
-
-    /// Whether blobs with a time to live get volumes of their own. This requires that all nodes of all datacenters
-    /// support such volumes.
-    pub fn has_expiring_volumes(&self) -> bool {
-        self.feature_level() >= SPACE_LEVEL && self.inner.space.is_level_in_force()
     }
 
     /// A writable open volume for blobs with this time to live.

@@ -23,6 +23,8 @@ use super::records::{NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord,
 use super::repair_rows::{CopyRecord, RepairSettings};
 
 const COMMAND_VERSION: u8 = 1;
+/// The version of commands at `FeatureLevel::ARTIFICIAL`. The body is the same.
+const ARTIFICIAL_COMMAND_VERSION: u8 = COMMAND_VERSION + 1;
 const RESPONSE_VERSION: u8 = 1;
 
 /// A change of the control group's state.
@@ -48,6 +50,8 @@ pub enum Command {
         secondaries: Vec<NodeId>,
         mirrors: Vec<DatacenterId>,
         created: Timestamp,
+        /// The time to live of the volume's blobs, if they expire.
+        ttl_ms: Option<u64>,
     },
     /// The volume's files were created. From now on the volume may accept appends, and a missing file means that a
     /// replica was lost.
@@ -84,7 +88,7 @@ pub enum Command {
     /// creating the volume is gone.
     AbandonVolume { volume: VolumeId },
     /// Records that every node supports the feature level `to`. From now on, the command and row formats of that level
-    /// may be used, and a node with an older release refuses to start.
+    /// may be used, and a node with a lower level refuses to start.
     RaiseFeatureLevel { to: FeatureLevel },
     /// Begins to copy a sealed volume to another node. Refused if the volume's replicas have changed since the copy was
     /// planned.
@@ -118,15 +122,6 @@ pub enum Command {
     /// Sets the voters of the raft groups. `version` is the version of the cluster map when the change was planned. The
     /// command is refused if the map has changed since.
     SetGroups { version: u64, groups: GroupMap },
-    /// Like `CreateVolume`, but the volume holds blobs with the time to live `ttl_ms`.
-    CreateExpiringVolume {
-        code: ReplicaCode,
-        primary: NodeId,
-        secondaries: Vec<NodeId>,
-        mirrors: Vec<DatacenterId>,
-        created: Timestamp,
-        ttl_ms: u64,
-    },
     /// Drops each listed volume whose blobs have all expired by the time `at`.
     DropExpired { volumes: Vec<VolumeId>, at: Timestamp },
     /// All disks of this datacenter were lost, and its raft groups were created again. The counters for volume ids and
@@ -227,15 +222,25 @@ pub const MIRRORS_IN_COMMAND_MAX: usize = 1024;
 /// Maximum number of needle keys in one lease.
 pub const KEYS_IN_LEASE_MAX: u64 = 1 << 20;
 
+fn command_version(level: FeatureLevel) -> u8 {
+    if level >= FeatureLevel::ARTIFICIAL { ARTIFICIAL_COMMAND_VERSION } else { COMMAND_VERSION }
+}
+
 impl Command {
+    /// The encoding that every node understands.
     pub fn encode(&self) -> Bytes {
-        encode_record(RecordKind::ControlCommand, COMMAND_VERSION, self).into()
+        self.encode_at(FeatureLevel::FIRST)
+    }
+
+    /// The encoding for a datacenter in which this feature level is in force.
+    pub fn encode_at(&self, in_force: FeatureLevel) -> Bytes {
+        encode_record(RecordKind::ControlCommand, command_version(in_force), self).into()
     }
 
     /// # Errors
-    /// `RecordError` when the bytes are damaged or of a newer version.
-    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::ControlCommand, COMMAND_VERSION, bytes)
+    /// `RecordError` when the bytes are damaged, or belong to a higher feature level than `understood`.
+    pub fn decode(bytes: &[u8], understood: FeatureLevel) -> Result<Self, RecordError> {
+        decode_record(RecordKind::ControlCommand, command_version(understood), bytes)
     }
 }
 
@@ -250,8 +255,3 @@ impl Response {
         decode_record(RecordKind::Response, RESPONSE_VERSION, bytes)
     }
 }
-
-/// From this feature level on, all nodes understand the commands and rows that repair uses.
-pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
-/// The first feature level that includes the cluster map.
-pub(crate) const MAP_LEVEL: FeatureLevel = FeatureLevel(2);

@@ -116,7 +116,7 @@ mod tests {
     impl Group {
         fn apply(&mut self, command: Command) -> Response {
             let mut view = Overlay::new(&self.0);
-            let machine = ControlMachine { datacenter: DatacenterId::new(3).unwrap() };
+            let machine = ControlMachine::new(DatacenterId::new(3).unwrap());
             let response = machine.apply(&mut view, &command.encode()).unwrap();
             let writes = view.into_writes();
             self.0.apply(writes);
@@ -141,7 +141,7 @@ mod tests {
             }
             let created = Timestamp::from_raw(5);
             let (code, primary, secondaries) = ("001".parse().unwrap(), NodeId(1), vec![NodeId(2)]);
-            let command = Command::CreateVolume { code, primary, secondaries, mirrors: vec![], created };
+            let command = Command::CreateVolume { code, primary, secondaries, mirrors: vec![], created, ttl_ms: None };
             let Response::Volume(record) = group.apply(command) else { panic!("no volume") };
             (group, record.id)
         }

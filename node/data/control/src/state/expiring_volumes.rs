@@ -146,7 +146,7 @@ mod tests {
 
     impl Group {
         fn new() -> Self {
-            let machine = ControlMachine { datacenter: DatacenterId::new(3).unwrap() };
+            let machine = ControlMachine::new(DatacenterId::new(3).unwrap());
             let mut group = Self(Follower::new(machine), MemoryKv::new());
             let address = "127.0.0.1:9000".to_owned();
             let info = NodeInfo {
@@ -168,7 +168,7 @@ mod tests {
         fn create(&mut self, ttl_ms: u64, created: Timestamp) -> Response {
             let (code, primary) = ("000".parse().unwrap(), NodeId(1));
             let (secondaries, mirrors) = (vec![], vec![]);
-            self.apply(Command::CreateExpiringVolume { code, primary, secondaries, mirrors, created, ttl_ms })
+            self.apply(Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: Some(ttl_ms) })
         }
 
         fn registry(&self) -> Registry {

@@ -106,7 +106,7 @@ impl GroupRestart<'_> {
     }
 
     fn commit(&self, view: &mut Overlay<'_>, command: Command) -> Result<(), ControlError> {
-        let machine = ControlMachine { datacenter: self.datacenter };
+        let machine = ControlMachine::new(self.datacenter);
         let response = machine.apply(view, &command.encode()).map_err(damaged)?;
         match Response::decode(&response).map_err(damaged)? {
             Response::RepairCommitted | Response::Renewed => Ok(()),
@@ -207,7 +207,7 @@ mod tests {
 
     fn commit(kv: &mut MemoryKv, command: Command) -> Response {
         let mut view = Overlay::new(&*kv);
-        let response = ControlMachine { datacenter: own() }.apply(&mut view, &command.encode()).unwrap();
+        let response = ControlMachine::new(own()).apply(&mut view, &command.encode()).unwrap();
         let writes = view.into_writes();
         kv.apply(writes);
         Response::decode(&response).unwrap()
@@ -234,7 +234,8 @@ mod tests {
         commit(&mut kv, Command::LearnMap(DatacenterMap { datacenter: own(), version: 1, nodes, groups }));
         for (code, primary, secondaries) in [("000", 1, vec![]), ("001", 2, vec![NodeId(3)])] {
             let (code, primary, created) = (code.parse().unwrap(), NodeId(primary), Timestamp::from_raw(9));
-            let command = Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created };
+            let command =
+                Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created, ttl_ms: None };
             let Response::Volume(volume) = commit(&mut kv, command) else { panic!("no volume") };
             commit(&mut kv, Command::OpenVolume { volume: volume.id });
         }

@@ -13,8 +13,8 @@
 
 use meridian_index::kv::Overlay;
 use meridian_types::{
-    DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, PlacedLayout, Planted, RemoteDamage, RemoteObjects,
-    RetiredLayout, SegmentPlace, Timestamp, VolumeId,
+    DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, PlacedLayout, Planted, RemoteDamage, RetiredLayout,
+    SegmentPlace, Timestamp, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -188,7 +188,7 @@ fn row(before: &LayoutRecord, mut record: LayoutRecord) -> Row {
     }
     objects.retired.retain(|retired| record.layout(retired.id).is_none());
     objects.damage.retain(|damage| record.layout(damage.id).is_some());
-    if objects == RemoteObjects::default() { Row::Layouts(record) } else { Row::TieredLayouts(record, objects) }
+    Row::Layouts(LayoutRecord { objects, ..record })
 }
 
 /// Whether the newest layout should be confirmed now. `holders` are the nodes of the replicas or of the mirror.
@@ -330,7 +330,6 @@ fn dropped(record: &LayoutRecord) -> LayoutRecord {
 fn read_layouts(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<LayoutRecord>, Failure> {
     Ok(match Row::read(view, &layouts_key(volume))? {
         Some(Row::Layouts(record)) => Some(record),
-        Some(Row::TieredLayouts(record, objects)) => Some(LayoutRecord { objects, ..record }),
         _ => None,
     })
 }

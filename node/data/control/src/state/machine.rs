@@ -33,6 +33,8 @@ use super::{cluster_map, dropped_volumes, expiring_volumes, layout_rows, rebuild
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ControlMachine {
     pub datacenter: DatacenterId,
+    /// The feature level of this node. The machine can't decode the commands of a higher level.
+    pub understood: FeatureLevel,
 }
 
 const EPOCH_FIRST: Epoch = Epoch(1);
@@ -67,7 +69,7 @@ impl From<Refusal> for Failure {
 
 impl Machine for ControlMachine {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
-        let command = Command::decode(command).map_err(MachineError::Command)?;
+        let command = Command::decode(command, self.understood).map_err(MachineError::Command)?;
         match self.change(view, command) {
             Ok(response) => Ok(response.encode()),
             Err(Failure::Refused(refusal)) => Ok(Response::Refused(refusal).encode()),
@@ -78,6 +80,11 @@ impl Machine for ControlMachine {
 }
 
 impl ControlMachine {
+    /// The machine of this release.
+    pub const fn new(datacenter: DatacenterId) -> Self {
+        Self { datacenter, understood: FeatureLevel::NEWEST }
+    }
+
     /// Applies one command. All checks come before the first write, so a refused command changes nothing.
     fn change(&self, view: &mut Overlay<'_>, command: Command) -> Result<Response, Failure> {
         let mut state = read_state(view)?;
@@ -120,15 +127,6 @@ impl ControlMachine {
                 Ok(Response::Keys { first: NeedleKey(first), count })
             }
             Command::CreateVolume { .. } => self.create_volume(view, state, command),
-            Command::CreateExpiringVolume { code, primary, secondaries, mirrors, created, ttl_ms } => {
-                expiring_volumes::check_ttl(view, ttl_ms, created)?;
-                let command = Command::CreateVolume { code, primary, secondaries, mirrors, created };
-                let response = self.create_volume(view, state, command)?;
-                if let Response::Volume(record) = &response {
-                    put(view, expiring_volumes::expiry_row(record, ttl_ms));
-                }
-                Ok(response)
-            }
             Command::DropExpired { volumes, at } => expiring_volumes::drop_expired(view, state, (volumes, at)),
             Command::OpenVolume { volume } => {
                 let mut record = read_volume(view, volume)?;
@@ -309,9 +307,12 @@ impl ControlMachine {
         mut state: ControlState,
         command: Command,
     ) -> Result<Response, Failure> {
-        let Command::CreateVolume { code, primary, secondaries, mirrors, created } = command else {
+        let Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms } = command else {
             unreachable!("matched by the caller")
         };
+        if let Some(ttl_ms) = ttl_ms {
+            expiring_volumes::check_ttl(view, ttl_ms, created)?;
+        }
         // closed-before-watermark: other datacenters assume that the registry already lists every volume that was
         // created up to `registry_closed`. So a new volume must have a later timestamp.
         if created <= state.registry_closed {
@@ -350,6 +351,9 @@ impl ControlMachine {
             sealed_length: None,
             created,
         };
+        if let Some(ttl_ms) = ttl_ms {
+            put(view, expiring_volumes::expiry_row(&record, ttl_ms));
+        }
         Ok(put_volume(view, state, record))
     }
 }

@@ -14,11 +14,11 @@ use std::collections::BTreeSet;
 use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
 
-use super::command::{MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL, Refusal, Response};
+use super::command::{MIRRORS_IN_COMMAND_MAX, Refusal, Response};
 use super::machine::{Failure, put, put_state, read_volume};
 use super::records::{
-    ControlState, FEATURE_LEVEL_KEY, MIRRORS, MirrorRecord, NodeProgress, PROGRESS, Row, VolumeRecord, mirror_key,
-    progress_key, replaced_file_key,
+    ControlState, MIRRORS, MirrorRecord, NodeProgress, PROGRESS, Row, VolumeRecord, mirror_key, progress_key,
+    replaced_file_key,
 };
 use super::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file};
 
@@ -32,11 +32,6 @@ pub(crate) fn move_mirrors(
     volumes: Vec<VolumeId>,
     (from, to): (NodeId, NodeId),
 ) -> Result<Response, Failure> {
-    // Older releases write no `ReplacedFile` rows for this command, so write them only from `REPAIR_LEVEL` on.
-    let is_level_in_force = matches!(
-        Row::read(view, FEATURE_LEVEL_KEY)?,
-        Some(Row::FeatureLevel(level)) if level >= REPAIR_LEVEL
-    );
     let mut growing = BTreeSet::new();
     for volume in volumes {
         if read_replaced(view, to, volume)?.is_some_and(|file| file.dropped) {
@@ -55,10 +50,8 @@ pub(crate) fn move_mirrors(
             }
             _ => continue,
         };
-        if is_level_in_force {
-            view.delete(replaced_file_key(to, volume));
-            replace_file(view, ReplacedFile { node: from, volume, whole, dropped: false })?;
-        }
+        view.delete(replaced_file_key(to, volume));
+        replace_file(view, ReplacedFile { node: from, volume, whole, dropped: false })?;
     }
     for source in &growing {
         count_from_zero(view, *source, to)?;
@@ -74,7 +67,6 @@ pub(crate) fn move_mirrors(
         if let Row::Progress(progress) = row
             && progress.node == from
             && !left.contains(&progress.source)
-            && (is_level_in_force || growing.contains(&progress.source))
         {
             view.delete(progress_key(progress.source, from));
         }

@@ -181,7 +181,7 @@ mod tests {
 
     fn commit(kv: &mut MemoryKv, command: Command) -> Response {
         let mut view = Overlay::new(&*kv);
-        let response = ControlMachine { datacenter: own() }.apply(&mut view, &command.encode()).unwrap();
+        let response = ControlMachine::new(own()).apply(&mut view, &command.encode()).unwrap();
         let writes = view.into_writes();
         kv.apply(writes);
         Response::decode(&response).unwrap()
@@ -201,7 +201,17 @@ mod tests {
     fn create(kv: &mut MemoryKv) -> Response {
         let created = Timestamp::from_raw(99);
         let (code, primary) = ("000".parse().unwrap(), NodeId(1));
-        commit(kv, Command::CreateVolume { code, primary, secondaries: Vec::new(), mirrors: Vec::new(), created })
+        commit(
+            kv,
+            Command::CreateVolume {
+                code,
+                primary,
+                secondaries: Vec::new(),
+                mirrors: Vec::new(),
+                created,
+                ttl_ms: None,
+            },
+        )
     }
 
     #[test]

@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 use meridian_index::kv::{KvError, KvRead, Step};
 use meridian_types::{
     DatacenterId, Epoch, FeatureLevel, FileGeneration, Incarnation, LayoutRecord, NodeId, NodeName, PartitionId,
-    RecordError, RecordKind, RemoteObjects, ReplicaCode, RequestId, Timestamp, VolumeId, decode_record, encode_record,
+    RecordError, RecordKind, ReplicaCode, RequestId, Timestamp, VolumeId, decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
 
@@ -273,8 +273,6 @@ pub(crate) enum Row {
     Layouts(LayoutRecord),
     Disks(NodeDisks),
     Compaction(Timestamp),
-    /// Takes the place of `Layouts` while the record has `objects`. From feature level 8 on.
-    TieredLayouts(LayoutRecord, RemoteObjects),
 }
 
 /// Why a row can't be read: the store failed, or the row is damaged.
@@ -398,7 +396,7 @@ impl Row {
             Row::Map(map) => map_key(map.datacenter),
             Row::Expiry(expiry) => expiry_key(expiry.volume),
             Row::Rebuild(_) => REBUILD_KEY.to_vec(),
-            Row::Layouts(record) | Row::TieredLayouts(record, _) => layouts_key(record.volume),
+            Row::Layouts(record) => layouts_key(record.volume),
             Row::Disks(disks) => [&[DISKS], disks.node.0.to_be_bytes().as_slice()].concat(),
             Row::Compaction(_) => COMPACTION_KEY.to_vec(),
         }

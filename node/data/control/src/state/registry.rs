@@ -61,7 +61,7 @@ pub(crate) struct Registry {
 impl Registry {
     /// The nodes of a datacenter that are not lost. Until the datacenter's cluster map (its list of nodes and raft
     /// group members) is committed, the result also includes configured nodes that have not registered yet, because
-    /// such nodes may run an older release.
+    /// such nodes may have a lower feature level.
     pub(crate) fn expected_nodes(&self, datacenter: DatacenterId, configured: &GroupMembers) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         if !self.maps.contains_key(&datacenter) {
@@ -182,7 +182,6 @@ impl Registry {
             }
             Row::Rebuild(record) => self.rebuild = Some(record),
             Row::Layouts(record) => _ = self.layouts.insert(record.volume, Arc::new(record)),
-            Row::TieredLayouts(record, objects) => self.take(Row::Layouts(LayoutRecord { objects, ..record })),
             Row::Disks(disks) => _ = self.disks.insert(disks.node, disks.count),
             Row::Compaction(at) => self.compaction = at,
             Row::Applied(_) => {} // only the state machine reads these rows

@@ -204,7 +204,7 @@ impl Stack {
 /// an operation.
 pub async fn propose_raw(directory: &Path, boot_counter: u64, commands: impl IntoIterator<Item = Command>) {
     let (host, _clock, volumes) = open(directory, VolumeOptions::default(), RealDisk::new());
-    let machine = Arc::new(ControlMachine { datacenter: datacenter(1) });
+    let machine = Arc::new(ControlMachine::new(datacenter(1)));
     let group: Group = host.start_group(GroupId::CONTROL, machine, BTreeSet::from([NODE])).await.unwrap();
     let mut leadership = group.leadership();
     tokio::time::timeout(TIMEOUT, leadership.wait_for(|leadership| leadership.serving)).await.unwrap().unwrap();

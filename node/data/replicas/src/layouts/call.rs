@@ -56,7 +56,7 @@ pub(super) enum SegmentCall {
     Stream { generation: FileGeneration, offset: u64, size_max: u64 },
     /// Succeeds if a replica or mirror has its bytes, and is complete and intact. Layout and index are not used.
     HasFile,
-    /// The response is this range of the copy of a remote segment's index. From feature level 8 on.
+    /// The response is this range of the copy of a remote segment's index.
     Index { start: u64, end: u64 },
 }
 

@@ -48,7 +48,7 @@ impl Division {
         Self { parts, deduplicates: false }
     }
 
-    /// Whether equal data is stored once within a segment. That needs feature level 8.
+    /// Whether equal data is stored once within a segment.
     pub fn deduplicated(self, deduplicates: bool) -> Self {
         Self { deduplicates, ..self }
     }

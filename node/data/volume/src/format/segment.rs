@@ -36,7 +36,7 @@ const VERSION: u32 = 1;
 const PAGE_SIZE: usize = 4096;
 const ENTRY_SIZE: usize = 20;
 const PAGE_ENTRIES: usize = (PAGE_SIZE - 4) / ENTRY_SIZE;
-/// This bit of the length in an entry says that the needle is stored as a reference. From feature level 8 on.
+/// This bit of the length in an entry says that the needle is stored as a reference.
 const IS_REFERENCE: u32 = 1 << 31;
 const REFERENCE_SIZE: usize = NEEDLE_HEADER_SIZE + 8;
 

@@ -113,11 +113,11 @@ queries! { kv;
         queries::conflicts(kv, *after, *limit);
     16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
         queries::kept_loser(kv, (*bucket, key), *loser, *now);
-    /// Counts the objects whose sealed key begins with one of `prefixes`.
     78 Partition Contents { bucket: BucketId, rows_max: u32 } -> crate::Contents =
         crate::Contents::read(kv, *bucket, *rows_max);
-    17 Partition Sealed { prefixes: Vec<Vec<u8>> } -> SealedObjects =
-        crate::sealed_objects(kv, &|sealed| prefixes.iter().any(|prefix| sealed.starts_with(prefix)));
+    /// Counts the objects whose sealed key begins with `prefix`.
+    17 Partition Sealed { prefix: Vec<u8> } -> SealedObjects =
+        crate::sealed_objects(kv, &|sealed| sealed.starts_with(prefix));
     /// The current row of a key. Unless a client has written that row, also whether clients have removed imported
     /// versions of the key.
     18 Lookup RowAndRemovals { bucket: BucketId, key: ObjectKey } -> (Option<ObjectVersion>, bool) = {

@@ -56,7 +56,6 @@ impl Node {
         let host = RaftHost::new(config, store, addresses.clone(), &Workers::for_tests());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        host.enable_leases();
         let server = Server::builder().add_service(host.service()).add_service(host.streams().service());
         let server = tokio::spawn(async move {
             server.serve_with_incoming(meridian_wire::incoming(listener)).await.unwrap();

@@ -321,14 +321,9 @@ impl Connection {
         }
     }
 
-    /// Whether the member would accept the leadership. A member that runs an older release does not know this request
-    /// and responds with `InvalidArgument`. That counts as acceptance.
+    /// Whether the member would accept the leadership.
     async fn takes_lead(&self, deadline: Duration) -> bool {
-        match self.exchange::<(), ()>(MessageKind::TakesLead, &(), deadline).await {
-            Ok(()) => true,
-            Err(CallError::Status(status)) => status.code() == Code::InvalidArgument,
-            Err(CallError::NoAddress | CallError::Body(_)) => false,
-        }
+        self.exchange::<(), ()>(MessageKind::TakesLead, &(), deadline).await.is_ok()
     }
 
     /// Converts a failed call to openraft's error. After `Unreachable`, openraft backs off before it retries. After

@@ -7,7 +7,6 @@
 //! Invariant: at most one message with renewals is in flight to each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -123,11 +122,6 @@ impl RaftHost {
         if let Some(Some(running)) = self.groups.lock().running.get_mut(&group) {
             running.silent_beats = 0;
         }
-    }
-
-    /// From now on, this node grants leases and reads under them. Call this once the datacenter uses `LEASES_LEVEL`.
-    pub fn enable_leases(&self) {
-        self.leases.are_enabled.store(true, Ordering::Relaxed);
     }
 
     /// Gives up this node's leases for good, and informs the leaders, so that their writes need not wait for the leases

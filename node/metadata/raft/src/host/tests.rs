@@ -324,7 +324,6 @@ impl Cluster {
             address = link.address();
             self.links.insert(node, link);
         }
-        host.enable_leases();
         let server = Server::builder().add_service(host.service()).add_service(host.streams().service());
         let server = tokio::spawn(async move {
             server.serve_with_incoming(meridian_wire::incoming(listener)).await.unwrap();

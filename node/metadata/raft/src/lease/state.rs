@@ -225,9 +225,9 @@ impl LeaseState {
     }
 
     /// The next renewal for one of `followers`. Without `grants`, it only announces the entries and asks for a promise.
-    pub fn renewal(&mut self, node: NodeId, grants: bool, now: u64) -> Renewal {
+    pub fn renewal(&mut self, node: NodeId, now: u64) -> Renewal {
         self.promised_until = now + LEASE_MS + MARGIN_MS;
-        let grant = if grants { self.grant(node, now) } else { None };
+        let grant = self.grant(node, now);
         Renewal { term: self.term.number, appended: self.term.known, grant }
     }
 

@@ -51,7 +51,7 @@ impl Group {
     }
 
     fn renew(&mut self, leader: usize, node: usize, delays: [u64; 2]) {
-        let sent = self.at(leader, |state, now| (state.renewal(id(node), true, now), now));
+        let sent = self.at(leader, |state, now| (state.renewal(id(node), now), now));
         self.time += delays[0];
         let Some(promise) = self.at(node, |state, now| state.promise(sent.0, now)) else { return };
         self.time += delays[1];
@@ -175,7 +175,7 @@ fn a_member_that_is_slow_or_behind_gets_no_lease() {
     group.renew(1, 3, [150, 150]);
     group.commit(1, false);
     group.renew(1, 2, [0, 0]);
-    let granted = [0, 2, 3].map(|node| group.at(1, |state, now| state.renewal(id(node), true, now).grant.is_some()));
+    let granted = [0, 2, 3].map(|node| group.at(1, |state, now| state.renewal(id(node), now).grant.is_some()));
     assert_eq!(granted, [true, false, false]);
 }
 

@@ -21,7 +21,7 @@ impl Objects {
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn objects_under(&self, version: u32, partition: PartitionId) -> Result<SealedObjects, ObjectError> {
-        self.rows.query(partition, query::Sealed { prefixes: meridian_sigv4::sealed_prefixes(version) }).await
+        self.rows.query(partition, query::Sealed { prefix: meridian_sigv4::sealed_prefix(version).into() }).await
     }
 
     /// Reseals the secret keys of users, remotes and imports that are sealed under `version` of the cluster key.

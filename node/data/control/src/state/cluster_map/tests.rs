@@ -51,7 +51,7 @@ impl Group {
 
     fn apply(&mut self, command: Command) -> Response {
         let mut view = Overlay::new(&self.0);
-        let response = ControlMachine { datacenter: datacenter(3) }.apply(&mut view, &command.encode()).unwrap();
+        let response = ControlMachine::new(datacenter(3)).apply(&mut view, &command.encode()).unwrap();
         let (writes, response) = (view.into_writes(), Response::decode(&response).unwrap());
         assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command wrote rows");
         self.0.apply(writes);
@@ -86,7 +86,7 @@ impl Group {
     fn volume(&mut self) -> VolumeRecord {
         let (code, created) = ("000".parse().unwrap(), Timestamp::from_raw(5));
         let (primary, secondaries, mirrors) = (NodeId(1), vec![], vec![]);
-        match self.apply(Command::CreateVolume { code, primary, secondaries, mirrors, created }) {
+        match self.apply(Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: None }) {
             Response::Volume(record) => record,
             other => panic!("{other:?}"),
         }
@@ -163,7 +163,7 @@ fn configured_nodes_are_expected_before_they_register() {
     group.register(2);
     let configured = GroupMembers::from(BTreeSet::from([NodeId(1)])).with_learners([NodeId(2), NodeId(3)]);
     let expected = |group: &Group| group.registry().expected_nodes(datacenter(3), &configured).len();
-    assert_eq!(expected(&group), 3, "the unregistered third node may run an older release");
+    assert_eq!(expected(&group), 3, "the unregistered third node may have a lower feature level");
     group.apply(Command::LearnMap(first(2)));
     assert_eq!(expected(&group), 2, "the map must take precedence over the configuration");
 }

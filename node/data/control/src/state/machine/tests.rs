@@ -43,6 +43,7 @@ fn create(code: &str, secondaries: &[u32], mirrors: &[u8], created: u64) -> Comm
         secondaries: secondaries.iter().copied().map(NodeId).collect(),
         mirrors: mirrors.iter().copied().map(datacenter).collect(),
         created: at(created),
+        ttl_ms: None,
     }
 }
 
@@ -55,7 +56,7 @@ fn report(source: u8, meta: u64, data: u64, reported_at: u64, held: Option<&str>
 impl Group {
     /// Datacenter 3 with node 1 registered.
     fn new() -> Self {
-        let machine = ControlMachine { datacenter: datacenter(3) };
+        let machine = ControlMachine::new(datacenter(3));
         let mut group = Self { machine, follower: Follower::new(machine), kv: MemoryKv::new() };
         assert_eq!(group.apply(register(1, 7, 1)), Response::NodeRegistered { boot_counter: 1 });
         group

@@ -37,7 +37,7 @@ impl Follower {
 
 #[test]
 fn the_registry_is_fully_reloaded_after_the_state_was_replaced() {
-    let machine = ControlMachine { datacenter: DatacenterId::new(3).unwrap() };
+    let machine = ControlMachine::new(DatacenterId::new(3).unwrap());
     let (mut follower, mut other) = (Follower::new(machine), Follower::new(machine));
     let (mut kv, mut ahead) = (MemoryKv::new(), MemoryKv::new());
     let close = |at| Command::CloseRegistry { at: Timestamp::from_raw(at) };

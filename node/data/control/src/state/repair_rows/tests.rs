@@ -22,9 +22,8 @@ fn mirror(counter: u32) -> VolumeId {
 impl Group {
     /// Datacenter 3 with nodes 1, 2 and 3.
     fn new() -> Self {
-        let machine = ControlMachine { datacenter: datacenter(3) };
+        let machine = ControlMachine::new(datacenter(3));
         let mut group = Self(MemoryKv::new(), Follower::new(machine));
-        group.apply(Command::RaiseFeatureLevel { to: crate::state::command::REPAIR_LEVEL });
         for node in 1..=3 {
             assert!(matches!(group.register(node, 5), Response::NodeRegistered { .. }));
         }
@@ -53,7 +52,7 @@ impl Group {
     fn sealed(&mut self) -> VolumeRecord {
         let created = Timestamp::from_raw(5);
         let (code, primary, secondaries) = ("001".parse().unwrap(), NodeId(1), vec![NodeId(2)]);
-        let created = Command::CreateVolume { code, primary, secondaries, mirrors: vec![], created };
+        let created = Command::CreateVolume { code, primary, secondaries, mirrors: vec![], created, ttl_ms: None };
         let Response::Volume(VolumeRecord { id: volume, .. }) = self.apply(created) else { panic!("no volume") };
         self.apply(Command::BeginSeal { volume, epoch: Epoch(1) });
         self.apply(Command::FinishSeal { volume, epoch: Epoch(2), length: 4096 });
