@@ -91,7 +91,6 @@ pub enum LayoutChange {
         former: Option<NodeId>,
     },
     /// Gives up all layouts in a datacenter that has no copy, because the volume has left the remote after `seen`.
-    /// This change and the following ones need feature level 8.
     Recalled {
         seen: LayoutId,
     },
