@@ -12,6 +12,7 @@ use futures::future::select_ok;
 use futures::stream::FuturesOrdered;
 use http::{Method, Request, Response, StatusCode};
 use meridian_authorities::{Authorities, client_config};
+use meridian_boxed::boxed;
 use meridian_env::SystemClock;
 use meridian_rest::{ErrorBody, SealedReport};
 use meridian_s3_client::{Api, HttpClient, InvalidRequest, SendError, Signer};
@@ -236,6 +237,7 @@ impl AdminClient {
 
     /// Sends a signed request to the S3 gateway through the REST port. `path` begins with the bucket.
     /// Returns the status and the body.
+    #[boxed]
     pub async fn s3(
         &self,
         method: Method,
@@ -264,6 +266,13 @@ impl AdminClient {
         body: Bytes,
         deadline: Duration,
     ) -> Result<T> {
+        let (uri, body) = self.exchange(method, path, body, deadline).await?;
+        serde_json::from_slice(&body).with_context(|| format!("read the response of {uri}"))
+    }
+
+    /// Returns the address that was called, and the body of a successful response.
+    #[boxed]
+    async fn exchange(&self, method: Method, path: &str, body: Bytes, deadline: Duration) -> Result<(String, Bytes)> {
         let endpoint = self.endpoint().await?;
         let uri = format!("{endpoint}{path}");
         let request = Request::builder().method(method).uri(&uri).header("content-type", "application/json");
@@ -275,11 +284,10 @@ impl AdminClient {
         let response = call(&self.http, request, deadline, endpoint, "cluster").await?;
         let (status, body) = (response.status(), response.into_body());
         match status {
-            StatusCode::OK => {}
+            StatusCode::OK => Ok((uri, body)),
             StatusCode::BAD_REQUEST => bail!(UsageError(error_text(status, &body))),
             _ => bail!("{}", error_text(status, &body)),
         }
-        serde_json::from_slice(&body).with_context(|| format!("read the response of {uri}"))
     }
 }
 

@@ -148,7 +148,13 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Mount(args) => commands::mount(&cli.connection, &args).await,
         Command::Vdisk(args) => consumers::vdisk::vdisk(&cli.connection, args).await,
         Command::Plan(args) => plan::plan(&args, cli.connection.json),
+        #[cfg(feature = "operator")]
         Command::Operator(args) => consumers::operator::operator(&cli.connection, args).await,
+        #[cfg(not(feature = "operator"))]
+        Command::Operator(_) => {
+            let advice = "this program was built without the operator: use that of `make build` or `make release`";
+            Err(UsageError(advice.to_owned()).into())
+        }
         Command::Csi(args) => consumers::csi::csi(&cli.connection, &args).await,
         Command::Agent(args) => consumers::csi::agent(&cli.connection, &args).await,
         Command::Bench(args) => bench::bench(&cli.connection, &args).await,

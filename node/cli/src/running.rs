@@ -77,9 +77,9 @@ fn panic_if_requested(node: &RunningNode) {
     }
     match std::env::var("MERIDIAN_TEST_PANIC").as_deref() {
         Ok("worker") => drop(node.workers().run("doomed", |_| async { fail() })),
-        Ok("task") => drop(tokio::spawn(async { fail() })),
+        Ok("task") => drop(meridian_env::spawn(async { fail() })),
         Ok("thread") => drop(std::thread::spawn(fail)),
-        Ok("request") => drop(tokio::spawn(meridian_workers::contain_panics(async { fail() }))),
+        Ok("request") => drop(meridian_env::spawn(meridian_workers::contain_panics(async { fail() }))),
         _ => {}
     }
 }

@@ -1,4 +1,5 @@
-//! Runs work that blocks, usually on the disk: on threads of the operating system, or as jobs of a simulated machine.
+//! Starts tasks, and runs work that blocks, usually on the disk: on threads of the operating system, or as jobs of a
+//! simulated machine.
 //!
 //! Invariant: such work waits for other work only with `await` or through a `Thread`. A simulator has one thread, so
 //! any other wait would never end.
@@ -7,11 +8,18 @@ use std::io;
 use std::thread;
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::{Condvar, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::simulation::{self, JobId};
+
+/// Like `tokio::spawn`. The task is boxed, so that tokio's code for a task is compiled once for each type of result,
+/// not for each caller.
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(task.boxed())
+}
 
 /// Runs `work` on a pooled thread. It runs to its end even if the handle is dropped. Call this within a tokio runtime.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
@@ -23,7 +31,7 @@ fn spawn_boxed<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHa
     let Some(machine) = simulation::current() else { return tokio::task::spawn_blocking(work) };
     let (sender, result) = oneshot::channel();
     machine.spawn(Box::pin(async move { drop(sender.send(work())) }));
-    tokio::spawn(async move { result.await.expect("a job ends unfinished only together with its runtime") })
+    spawn(async move { result.await.expect("a job ends unfinished only together with its runtime") })
 }
 
 /// Runs `work` in the calling task, while another thread takes over the other tasks of this one.

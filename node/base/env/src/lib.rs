@@ -28,7 +28,7 @@ pub use bound::BoundError;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use disk::{Disk, DiskError, DiskFile, OnDemandDisk, RealDisk};
 pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};
-pub use executor::{Thread, block_in_place, spawn_blocking};
+pub use executor::{Thread, block_in_place, spawn, spawn_blocking};
 pub use free_space::{free_bytes, says_no_space, size_bytes};
 pub use hybrid::HybridClock;
 pub use meridian_replicator::{ClockConfig, ClockError};

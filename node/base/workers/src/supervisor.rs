@@ -191,7 +191,7 @@ impl Workers {
         let listing = health.map(|health| Listing::new(Arc::clone(&supervisor), health));
         // The fields of a tuple are dropped in order, so `shutdown` returns only after the work is dropped.
         let mut task = (AssertUnwindSafe(Box::pin(contain_panics(work))).catch_unwind(), listing, tokens);
-        tokio::spawn(async move {
+        meridian_env::spawn(async move {
             let task = &mut task;
             tokio::select! {
                 biased;

@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use meridian_operator::ClusterName;
 
 #[derive(Debug, Args)]
 pub struct OperatorArgs {
     /// The name of this Kubernetes cluster. It must be unique among those that use the Meridian cluster, and must never
     /// change. The account of a namespace is NAME.NAMESPACE.
     #[arg(long, value_name = "NAME")]
-    pub cluster_name: ClusterName,
+    pub cluster_name: String,
     /// The REST addresses of more nodes of the same datacenter, for the time when --endpoint does not respond.
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub fallback: Vec<String>,

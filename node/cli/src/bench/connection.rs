@@ -95,7 +95,7 @@ async fn connect(authority: &str, tls: Option<&TlsConnector>) -> Result<SendRequ
 async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<SendRequest<Content>> {
     let (sender, connection) = handshake(TokioIo::new(stream)).await?;
     // The task ends by itself when `sender` is dropped.
-    tokio::spawn(connection);
+    meridian_env::spawn(connection);
     Ok(sender)
 }
 

@@ -2,5 +2,6 @@
 
 pub mod csi;
 pub mod nfs;
+#[cfg(feature = "operator")]
 pub mod operator;
 pub mod vdisk;

@@ -592,7 +592,7 @@ impl FileContent {
         let (client, bucket, key) = (self.config.client.clone(), Arc::clone(&self.config.bucket), state.key.clone());
         let (id, failed) = (upload.id.clone(), Arc::clone(&upload.failed));
         let Part { data, reservation, .. } = part;
-        let task = tokio::spawn(async move {
+        let task = meridian_env::spawn(async move {
             let sent = client.upload_part((&bucket, &key), &id, index + 1, Bytes::from(data)).await;
             drop(reservation);
             sent.inspect_err(|error| drop(failed.set(error.clone())))

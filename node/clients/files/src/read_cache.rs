@@ -213,7 +213,7 @@ impl CachedReader {
     /// Requests a block in a task of its own, so that it is loaded even if no read waits for it.
     fn request(&self, block: Block) -> Loading {
         let reader = self.clone();
-        let task = tokio::spawn(async move {
+        let task = meridian_env::spawn(async move {
             let name = (&reader.path[..reader.bucket_length], &reader.path[reader.bucket_length + 1..]);
             let length = block.size.min(reader.size.saturating_sub(block.start));
             let read = reader.client.read(name, &reader.etag, block.start, length).await;

@@ -661,7 +661,7 @@ impl Mounted {
                 let files: Vec<_> = self.open.lock().values().map(|file| Arc::clone(&file.content)).collect();
                 for content in files.into_iter().filter(|content| content.is_commit_due()) {
                     // Each commit runs in its own task, because one commit may wait for memory that other commits hold.
-                    tokio::spawn(async move {
+                    meridian_env::spawn(async move {
                         if let Err(error) = content.commit_if_due().await {
                             tracing::warn!(%error, "a file could not be stored to free its memory");
                         }

@@ -99,7 +99,7 @@ async fn converse(
             let slot = replies.clone().reserve_owned().await.map_err(io::Error::other)?;
             let permit = Arc::clone(&requests).acquire_owned().await.map_err(io::Error::other)?;
             let service = Arc::clone(&service);
-            tokio::spawn(async move { drop(slot.send((service.respond(client, &message).await, permit))) });
+            meridian_env::spawn(async move { drop(slot.send((service.respond(client, &message).await, permit))) });
         }
         io::Result::Ok(())
     };

@@ -108,7 +108,7 @@ impl Host {
 
     fn watch_with(&self, disk: Disk, described: Vdisk, store: Option<Arc<BucketStore>>) -> AbortOnDropHandle<()> {
         let admin = self.admin.clone().with_timeout(Duration::ZERO);
-        AbortOnDropHandle::new(tokio::spawn(async move {
+        AbortOnDropHandle::new(meridian_env::spawn(async move {
             let (mut misses, mut point) = (0, Standstill { unix_ms: None, since: Instant::now() });
             while misses < MISSES_MAX {
                 sleep(WATCH_INTERVAL).await;

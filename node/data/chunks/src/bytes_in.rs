@@ -163,7 +163,7 @@ impl ProposedChunks {
     /// Deletes the chunks in the background, because no row references them or ever will.
     pub fn discard(mut self) {
         let (store, chunks) = (self.store.clone(), std::mem::take(&mut self.chunks));
-        tokio::spawn(async move { store.delete_chunks(chunks).await });
+        meridian_env::spawn(async move { store.delete_chunks(chunks).await });
     }
 }
 
@@ -395,7 +395,7 @@ impl ChunkStore {
             let is_all = length == Some(size) && index == 0 && size <= APPEND_INLINE_SIZE_MAX as u64;
             chunks.appends.push_back(match is_all {
                 true => Append::Here { append: append.boxed(), begun: false },
-                false => Append::Beside(tokio::spawn(append)),
+                false => Append::Beside(meridian_env::spawn(append)),
             });
             index += 1;
             // Hash the buffered bytes now, because their memory reservation ends with the chunk's append.

@@ -175,7 +175,7 @@ impl Rest {
         if self.pace.is_fast() {
             self.ahead = self.large_piece().map(|(piece, permit)| {
                 let (store, key) = (self.store.clone(), self.key.clone());
-                tokio::spawn(async move { store.read_piece(piece, key.as_deref(), permit).await })
+                meridian_env::spawn(async move { store.read_piece(piece, key.as_deref(), permit).await })
             });
         }
         self.pace.give(bytes.len());

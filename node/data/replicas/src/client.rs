@@ -209,7 +209,7 @@ impl PeerClient {
             .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             .map_err(|source| PeerError::Connect { address: self.address.clone(), source })?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.broke(error))?;
-        tokio::spawn(async move {
+        meridian_env::spawn(async move {
             if let Err(error) = driver.await {
                 tracing::debug!(%error, "a bulk connection ended");
             }

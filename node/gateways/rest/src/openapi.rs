@@ -7,12 +7,15 @@
 //! Invariant: only `Routes` adds routes to a router, and it documents each one. The exception is WebDAV, whose methods
 //! OpenAPI can't describe.
 
+use std::sync::Arc;
+
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::{MethodFilter, on};
 use axum::{Extension, Json, Router};
+use futures::future::{BoxFuture, FutureExt};
 use meridian_http_api::ErrorBody;
 use utoipa::openapi::path::{Operation, Parameter, ParameterIn};
 use utoipa::openapi::request_body::RequestBody;
@@ -29,6 +32,8 @@ pub(crate) const JSON: &str = "application/json";
 const SIGNATURE: &str = "sigv4";
 const TOKEN: &str = "token";
 
+type BoxedHandler<S> = Arc<dyn Fn(Request, S) -> BoxFuture<'static, axum::response::Response> + Send + Sync>;
+
 /// A router for handlers with the state `S`, and the description of its operations.
 pub(crate) struct Routes<S> {
     router: Router<S>,
@@ -43,13 +48,13 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
     }
 
     /// Adds an operation. A GET also serves HEAD, so a HEAD is only documented.
-    pub fn add<H: Handler<T, S>, T: 'static>(
-        mut self,
-        method: Method,
-        path: &str,
-        handler: H,
-        mut description: Description,
-    ) -> Self {
+    pub fn add<H: Handler<T, S>, T>(self, method: Method, path: &str, handler: H, description: Description) -> Self {
+        let boxed = Arc::new(move |request, state| handler.clone().call(request, state).boxed());
+        self.add_boxed(method, path, boxed, description)
+    }
+
+    /// Takes a box, so that axum's code for a route is compiled once, and not for each handler.
+    fn add_boxed(mut self, method: Method, path: &str, handler: BoxedHandler<S>, mut description: Description) -> Self {
         if method == Method::HEAD {
             description.operation.responses.responses.values_mut().for_each(|response| {
                 if let RefOr::T(response) = response {
@@ -58,6 +63,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
             });
         } else {
             let filter = MethodFilter::try_from(method.clone()).expect("the routes use only standard methods");
+            let handler = move |State(state): State<S>, request: Request| handler(request, state);
             self.router = self.router.route(path, on(filter, handler));
         }
         description.operation.tags = Some(vec![self.tag.to_owned()]);

@@ -315,7 +315,7 @@ struct Unfinished(Option<(Session, Call)>);
 impl Drop for Unfinished {
     fn drop(&mut self) {
         let Some((session, abort)) = self.0.take() else { return };
-        tokio::spawn(contain_panics(async move {
+        meridian_env::spawn(contain_panics(async move {
             if let Err(failure) = session.call(&abort, Bytes::new()).await {
                 tracing::debug!(reason = failure.message, "an upload was not aborted; a lifecycle rule can remove it");
             }

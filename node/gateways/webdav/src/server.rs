@@ -126,7 +126,7 @@ async fn run(
         // These methods have several steps. They run in a task, so that they don't stop between two steps when the
         // client disconnects.
         DavMethod::Delete | DavMethod::Copy | DavMethod::Move => {
-            let steps = tokio::spawn(contain_panics(async move {
+            let steps = meridian_env::spawn(contain_panics(async move {
                 let _held = permit;
                 match method {
                     DavMethod::Delete => Box::pin(folders::delete(&session, &target, &parts)).await,

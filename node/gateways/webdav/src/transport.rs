@@ -67,7 +67,7 @@ impl InMemory {
             let responding = s3(request.map(RequestBody::unmeasured), peer);
             async move { Ok::<_, Infallible>(responding.await.unwrap_or_else(starting)) }
         });
-        tokio::spawn(contain_panics(async move {
+        meridian_env::spawn(contain_panics(async move {
             // An error can be ignored here, because the client side of the connection reports it too.
             let _ = hyper::server::conn::http1::Builder::new()
                 .max_buf_size(BUFFER_BYTES)
@@ -81,7 +81,7 @@ impl InMemory {
         let mut client = hyper::client::conn::http1::Builder::new();
         let connecting = client.max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(near));
         let (mut sender, connection) = connecting.await.map_err(inside)?;
-        tokio::spawn(contain_panics(connection)); // this task ends when `sender` and the response are dropped
+        meridian_env::spawn(contain_panics(connection)); // this task ends when `sender` and the response are dropped
         let (mut parts, body) = request.into_parts();
         if let Some(path) = parts.uri.path_and_query().cloned() {
             parts.uri = path.into();

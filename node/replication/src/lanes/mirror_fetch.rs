@@ -322,7 +322,7 @@ impl MirrorFetch {
                 rate.admit().await;
                 let start = if requested == *have { requested } else { requested - OVERLAP as u64 };
                 let request = self.request(&attempt, start, (end - start) as usize, Duration::ZERO);
-                in_flight.push_back((start..end, AbortOnDropHandle::new(tokio::spawn(request))));
+                in_flight.push_back((start..end, AbortOnDropHandle::new(meridian_env::spawn(request))));
                 requested = end;
             }
             let Some((wanted, response)) = in_flight.pop_front() else { return Ok(()) };

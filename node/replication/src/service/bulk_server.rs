@@ -128,7 +128,7 @@ pub async fn serve_bulk(
         let (volumes, watcher) = (volumes.clone(), graceful.watcher());
         let (stopping, members, identity) = (stop.subscribe(), members.clone(), identity.clone());
         let (replicas, forwarded, slots) = (Arc::clone(&replicas), Arc::clone(&forwarded), Arc::clone(&slots));
-        tokio::spawn(async move {
+        meridian_env::spawn(async move {
             let _permit = permit;
             let stream = match handshake.await {
                 Ok(stream) => stream,

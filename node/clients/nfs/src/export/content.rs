@@ -85,7 +85,7 @@ impl Export {
             let mut state = node.state.lock();
             state.written = Some(Instant::now());
             if !std::mem::replace(&mut state.is_watched, true) {
-                tokio::spawn(watch(Arc::downgrade(self), Arc::clone(node)));
+                meridian_env::spawn(watch(Arc::downgrade(self), Arc::clone(node)));
             }
         }
         let reached = if is_stable { stable_how::FILE_SYNC } else { stable_how::UNSTABLE };

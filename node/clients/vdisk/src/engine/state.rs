@@ -94,7 +94,7 @@ impl Shared {
     /// Starts a task whose failure ends the disk.
     pub fn spawn(self: &Arc<Self>, work: impl Future<Output = Result<(), DiskError>> + Send + 'static) {
         let (shared, work) = (self.clone(), work.boxed());
-        tokio::spawn(async move {
+        meridian_env::spawn(async move {
             match AssertUnwindSafe(shared.until_ended(work)).catch_unwind().await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => shared.end(error),

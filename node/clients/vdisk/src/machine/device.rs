@@ -89,7 +89,7 @@ impl Device {
         let (server, client) = UnixStream::pair()?;
         server.set_nonblocking(true)?;
         let server = tokio::net::UnixStream::from_std(server)?;
-        tokio::spawn(async move {
+        meridian_env::spawn(async move {
             if let Err(error) = export.transmit(server, Agreed::default()).await {
                 tracing::error!(%error, "the connection to the kernel failed");
             }

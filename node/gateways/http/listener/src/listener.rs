@@ -336,7 +336,7 @@ struct StreamTasks;
 
 impl<Stream: Future<Output = ()> + Send + 'static> hyper::rt::Executor<Stream> for StreamTasks {
     fn execute(&self, stream: Stream) {
-        tokio::spawn(contain_panics(stream));
+        meridian_env::spawn(contain_panics(stream));
     }
 }
 

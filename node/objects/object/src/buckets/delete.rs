@@ -53,7 +53,7 @@ impl Buckets {
         // Run in a separate task, so that a client disconnect can't cancel the deletion and leave the bucket frozen.
         let deleting = Deleting { buckets: self.clone(), bucket, write_freezing };
         let name = name.clone();
-        let deleted = tokio::spawn(async move { deleting.run(&name).await }).await;
+        let deleted = meridian_env::spawn(async move { deleting.run(&name).await }).await;
         deleted.unwrap_or_else(|error| Err(ObjectError::Storage(format!("a deletion ended early: {error}"))))
     }
 }

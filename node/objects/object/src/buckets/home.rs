@@ -180,7 +180,7 @@ impl Buckets {
             Ok(outcome)
         };
         // Run in a separate task, so that a client disconnect can't cancel it and leave the bucket frozen.
-        tokio::spawn(work)
+        meridian_env::spawn(work)
             .await
             .unwrap_or_else(|error| Err(ObjectError::Storage(format!("a move ended early: {error}"))))
     }

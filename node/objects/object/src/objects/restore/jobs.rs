@@ -103,7 +103,7 @@ impl Restores {
         let (mut restores, bucket) = (self.clone(), bucket.clone());
         restores.objects.buckets = self.objects.buckets.by_admin(is_admin);
         // Run in a separate task, so that a client disconnect can't leave holds without a job.
-        tokio::spawn(async move { restores.begin(&bucket, request, is_admin).await })
+        meridian_env::spawn(async move { restores.begin(&bucket, request, is_admin).await })
             .await
             .unwrap_or_else(|error| Err(ObjectError::Storage(format!("the start of a restore ended early: {error}"))))
     }
