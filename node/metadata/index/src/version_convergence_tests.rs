@@ -32,6 +32,15 @@ struct Model {
     compliance: BTreeMap<(&'static str, Stamp), u64>,
 }
 
+impl Model {
+    /// The oldest null version that was locked. No lock ends during a run, so it outlives all later writes
+    /// (locks-outlive-unseen-removals).
+    fn locked_null(&self, text: &'static str) -> Option<Stamp> {
+        let mut locked = self.compliance.keys().filter(|version| !self.written.contains(*version));
+        locked.find(|(of, _)| *of == text).map(|(_, stamp)| *stamp)
+    }
+}
+
 fn live_versions(group: &Group, text: &str) -> Vec<(VersionId, bool)> {
     let query = VersionListQuery { limit: usize::MAX, ..VersionListQuery::default() };
     let page = list_versions(&group.kv, BUCKET, &query).unwrap();
@@ -65,24 +74,20 @@ fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) 
             };
             model.written.insert((text, stamp));
         }
-        (4 | 5, ..) => {
-            let operation = if random.index(2) == 0 { put(text, number) } else { delete(text) };
-            let (Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })) =
-                group.propose(operation)
-            else {
-                panic!()
+        (choice @ 4..=6, ..) => {
+            let operation = match choice {
+                6 => delete_in(VersionMode::Suspended, text),
+                _ if random.index(2) == 0 => put(text, number),
+                _ => delete(text),
             };
-            let last = model.null.entry(text).or_insert(stamp);
-            *last = stamp.max(*last);
-        }
-        (6, ..) => {
-            let Outcome::Object(ObjectOutcome::Deleted { stamp, .. }) =
-                group.propose(delete_in(VersionMode::Suspended, text))
-            else {
-                panic!()
-            };
-            let last = model.null.entry(text).or_insert(stamp);
-            *last = stamp.max(*last);
+            match group.propose(operation) {
+                Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. }) => {
+                    let last = model.null.entry(text).or_insert(stamp);
+                    *last = stamp.max(*last);
+                }
+                Outcome::Refused(Refusal::Locked) => assert!(model.locked_null(text).is_some()),
+                other => panic!("{other:?}"),
+            }
         }
         (7 | 8, Some((version, _)), _) => match (group.propose(remove(text, version)), version) {
             (Outcome::Object(ObjectOutcome::Deleted { .. }), VersionId::Stamp(stamp)) => {
@@ -153,13 +158,14 @@ fn check(group: &Group, model: &Model, seed: u64) {
     for text in KEYS {
         for (_, stamp) in model.written.iter().filter(|(at, _)| *at == text) {
             let row = queries::object_version(&group.kv, BUCKET, &key(text), VersionId::Stamp(*stamp)).unwrap();
-            let is_removed = model.removed.contains(&(text, *stamp));
+            let is_removed = model.removed.contains(&(text, *stamp)) && !model.compliance.contains_key(&(text, *stamp));
             assert_eq!(row.is_none(), is_removed, "seed {seed}: {text:?} {stamp}");
             let Some(row) = row else { continue };
             check_annotations(&row, model, text, seed);
         }
         let null = queries::version_row(&group.kv, BUCKET, &key(text), VersionId::Null).unwrap();
-        assert_eq!(null.as_ref().map(|row| row.stamp), model.null.get(text).copied(), "seed {seed}: {text:?}");
+        let wanted = model.locked_null(text).or(model.null.get(text).copied());
+        assert_eq!(null.as_ref().map(|row| row.stamp), wanted, "seed {seed}: {text:?}");
         if let Some(null) = null {
             check_annotations(&null, model, text, seed);
         }

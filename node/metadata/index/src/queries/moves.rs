@@ -253,8 +253,8 @@ mod tests {
     use crate::testing::{chunk, key, place, stamp};
 
     const GOLDEN: [&str; 4] = [
-        "5b01ac0201016200070181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f80059338a381",
-        "5c01ac02010181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f8005c5b5d05e",
+        "5b01ac0201016200070181068180c0c4e78a8d09a18695bb0800e90700818080804480808080e0f39f800500f631c0fa",
+        "5c01ac02010181068180c0c4e78a8d09a18695bb0800e90700818080804480808080e0f39f8005a595af46",
         "5d0101ac02015f337758",
         "5d0100ffcecfc7",
     ];
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(LoanRow::from_record(&record).unwrap(), loan);
         assert_eq!(
             hex::encode(&record[..record.len() - 4]),
-            format!("5b02ac02010162000700{}c8010201", "01".repeat(16))
+            format!("5b01ac0201016200070001{}c8010201", "01".repeat(16))
         );
     }
 }

@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(
             hex::encode(&record[..record.len() - 4]),
             "5e0102b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7010161c801010007\
-             0181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f8005"
+             0181068180c0c4e78a8d09a18695bb0800e90700818080804480808080e0f39f8005"
         );
         assert_eq!(keys::parse_rename(&keys::rename(stamp(200, 1))), Some(stamp(200, 1)));
     }

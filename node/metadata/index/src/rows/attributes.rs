@@ -224,7 +224,21 @@ mod tests {
         }
         all.lock_metadata(at);
         let bytes = postcard::to_allocvec(&all).unwrap();
-        let golden = "GOLDEN";
+        // One text for each field.
+        let golden = [
+            "01050101016b0176",
+            "010501010109",
+            "01050100",
+            "01050100",
+            "09",
+            "01050101016b0176",
+            "010501000709000100000000",
+            "0105010101016b0176",
+            "01050101014300",
+            "010501000000",
+            "01",
+        ]
+        .concat();
         assert_eq!(hex::encode(&bytes), golden);
         assert_eq!(postcard::from_bytes::<Annotations>(&bytes).unwrap(), all);
     }

@@ -167,7 +167,7 @@ mod tests {
         }
         let [_, run] = chunks[..] else { panic!("{chunks:?}") };
         let bytes = postcard::to_allocvec(&run).unwrap();
-        assert_eq!(hex::encode(&bytes), "GOLDEN");
+        assert_eq!(hex::encode(&bytes), "81068680c0c4e78a8d09a18695bb08018080800201a006e88080804480808080e0f39f8005");
         assert_eq!(postcard::from_bytes::<ChunkRef>(&bytes).unwrap(), run);
     }
 

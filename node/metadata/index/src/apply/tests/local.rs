@@ -53,13 +53,14 @@ fn overwrites_and_deletes_retain_the_superseded_row() {
     let second = group.row("a").unwrap();
     assert_eq!(group.propose(delete("a")), deleted(stamp(3, 1), true));
     assert_eq!(group.object("a"), None);
-    assert_eq!(group.row("a").unwrap().kind, VersionKind::Tombstone);
+    let tombstone = group.row("a").unwrap();
+    assert_eq!(tombstone.kind, VersionKind::Tombstone);
     assert_eq!(group.propose(delete("a")), deleted(stamp(4, 1), false));
     assert_eq!(group.propose(delete("never")), deleted(stamp(5, 1), false));
 
     let queue = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
     let queued: Vec<_> = queue.into_iter().map(|found| (found.superseding, found.key, found.row)).collect();
-    let wanted = [(stamp(2, 1), first), (stamp(3, 1), second)];
+    let wanted = [(stamp(2, 1), first), (stamp(3, 1), second), (stamp(4, 1), tombstone)];
     assert_eq!(queued, wanted.map(|(superseding, row)| (superseding, key("a"), ReclaimRow::Version(row))));
     assert_eq!(queries::superseded_after(&group.kv, None, time(2), 9).unwrap().len(), 1);
     assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty());

@@ -70,8 +70,8 @@ fn a_transition_has_fixed_bytes() {
     group.propose(transition(&row, 2));
     let moved = group.object("a").unwrap();
     let bytes = moved.encode();
-    // Form 4 without other annotations; the stamp; the class; one fid.
-    let golden = ["040000000000000000", "0201", "010143", "01", "81068180c0c4e78a8d09a18695bb08"].concat();
+    // No annotations before the transition; the stamp; the class; one fid.
+    let golden = ["01000000000000000001", "0201", "010143", "01", "81068180c0c4e78a8d09a18695bb08"].concat();
     assert!(hex::encode(&bytes).contains(&golden), "{}", hex::encode(&bytes));
     assert_eq!(ObjectVersion::decode(&bytes).unwrap(), moved);
     assert!((0..bytes.len()).all(|length| ObjectVersion::decode(&bytes[..length]).is_err()));

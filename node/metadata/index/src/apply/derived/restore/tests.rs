@@ -292,7 +292,7 @@ fn the_rows_have_fixed_bytes() {
     let original = Some(Original::restored(stamp(5, 2)));
     assert_eq!(
         bytes(ObjectVersion { original, ..version(stamp(9, 1), 3, &[], VersionKind::Tombstone) }),
-        "09010400050202000300"
+        "09010001000001050202000300"
     );
     assert_eq!(bytes(RestoreFence(time(9))), "09");
     let golden = "b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7010901610162010101010101010101010101010101010700\
