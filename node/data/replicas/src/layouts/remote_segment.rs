@@ -11,9 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use meridian_cipher::{BLOCK_SIZE, ChunkCipher, ChunkPosition, DataKey, TAG_SIZE, window};
-use meridian_remote::RemoteError;
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
+use meridian_remote::{ErrorResponse, RemoteError};
 use meridian_types::{ClusterId, Cookie, Fid, NeedleKey};
 use meridian_volume::{STRIPE_SIZE, SegmentName};
 
@@ -97,9 +97,7 @@ impl RemoteSegment {
             |at, what: &str| ReadFailure::Damaged(at, format!("the remote {} {what} {}", self.remote, self.path));
         let failed = |error| match error {
             object_store::Error::NotFound { .. } => damaged(range.start, "does not have"),
-            error if RemoteError::new(&self.remote, &error).has_status(416) => {
-                damaged(range.start, "has only a part of")
-            }
+            error if ErrorResponse::of(&error).status == Some(416) => damaged(range.start, "has only a part of"),
             error => ReadFailure::Unavailable(self.failed(&error)),
         };
         let wanted = stored_range(&range, length);
