@@ -151,7 +151,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     super::bucket::snapshots::say_held_space(status.histories.as_deref().unwrap_or_default())?;
     match &status.vdisks {
         Some(vdisks) => print_recovery_points(vdisks)?,
-        None => say("The virtual disks can't be read now: try `meridian vdisk list`")?,
+        None => _ = say("The virtual disks can't be read now: try `meridian vdisk list`")?,
     }
     for line in layouts::summary(&status.layouts).into_iter().chain(disk_warnings) {
         say(line)?;

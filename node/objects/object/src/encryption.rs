@@ -25,7 +25,7 @@ use std::sync::Arc;
 use meridian_cipher::{DATA_KEY_LENGTH, DataKey};
 use meridian_env::entropy;
 use meridian_index::{Attributes, BucketRow, Encryption, EncryptionMethod};
-use meridian_rows::{ObjectError, RefusalCode, Rows};
+use meridian_rows::{ObjectError, RefusalCode};
 use meridian_sigv4::{ClusterKey, ClusterKeys, NONCE_LENGTH, Purpose, SealError, key_version, split_sealed};
 use meridian_types::{BucketId, ObjectKey};
 use zeroize::{Zeroize, Zeroizing};
@@ -122,7 +122,6 @@ impl NewEncryption {
 
 /// Creates and unseals the data keys of objects.
 pub(crate) struct DataKeys {
-    rows: Rows,
     kms: Kms,
     cluster_keys: ClusterKeys,
     transit: Option<Transit>,
@@ -147,8 +146,8 @@ impl Sealer {
 }
 
 impl DataKeys {
-    pub(crate) fn new(rows: Rows, kms: Kms, cluster_keys: ClusterKeys, transit: Option<TransitConfig>) -> Self {
-        Self { rows, kms, cluster_keys, transit: transit.map(Transit::new) }
+    pub(crate) fn new(kms: Kms, cluster_keys: ClusterKeys, transit: Option<TransitConfig>) -> Self {
+        Self { kms, cluster_keys, transit: transit.map(Transit::new) }
     }
 
     /// Creates the data key of a new object, or of an upload.

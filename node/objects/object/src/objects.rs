@@ -141,7 +141,7 @@ impl Objects {
         let parts = Parts {
             acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
             blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone(), code),
-            data_keys: DataKeys::new(rows.clone(), kms.clone(), keys, config.transit),
+            data_keys: DataKeys::new(kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone(), buckets.clone()),
             drives: drive::Drives::default(),
             old_store: OnceLock::new(),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::HoldChange;
 
-/// An operation on holds. The outcome is `BucketUpdated`, `NoSuchBucket` or `HoldRefused`.
+/// An operation on holds. The outcome is `Hold`, or the refusal `NoSuchBucket`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldOperation {
     /// `grace_ms` is the window that every bucket has. With `is_by_admin`, the change may use the reserved rows.

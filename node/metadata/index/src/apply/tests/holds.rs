@@ -146,7 +146,7 @@ fn a_lock_wins_against_a_delete_that_has_not_seen_it() {
     b.pull(&a);
     assert_eq!([remove(&mut b, 1), lock(&mut a, 1, 3000)], [DONE, DONE]);
     b.pull(&a);
-    let locked = Outcome::HoldRefused(HoldRefusal::Locked { until_unix_ms: second(3000).unix_ms() });
+    let locked = Outcome::Hold(Err(HoldRefusal::Locked { until_unix_ms: second(3000).unix_ms() }));
     assert_eq!([remove(&mut b, 1), lock(&mut b, 1, 2000)], [locked.clone(), locked.clone()]);
     advance(&mut b, 3000);
     a.pull(&b);

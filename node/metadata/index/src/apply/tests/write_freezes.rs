@@ -218,7 +218,7 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
 }
 
 #[test]
-fn open_write_freezes_are_listed_in_pages() {
+fn lowered_write_freezes_and_those_of_deleted_buckets_are_not_listed() {
     let mut group = Group::new(1);
     let held: Vec<BucketId> = (0..5).map(|number| BucketId([number; 16])).collect();
     for bucket in &held {
