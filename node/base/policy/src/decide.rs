@@ -32,12 +32,21 @@ pub struct Question<'a> {
 pub enum Need {
     /// No ACL can grant the action. It is allowed only to the bucket's owner and to callers that a policy allows.
     Owner,
+    /// Like `Owner`, for an action that changes the lock of an existing object.
+    Lock,
     /// Like `Owner`, but the action is also allowed to the object's owner.
     ObjectOwner,
     /// This permission in the bucket's ACL grants the action.
     Bucket(Permission),
     /// This permission in the object's ACL grants the action.
     Object(Permission),
+}
+
+impl Need {
+    /// Whether the action is decided on an existing object.
+    pub fn concerns_object(self) -> bool {
+        matches!(self, Self::Lock | Self::ObjectOwner | Self::Object(_))
+    }
 }
 
 /// The bucket or object of the request, with its access settings.
@@ -192,7 +201,7 @@ fn owns_or_is_granted(caller: Caller<'_>, need: Need, target: Target<'_>) -> boo
     let ignore_public = target.block.ignore_public_acls;
     let owns_object = || target.object.is_some_and(|(owner, _)| caller.is_of(owner));
     match need {
-        Need::Owner => owns_bucket,
+        Need::Owner | Need::Lock => owns_bucket,
         Need::ObjectOwner => owns_bucket || owns_object(),
         Need::Bucket(permission) => owns_bucket || target.acl.permits(caller, permission, ignore_public),
         Need::Object(permission) => {

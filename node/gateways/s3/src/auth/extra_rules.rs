@@ -13,10 +13,8 @@ use crate::protocol::operation::Operation;
 /// The root element of the CreateBucket request body.
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
-/// Returns the additional actions that a write needs because of its headers. The access check (`auth::guard`) requires
-/// these actions only from users that belong to an account, because the policies of such users list actions one by one.
-/// The actions are not required from anonymous callers, or from the account itself, which corresponds to the root user
-/// in AWS. If a bucket's ACL grants the write permission, it also grants all of these actions.
+/// Returns the additional actions that a write needs because of its headers, whoever sends it. The write permission of a
+/// bucket's ACL grants those for tags and for the object's ACL, but no lock: the bucket's owner could not undo that.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,
@@ -25,20 +23,21 @@ pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec
         return Vec::new();
     }
     let has = |prefix: &str| headers.keys().any(|name| name.as_str().starts_with(prefix));
+    let write = Need::Bucket(Permission::Write);
     [
-        ("x-amz-tagging", "s3:PutObjectTagging"),
-        ("x-amz-acl", "s3:PutObjectAcl"),
-        ("x-amz-grant-", "s3:PutObjectAcl"),
-        ("x-amz-object-lock-mode", "s3:PutObjectRetention"),
-        ("x-amz-object-lock-legal-hold", "s3:PutObjectLegalHold"),
+        ("x-amz-tagging", "s3:PutObjectTagging", write),
+        ("x-amz-acl", "s3:PutObjectAcl", write),
+        ("x-amz-grant-", "s3:PutObjectAcl", write),
+        ("x-amz-object-lock-mode", "s3:PutObjectRetention", Need::Owner),
+        ("x-amz-object-lock-legal-hold", "s3:PutObjectLegalHold", Need::Owner),
     ]
     .into_iter()
-    .filter(|(header, _)| match *header {
+    .filter(|(header, ..)| match *header {
         // Match the exact name: `x-amz-tagging-directive` selects the source of the tags, but sets none.
         "x-amz-tagging" => headers.contains_key("x-amz-tagging"),
         header => has(header),
     })
-    .map(|(_, action)| Rule { action, need: Need::Bucket(Permission::Write) })
+    .map(|(_, action, need)| Rule { action, need })
     .collect()
 }
 

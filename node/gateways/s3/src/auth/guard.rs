@@ -340,8 +340,7 @@ impl Guard {
         {
             return Err(access_denied());
         }
-        let is_member = caller.user().is_some_and(|user| !user.is_account());
-        let mut also = rules_of_headers(request.operation, request.headers).into_iter().filter(|_| is_member);
+        let mut also = rules_of_headers(request.operation, request.headers).into_iter();
         if !also.all(|rule| has_permission(caller, rule, &arn, keys, access, None)) {
             return Err(access_denied());
         }
@@ -400,7 +399,7 @@ impl Guard {
         decrypts: bool,
     ) -> S3Result<bool> {
         let arn = format!("{}/{key}", bucket_arn(row));
-        if !uses_tags(caller, access) && !matches!(rule.need, Need::Object(_) | Need::ObjectOwner) {
+        if !uses_tags(caller, access) && !rule.need.concerns_object() {
             return Ok(has_permission(caller, rule, &arn, keys, access, None));
         }
         if row.past_name().is_some()
@@ -414,9 +413,9 @@ impl Guard {
         for (name, value) in object.iter().flat_map(|object| &object.tags) {
             keys.add(&format!("s3:ExistingObjectTag/{name}"), value.clone());
         }
-        if object.is_some() || !matches!(rule.need, Need::Object(_) | Need::ObjectOwner) {
+        if object.is_some() || !rule.need.concerns_object() {
             let allows = |arn: &str| has_permission(caller, rule, arn, &keys, access, object.as_ref());
-            let original = original_key(key).filter(|_| matches!(rule.need, Need::Object(_) | Need::ObjectOwner));
+            let original = original_key(key).filter(|_| rule.need.concerns_object());
             let allowed = allows(&arn) && original.is_none_or(|key| allows(&format!("{}/{key}", bucket_arn(row))));
             if let Some(key_id) = object.and_then(|object| object.kms_key).filter(|_| allowed && decrypts) {
                 check_key(caller, (DECRYPT, &key_id), row, key, self.objects.region(), &keys)?;
@@ -425,7 +424,7 @@ impl Guard {
         }
         // The object does not exist. Reveal that only to a caller who may list the bucket and could read the object if
         // it existed.
-        let need = if rule.need == Need::ObjectOwner { Need::Owner } else { LIST_RULE.need };
+        let need = if matches!(rule.need, Need::Object(_)) { LIST_RULE.need } else { Need::Owner };
         Ok(may_list_key(caller, row, key, &keys, access)
             && has_permission(caller, Rule { need, ..rule }, &arn, &keys, access, None))
     }
@@ -630,9 +629,9 @@ impl Guard {
         uses_tags: bool,
     ) -> S3Result<Option<ObjectAccess>> {
         let read = plain_read(row.name.clone(), key, version)?;
-        let found = match rule.need {
-            Need::Object(_) | Need::ObjectOwner => self.objects.attributes_to_authorize(read, uses_tags).await,
-            _ => self.objects.attributes(read).await,
+        let found = match rule.need.concerns_object() {
+            true => self.objects.attributes_to_authorize(read, uses_tags).await,
+            false => self.objects.attributes(read).await,
         };
         let Some(attributes) = found.map_err(|failure| object_error(failure, None))? else { return Ok(None) };
         let (owner, acl) = object_acl(row, &attributes)?;

@@ -48,7 +48,7 @@ impl Guard {
         (row, key): (&BucketRow, Option<&str>),
     ) -> S3Result<(Context, Option<Obstacle>)> {
         let (access, mut keys) = (self.bucket_access(row)?, self.all_keys(request, &row.owner));
-        let (version, needs_object) = (request.version(), matches!(rule.need, Need::Object(_) | Need::ObjectOwner));
+        let (version, needs_object) = (request.version(), rule.need.concerns_object());
         let object = match key.filter(|_| needs_object || uses_tags(caller, &access)) {
             Some(key) => self.object_access(rule, row, (key, version.as_deref()), true).await?,
             None => None,
