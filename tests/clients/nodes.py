@@ -79,7 +79,7 @@ class Nodes:
         assert self.processes[name].poll() is None, (self.home(name) / "log").read_text()[-3000:]
         try:
             return name not in self.nodes or requests.get(self.nodes[name]["rest"] + "/readyz", timeout=5).ok
-        except requests.ConnectionError:
+        except (requests.ConnectionError, requests.Timeout):  # It listens early, and responds after an election.
             return False
 
     def kill(self, name):
