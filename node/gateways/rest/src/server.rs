@@ -12,6 +12,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use meridian_boxed::boxed;
 use meridian_env::net::TcpListener;
 use meridian_http_api::{Caller, S3Handler, refuse};
 use meridian_http_listener::{
@@ -93,8 +94,10 @@ struct OpenState {
     document: Bytes,
 }
 
-/// Serves until `shutdown`, then waits a bounded time for requests in flight.
-pub async fn serve(config: RestConfig, listener: TcpListener, shutdown: impl Future<Output = ()>) {
+/// Serves until `config.workers` stop, then waits a bounded time for requests in flight.
+#[boxed]
+pub async fn serve(config: RestConfig, listener: TcpListener) {
+    let shutdown = config.workers.stopped();
     let limits = ListenerLimits {
         connections_max: config.connections_max,
         handshakes_max: config.handshakes_max,

@@ -23,6 +23,7 @@ use std::time::UNIX_EPOCH;
 
 use futures::FutureExt;
 use http::Request;
+use meridian_boxed::boxed;
 use meridian_env::net::TcpListener;
 use meridian_http_listener::{Connection, Listener, ListenerLimits, RequestBody, RequestIds};
 use meridian_object::Objects;
@@ -53,21 +54,21 @@ const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: appli
     Connection: close\r\nContent-Length: 101\r\n\r\n\
     <?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>SlowDown</Code><Message>Too busy</Message></Error>";
 
-/// Serves S3 and websites until `shutdown` resolves, then gives running requests up to `shutdown_timeout` to finish.
+/// Serves S3 and websites until `workers` stop, then gives running requests up to `shutdown_timeout` to finish.
 /// The writer of the access logs of buckets runs in `workers`, and ends after the last request.
+#[boxed]
 pub async fn serve(
     config: S3Config,
     objects: Objects,
     workers: &Workers,
     listeners: (TcpListener, Option<WebsitePort>),
-    shutdown: impl Future<Output = ()> + Send,
 ) {
     let mut guard = Guard::new(objects.clone());
     guard.audit.clone_from(&config.audit);
     let store = store(&config, objects.clone(), guard.clone(), workers);
     let operations = Operations { object: store.gateway.clone(), bucket: BucketGateway::new(objects.clone()) };
     let (logs, interval) = (Arc::clone(&store.logs), config.bucket_logs_interval);
-    let serving = serve_with(config, operations, Access::Guarded(guard), Some(store), listeners, shutdown);
+    let serving = serve_with(config, operations, Access::Guarded(guard), Some(store), listeners, workers.stopped());
     logs.follow(serving, &objects, (interval, workers)).await;
 }
 

@@ -97,7 +97,7 @@ pub(super) fn serve(
     });
     serving.run_to_end("S3 port", |_| {
         let (objects, serving) = (objects.clone(), serving.clone());
-        async move { meridian_s3::serve(s3, objects, &serving, (listeners.s3, website), serving.stopped()).await }
+        async move { meridian_s3::serve(s3, objects, &serving, (listeners.s3, website)).await }
     });
     let rest = RestConfig {
         addresses: PublicAddresses {
@@ -131,7 +131,7 @@ pub(super) fn serve(
             BlobAuthSetting::Open => BlobAuth::Open,
         },
     };
-    serving.run_to_end("REST port", |_| meridian_rest::serve(rest, listeners.rest, serving.stopped()));
+    serving.run_to_end("REST port", |_| meridian_rest::serve(rest, listeners.rest));
     Ok(view)
 }
 
