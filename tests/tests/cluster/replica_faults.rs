@@ -119,7 +119,9 @@ async fn node_killed_during_a_seal() -> Result<()> {
     let held = scene.cluster.node_directory(sealer).join("held");
     // Restart the node with `MERIDIAN_STOP_AT`, so that its next seal pauses. The seal pauses after it has fenced the
     // replicas (made them refuse further appends), and before it commits the seal in the volume registry.
+    // While the file exists, nothing pauses. So the node can seal the volumes that it had open before the restart.
     scene.cluster.kill(sealer)?;
+    std::fs::write(&held, "")?;
     let words = ["env".to_owned(), format!("MERIDIAN_STOP_AT=seal-decided={}", held.display())];
     scene.cluster.set_wrapper(Some((sealer.to_owned(), words.to_vec())));
     scene.cluster.spawn(sealer)?;
@@ -138,6 +140,7 @@ async fn node_killed_during_a_seal() -> Result<()> {
     let copy = copy.context("its volume has a second copy")?;
     // Freeze the secondary, so that an append fails and the primary seals the volume. If the secondary were killed
     // instead, the primary might detect the failure before any append, and the volume would stay open.
+    std::fs::remove_file(&held)?;
     scene.cluster.freeze(&copy)?;
     wait_until("the stop during a seal", MISSED, async || held.exists()).await.with_context(|| {
         format!("{copy} is frozen; {:#?}; {}", scene.states_of(sealer, sealer), scene.cluster.log(sealer))
