@@ -1,4 +1,4 @@
-"""A write that sets a lock, an ACL or tags needs that action too, whoever sends it and however it is sent."""
+"""A write that sets a lock, an ACL or tags needs that action too, for every caller and every kind of write."""
 
 import datetime
 import json

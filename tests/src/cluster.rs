@@ -46,6 +46,8 @@ pub struct ClusterOptions {
     pub partitions: u16,
     /// The cluster's default replica code. With `None`, every datacenter keeps a copy of every object.
     pub code: Option<&'static str>,
+    /// The program that runs the nodes. `None` selects the binary under test.
+    pub program: Option<PathBuf>,
     /// Runs one process under a wrapper command such as `strace`. The pair is the name of the process and the wrapper
     /// command. Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
@@ -68,6 +70,7 @@ impl ClusterOptions {
             racks: 1,
             partitions: 2,
             code: None,
+            program: None,
             wrapper: None,
             lifecycle_day_seconds: None,
             tls: false,
@@ -393,7 +396,7 @@ impl Cluster {
     }
 
     fn command(&self, name: &str) -> Command {
-        let program = program();
+        let program = self.options.program.clone().unwrap_or_else(program);
         match self.wrapper(name) {
             Some(words) => {
                 let mut command = Command::new(&words[0]);

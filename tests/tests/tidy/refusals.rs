@@ -1,4 +1,4 @@
-//! The rule that refusals and errors are told apart by their types. Their texts are for people, and may change.
+//! The rule that refusals and errors are distinguished by their types. Their texts are for people, and may change.
 
 use crate::layout::shipped_crates;
 use crate::source::tokens;

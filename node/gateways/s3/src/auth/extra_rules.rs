@@ -13,8 +13,8 @@ use crate::protocol::operation::Operation;
 /// The root element of the CreateBucket request body.
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
-/// Returns the additional actions that a write needs because of its headers, whoever sends it. The write permission of a
-/// bucket's ACL grants those for tags and for the object's ACL, but no lock: the bucket's owner could not undo that.
+/// Returns the additional actions that a write needs because of its headers, for every caller. The write permission of
+/// a bucket's ACL grants those for tags and for the object's ACL, but no lock: the bucket's owner could not undo that.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,

@@ -127,9 +127,8 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
 
     let responses: Vec<_> = (0..10).map(|number| fixture.enqueue(&format!("after/{number}"))).collect();
     for response in responses {
-        assert!(
-            matches!(response.await.unwrap(), Ok(Outcome::Object(ObjectOutcome::Stored { stamp, .. })) if stamp.timestamp > above)
-        );
+        let outcome = response.await.unwrap();
+        assert!(matches!(outcome, Ok(Outcome::Object(ObjectOutcome::Stored { stamp, .. })) if stamp.timestamp > above));
     }
     let log = fixture.log();
     assert_eq!(log.len(), 11, "each request must be logged exactly once");
@@ -189,9 +188,8 @@ async fn a_write_is_stamped_above_the_snapshot_unless_the_pause_has_lapsed() {
         assert!(fixture.queue.try_send(Work::Resume { bucket, began, at, reply }).is_ok());
         assert!(began > before);
         assert_eq!(resumed.await.unwrap().is_err(), lapses);
-        assert!(
-            matches!(write.await.unwrap(), Ok(Outcome::Object(ObjectOutcome::Stored { stamp, .. })) if stamp.timestamp > at)
-        );
+        let outcome = write.await.unwrap();
+        assert!(matches!(outcome, Ok(Outcome::Object(ObjectOutcome::Stored { stamp, .. })) if stamp.timestamp > at));
     }
     fixture.end().await;
 }

@@ -71,7 +71,7 @@ fn a_former_holder_keeps_its_file_until_it_withdraws() {
     assert!(!gives_up(vec![former(None, Some(old)), former(None, Some(NodeId(5)))]));
     assert!(gives_up(vec![former(None, Some(old)), former(Some(old), None)]));
     let command = Command::Layouts(vec![(volume(), former(None, Some(old)))]).encode();
-    assert_eq!(command[..command.len() - 4], [0x0d, 1, 0x23, 1, 0x81, 6, 0x0b, 0, 1, 9, 0, 0, 1, 4]);
+    assert_eq!(command[..command.len() - 4], [0x0d, 1, 0x22, 1, 0x81, 6, 0x0b, 0, 1, 9, 0, 0, 1, 4]);
 }
 
 #[test]

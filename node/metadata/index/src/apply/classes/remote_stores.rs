@@ -90,8 +90,8 @@ mod tests {
         let (mut record, body) = (row.to_record(), "01720175000101010902010301010401");
         assert_eq!(hex::encode(&record[..record.len() - 4]), format!("9901{body}"));
         assert_eq!(hex::encode(Mutation::Remote(row.clone()).encode()), format!("010f{body}"));
-        assert_eq!(ComparedRow::decode(b"g\0\x7fr", &record).unwrap(), ComparedRow::Remote(Box::new(row)));
+        assert_eq!(ComparedRow::decode(b"Sr", &record).unwrap(), ComparedRow::Remote(Box::new(row)));
         record[5] ^= 1;
-        assert!(ComparedRow::decode(b"g\0\x7fr", &record).is_err());
+        assert!(ComparedRow::decode(b"Sr", &record).is_err());
     }
 }

@@ -308,7 +308,7 @@ fn holds_have_fixed_bytes() {
     let body = format!("{}03616263016f00017300050102040006010701010009000101070100", ids.concat());
     assert_eq!(hex::encode(&record[..record.len() - 4]), format!("af01{body}"));
     assert_eq!(hex::encode(Mutation::Holds(vec![row.clone()]).encode()), format!("010a01{body}"));
-    assert_eq!(hex::encode(&place), format!("670080{}{}", ids[1], ids[0]));
+    assert_eq!(hex::encode(&place), format!("68{}{}", ids[1], ids[0]));
     assert_eq!(ComparedRow::decode(&place, &record).unwrap(), ComparedRow::Hold(Box::new(row)));
     record[5] ^= 1;
     assert!(HoldRow::from_record(&record).is_err());

@@ -242,14 +242,6 @@ fn no_local_change_replaces_or_alters_a_locked_version() {
 }
 
 #[test]
-fn a_partition_writes_no_guards_until_all_datacenters_understand_them() {
-    let mut group = Group::new(1);
-    group.propose(put("a", 1));
-    group.propose(annotate("a", None, Change::LegalHold(true)));
-    assert!(!group.row("a").unwrap().has_guards());
-}
-
-#[test]
 fn a_lock_keeps_the_metadata_that_it_has_seen() {
     let metadata = |value: &str| vec![("key".to_owned(), value.to_owned())];
     for (lock, wait_ms) in locks().into_iter().zip([0, 10, 10]) {

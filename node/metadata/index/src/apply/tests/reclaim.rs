@@ -219,10 +219,10 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
         UploadOperation::Complete { bucket: BUCKET, key: key("b"), upload, parts, mode, condition, checksums };
     assert!(matches!(group.propose(complete), Outcome::Upload(UploadOutcome::Completed { .. })));
 
-    // The deleted object is still in the reclaim queue, so its needles also count as used.
+    // The deleted object is still in the history and in the reclaim queue, so its needles also count as used.
     let mut used = Vec::new();
     queries::visit_chunks(&group.kv, &mut |chunk| used.push(chunk.fid.key)).unwrap();
-    assert_eq!(used, [body(2).chunks[0].fid.key, body(1).chunks[0].fid.key]);
+    assert_eq!(used, [1, 2, 1].map(|number| body(number).chunks[0].fid.key));
 
     let mut chunk = body(5).chunks[0];
     chunk.stamp = needles.next();

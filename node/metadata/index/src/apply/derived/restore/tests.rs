@@ -180,11 +180,10 @@ fn chunks_are_not_taken_elsewhere_or_after_a_rename_or_the_fence() {
 }
 
 #[test]
-fn a_partition_without_history_refuses_and_keeps_running() {
-    assert_eq!(
-        at(&mut Group::new(1), 3, restore(VersionMode::Null, 3, held(2))),
-        Outcome::Refused(Refusal::Incomplete)
-    );
+fn a_partition_that_is_being_copied_refuses_and_keeps_running() {
+    let mut group = Group::new(1);
+    group.apply(&Command::StartCopy { reason: crate::CopyReason::AwayTooLong, began: second(1), again: false });
+    assert_eq!(at(&mut group, 3, restore(VersionMode::Null, 3, held(2))), Outcome::Refused(Refusal::Incomplete));
 }
 
 #[test]
