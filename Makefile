@@ -21,20 +21,20 @@ install: ## install missing build dependencies
 	bash .ci/install.sh
 	. .ci/env.sh; discard_builds_of_other_clones
 
-build: install ## build the binary, in the profile of dev, test and chaos
-	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
-	bash .ci/build.sh cargo build --locked --workspace --bins
+build: install ## build the program and the simulation, in the profile of dev, test and chaos
+	bash .ci/build.sh --bins
 
 release: install ## build the optimised binary
-	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive; name_commit
+	. .ci/env.sh; build_rocksdb_archive 2; use_rocksdb_archive 2; name_commit
 	cargo build --locked --release --bin meridian
 	echo "built $$CARGO_TARGET_DIR/release/meridian"
 
 dist-binary: install
-	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive; name_commit
+	. .ci/env.sh; build_rocksdb_archive 2; use_rocksdb_archive 2; name_commit
 	cargo build --locked --profile dist --bin meridian
 
-dev: build ## run a cluster of three datacenters in one process; Ctrl-C stops it
+dev: install ## run a cluster of three datacenters in one process; Ctrl-C stops it
+	bash .ci/build.sh --bin meridian --no-default-features
 	. .ci/env.sh
 	exec "$$CARGO_TARGET_DIR/debug/meridian" dev $(if $(DIR),--dir $(DIR)) $(ARGS)
 
@@ -107,6 +107,7 @@ test-clients: build ## run tests of tests/clients: ARGS='-k NAME'; SUITE=basic i
 
 check: install ## check format, clippy warnings, licences and style rules
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
+	bash .ci/install.sh lints
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	bash .ci/deny.sh

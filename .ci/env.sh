@@ -5,13 +5,25 @@ command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/en
 export MERIDIAN_CACHE="${MERIDIAN_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/meridian}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MERIDIAN_CACHE/target}"
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock)
-rocksdb_archive="$MERIDIAN_CACHE/rocksdb/$rocksdb_version-lz4-zstd-$(uname -m)"
+export ROCKSDB_GROUPS=10
 
-# Compiles RocksDB once for all cargo profiles. Later builds only link the archive.
+rust_version=$(sed -n 's/^channel = "\(.*\)"/\1/p' "$(dirname "${BASH_SOURCE[0]}")/../rust-toolchain.toml")
+has_pinned_rust() { [ -d "$(echo "${RUSTUP_HOME:-$HOME/.rustup}/toolchains/$rust_version"-*)" ]; }
+# Where rustup can't download the pinned toolchain, its default is used.
+if [ -z "${RUSTUP_TOOLCHAIN:-}" ] && ! has_pinned_rust && default_rust=$(rustup default 2>/dev/null); then
+    export RUSTUP_TOOLCHAIN=${default_rust%% *}
+fi
+
+# The functions for RocksDB take a level of the C++ compiler's option -O. The default is that of the dev profile.
+rocksdb_folder() { echo "$MERIDIAN_CACHE/rocksdb/$rocksdb_version-lz4-zstd-$(uname -m)-O${1:-0}"; }
+
+# Compiles RocksDB once. Later builds only link the archive.
 build_rocksdb_archive() {
-    [ -f "$rocksdb_archive/librocksdb.a" ] && return 0
-    echo "Compiling RocksDB once (about 5 minutes on 2 cores, kept in $rocksdb_archive) ..."
-    mkdir -p "$rocksdb_archive" && bash .ci/rocksdb.sh "$rocksdb_archive/librocksdb.a"
+    local folder
+    folder=$(rocksdb_folder "$@")
+    [ ! -f "$folder/librocksdb.a" ] || return 0
+    echo "Compiling RocksDB once, into $folder ..." >&2
+    mkdir -p "$folder" && bash .ci/rocksdb.sh "$folder/librocksdb.a" "${1:-0}"
 }
 
 # Makes cargo compile what differs from the clone that has used the build folder last. Cargo compares only modification
@@ -52,6 +64,7 @@ name_commit() {
 }
 
 use_rocksdb_archive() {
-    [ -f "$rocksdb_archive/librocksdb.a" ] || return 0
-    export ROCKSDB_LIB_DIR="$rocksdb_archive" ROCKSDB_STATIC=1
+    local folder
+    folder=$(rocksdb_folder "$@")
+    [ ! -f "$folder/librocksdb.a" ] || export ROCKSDB_LIB_DIR="$folder" ROCKSDB_STATIC=1
 }

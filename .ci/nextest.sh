@@ -5,6 +5,6 @@ set -euo pipefail
 export PATH="$PATH:$MERIDIAN_CACHE/tools/bin"
 command -v cargo-nextest >/dev/null || install_tool cargo-nextest
 # The number of nodes that may run at once; .config/nextest.toml gives each test its weight in nodes.
-export NEXTEST_TEST_THREADS=${NODES_MAX:-$(($(nproc) * 9))}
+export NEXTEST_TEST_THREADS=${NODES_MAX:-$(($(nproc) * 7))}
 # Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 exec cargo nextest run --locked --workspace "$@"

@@ -1,7 +1,8 @@
 # Sourced by the scripts that install packages of Debian or Ubuntu.
 
 # Installs the packages that the arguments name, with sudo if the user is not root. sudo can ask for a password only on
-# a terminal. If apt fails, this prints the end of its output and returns 1.
+# a terminal. If apt fails, this prints the end of its output and returns 1. Without arguments, it only updates the
+# lists of packages.
 install_packages() {
     local sudo=() log status=0
     [ "$(id -u)" = 0 ] || { [ -t 0 ] && sudo=(sudo); } || sudo=(sudo -n)
