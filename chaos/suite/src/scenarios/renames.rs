@@ -47,7 +47,9 @@ async fn renames_during_a_cut(scene: Scene<'_>) -> Result<()> {
     scene.put("dc-b", "old/20001", 1).await?;
     scene.heal_links(cut)?;
     pass(RECLAIM_SECONDS).await;
-    let (all, written) = (SIZES.sum::<usize>() as u64, scene.volume_bytes("dc-a", "primary", "length").await);
+    // Every fourth value compresses to almost nothing.
+    let all = SIZES.filter(|size| size % 4 != 3).sum::<usize>() as u64;
+    let written = scene.volume_bytes("dc-a", "primary", "length").await;
     ensure!(written > all && written < all + all / 10, "{written} bytes were written for objects of {all} bytes");
     for place in ["dc-a", "dc-b"] {
         ensure!(scene.list(place, "old/").await?.keys().eq(["old/20001"]), "{place} has other old names");
