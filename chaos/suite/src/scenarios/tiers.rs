@@ -169,7 +169,9 @@ async fn tier_is_damaged_before_the_release(scene: Scene<'_>) -> Result<()> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let (key, bytes) = segments(scene).pop_first().context("a segment")?;
-    scene.cloud.put("cloud", &key, [&vec![0; 2 << 20], &bytes[2 << 20..]].concat().into());
+    // The index, which is at the end, stays intact.
+    let damaged = bytes.len() / 8 * 7;
+    scene.cloud.put("cloud", &key, [&vec![0; damaged], &bytes[damaged..]].concat().into());
     expect_stored(scene, "dc-a,dc-b", (2, 0)).await?;
     read_all(scene, "dc-b", SIZES).await
 }
