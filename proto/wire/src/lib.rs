@@ -45,7 +45,7 @@ pub use link_gate::{GatedStream, LinkGate};
 pub use pipe::{BoxedPipe, Listener, Pipe};
 pub use revocation::{Revocation, serial_number};
 pub use secured::{Secured, secured};
-pub use server::{comparison_server, raft_server, replication_server, server};
+pub use server::{comparison_server, raft_server, replication_server, serve, server};
 pub use trusted_stream::{TrustedStream, Untrusted};
 
 /// The generated code, in the package tree of the .proto files.

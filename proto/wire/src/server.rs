@@ -4,9 +4,12 @@
 //! size limit gets the status RESOURCE_EXHAUSTED. tonic reports this case as OUT_OF_RANGE, and a layer replaces that
 //! status. The replacement is safe because none of our services returns OUT_OF_RANGE.
 
+use std::pin::Pin;
+
 use http::{HeaderValue, Response};
+use meridian_env::net::TcpListener;
 use tonic::body::Body;
-use tonic::service::InterceptorLayer;
+use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use tonic::{Code, Status};
 use tower::layer::util::{Identity as NoLayer, Stack};
@@ -21,6 +24,8 @@ use crate::limits::{
 };
 use crate::raft::raft_server::{Raft, RaftServer};
 use crate::replication::replication_server::{Replication, ReplicationServer};
+use crate::tls::Identity;
+use crate::{gated, incoming, secured};
 
 /// The layer that replaces OUT_OF_RANGE, tonic's status for an oversized request, with RESOURCE_EXHAUSTED.
 type Renaming = MapResponseLayer<fn(Response<Body>) -> Response<Body>>;
@@ -47,6 +52,21 @@ pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
         .http2_max_header_list_size(HEADER_LIST_SIZE_MAX)
         .layer(InterceptorLayer::new(MembersOnly(members)))
         .layer(MapResponseLayer::new(name_the_exhausted as fn(_) -> _))
+}
+
+/// Serves `routes` over TLS to the members of the cluster, until `shutdown` completes. The function is not generic, so
+/// that HTTP/2 is compiled here, and not in the caller's crate.
+///
+/// # Errors
+/// Only if tonic fails as a whole. The failure of a connection is not reported.
+pub fn serve(
+    routes: Routes,
+    listener: TcpListener,
+    (identity, members, timings): (&Identity, &Members, &LinkTimings),
+    shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
+) -> Pin<Box<dyn Future<Output = Result<(), tonic::transport::Error>> + Send>> {
+    let incoming = gated(secured(incoming(listener), identity), members, identity);
+    Box::pin(server(members.clone(), timings).add_routes(routes).serve_with_incoming_shutdown(incoming, shutdown))
 }
 
 fn name_the_exhausted(mut response: Response<Body>) -> Response<Body> {

@@ -34,12 +34,14 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, StreamExt};
 use http::header::CONNECTION;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
@@ -48,12 +50,13 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
+use meridian_boxed::boxed;
 use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, Refusal, Replicas, SEGMENT_CALL_SIZE_MAX};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, FileGeneration, Planted, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeLayout, VolumeStates, VolumeStatus, encode_deletes};
 use meridian_wire::tls::Identity;
-use meridian_wire::{Handshakes, Listener, Members};
+use meridian_wire::{BoxedPipe, Handshakes, Listener, Members};
 use meridian_workers::contain_panics;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -85,10 +88,25 @@ pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// node is removed from the cluster, or its certificate is revoked.
 pub async fn serve_bulk(
     listener: impl Listener,
+    peers: (Identity, Members),
+    services: (Replicas, ReplicationService),
+    forwarded: ForwardHandler,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) {
+    let incoming = stream::unfold(listener, |listener| async move {
+        let accepted = listener.accept().await.map(|stream| Box::new(stream) as BoxedPipe);
+        Some((accepted, listener))
+    });
+    serve_connections(incoming.take_until(shutdown).boxed(), peers, services, forwarded).await;
+}
+
+/// Serves until `incoming` ends. It is not generic, so that hyper is compiled here, and not in the caller's crate.
+#[boxed]
+async fn serve_connections(
+    mut incoming: BoxStream<'static, io::Result<BoxedPipe>>,
     (identity, members): (Identity, Members),
     (replicas, service): (Replicas, ReplicationService),
     forwarded: ForwardHandler,
-    shutdown: impl Future<Output = ()>,
 ) {
     let (states, layout) = (VolumeStates::of(replicas.volumes()), replicas.layouts().clone());
     let (volumes, replicas) = (Volumes { states, layout, service: Arc::new(service) }, replicas.handler());
@@ -98,12 +116,7 @@ pub async fn serve_bulk(
     let mut handshakes = Handshakes::default();
     let graceful = GracefulShutdown::new();
     let (stop, _) = watch::channel(false);
-    tokio::pin!(shutdown);
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = &mut shutdown => break,
-        };
+    while let Some(accepted) = incoming.next().await {
         let stream = match accepted {
             Ok(stream) => stream,
             Err(error) => {

@@ -99,15 +99,13 @@ impl Consensus {
         let comparison = ComparisonService::new(&service);
         let links_from = (local_node(&config), members.clone(), timings);
         let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
-        let incoming = meridian_wire::secured(meridian_wire::incoming(listeners.grpc), &tls);
-        let incoming = meridian_wire::gated(incoming, &members, &tls);
-        let grpc = meridian_wire::server(members.clone(), &timings)
-            .add_service(host.service())
+        let routes = tonic::service::Routes::new(host.service())
             .add_service(host.streams().service())
             .add_service(meridian_wire::replication_server(service.clone()))
             .add_service(meridian_wire::comparison_server(comparison.clone()))
-            .add_service(secrets.service())
-            .serve_with_incoming_shutdown(incoming, workers.serving.stopped());
+            .add_service(secrets.service());
+        let stopped = Box::pin(workers.serving.stopped());
+        let grpc = meridian_wire::serve(routes, listeners.grpc, (&tls, &members, &timings), stopped);
         workers.serving.run_to_end("gRPC port", |_| async move {
             if let Err(error) = grpc.await {
                 tracing::error!(%error, "the gRPC port failed");

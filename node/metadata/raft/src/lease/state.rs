@@ -224,7 +224,7 @@ impl LeaseState {
             && self.is_learner(node)
     }
 
-    /// The next renewal for one of `followers`. Without `grants`, it only announces the entries and asks for a promise.
+    /// The next renewal for one of `followers`.
     pub fn renewal(&mut self, node: NodeId, now: u64) -> Renewal {
         self.promised_until = now + LEASE_MS + MARGIN_MS;
         let grant = self.grant(node, now);
