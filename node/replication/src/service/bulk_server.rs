@@ -424,7 +424,6 @@ fn status_of(error: &VolumeError) -> StatusCode {
 mod tests {
     use super::*;
     use crate::peers::{delete_counts_path, deletes_path, is_prefix, needle_path, prefix_path, range_path};
-    use futures::StreamExt as _;
 
     #[test]
     fn paths_of_the_bulk_port_round_trip() {
