@@ -7,7 +7,7 @@
 # .ci/build-seconds, and corrects the estimate by the speed that this machine has shown so far.
 set -euo pipefail
 . .ci/env.sh
-OTHER_CRATE_MS=1300
+OTHER_CRATE_MS=1100
 # Our crates depend on each other, so further cores do not help them.
 OWN_CRATES_AT_ONCE=3
 # The estimate begins as if the machine had worked for this long at the speed of the table.
@@ -44,15 +44,21 @@ plan() {
 
 # Reads the output of `work`. On a terminal it rewrites one line, and otherwise prints a line every minute.
 show_progress() {
-    local name state each left_ms done_ms=0 shown=0 every=60 seconds text
+    local name state each left_ms done_ms=0 has_read=0 has_reported=0 shown=0 every=60 seconds text
     [ ! -t 2 ] || every=2
     SECONDS=0
     while read -r -t 2 name state || { [ $? -gt 128 ] && name=""; }; do
         if [ -n "$name" ]; then
             [ "$state" = fresh ] || done_ms=$((done_ms + ${left[$name]:-0}))
             unset "left[$name]"
+            has_read=1
+        else
+            has_reported=$has_read
         fi
+        ((done_ms == 0)) || has_reported=1
         ((SECONDS >= (shown ? shown + every : 4))) || continue
+        # Until cargo has said what is fresh, everything would seem to be left.
+        ((has_reported)) || [ -n "${left[rocksdb_group_1]:-}" ] || continue
         shown=$SECONDS left_ms=0
         for each in "${left[@]}"; do left_ms=$((left_ms + each)); done
         seconds=$((left_ms * (SECONDS * 1000 + PRIOR_MS) / (done_ms + PRIOR_MS) / 1000))

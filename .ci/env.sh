@@ -15,7 +15,7 @@ if [ -z "${RUSTUP_TOOLCHAIN:-}" ] && ! has_pinned_rust && default_rust=$(rustup 
 fi
 
 # The functions for RocksDB take a level of the C++ compiler's option -O. The default is that of the dev profile.
-rocksdb_folder() { echo "$MERIDIAN_CACHE/rocksdb/$rocksdb_version-lz4-zstd-$(uname -m)-O${1:-0}"; }
+rocksdb_folder() { echo "$MERIDIAN_CACHE/rocksdb/$rocksdb_version-lz4-zstd-$(uname -m)-O${1:-1}"; }
 
 # Compiles RocksDB once. Later builds only link the archive.
 build_rocksdb_archive() {
@@ -23,7 +23,7 @@ build_rocksdb_archive() {
     folder=$(rocksdb_folder "$@")
     [ ! -f "$folder/librocksdb.a" ] || return 0
     echo "Compiling RocksDB once, into $folder ..." >&2
-    mkdir -p "$folder" && bash .ci/rocksdb.sh "$folder/librocksdb.a" "${1:-0}"
+    mkdir -p "$folder" && bash .ci/rocksdb.sh "$folder/librocksdb.a" "${1:-1}"
 }
 
 # Makes cargo compile what differs from the clone that has used the build folder last. Cargo compares only modification
