@@ -6,7 +6,7 @@ set -uo pipefail
 export SUITE=$1
 . .ci/skipped.sh
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 list_skipped "$work/skipped"
 failed=0 passed=0
 nextest_summary='^ +Summary '
@@ -24,14 +24,24 @@ add_results() {
 
 if [ "$SUITE" = basic ]; then
     bash .ci/install-test.sh
-    bash .ci/nextest.sh 2>&1 | tee "$work/rust"
+    bash .ci/nextest.sh --no-run || exit
+    # The other tests often wait, and the simulation uses that time.
+    nice -n 19 bash .ci/nextest.sh -E 'binary(clusters)' >"$work/simulation" 2>&1 &
+    simulation=$!
+    bash .ci/nextest.sh -E 'not binary(clusters)' 2>&1 | tee "$work/rust"
     add_results $? "$work/rust" "$nextest_summary"
     # nextest can't be told at run time that a test was skipped, so it has counted these as passed.
     ((passed -= $(cut -d' ' -f1 "$MERIDIAN_SKIPPED" | sort -u | wc -l)))
 fi
 bash .ci/clients.sh "$CARGO_TARGET_DIR/debug/meridian" 2>&1 | tee "$work/clients"
 add_results $? "$work/clients" "$pytest_summary"
-[ "$SUITE" != basic ] || sed -n '/^ *Summary /,$p' "$work/rust"
+if [ "$SUITE" = basic ]; then
+    echo "Waiting for the simulation ..."
+    wait "$simulation"
+    add_results $? "$work/simulation" "$nextest_summary"
+    cat "$work/simulation"
+    sed -n '/^ *Summary /,$p' "$work/rust"
+fi
 
 status=$((failed > 0))
 report_skipped || status=1

@@ -23,7 +23,8 @@ use crate::testbed::simulated::{NodeLogs, Simulated};
 
 /// The check of a run that has hung, was killed, or could not start. It proves nothing about a planted bug.
 pub const NO_REPORT: &str = "no report";
-/// A run that takes longer in real time hangs. With `--shape`, the time applies to every 25 nodes.
+/// A run that takes longer in real time hangs. The time that it waits for a core does not count. With `--shape`, the
+/// limit applies to every 25 nodes.
 const RUN_TIME_MAX: Duration = Duration::from_secs(900);
 /// The futures of the commands are large without optimisation.
 const STACK_BYTES: usize = 64 << 20;
@@ -65,6 +66,13 @@ fn planted_bug(name: &str) -> Result<Planted, &'static str> {
     }
     let mut all = Planted::ALL.iter().copied();
     all.find(|bug| format!("{bug:?}") == name).ok_or("chaos/README.md lists the planted bugs")
+}
+
+/// The longest time that a thread of the process was ready but did not run. Zero if the kernel does not record it.
+fn time_without_a_core(pid: u32) -> Duration {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let statistics = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("schedstat")).ok());
+    Duration::from_nanos(statistics.filter_map(|line| line.split(' ').nth(1)?.parse().ok()).max().unwrap_or(0))
 }
 
 impl Case {
@@ -124,7 +132,9 @@ impl Case {
         let (mut child, began) =
             (command.current_dir(&directory).stdout(File::create(&output)?).spawn()?, Instant::now());
         let shares = self.shape.map_or(1, |(datacenters, nodes)| datacenters.saturating_mul(nodes).div_ceil(25));
-        while child.try_wait()?.is_none() && began.elapsed() < RUN_TIME_MAX * shares.min(200) as u32 {
+        let limit = RUN_TIME_MAX * shares.min(200) as u32;
+        let hangs = |pid| began.elapsed() > limit && began.elapsed() > limit + time_without_a_core(pid);
+        while child.try_wait()?.is_none() && !hangs(child.id()) {
             std::thread::sleep(Duration::from_millis(20));
         }
         child.kill()?;
