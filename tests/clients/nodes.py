@@ -16,11 +16,12 @@ from conftest import READY_DEADLINE_S, free_ports, release_ports
 
 
 def eventually(check, seconds=60):
-    """Returns the first true result of `check`."""
-    deadline = time.monotonic() + seconds
+    """Returns the first true result of `check`. The pauses grow, because many checks start a process."""
+    began = time.monotonic()
     while not (result := check()):
-        assert time.monotonic() < deadline, f"{check.__qualname__} is still {result!r}"
-        time.sleep(0.1)
+        waited = time.monotonic() - began
+        assert waited < seconds, f"{check.__qualname__} is still {result!r}"
+        time.sleep(min(0.05 + waited / 10, 0.5))
     return result
 
 

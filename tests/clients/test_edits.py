@@ -1,6 +1,8 @@
 """Appends and the commits of a mount keep the unchanged chunks of an object. FULL=1 makes 10,000 tiny appends."""
 
 import base64
+import contextlib
+import itertools
 import json
 import os
 import zlib
@@ -31,11 +33,16 @@ def nodes(tmp_path_factory):
 @pytest.fixture(params=["plain", "encrypted"])
 def place(nodes, request):
     """A client of the three nodes, and a key in a new bucket."""
-    s3, bucket = nodes.client(keys=KEYS["ann"]), fresh_name()
+    s3 = nodes.client(keys=KEYS["ann"])
+    return s3, new_place(s3, request.param == "encrypted")
+
+
+def new_place(s3, is_encrypted):
+    bucket = fresh_name()
     s3.create_bucket(Bucket=bucket)
-    if request.param == "encrypted":
+    if is_encrypted:
         s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=ENCRYPTED)
-    return s3, {"Bucket": bucket, "Key": "file"}
+    return {"Bucket": bucket, "Key": "file"}
 
 
 def volumes(nodes):
@@ -72,27 +79,41 @@ def test_128_mib_with_16_syncs_write_at_most_160_mib(nodes, place, tmp_path, ste
 
 
 @needs_fuse
-@pytest.mark.parametrize("zeros", [0, 65_536], ids=["random", "compressed"])
-def test_overwrites_and_truncations_survive_reclaim_and_a_rename(nodes, place, tmp_path, zeros):
-    (s3, where), model = place, bytearray(bytes(zeros) + os.urandom(30 * MIB))
-    name = f"OWN{os.urandom(4).hex().upper()}"  # so that its volumes hold nothing else
-    nodes.cli("class", "create", name, "--compression", "all")
-    s3.put_object(**where, Body=bytes(model), StorageClass=name, Tagging="a=b")
-    with Mount(nodes, where["Bucket"], tmp_path / "disk") as disk:
-        with open(disk / "file", "r+b", buffering=0) as file:
-            for offset, length, size in [(5 * MIB, 9, 30 * MIB), (14 * MIB, 2 * MIB + 7, 28 * MIB), (0, 0, 21 * MIB)]:
-                before, model[offset : offset + length] = written(nodes), os.urandom(length)
-                del model[size:]
-                os.pwrite(file.fileno(), model[offset : offset + length], offset)
-                file.truncate(size)
-                os.fsync(file.fileno())
-                assert written(nodes) - before < 9 * MIB
-        eventually(lambda: live(nodes, name) < 22 * MIB)
-        read = s3.get_object(**where)
-        assert (zlib.crc32(body(read)), read["TagCount"]) == (zlib.crc32(model), 1)
-        (disk / "file").rename(disk / "new")
-    eventually(lambda: live(nodes, name) < 22 * MIB)
-    assert zlib.crc32(body(s3.get_object(**where | {"Key": "new"}))) == zlib.crc32(model)
+def test_overwrites_and_truncations_survive_reclaim_and_a_rename(nodes, tmp_path):
+    """The four kinds of file share the two waits for reclaim."""
+    s3, files = nodes.client(keys=KEYS["ann"]), []
+
+    def is_reclaimed():
+        return all(live(nodes, name) < 22 * MIB for name, *_ in files)
+
+    with contextlib.ExitStack() as mounts:
+        for is_encrypted, zeros in itertools.product([False, True], [0, 65_536]):
+            where, model = new_place(s3, is_encrypted), bytearray(bytes(zeros) + os.urandom(30 * MIB))
+            name = f"OWN{len(files)}"  # so that its volumes hold nothing else
+            nodes.cli("class", "create", name, "--compression", "all")
+            s3.put_object(**where, Body=bytes(model), StorageClass=name, Tagging="a=b")
+            disk = mounts.enter_context(Mount(nodes, where["Bucket"], tmp_path / name))
+            overwrite_and_truncate(nodes, disk / "file", model)
+            files.append((name, where, disk, zlib.crc32(model)))
+        eventually(is_reclaimed)
+        for name, where, disk, checksum in files:
+            read = s3.get_object(**where)
+            assert (zlib.crc32(body(read)), read["TagCount"]) == (checksum, 1), name
+            (disk / "file").rename(disk / "new")
+    eventually(is_reclaimed)
+    for name, where, _, checksum in files:
+        assert zlib.crc32(body(s3.get_object(**where | {"Key": "new"}))) == checksum, name
+
+
+def overwrite_and_truncate(nodes, path, model):
+    with open(path, "r+b", buffering=0) as file:
+        for offset, length, size in [(5 * MIB, 9, 30 * MIB), (14 * MIB, 2 * MIB + 7, 28 * MIB), (0, 0, 21 * MIB)]:
+            before, model[offset : offset + length] = written(nodes), os.urandom(length)
+            del model[size:]
+            os.pwrite(file.fileno(), model[offset : offset + length], offset)
+            file.truncate(size)
+            os.fsync(file.fileno())
+            assert written(nodes) - before < 9 * MIB
 
 
 def test_tiny_appends_write_little_and_keep_the_checksum(nodes, place):

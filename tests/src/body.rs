@@ -51,10 +51,11 @@ pub fn number_of_body(key: &str, body: &[u8]) -> Result<u64, String> {
         return Err(format!("{} of the {size} bytes of write {number}", body.len()));
     }
     let expected = describing_body(key, number, body.len());
-    match body.iter().zip(&expected).position(|(found, expected)| found != expected) {
-        None => Ok(number),
-        Some(offset) => Err(format!("write {number} with a wrong byte at {offset} of {size}")),
+    if expected == body {
+        return Ok(number);
     }
+    let offset = body.iter().zip(&expected).take_while(|(found, expected)| found == expected).count();
+    Err(format!("write {number} with a wrong byte at {offset} of {size}"))
 }
 
 fn key_hash(key: &str) -> u64 {

@@ -300,7 +300,7 @@ fn find(cluster: &Cluster, bytes: &[u8]) -> Result<(std::path::PathBuf, u64)> {
     let volumes = cluster.node_directory("dc-a").join("data").join("volumes");
     for path in files_ending(&volumes, "")? {
         let content = if path.is_file() { std::fs::read(&path)? } else { Vec::new() };
-        if let Some(offset) = content.windows(bytes.len()).position(|window| window == bytes) {
+        if let Some(offset) = memchr::memmem::find(&content, bytes) {
             return Ok((path, offset as u64 + 40));
         }
     }

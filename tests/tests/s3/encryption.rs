@@ -81,7 +81,7 @@ fn files_with(directory: &Path, wanted: &[u8]) -> Result<Vec<String>> {
         if path.is_dir() {
             found.extend(files_with(&path, wanted)?);
         } else if let Ok(bytes) = std::fs::read(&path)
-            && bytes.windows(wanted.len()).any(|window| window == wanted)
+            && memchr::memmem::find(&bytes, wanted).is_some()
         {
             found.push(path.display().to_string());
         }

@@ -97,7 +97,7 @@ async fn users_survive_a_restart_and_secrets_are_encrypted_on_disk() -> Result<(
             );
         } else {
             let bytes = std::fs::read(&path)?;
-            assert!(!bytes.windows(secret.len()).any(|window| window == secret.as_bytes()), "{}", path.display());
+            assert!(memchr::memmem::find(&bytes, secret.as_bytes()).is_none(), "{}", path.display());
         }
     }
     cluster.spawn("dev")?;

@@ -44,7 +44,7 @@ async fn damage(cluster: &mut Cluster, node: &str) -> Result<(PathBuf, Vec<u8>)>
         }
     }
     // The properties at the end of a table name its column family.
-    tables.retain(|(bytes, _)| bytes.windows(9).any(|text| text == b"namestate"));
+    tables.retain(|(bytes, _)| memchr::memmem::find(bytes, b"namestate").is_some());
     let (mut bytes, path) = tables.into_iter().max_by_key(|(bytes, _)| bytes.len()).context("a table of the state")?;
     let intact = bytes.clone();
     for place in [2, 4, 6].map(|tenths| bytes.len() * tenths / 10) {
