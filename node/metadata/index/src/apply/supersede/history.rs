@@ -48,13 +48,19 @@ impl Apply<'_, '_> {
         incoming: &ObjectVersion,
         existing: Option<&ObjectVersion>,
     ) -> Result<(), MachineError> {
-        if self.logged.is_none() && merge(existing, incoming) == Merge::Same {
-            return Ok(());
+        let row = keys::object_row(bucket, key, incoming.version);
+        if self.logged.is_none()
+            && let Some(live) = existing.filter(|_| merge(existing, incoming) == Merge::Same)
+        {
+            // An annotation can arrive before its version. Then only the copied row shows what came before it.
+            let is_earlier = merge(Some(incoming), live) != Merge::Same;
+            if !is_earlier || !self.has_changes(&row, existing)? {
+                return Ok(());
+            }
         }
         let is_plain = !is_derived(incoming.stamp) && incoming.body().is_none_or(|body| body.annotations.is_none());
         let unlogged = if is_plain { Role::Base } else { Role::Provisional { until: self.state.greatest } };
         let (logged, mut role) = self.logged.unwrap_or((incoming.stamp, unlogged));
-        let row = keys::object_row(bucket, key, incoming.version);
         let head: Option<HistoryHead> = read(self.view, &history::head(bucket, key.as_str()))?;
         match (head.is_some() && self.has_changes(&row, existing)?, existing) {
             (false, None) if logged == incoming.stamp && matches!(role, Role::Logged | Role::Base) => return Ok(()),

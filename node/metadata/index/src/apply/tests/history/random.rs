@@ -32,6 +32,12 @@ struct World {
 }
 
 impl World {
+    fn new(has_versions: bool) -> Self {
+        let (logs, written, deleted, loans) = Default::default();
+        let (groups, protection) = ((1..=3).map(Group::new).collect(), protection(0, &[]));
+        Self { groups, logs, now: 0, settled: 0, protection, written, deleted, has_versions, loans }
+    }
+
     fn propose(&mut self, at: usize, operation: Operation) -> Outcome {
         self.now += TICK_MS;
         let group = &mut self.groups[at];
@@ -272,15 +278,34 @@ fn needles_of(kv: &dyn KvRead) -> Needles {
     versions(kv).iter().flat_map(|listed| listed.row.chunks()).flat_map(ChunkRef::needles).collect()
 }
 
+#[test]
+fn a_copied_version_is_recorded_although_its_tags_have_arrived_before() {
+    const PUT: u8 = 15;
+    const TAG: u8 = 1;
+    for (name, is_tagged_by_writer) in [(0, false), (0, true), (3, false), (3, true)] {
+        let mut world = World::new(true);
+        world.write(2, [PUT, name, 1]);
+        if is_tagged_by_writer {
+            world.write(2, [TAG, name, 1]);
+        }
+        let before = Moment::at(ms(world.now));
+        world.deliver(0, 2, usize::MAX);
+        world.write(0, [TAG, name, 2]);
+        world.deliver(1, 0, usize::MAX);
+        world.start_copy(1, CopyReason::AwayTooLong);
+        world.settle();
+        assert!(world.can_read(1, &before));
+        world.check(&before);
+    }
+}
+
 proptest! {
     #[test]
     fn protected_moments_never_change_and_nothing_stays_without_them(
         has_versions in any::<bool>(),
         actions in prop::collection::vec((0..36_u8, 0..4_usize, any::<[u8; 3]>()), 0..120),
     ) {
-        let (logs, written, deleted, loans) = Default::default();
-        let (groups, protection) = ((1..=3).map(Group::new).collect(), protection(0, &[]));
-        let mut world = World { groups, logs, now: 0, settled: 0, protection, written, deleted, has_versions, loans };
+        let mut world = World::new(has_versions);
         actions.into_iter().for_each(|(what, at, choices)| world.act(what, at % 3, choices));
         world.end_loans();
         world.settle();
