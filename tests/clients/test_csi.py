@@ -13,6 +13,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import threading
 import uuid
 from pathlib import Path
 
@@ -261,6 +262,13 @@ def test_calls_out_of_order_harm_no_mounted_volume(hosts):
             assert read(reader.path / "not synced") == DATA and os.statvfs(reader.path).f_flag & os.ST_RDONLY
 
 
+def has_ended(process_id):
+    try:
+        return Path(f"/proc/{process_id}/stat").read_text().rsplit(") ", 1)[1][0] in "ZX"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
 @pytest.mark.parametrize("kind", ["disk", "bucket"])
 def test_mounts_outlive_the_plugin_and_the_agent(host, kind):
     with Use(host, host.create(files(), kind=kind), files()) as use:
@@ -271,12 +279,21 @@ def test_mounts_outlive_the_plugin_and_the_agent(host, kind):
         assert use.process_id() == process_id and not use.stats().volume_condition.abnormal
 
         os.kill(process_id, signal.SIGKILL)
-        eventually(lambda: use.stats().volume_condition.abnormal)
+        eventually(lambda: has_ended(process_id))
+        assert use.stats().volume_condition.abnormal
         with refused("FAILED_PRECONDITION", "has ended"):
             use("NodePublish", target_path=f"{use.path}2")
         use("NodeUnpublish")
         use.__enter__()
         assert read(use.path / "file") == DATA
+
+
+def test_a_mount_that_dies_during_a_query_is_reported_as_abnormal(host):
+    with Use(host, host.create(files(), kind="bucket"), files()) as use:
+        process_id = use.process_id()
+        os.kill(process_id, signal.SIGSTOP)
+        threading.Timer(1, os.kill, (process_id, signal.SIGKILL)).start()
+        assert use.stats().volume_condition.abnormal
 
 
 def test_unpublishing_fences_a_host_that_does_not_respond(hosts):

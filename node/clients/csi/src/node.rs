@@ -226,7 +226,7 @@ impl Node {
         &self,
         request: wire::NodeGetVolumeStatsRequest,
     ) -> Result<wire::NodeGetVolumeStatsResponse, Status> {
-        let (staged, mount) = self.mounted(&request.volume_id, &request.volume_path).await?;
+        let (mut staged, mount) = self.mounted(&request.volume_id, &request.volume_path).await?;
         // During an outage the calls for a bucket would pile up.
         let _claim = self.claims.take(&mount.path)?;
         let usage = |unit: Unit, counts: [u64; 3], size: u64| {
@@ -240,13 +240,18 @@ impl Node {
             Some(device) if mount.is_device_file() => {
                 vec![usage(Unit::Bytes, [1, 1, 0], device_size(device).map_err(failed)?)]
             }
-            _ => {
-                let found = blocking(move || Ok(rustix::fs::statvfs(mount.path)?)).await.map_err(failed)?;
-                vec![
+            _ => match blocking(move || Ok(rustix::fs::statvfs(mount.path)?)).await {
+                Ok(found) => vec![
                     usage(Unit::Bytes, [found.f_blocks, found.f_bfree, found.f_bavail], found.f_frsize),
                     usage(Unit::Inodes, [found.f_files, found.f_ffree, found.f_ffree], 1),
-                ]
-            }
+                ],
+                // FUSE gives the first error to running calls when its process ends, and the second to later ones.
+                Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::NotConnected) => {
+                    staged.is_running = false;
+                    vec![usage(Unit::Bytes, [0; 3], 1)]
+                }
+                Err(error) => return Err(failed(error)),
+            },
         };
         let message = if staged.is_running { "the volume's process runs" } else { ENDED }.to_owned();
         let volume_condition = Some(VolumeCondition { abnormal: !staged.is_running, message });
