@@ -28,7 +28,8 @@ ls /usr/lib/llvm-*/lib/libclang*.so* >/dev/null 2>&1 && ls -d /usr/lib/llvm-*/li
 
 if ! has_rust && ! command -v rustup >/dev/null; then
     install_packages || fail "Rust $rust_version or newer is missing. Install it with rustup, then try again."
-    # Debian 12 has no rustup, but keeps a recent compiler for its browsers.
+    # Debian 12 has no rustup, but keeps a recent compiler for its browsers. The newest is a security update.
+    is_recent "$(candidate rustc-web)" || [ -n "$(candidate rustup)" ] || add_security_suite || true
     if is_recent "$(candidate rustc-web)"; then
         install rustc-web cargo-web
     elif [ -n "$(candidate rustup)" ]; then

@@ -1,12 +1,15 @@
 # Sourced by the scripts that install packages of Debian or Ubuntu.
 
-# Installs the packages that the arguments name, with sudo if the user is not root. sudo can ask for a password only on
-# a terminal. If apt fails, this prints the end of its output and returns 1. Without arguments, it only updates the
-# lists of packages.
+# Runs a command with sudo if the user is not root. sudo can ask for a password only on a terminal.
+as_root() {
+    if [ "$(id -u)" = 0 ]; then "$@"; elif [ -t 0 ]; then sudo "$@"; else sudo -n "$@"; fi
+}
+
+# Installs the packages that the arguments name. If apt fails, this prints the end of its output and returns 1. Without
+# arguments, it only updates the lists of packages.
 install_packages() {
-    local sudo=() log status=0
-    [ "$(id -u)" = 0 ] || { [ -t 0 ] && sudo=(sudo); } || sudo=(sudo -n)
-    local apt=("${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300)
+    local log status=0
+    local apt=(as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300)
     log=$(mktemp)
     # `apt-get update` fails while another one runs, so the scripts of a clone lock this folder.
     {
@@ -15,4 +18,17 @@ install_packages() {
     } 9<"$(dirname "${BASH_SOURCE[0]}")" >"$log" 2>&1 || { tail -n 5 "$log" >&2; status=1; }
     rm -f "$log"
     return "$status"
+}
+
+# Adds the suite bookworm-security, which Debian's installer configures and debootstrap does not. Mirrors keep it next
+# to the main archive. Returns 1 and changes nothing if this is not Debian 12, or if the suite is configured already or
+# can't be read.
+add_security_suite() {
+    local list=/etc/apt/sources.list.d/bookworm-security.list mirror
+    archive_of() { apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' "Codename: $1" | sed -n 1p; }
+    mirror=$(archive_of bookworm)
+    [ -n "$mirror" ] && [ -z "$(archive_of bookworm-security)" ] && [ ! -e "$list" ] || return 1
+    echo "Adding Debian's security updates to the sources of apt, in $list ..."
+    as_root sh -c 'echo "deb $0 bookworm-security main" >"$1"' "${mirror%/}-security" "$list" || return 1
+    install_packages || { as_root rm -f "$list"; return 1; }
 }
