@@ -4,7 +4,7 @@
 set -euo pipefail
 . .ci/tools.sh
 . .ci/skipped.sh
-install_tool cargo-deny
+install_tool cargo-deny 0.19.0
 deny() { "$MERIDIAN_CACHE/tools/bin/cargo-deny" --log-level error "$@"; }
 if [ "${1:-}" != advisories ]; then
     deny check --hide-inclusion-graph licenses bans sources

@@ -15,7 +15,7 @@ if [ "${1:-}" = build ]; then
     shift
 fi
 . .ci/skipped.sh
-install_tool cargo-fuzz || skip_test fuzz "cargo-fuzz can't be installed"
+install_tool cargo-fuzz 0.13.1 || skip_test fuzz "cargo-fuzz can't be installed"
 export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/fuzz"
 triple=$(rustc -vV | sed -n 's/^host: //p')
 # Sanitizers need a nightly compiler. Panics, failed checks, hangs and excessive memory are found without them.
