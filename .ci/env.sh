@@ -6,6 +6,8 @@ export MERIDIAN_CACHE="${MERIDIAN_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/meridia
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MERIDIAN_CACHE/target}"
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock)
 export ROCKSDB_GROUPS=10
+# A login shell may open only 1024 files, and some tests hold more connections than that.
+ulimit -Sn "$(ulimit -Hn)" 2>/dev/null || true
 
 rust_version=$(sed -n 's/^channel = "\(.*\)"/\1/p' "$(dirname "${BASH_SOURCE[0]}")/../rust-toolchain.toml")
 has_pinned_rust() { [ -d "$(echo "${RUSTUP_HOME:-$HOME/.rustup}/toolchains/$rust_version"-*)" ]; }
