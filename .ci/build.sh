@@ -44,12 +44,12 @@ plan() {
 
 # Reads the output of `work`. On a terminal it rewrites one line, and otherwise prints a line every minute.
 show_progress() {
-    local name state each left_ms done_ms=0 has_read=0 has_reported=0 shown=0 every=60 seconds text
+    local name state each left_ms done_ms=0 has_read=0 has_fresh=0 has_reported=0 shown=0 every=60 seconds text
     [ ! -t 2 ] || every=2
     SECONDS=0
     while read -r -t 2 name state || { [ $? -gt 128 ] && name=""; }; do
         if [ -n "$name" ]; then
-            [ "$state" = fresh ] || done_ms=$((done_ms + ${left[$name]:-0}))
+            if [ "$state" = fresh ]; then has_fresh=1; else done_ms=$((done_ms + ${left[$name]:-0})); fi
             unset "left[$name]"
             has_read=1
         else
@@ -63,6 +63,8 @@ show_progress() {
         for each in "${left[@]}"; do left_ms=$((left_ms + each)); done
         seconds=$((left_ms * (SECONDS * 1000 + PRIOR_MS) / (done_ms + PRIOR_MS) / 1000))
         text="$((100 * done_ms / (done_ms + left_ms + 1))) %, about $((seconds / 60 + 1)) min left"
+        # While all cores compile, cargo does not report further crates as fresh, so an estimate would be too high.
+        ((!has_fresh || done_ms > 0)) || text="the crates that have changed"
         ((left_ms > 0)) || text="the remaining programs"
         if [ -t 2 ]; then printf '\r\033[KBuilding: %s ' "$text"; else echo "Building: $text"; fi >&2
     done
