@@ -1,7 +1,6 @@
 //! A FUSE session, from the mount to the unmount. Before the session ends, it stores everything that was written.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
@@ -11,6 +10,7 @@ use anyhow::{Context, Result};
 use fuser::{MountOption, Session, SessionACL, SessionUnmounter};
 use meridian_files::FileError;
 use meridian_workers::Workers;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
@@ -38,11 +38,15 @@ pub struct MountOptions {
 pub struct MountSession {
     mounted: Arc<Mounted>,
     directory: PathBuf,
+    device: Option<Device>,
     /// The requests of the kernel that have no response yet.
     tasks: TaskTracker,
     unmounter: SessionUnmounter,
     running: JoinHandle<io::Result<()>>,
 }
+
+/// The major and the minor number of a file system.
+type Device = (u32, u32);
 
 /// How a session has ended.
 pub struct Unmounted {
@@ -75,12 +79,12 @@ impl MountSession {
         let directory = options.directory.clone();
         // A file keeps the read-ahead that applied when it was opened, so raise the setting before the mount is
         // reported as ready.
-        tokio::task::spawn_blocking(move || raise_read_ahead(&directory)).await?;
+        let device = tokio::task::spawn_blocking(move || device_of(&directory).inspect(raise_read_ahead)).await?;
         // These workers are never stopped, because writers may wait for buffer memory even during the unmount.
         let (relieved, renewed) = (Arc::clone(&mounted), Arc::clone(&mounted));
         workers.run("free write buffers", |_| async move { relieved.relieve(&pressure).await });
         workers.run("renew file locks", |_| async move { renewed.locks.renew().await });
-        Ok(Self { mounted, directory: options.directory, tasks, unmounter, running })
+        Ok(Self { mounted, directory: options.directory, device, tasks, unmounter, running })
     }
 
     /// Serves the kernel until the directory is unmounted from outside, or until `stop` completes.
@@ -88,7 +92,7 @@ impl MountSession {
     /// # Errors
     /// The directory can't be unmounted.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) -> Result<Unmounted> {
-        let Self { mounted, directory, tasks, mut unmounter, mut running } = self;
+        let Self { mounted, directory, device, tasks, mut unmounter, mut running } = self;
         let mut ended = tokio::select! {
             ended = &mut running => Some(ended),
             () = stop => None,
@@ -97,7 +101,7 @@ impl MountSession {
             mounted.commit_all().await; // store as much as possible before unmounting
             // Unmount on a blocking thread, because this runtime must keep serving the kernel's requests during the
             // unmount.
-            tokio::task::spawn_blocking(move || unmount(&mut unmounter, &directory)).await??;
+            tokio::task::spawn_blocking(move || unmount(&mut unmounter, &directory, device)).await??;
             ended = tokio::time::timeout(USERS_DEADLINE, &mut running).await.ok();
         }
         tasks.close();
@@ -111,8 +115,13 @@ impl MountSession {
 
 /// Unmounts the directory. If it is busy, it is detached at once (lazy unmount), and the mount ends when all its files
 /// are closed.
-fn unmount(unmounter: &mut SessionUnmounter, directory: &Path) -> Result<()> {
-    let Err(error) = unmounter.unmount() else { return Ok(()) };
+fn unmount(unmounter: &mut SessionUnmounter, directory: &Path, device: Option<Device>) -> Result<()> {
+    let error = match unmounter.unmount() {
+        // For a user who is not root, fuser runs fusermount3 and ignores its failure. It fails without /etc/mtab.
+        Ok(()) if device.is_some() && device_of(directory) == device => io::Error::other("fusermount3 has failed"),
+        Ok(()) => return Ok(()),
+        Err(error) => error,
+    };
     let detached = Command::new("umount").arg("--lazy").arg(directory).status();
     if detached.is_ok_and(|status| status.success()) {
         return Ok(());
@@ -121,11 +130,15 @@ fn unmount(unmounter: &mut SessionUnmounter, directory: &Path) -> Result<()> {
         .with_context(|| format!("unmount {}; end the programs that use it, then run umount", directory.display()))
 }
 
+/// The file system that a path leads to. This needs no response from a mount, whose store may be unreachable.
+fn device_of(path: &Path) -> Option<Device> {
+    let found = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE).ok()?;
+    Some((found.stx_dev_major, found.stx_dev_minor))
+}
+
 /// Raises the kernel's read-ahead for the mount. Only root may do this, and some containers forbid it. Without a larger
 /// read-ahead, sequential reads are slower.
-fn raise_read_ahead(directory: &Path) {
-    let Ok(device) = std::fs::metadata(directory).map(|found| found.dev()) else { return };
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+fn raise_read_ahead((major, minor): &Device) {
     let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, READ_AHEAD_KIB.to_string()) {
         tracing::debug!(%error, setting, "the kernel's read-ahead stays as it is");
