@@ -130,8 +130,10 @@ def test_a_lost_machine_is_replaced_as_the_documents_show(tmp_path):
     (tmp_path / "hosts").write_text("".join(f"dc-a 127.0.0.{number}\n" for number in [1, 2, 3]))
     with Nodes(tmp_path, "--hosts", tmp_path / "hosts") as nodes:
         nodes.start()
+        # A node is also silent until its first heartbeats have arrived, and these may arrive after the kill.
+        eventually(lambda: "silent" not in nodes.cli("node", "list", codes=(0, 1)))
         nodes.kill("dc-a-2")
-        eventually(lambda: "silent" in nodes.cli("node", "list", codes=(0, 1)))
+        eventually(lambda: re.search(r"dc-a-2 .*silent", nodes.cli("node", "list", codes=(0, 1))))
         line = re.search(r"^meridian (node replace .*)$", (DOCS / "troubleshooting.md").read_text(), re.MULTILINE)[1]
         words = line.replace("10.0.1.4", "127.0.0.4").split()
         done = subprocess.run([nodes.program, *words], cwd=tmp_path, capture_output=True, text=True)
