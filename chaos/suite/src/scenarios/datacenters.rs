@@ -24,14 +24,16 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_without_a_peer, shape(3, 1)),
         scenario!(rebuild_until_a_peer_is_forgotten, shape(3, 1)),
         scenario!(rebuild_after_lost_bytes, shape(2, 1), LostWritesNotReverted),
-        scenario!(rebuild_after_deletes, shape(2, 1), LogsPulledBeforeCopy),
+        // The log races with the start of the copy. Without a delay it wins in one of the rounds.
+        scenario!(rebuild_after_deletes, Settings { distance_ms: 0, ..shape(2, 1) }, LogsPulledBeforeCopy),
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_with_slow_peers, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(blob_deletes_during_a_rebuild, shape(2, 1)),
         scenario!(blob_deletes_during_a_rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_before_a_late_log_entry, shape(2, 1)),
-        scenario!(rebuild_beside_a_stalled_disk, shape(2, 1), MirrorsNotFenced),
+        scenario!(rebuild_before_late_bytes, shape(2, 1), MirrorsNotFenced),
+        scenario!(rebuild_beside_a_stalled_disk, shape(2, 1)),
         scenario!(node_lost_beside_a_stalled_disk, shape(2, 3).code([1, 0, 0]), MirrorsNotFenced),
         scenario!(rebuild_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
         scenario!(forgetting_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
@@ -374,6 +376,21 @@ async fn rebuild_before_a_late_log_entry(scene: Scene<'_>) -> Result<()> {
     scene.insist("dc-a", put("late", 1)).await?;
     scene.settle().await?;
     scene.expect("dc-a,dc-b", "late", Some(1)).await
+}
+
+/// The last bytes of the lost disks reach dc-b after dc-a has sealed their volume at the length of its mirror.
+async fn rebuild_before_late_bytes(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    let slow = scene.impair("dc-a", "dc-b", Link { delay_us: 4_000_000, ..Link::default() })?;
+    scene.put_all("dc-a", "late", SIZES).await?;
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    scene.kill("dc-a").await?; // a power cut would also lose what is in transit
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.heal_links(slow)?;
+    (0..2).for_each(|_| scene.start("dc-a")); // once for each stop
+    pass(30).await;
+    scene.settle().await?;
+    scene.expect_all("dc-a,dc-b", "before", SIZES).await
 }
 
 /// Writes an object whose bytes wait for the disks of dc-b for `seconds`.
