@@ -131,4 +131,4 @@ def test_overwrites_keep_their_speed_while_reclaim_runs(tmp_path):
     with started(tmp_path) as nodes:
         put("overwritten")
         found = ratios("overwrites against new keys", lambda measure: measure(), overwrites, new_keys)
-    assert min(found.values()) >= 0.4
+    assert min(found.values()) >= 0.6
