@@ -297,6 +297,9 @@ impl Disks {
             None if action == DiskAction::Add => (DiskId(0), Path::new(&path).components().collect()),
             None => return Err(DiskRefusal::NotFound(format!("no disk {subject}; see `meridian disk list`"))),
         };
+        if action == DiskAction::RemoveLost {
+            self.check_rebuilt(id).await.map_err(invalid)?;
+        }
         let volumes = Arc::clone(&self.volumes);
         let changed = meridian_env::spawn_blocking(move || match action {
             DiskAction::Add => volumes.add_disk(&path, disk_type, device),
@@ -320,11 +323,25 @@ impl Disks {
                 return Err(format!("{tag:?} is not 1 to {TAG_LENGTH_MAX} lowercase letters, digits, `-` or `_`"));
             }
         }
-        match self.own().missing_volumes {
-            missing @ 1.. if request.action == DiskAction::RemoveLost => Err(format!(
+        Ok(())
+    }
+
+    /// Checks that a disk has failed, and that nothing on it is needed any more. The order matters: the volumes of a
+    /// disk count as present until it has failed and they have been closed.
+    async fn check_rebuilt(&self, id: DiskId) -> Result<(), String> {
+        if !self.volumes.disks().iter().any(|disk| disk.id == id && disk.failure.is_some()) {
+            return Err("it works; remove it without --lost".to_owned());
+        }
+        let volumes = Arc::clone(&self.volumes);
+        meridian_env::spawn_blocking(move || volumes.close_failed_disks())
+            .await
+            .map_err(in_words)?
+            .map_err(in_words)?;
+        match self.missing_volumes() {
+            missing @ 1.. => Err(format!(
                 "{missing} volumes are not rebuilt yet, and it may have their only copy; wait, or add --force"
             )),
-            _ if request.action == DiskAction::RemoveLost && self.peers.may_have_last_mirrors() => {
+            _ if self.peers.may_have_last_mirrors() => {
                 Err("a datacenter is unreachable or gone, and this disk may have the last copy of its data; wait, or \
                      add --force"
                     .to_owned())

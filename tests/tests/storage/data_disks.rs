@@ -4,8 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use meridian_tests::{Cluster, ClusterOptions, PowerDisk, Shape, describing_body, set_number, skipped, wait_until};
-use serde_json::Value;
+use http::Method;
+use meridian_tests::{
+    Cluster, ClusterOptions, PowerDisk, Rest, Shape, describing_body, set_number, skipped, wait_until,
+};
+use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 const OBJECTS: u64 = 60;
@@ -67,5 +70,45 @@ async fn one_of_four_disks_fails_under_load_and_no_request_fails() -> Result<()>
         cluster.spawn(node)?;
         cluster.wait_ready().await?;
     }
+    Ok(())
+}
+
+/// The requests follow each other without a pause, so that some arrive just when the node notices the failure.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_with_the_only_copy_is_not_given_up_at_the_moment_of_its_failure() -> Result<()> {
+    const CLIENTS: usize = 8;
+    let Ok(disk) = PowerDisk::create().map_err(|why| skipped("a failing data disk", &why)) else { return Ok(()) };
+    let options = ClusterOptions { datacenters: 1, nodes: 1, code: Some("000"), ..ClusterOptions::new(Shape::Nodes) };
+    let mut cluster = Cluster::create(options)?;
+    cluster.run().await?;
+    let s3 = cluster.s3("dc-a-1");
+    s3.create_bucket("disks").await?;
+    s3.put("disks", "only", describing_body("only", 0, SIZE)).await?;
+    let (path, data) = (disk.path().join("disk"), cluster.node_directory("dc-a-1").join("data"));
+    std::fs::create_dir(&path)?;
+    run(&cluster, &["disk", "add", "dc-a-1", &path.display().to_string()]).await?;
+    run(&cluster, &["disk", "remove", "dc-a-1", &data.display().to_string()]).await?;
+
+    let rest = Rest::new(&cluster.rest("dc-a-1")).signed(cluster.keys());
+    let request = json!({"node": "dc-a-1", "path": path, "action": "remove-lost"}).to_string();
+    let mut clients = tokio::task::JoinSet::new();
+    for _ in 0..CLIENTS {
+        let (rest, request) = (rest.clone(), request.clone());
+        clients.spawn(tokio::time::timeout(DEADLINE, async move {
+            loop {
+                let response = rest.call(Method::POST, "/admin/v1/disks", &[], request.clone()).await?;
+                ensure!(!response.status.is_success(), "the disk was given up without --force");
+                if !response.text().contains("it works") {
+                    return anyhow::Ok(response.text());
+                }
+            }
+        }));
+    }
+    disk.cut()?;
+    let mut refusals = Vec::new();
+    for outcome in clients.join_all().await {
+        refusals.push(outcome??);
+    }
+    ensure!(refusals.iter().all(|text| text.contains("not rebuilt yet")), "{refusals:?}");
     Ok(())
 }
