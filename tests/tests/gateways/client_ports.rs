@@ -202,12 +202,12 @@ async fn requests_aborted_by_the_client_are_logged_as_such() -> Result<()> {
         "Resource":"arn:aws:s3:::logged/*"}]}"#;
     s3.call(Method::PUT, "/logged?policy", &[], policy).await?.ok()?;
     let mut leaving = TcpStream::connect(s3.endpoint().trim_start_matches("http://")).await?;
-    leaving.write_all(b"GET /logged/large?leaving HTTP/1.1\r\nHost: a\r\n\r\n").await?;
+    leaving.write_all(b"GET /logged/large?leaving=1 HTTP/1.1\r\nHost: a\r\n\r\n").await?;
     leaving.read_exact(&mut [0; 4096]).await?;
     drop(leaving);
     let mut found = None;
     wait_until("the log line of the aborted request", DEADLINE, async || {
-        found = lines(&cluster, "dc-a").into_iter().find(|line| line["query"] == "leaving");
+        found = lines(&cluster, "dc-a").into_iter().find(|line| line["query"] == "leaving=1");
         found.is_some()
     })
     .await?;

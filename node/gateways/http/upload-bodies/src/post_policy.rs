@@ -106,7 +106,11 @@ impl PostPolicy {
                     (all(field, &|value| value == wanted), ["eq", field.as_str(), wanted.as_str()])
                 }
                 Condition::StartsWith { field, prefix } => {
-                    let holds = all(field, &|value| value.starts_with(prefix.as_str()));
+                    // Browsers read a content type with commas as a list, and use its last item.
+                    let holds = all(field, &|value| match field.as_str() {
+                        "content-type" => value.split(',').all(|item| item.trim_start().starts_with(prefix.as_str())),
+                        _ => value.starts_with(prefix.as_str()),
+                    });
                     (holds, ["starts-with", field.as_str(), prefix.as_str()])
                 }
                 Condition::Length { .. } => continue,

@@ -21,7 +21,6 @@ use crate::protocol::document_xml::{tags_in, to_text};
 use crate::protocol::errors::{already_owned, error, invalid_argument, invalid_value};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
-use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::wire_values::{bucket_name, open_token, token};
 
 /// Prefixes and suffixes of names that S3 reserves.
@@ -98,7 +97,6 @@ impl BucketGateway {
         &self,
         request: S3Request<dto::CreateBucketInput>,
     ) -> S3Result<S3Response<dto::CreateBucketOutput>> {
-        refuse_subresources(&request.method, &request.uri, &[])?;
         let principal = principal_of(&request.extensions)?;
         let input = request.input;
         let name = bucket_name(&input.bucket)?;
@@ -184,7 +182,6 @@ impl BucketGateway {
         &self,
         request: S3Request<dto::DeleteBucketInput>,
     ) -> S3Result<S3Response<dto::DeleteBucketOutput>> {
-        refuse_subresources(&request.method, &request.uri, &[])?;
         let expected = request.input.expected_bucket_owner.as_deref();
         let bucket = checked_bucket(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         self.objects.buckets().delete_bucket(&bucket).await.map_err(failed(&request.extensions))?;

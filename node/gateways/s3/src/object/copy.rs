@@ -19,7 +19,6 @@ use crate::protocol::conditions::{ReadConditions, etag_of, write_condition};
 use crate::protocol::context::{context_of, set_working};
 use crate::protocol::errors::{invalid_request, invalid_value, not_implemented};
 use crate::protocol::sse::{is_requested, with_encryption};
-use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::{self, version_text};
 use crate::protocol::wire_values::object_key;
 use crate::protocol::xml::Document;
@@ -29,7 +28,6 @@ impl ObjectGateway {
         &self,
         request: S3Request<dto::CopyObjectInput>,
     ) -> S3Result<S3Response<dto::CopyObjectOutput>> {
-        refuse_subresources(&request.method, &request.uri, &[])?;
         let S3Request { input, headers, extensions, .. } = request;
         if headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0") {
             // Refuse a body instead of ignoring it, because the client would expect it to be stored.

@@ -16,7 +16,6 @@ use crate::protocol::context::context_of;
 use crate::protocol::errors::{access_denied, error, invalid_request, no_such_key};
 use crate::protocol::logged_head::LoggedDeletion;
 use crate::protocol::object_errors::object_error;
-use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::{version_id, version_text};
 use crate::protocol::wire_values::{object_key, unix_ms};
 use crate::protocol::xml::Document;
@@ -26,7 +25,6 @@ impl ObjectGateway {
         &self,
         request: S3Request<dto::DeleteObjectInput>,
     ) -> S3Result<S3Response<dto::DeleteObjectOutput>> {
-        refuse_subresources(&request.method, &request.uri, &["versionId"])?;
         note_generation(&request.headers, &request.extensions)?;
         let S3Request { input, extensions, .. } = request;
         let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;

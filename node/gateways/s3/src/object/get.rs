@@ -30,7 +30,6 @@ use crate::protocol::context::context_of;
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, invalid_request};
 use crate::protocol::sse;
-use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::{version_id, version_text};
 use crate::protocol::wire_values::{etag, http_date, object_key, part_number, timestamp};
 
@@ -81,7 +80,6 @@ impl ObjectGateway {
         &self,
         request: S3Request<dto::GetObjectInput>,
     ) -> S3Result<S3Response<dto::GetObjectOutput>> {
-        refuse_subresources(&request.method, &request.uri, &["partNumber", "versionId"])?;
         check_read(&request.uri, &request.headers, &request.extensions)?;
         let S3Request { input, headers, extensions, .. } = request;
         let overridden = input.response_expires.is_some();

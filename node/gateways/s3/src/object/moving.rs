@@ -23,7 +23,6 @@ use crate::protocol::conditions::{ReadConditions, date_of, etag_of, write_condit
 use crate::protocol::context::{RequestContext, set_working};
 use crate::protocol::errors::{header_not_implemented, invalid_request};
 use crate::protocol::object_errors::object_error;
-use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::wire_values::{bucket_name, object_key, rename_source};
 use crate::protocol::xml::Document;
 
@@ -74,7 +73,6 @@ impl ObjectGateway {
         parts: &Parts,
         context: &Arc<RequestContext>,
     ) -> S3Result<Response<Body>> {
-        refuse_subresources(&parts.method, &parts.uri, &["renameObject"])?;
         let headers = &parts.headers;
         if let Some(name) = [IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE].iter().find(|name| headers.contains_key(*name)) {
             return Err(header_not_implemented(name.as_str()));

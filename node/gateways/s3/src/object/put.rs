@@ -20,7 +20,6 @@ use crate::protocol::conditions::write_condition;
 use crate::protocol::context::context_of;
 use crate::protocol::errors::{error, invalid_argument, invalid_request};
 use crate::protocol::sse::with_encryption;
-use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::written_version;
 use crate::protocol::wire_values::{etag, object_key};
 use crate::protocol::xml_body::content_md5;
@@ -70,9 +69,8 @@ impl ObjectGateway {
     /// Parses and validates the parameters of a request. No byte of the body is read yet.
     async fn put_parameters(
         &self,
-        S3Request { input, method, uri, headers, extensions, .. }: S3Request<dto::PutObjectInput>,
+        S3Request { input, headers, extensions, .. }: S3Request<dto::PutObjectInput>,
     ) -> S3Result<PutParameters> {
-        refuse_subresources(&method, &uri, &[])?;
         note_generation(&headers, &extensions)?;
         let encryption = self.sse.of(&extensions).requested_encryption(&headers)?;
         let bucket =

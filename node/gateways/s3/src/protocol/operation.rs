@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_sigv4::form_decoded;
 use s3s::{S3Error, S3Result};
 
-use crate::protocol::errors::{error_with_status, invalid_request, method_not_allowed, not_implemented};
+use crate::protocol::errors::{error_with_status, invalid_request, method_not_allowed};
 
 macro_rules! operations {
     ($($name:ident)*) => {
@@ -74,6 +74,29 @@ impl Operation {
     pub fn is_about_objects(self) -> bool {
         let of_parameters = OF_OBJECTS.iter().flat_map(|(_, methods)| *methods);
         OBJECT.iter().chain(of_parameters).any(|(_, operation)| *operation == self)
+    }
+
+    /// Whether a sub-resource in the query has a meaning for this operation.
+    pub(crate) fn takes(self, subresource: &str) -> bool {
+        let listed = match self {
+            Op::UploadPartCopy => Op::UploadPart,
+            Op::GetBucketAnalyticsConfiguration => Op::ListBucketAnalyticsConfigurations,
+            Op::GetBucketIntelligentTieringConfiguration => Op::ListBucketIntelligentTieringConfigurations,
+            Op::GetBucketInventoryConfiguration => Op::ListBucketInventoryConfigurations,
+            Op::GetBucketMetricsConfiguration => Op::ListBucketMetricsConfigurations,
+            operation => operation,
+        };
+        match subresource {
+            "partNumber" => matches!(listed, Op::GetObject | Op::HeadObject | Op::UploadPart),
+            "versionId" => {
+                let is_of_upload = listed.takes("uploadId") || listed.takes("uploads");
+                listed.is_about_objects() && !is_of_upload && !matches!(listed, Op::PutObject | Op::RenameObject)
+            }
+            _ => {
+                let mut named = OF_BUCKETS.iter().chain(OF_OBJECTS).filter(|(name, _)| *name == subresource);
+                named.any(|(_, methods)| methods.iter().any(|(_, operation)| *operation == listed))
+            }
+        }
     }
 }
 
@@ -226,17 +249,6 @@ const NOT_OF_OBJECTS: [(&str, &str); 2] = [
     ("versions", "There is no such thing as the ?versions sub-resource for a key"),
 ];
 
-/// Sub-resources that Meridian does not support. s3s would ignore them, and apply the request to the bucket or object
-/// itself.
-pub(crate) const NOT_OFFERED: [&str; 6] = [
-    "abac",
-    "annotation",
-    "metadataAnnotationTable",
-    "metadataConfiguration",
-    "metadataInventoryTable",
-    "metadataJournalTable",
-];
-
 impl Operation {
     /// The operation of a request. `query` is the query string, still URL-encoded.
     ///
@@ -306,17 +318,6 @@ pub(crate) fn query_value(uri: &Uri, wanted: &str) -> Option<String> {
 fn is(query: &str, wanted: &str, value: &str) -> bool {
     let mut values = parameters(query).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
     values.next().and_then(form_decoded).is_some_and(|it| it == value) && values.next().is_none()
-}
-
-/// Refuses sub-resources of `NOT_OFFERED`.
-///
-/// # Errors
-/// `NotImplemented`.
-pub(crate) fn refuse_not_offered(query: &str) -> S3Result<()> {
-    match parameters(query).find(|(name, _)| NOT_OFFERED.contains(name)) {
-        None => Ok(()),
-        Some((name, _)) => Err(not_implemented(&format!("The sub-resource {name}"))),
-    }
 }
 
 fn missing_method(method: &Method, resource: Resource, methods: Methods) -> S3Error {

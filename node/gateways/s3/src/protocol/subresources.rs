@@ -1,88 +1,146 @@
-//! S3's sub-resources, which are query parameters that change the meaning of a request.
+//! S3's sub-resources, which are query parameters that change the meaning of a request, and Meridian's own headers.
 //!
 //! The library s3s ignores a sub-resource that it does not know. Without the checks in this module,
-//! `PUT /bucket/key?annotation` would replace the object. Likewise, a DELETE of an unknown bucket sub-resource would
-//! delete the bucket.
+//! `PUT /bucket/key?annotation` would replace the object, and `GET /bucket?brand-new` would return a listing.
 //!
-//! Invariants: a write is refused if one of its query parameters could be an unknown sub-resource.
+//! Invariant: no operation runs if the request may mean another one (`unknown-is-refused`).
 
-use http::{Method, Uri};
-use meridian_sigv4::SUBRESOURCES;
+use http::{HeaderMap, Uri};
+use meridian_sigv4::{OWN_HEADERS, SUBRESOURCES};
 use s3s::S3Result;
 
-use crate::protocol::errors::{invalid_argument, method_not_allowed, not_implemented};
-use crate::protocol::operation::NOT_OFFERED;
+use crate::protocol::errors::{header_not_implemented, invalid_argument, method_not_allowed, not_implemented};
+use crate::protocol::operation::{Operation, parameters};
+
+/// Sub-resources that Meridian does not support.
+const NOT_OFFERED: [&str; 6] = [
+    "abac",
+    "annotation",
+    "metadataAnnotationTable",
+    "metadataConfiguration",
+    "metadataInventoryTable",
+    "metadataJournalTable",
+];
+/// The parameters that select no operation. Clients send them also without a value.
+const ORDINARY: [&str; 20] = [
+    "bucket-region",
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "events",
+    "fetch-owner",
+    "id",
+    "key-marker",
+    "list-type",
+    "marker",
+    "max-buckets",
+    "max-keys",
+    "max-parts",
+    "max-uploads",
+    "part-number-marker",
+    "prefix",
+    "start-after",
+    "suffix",
+    "upload-id-marker",
+    "version-id-marker",
+];
+/// The beginnings of the parameters that stand for headers, or belong to a signature.
+const HEADER_PARAMETERS: [&str; 7] = ["cache-", "content-", "expires", "if-", "range", "response-", "x-"];
+/// The headers of requests that begin with `OWN_HEADERS`.
+const OWN_REQUEST_HEADERS: [&str; 11] =
+    ["ack", "after", "edit", "generation", "home", "in-place", "keep", "metadata", "move", "replication", "usage"];
+const NAMESPACE_HEADER: &str = "x-amz-bucket-namespace";
 
 /// Whether a query names a sub-resource.
 pub(crate) fn names_subresource(uri: &Uri) -> bool {
-    let pairs = uri.query().unwrap_or_default().split('&');
-    pairs.map(|pair| pair.split('=').next().unwrap_or_default()).any(|name| SUBRESOURCES.contains(&name))
+    parameters(uri.query().unwrap_or_default()).any(|(name, _)| SUBRESOURCES.contains(&name))
 }
 
-/// Checks that a request addresses the bucket or object itself, not a sub-resource. S3 ignores unknown parameters. But
-/// an unknown parameter without a value may be a sub-resource that AWS has added recently. A write with such a
-/// parameter is refused, so that it can't replace or delete the object by mistake.
+/// Refuses the sub-resources that `operation` does not take. Other unknown parameters are ignored, as in S3, because
+/// web pages add them to defeat caches. But a word without a value may be a sub-resource that AWS has added recently.
 ///
 /// # Errors
-/// When the query names a sub-resource other than those in `allowed`: `NotImplemented` for an unsupported sub-resource,
-/// `InvalidArgument` for a parameter that this operation does not accept, else `MethodNotAllowed`.
-pub(crate) fn refuse_subresources(method: &Method, uri: &Uri, allowed: &[&str]) -> S3Result<()> {
-    for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if allowed.contains(&name) {
-            continue;
+/// `NotImplemented` for an unknown or unsupported sub-resource, `InvalidArgument` for a misplaced version or part,
+/// else `MethodNotAllowed`.
+pub(crate) fn check_query(operation: Operation, query: &str) -> S3Result<()> {
+    refuse_unknown(query)?;
+    match parameters(query).map(|(name, _)| name).find(|name| SUBRESOURCES.contains(name) && !operation.takes(name)) {
+        None => Ok(()),
+        Some(name @ "versionId") => Err(invalid_argument(name, "This operation does not accept a version-id.")),
+        Some(name @ "partNumber") => {
+            Err(invalid_argument(name, "This operation does not accept partNumber without uploadId"))
         }
-        if !SUBRESOURCES.contains(&name) {
-            let may_be_one = value.is_empty() && !name.to_ascii_lowercase().starts_with("x-");
-            if may_be_one && method != Method::GET {
-                return Err(not_implemented(&format!("The sub-resource {name}")));
-            }
-            continue;
-        }
-        return Err(match name {
-            "versionId" => invalid_argument(name, "This operation does not accept a version-id."),
-            "partNumber" => invalid_argument(name, "This operation does not accept partNumber without uploadId"),
-            name if NOT_OFFERED.contains(&name) => not_implemented(&format!("The sub-resource {name}")),
-            _ => method_not_allowed(),
-        });
+        Some(_) => Err(method_not_allowed()),
     }
-    Ok(())
+}
+
+/// The part of `check_query` that needs no operation.
+pub(crate) fn refuse_unknown(query: &str) -> S3Result<()> {
+    let is_unknown =
+        |(name, value): &(&str, &str)| NOT_OFFERED.contains(name) || (value.is_empty() && may_be_new_subresource(name));
+    parameters(query)
+        .find(is_unknown)
+        .map_or(Ok(()), |(name, _)| Err(not_implemented(&format!("The sub-resource {name}"))))
+}
+
+fn may_be_new_subresource(name: &str) -> bool {
+    let is_header = |start: &&str| name.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start));
+    name.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'-')
+        && !SUBRESOURCES.contains(&name)
+        && !ORDINARY.contains(&name)
+        && !HEADER_PARAMETERS.iter().any(is_header)
+}
+
+/// Refuses the headers that would be ignored although the client relies on them, such as a misspelt `x-meridian-ack`.
+///
+/// # Errors
+/// `NotImplemented`.
+pub(crate) fn check_headers(headers: &HeaderMap) -> S3Result<()> {
+    let is_unknown = |name: &str| name.strip_prefix(OWN_HEADERS).is_some_and(|own| !OWN_REQUEST_HEADERS.contains(&own));
+    let unknown = headers
+        .iter()
+        .find(|(name, value)| is_unknown(name.as_str()) || (*name == NAMESPACE_HEADER && *value != "global"));
+    unknown.map_or(Ok(()), |(name, _)| Err(header_not_implemented(name.as_str())))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn refused(method: Method, uri: &'static str, allowed: &[&str]) -> Option<u16> {
-        let failure = refuse_subresources(&method, &Uri::from_static(uri), allowed).err()?;
-        failure.status_code().map(|status| status.as_u16())
+    fn refused(operation: Operation, query: &str) -> Option<u16> {
+        check_query(operation, query).err()?.status_code().map(|status| status.as_u16())
     }
 
     #[test]
     fn unexpected_subresources_are_refused() {
-        for (uri, status) in [
-            ("/b?replication", 405),
-            ("/b?acl=", 405),
-            ("/b?x-id=a&versionId=5", 400),
-            ("/b/k?partNumber=5", 400),
-            ("/b/k?uploadId=5", 405),
-            ("/b?metadataConfiguration", 501),
-            ("/b/k?annotation&annotationName=a", 501),
+        for (query, status) in [
+            ("replication", 405),
+            ("acl=", 405),
+            ("x-id=a&versionId=5", 400),
+            ("partNumber=5", 400),
+            ("uploadId=5", 405),
+            ("metadataConfiguration", 501),
+            ("annotation&annotationName=a", 501),
         ] {
-            assert_eq!(refused(Method::DELETE, uri, &[]), Some(status), "{uri}");
-            assert_eq!(refused(Method::GET, uri, &[]), Some(status), "{uri}");
+            for operation in [Operation::DeleteBucket, Operation::PutObject, Operation::ListObjects] {
+                assert_eq!(refused(operation, query), Some(status), "{query}");
+            }
         }
-        assert_eq!(refused(Method::DELETE, "/b?x-id=DeleteBucket&X-Amz-Signature=1&X-Amz-Security-Token=", &[]), None);
-        assert_eq!(refused(Method::DELETE, "/b/k?versionId=null", &["versionId"]), None);
-        assert_eq!(refused(Method::PUT, "/b", &[]), None);
+        assert_eq!(refused(Operation::DeleteBucket, "x-id=DeleteBucket&X-Amz-Signature=1&X-Amz-Security-Token="), None);
+        assert_eq!(refused(Operation::DeleteObject, "versionId=null"), None);
+        assert_eq!(refused(Operation::UploadPartCopy, "partNumber=1&uploadId=a"), None);
     }
 
     #[test]
-    fn a_write_with_an_unknown_parameter_without_a_value_is_refused() {
-        for uri in ["/b/k?brandNew", "/b/k?brandNew=&name=a"] {
-            assert_eq!(refused(Method::PUT, uri, &[]), Some(501), "{uri}");
-            assert_eq!(refused(Method::GET, uri, &[]), None, "{uri}");
+    fn every_operation_refuses_an_unknown_word_without_a_value() {
+        for &operation in Operation::ALL {
+            for query in ["brandNew", "brand-new=&name=a"] {
+                assert_eq!(refused(operation, query), Some(501), "{operation:?} {query}");
+            }
+            for query in ["", "unknown=1", "1700000000", "v2", "prefix=&marker"] {
+                assert_eq!(refused(operation, query), None, "{operation:?} {query}");
+            }
         }
-        assert_eq!(refused(Method::PUT, "/b/k?unknown=1", &[]), None);
     }
 }

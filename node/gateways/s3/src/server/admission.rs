@@ -31,8 +31,9 @@ use crate::protocol::errors::{
     access_denied, error, error_with_status, header_not_implemented, invalid_argument, invalid_value,
     mechanism_not_offered,
 };
-use crate::protocol::operation::{Operation, Resource, parameters, refuse_not_offered};
+use crate::protocol::operation::{Operation, Resource, parameters};
 use crate::protocol::signature_fields::{SCHEME_V2, scheme_of};
+use crate::protocol::subresources::{check_headers, check_query, refuse_unknown};
 use crate::protocol::xml_body::{UnreadDocument, XmlBudget, XmlPermit, check_digests, check_payload_hash};
 use crate::server::config::GatewayLimits;
 
@@ -94,8 +95,9 @@ impl Admission {
         chunks: Option<ChunkVerifier>,
         context: &Arc<RequestContext>,
     ) -> S3Result<(Body, Option<UnreadDocument>)> {
-        refuse_not_offered(parts.uri.query().unwrap_or_default())?;
-        refuse_copy_source(parts)?;
+        check_query(operation, parts.uri.query().unwrap_or_default())?;
+        check_headers(&parts.headers)?;
+        refuse_copy_source(parts, operation)?;
         let kind = BodyKind::of(&parts.method, operation);
         if kind == BodyKind::Xml && is_chunked(parts) {
             let text = "must be UNSIGNED-PAYLOAD or a valid sha256 value: only uploads come in signed chunks";
@@ -152,7 +154,9 @@ impl Admission {
         if claim.is_none() {
             check_scope(parts)?;
         }
-        Ok((Operation::of(&parts.method, resource, parts.uri.query().unwrap_or_default())?, claim))
+        let query = parts.uri.query().unwrap_or_default();
+        let operation = Operation::of(&parts.method, resource, query);
+        Ok((operation.or_else(|refusal| refuse_unknown(query).and(Err(refusal)))?, claim))
     }
 
     /// Reads the body of an IAM, STS or S3 Control request. The body is needed to verify the signature, so it is read
@@ -208,6 +212,7 @@ impl Admission {
     /// The error response.
     pub fn admit_form<B>(&self, parts: &Parts, body: B, context: &Arc<RequestContext>) -> S3Result<InboundBody<B>> {
         self.check_size_and_path(parts)?;
+        check_headers(&parts.headers)?;
         if context.target.resource() == Resource::Object {
             Operation::of(&parts.method, Resource::Object, parts.uri.query().unwrap_or_default())?;
         }
@@ -234,10 +239,10 @@ fn check_absent_body(parts: &Parts, kind: BodyKind) -> S3Result<()> {
 ///
 /// # Errors
 /// `InvalidArgument`.
-fn refuse_copy_source(parts: &Parts) -> S3Result<()> {
+fn refuse_copy_source(parts: &Parts, operation: Operation) -> S3Result<()> {
     let Some(source) = parts.headers.get("x-amz-copy-source") else { return Ok(()) };
     let is_misplaced = match parts.method {
-        Method::PUT => false,
+        Method::PUT => operation == Operation::RenameObject,
         Method::POST => query_names(parts).any(|name| name == "uploadId"),
         _ => true,
     };

@@ -26,6 +26,17 @@ const SYSTEM: [&str; 6] =
     ["content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 const SIGNING: [&str; 5] =
     ["x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date", "x-amz-security-token"];
+/// The beginnings of headers that change what a PUT does. A form can't do that, but a policy would see the field.
+const ONLY_FOR_PUT: [&str; 8] = [
+    "if-match",
+    "if-none-match",
+    "x-amz-copy-source",
+    "x-amz-write-offset-bytes",
+    "x-meridian-edit",
+    "x-meridian-in-place",
+    "x-meridian-keep",
+    "x-meridian-move",
+];
 
 /// Checks the `x-meridian-*` headers of a signed form. The signature covers only the policy, and through it the fields.
 /// So each of these headers must be repeated in a field.
@@ -48,7 +59,7 @@ pub(super) fn check_own_headers(form: &Form, request: &HeaderMap) -> S3Result<()
 /// attributes.
 ///
 /// # Errors
-/// `InvalidArgument` for a field whose name or value is not valid in a header.
+/// `InvalidArgument` for a field whose name or value is not valid in a header, or that only a PUT supports.
 pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for name in [HOST, USER_AGENT, REFERER] {
@@ -67,6 +78,9 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
             "tagging" => ("x-amz-tagging", tagging_text(&tags_of(value)?)),
             // S3 defines no such form field. Tags come from the field `tagging`.
             "x-amz-tagging" => continue,
+            name if ONLY_FOR_PUT.iter().any(|start| name.starts_with(start)) => {
+                return Err(invalid_argument(name, "is not supported in a form"));
+            }
             name if SIGNING.contains(&name) || !name.starts_with("x-amz-") => continue,
             name => (name, value.clone()),
         };
