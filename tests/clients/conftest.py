@@ -307,6 +307,18 @@ def body(response):
     return response["Body"].read()
 
 
+def with_headers(s3, headers, operation, **parameters):
+    def add(request, **_):
+        for name, value in headers.items():
+            request.headers[name] = value
+
+    s3.meta.events.register("before-sign.s3", add)
+    try:
+        return getattr(s3, operation)(**parameters)
+    finally:
+        s3.meta.events.unregister("before-sign.s3", add)
+
+
 class Signer(botocore.auth.S3SigV4Auth):
     """A signer that does not recompute the payload hash if the request already has `x-amz-content-sha256`."""
 

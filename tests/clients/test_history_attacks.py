@@ -7,7 +7,7 @@ import time
 import pytest
 import requests
 from botocore.exceptions import ClientError
-from conftest import MIB, body, fresh_name, refused
+from conftest import MIB, body, fresh_name, refused, with_headers
 from nodes import Nodes, eventually
 from test_forks import anonymous_status, empty, fork, holds, policy, snapshot
 from test_restore import CUSTOMER, contents, each, restore, start
@@ -55,18 +55,6 @@ def read(s3, bucket, **more):
         return body(s3.get_object(Bucket=bucket, Key="k", **more))
     except ClientError as error:
         return error.response["ResponseMetadata"]["HTTPStatusCode"]
-
-
-def with_headers(s3, headers, operation, **parameters):
-    def add(request, **_):
-        for name, value in headers.items():
-            request.headers[name] = value
-
-    s3.meta.events.register("before-sign.s3", add)
-    try:
-        return getattr(s3, operation)(**parameters)
-    finally:
-        s3.meta.events.unregister("before-sign.s3", add)
 
 
 def test_no_way_in_without_the_permission(nodes, s3, bucket):
@@ -177,6 +165,31 @@ def test_a_restore_obeys_explicit_denials(nodes, s3, bucket):
     if nodes.admin("POST", f"buckets/{bucket}/restore", {"to": "then", "no_snapshot": True}, keys).ok:
         nodes.cli("bucket", "restore", bucket, "--resume", codes=(0, 1))
     assert read(s3, bucket) == b"kept"
+
+
+PUBLIC = {"StringEquals": {"s3:x-amz-acl": "public-read"}}
+OPENING = {"StringEquals": {"s3:RequestObjectTag/open": "yes"}}
+
+
+@pytest.mark.parametrize(
+    "path, denied",
+    [
+        ("restore", {"Action": "s3:PutObjectAcl"}),
+        ("restore", {"Action": "s3:PutObjectTagging"}),
+        ("restore", {"Action": "meridian:CreateSnapshot"}),
+        ("restore", {"Action": "s3:PutObject", "Condition": PUBLIC}),
+        ("restore", {"Action": "s3:PutObject", "Condition": OPENING}),
+        ("fork", {"Action": "s3:GetObjectTagging"}),
+        ("fork", {"Action": "s3:PutObject"}),
+        ("fork", {"Action": "s3:PutObjectTagging"}),
+    ],
+)
+def test_a_bulk_operation_needs_the_actions_of_its_steps(nodes, s3, bucket, path, denied):
+    deleted_secret(nodes, s3, bucket, ACL="public-read", Tagging="open=yes")
+    sent = {"to": "then"} if path == "restore" else {"name": fresh_name(), "at": "then"}
+    for statements, status in (([ALL, {"Effect": "Deny", **denied}], 403), ([ALL], 200)):
+        keys = member(nodes, *statements)[1]
+        assert nodes.admin("POST", f"buckets/{bucket}/{path}", sent, keys).status_code == status
 
 
 def test_an_administrator_does_not_inherit_the_restore_of_an_attacker(nodes, s3, bucket):

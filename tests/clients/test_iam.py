@@ -11,6 +11,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from conftest import KEYS, body, fresh_name, refused, status
+from nodes import Nodes
 
 
 def client_of(cluster, service, keys, datacenter="dc-a"):
@@ -707,3 +708,23 @@ def test_expensive_policies_of_one_client_do_not_delay_others(cluster, s3, bucke
     took = time.monotonic() - started
     print(f"three DeleteObjects took {took:.2f} s; /healthz was silent for {max(gaps):.3f} s at most")
     assert max(gaps) < max(1, took / 4), (max(gaps), took)
+
+
+def test_tags_at_the_creation_need_their_own_action(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        root = nodes.client("iam", keys=nodes.user("acme")[1])
+        root.create_user(UserName="clerk")
+        allow = {"Statement": [{"Effect": "Allow", "Action": "iam:Create*", "Resource": "*"}]}
+        root.put_user_policy(UserName="clerk", PolicyName="create", PolicyDocument=json.dumps(allow))
+        key = root.create_access_key(UserName="clerk")["AccessKey"]
+        clerk = nodes.client("iam", keys=(key["AccessKeyId"], key["SecretAccessKey"]))
+        trust = {"Statement": [{"Effect": "Allow", "Principal": "*", "Action": "sts:AssumeRole"}]}
+        for create in (
+            lambda **tags: clerk.create_user(UserName="new", **tags),
+            lambda **tags: clerk.create_role(RoleName="new", AssumeRolePolicyDocument=json.dumps(trust), **tags),
+            lambda **tags: clerk.create_policy(PolicyName="new", PolicyDocument=json.dumps(allow), **tags),
+        ):
+            with refused(403, "AccessDenied"):
+                create(Tags=[{"Key": "team", "Value": "payroll"}])
+            create()

@@ -5,7 +5,7 @@ import json
 
 import pytest
 import requests
-from conftest import refused
+from conftest import headers, refused, with_headers
 
 UNTIL = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1)
 # The action, and the arguments of boto3 that need it.
@@ -82,3 +82,82 @@ def test_neither_an_acl_nor_owning_the_object_allows_a_lock(s3, bob, locked):
         bob.put_object_retention(Bucket=locked, Key="k", Retention={"Mode": "COMPLIANCE", "RetainUntilDate": UNTIL})
     with refused(403, "AccessDenied"):
         bob.put_object_legal_hold(Bucket=locked, Key="k", LegalHold={"Status": "ON"})
+
+
+def carrying_writes(client, bucket):
+    """The writes that give a key the attributes of the object `source`, and whether they carry its ACL too."""
+
+    def sent(operation, more, **parameters):
+        return lambda: with_headers(client, more, operation, Bucket=bucket, **parameters)
+
+    copy = {"Key": "k", "CopySource": f"{bucket}/source"}
+    return {
+        "copy": (sent("copy_object", {}, **copy), False),
+        "move": (sent("copy_object", {"x-meridian-move": "true"}, **copy), True),
+        "rename": (sent("rename_object", {}, Key="k", RenameSource=f"{bucket}/source"), True),
+        "keep": (sent("put_object", {"x-meridian-keep": "true"}, Key="source", Body=b"new"), True),
+        "upload": (sent("create_multipart_upload", {"x-meridian-keep": "true"}, Key="source"), True),
+        "append": (sent("put_object", {}, Key="source", Body=b"new", WriteOffsetBytes=1), True),
+    }
+
+
+@pytest.mark.parametrize("write", carrying_writes(None, ""))
+@pytest.mark.parametrize("name", ["canned ACL", "tags"])
+def test_a_deny_stops_a_write_that_carries_the_attribute(s3, bucket, name, write):
+    (action, extra), (send, carries_acl) = EXTRAS[name], carrying_writes(s3, bucket)[write]
+    s3.put_object(Bucket=bucket, Key="source", Body=b"x", **extra)
+    set_policy(s3, bucket, [], [action])
+    if carries_acl or name == "tags":
+        with refused(403, "AccessDenied"):
+            send()
+        s3.delete_bucket_policy(Bucket=bucket)
+    send()
+
+
+def test_a_copy_reads_the_tags_and_conditions_see_them(s3, bob, bucket):
+    s3.put_object(Bucket=bucket, Key="source", Body=b"x", Tagging="open=yes")
+    copy = {"Bucket": bucket, "Key": "k", "CopySource": f"{bucket}/source"}
+    set_policy(s3, bucket, ["s3:PutObjectTagging"])
+    with refused(403, "AccessDenied"):
+        bob.copy_object(**copy)
+    bob.copy_object(**copy, TaggingDirective="REPLACE")
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
+    deny["Condition"] = {"StringEquals": {"s3:RequestObjectTag/open": "yes"}}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [deny]}))
+    with refused(403, "AccessDenied"):
+        s3.copy_object(**copy, Tagging="open=no")  # without the directive, the header has no effect
+
+
+def test_a_condition_on_an_etag_needs_the_permission_to_read(s3, bucket):
+    etag, where = s3.put_object(Bucket=bucket, Key="k", Body=b"x")["ETag"], {"Bucket": bucket, "Key": "k"}
+    set_policy(s3, bucket, [], ["s3:GetObject"])
+    for write in (s3.put_object, s3.delete_object):
+        with refused(403, "AccessDenied"):
+            write(**where, IfMatch=etag)
+    deleted = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k", "ETag": etag}]})
+    assert deleted["Errors"][0]["Code"] == "AccessDenied"
+    s3.delete_object(**where, IfMatch="*")
+
+
+@pytest.mark.parametrize(
+    "action, header",
+    [
+        ("s3:GetObjectRetention", "x-amz-object-lock-mode"),
+        ("s3:GetObjectLegalHold", "x-amz-object-lock-legal-hold"),
+        ("s3:GetObjectTagging", "x-amz-tagging-count"),
+    ],
+)
+def test_a_read_shows_only_what_the_caller_may_read(s3, bob, locked, action, header):
+    extra = EXTRAS["retention"][1] | EXTRAS["legal hold"][1] | EXTRAS["tags"][1]
+    s3.put_object(Bucket=locked, Key="k", Body=b"x", **extra)
+    for allowed in ([], [action]):
+        set_policy(s3, locked, allowed)
+        for read in (bob.get_object, bob.head_object):
+            assert (header in headers(read(Bucket=locked, Key="k"))) == bool(allowed)
+
+
+def test_a_backup_needs_the_permission_to_read_every_object(s3, versioned):
+    set_policy(s3, versioned, [], ["s3:GetObject"])
+    rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::cloud/loot"}}
+    with refused(403, "AccessDenied"):
+        s3.put_bucket_replication(Bucket=versioned, ReplicationConfiguration={"Role": "none", "Rules": [rule]})

@@ -92,6 +92,15 @@ pub fn decide(caller: Caller<'_>, question: Question<'_>, target: Target<'_>) ->
     may_by_itself(user, policy, target.bucket_owner, (action, resource, context))
 }
 
+/// Whether a statement denies the request. This is for effects that need no `Allow` of their own.
+pub fn is_denied(caller: Caller<'_>, question: Question<'_>, target: Target<'_>) -> bool {
+    let Question { action, resource, context, .. } = question;
+    let visitor = Visitor { caller, owner: target.bucket_owner };
+    let of_bucket = target.policy.and_then(|policy| policy.effect(Some(visitor), action, resource, context));
+    let of_caller = |user| [of_user(user, action, resource, context), of_session(user, action, resource, context)];
+    caller.user().into_iter().flat_map(of_caller).chain([of_bucket]).any(|effect| effect == Some(Effect::Deny))
+}
+
 /// Whether a caller may perform an action that concerns its own account and not a bucket, such as `iam:CreateUser`.
 pub fn decide_own(user: &UserCaller, action: &str, resource: &str, context: &Context) -> bool {
     (user.admin || of_user(user, action, resource, context) == Some(Effect::Allow))

@@ -22,6 +22,7 @@ pub use acl::{Acl, AclError, CannedAcl, Grant, Grantee, Permission};
 pub use applying::AppliedStatement;
 pub use decide::{
     LIST_USABLE_BUCKETS, Need, Question, Target, decide, decide_assume, decide_key, decide_own, decide_web_identity,
+    is_denied,
 };
 pub use language::caller::{Caller, Context, UserCaller};
 pub use language::document::{

@@ -34,11 +34,16 @@ pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec
     .into_iter()
     .filter(|(header, ..)| match *header {
         // Match the exact name: `x-amz-tagging-directive` selects the source of the tags, but sets none.
-        "x-amz-tagging" => headers.contains_key("x-amz-tagging"),
+        "x-amz-tagging" => headers.contains_key("x-amz-tagging") && !copies_tags(operation, headers),
         header => has(header),
     })
     .map(|(_, action, need)| Rule { action, need })
     .collect()
+}
+
+/// Whether the new object gets the tags of a source. The header `x-amz-tagging` then has no effect.
+pub(crate) fn copies_tags(operation: Operation, headers: &HeaderMap) -> bool {
+    operation == Operation::CopyObject && headers.get("x-amz-tagging-directive").is_none_or(|value| value != "REPLACE")
 }
 
 /// The actions that CreateBucket needs. In addition to `s3:CreateBucket`, further actions are needed if the request

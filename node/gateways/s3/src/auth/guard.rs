@@ -3,6 +3,7 @@
 //! Invariants: a caller who may not list a bucket learns nothing about its content. So for a missing object, such a
 //! caller gets `AccessDenied` instead of `NoSuchKey`. A policy that can't be read allows nothing.
 
+mod effects;
 pub(crate) mod obstacles;
 mod owners;
 mod past;
@@ -27,8 +28,9 @@ use parking_lot::Mutex;
 use s3s::S3Result;
 use s3s::dto;
 
+use self::effects::{Source, check_bucket_effects, check_kept, conceal_attributes, is_unrestricted, tests_etag};
 use crate::auth::actions::{Rule, attributes_rule, rule_of};
-use crate::auth::extra_rules::{actions_of_creation, rules_of_headers};
+use crate::auth::extra_rules::{actions_of_creation, copies_tags, rules_of_headers};
 use crate::auth::kept::{add_keys_of_kept, headers_with_kept, keeps, read_kept, sets_attributes};
 use crate::auth::kms_rights::{DECRYPT, GENERATE, check_key, key_of, key_of_new};
 use crate::auth::policy_request::PolicyRequest;
@@ -265,6 +267,7 @@ impl Guard {
             // Only a caller who may read an object can edit it.
             self.check_read_and_delete(request, user, row, (key, None), false).boxed().await?;
             add_keys_of_kept(kept, &row.owner, &mut keys);
+            check_kept(caller, (row, key), kept, &keys, &access)?;
         }
         let version = request.version();
         let rule = rule_of(request.operation, version.is_some());
@@ -274,7 +277,9 @@ impl Guard {
             return Ok(());
         }
         match key {
-            None if has_permission(caller, rule, &bucket_arn(row), &keys, &access, None) => {}
+            None if has_permission(caller, rule, &bucket_arn(row), &keys, &access, None) => {
+                check_bucket_effects(request, caller, row, &keys, &access)?
+            }
             None => return Err(access_denied()),
             Some(key) => {
                 self.check_object(request, caller, rule, row, (key, version.as_deref()), &keys, &access).await?
@@ -291,12 +296,19 @@ impl Guard {
                 Err(method_not_allowed())
             }
             Operation::CopyObject | Operation::UploadPartCopy => {
-                self.check_source(request, user, (row, key.unwrap_or_default())).boxed().await
+                let has_own_tags = context.granted.kept().is_some() || !copies_tags(request.operation, request.headers);
+                self.check_source(request, user, (row, key.unwrap_or_default()), has_own_tags).boxed().await
             }
             Operation::RenameObject => {
                 let from = rename_source(request.headers, &row.name)?;
                 self.check_read_and_delete(request, user, row, (from.as_str(), None), true).boxed().await?;
-                self.check_new_name(request, user, row, (from.as_str(), key.unwrap_or_default())).boxed().await
+                let source = Source { row, key: from.as_str(), version: None, is_renamed: true };
+                self.check_carried(request, user, source, (row, key.unwrap_or_default())).boxed().await
+            }
+            Operation::GetObject | Operation::HeadObject if !is_unrestricted(caller, &access) => {
+                let object = (row, key.unwrap_or_default(), version.is_some());
+                conceal_attributes((user.clone(), access, keys), object, context);
+                Ok(())
             }
             Operation::PutBucketLogging => self.check_log_target(request, caller, row).boxed().await,
             _ => Ok(()),
@@ -342,6 +354,9 @@ impl Guard {
         }
         let mut also = rules_of_headers(request.operation, request.headers).into_iter();
         if !also.all(|rule| has_permission(caller, rule, &arn, keys, access, None)) {
+            return Err(access_denied());
+        }
+        if tests_etag(request) && !self.may_test_etag(caller, (row, key), keys, access).boxed().await? {
             return Err(access_denied());
         }
         if !uses_keys {
@@ -435,6 +450,7 @@ impl Guard {
         request: PolicyRequest<'_>,
         user: &Option<UserCaller>,
         (target, to): (&BucketRow, &str),
+        has_own_tags: bool,
     ) -> S3Result<()> {
         let source = request.headers.get("x-amz-copy-source").and_then(|value| value.to_str().ok()).unwrap_or_default();
         let Ok(dto::CopySource::Bucket { bucket, key, version_id }) = dto::CopySource::parse(source) else {
@@ -448,32 +464,13 @@ impl Guard {
             .map_err(|failure| object_error(failure, None))?;
         let deletes = request.headers.contains_key(MOVE_HEADER);
         self.check_read_and_delete(request, user, &row, (&key, version_id.as_deref()), deletes).await?;
-        if deletes && row.id == target.id && version_id.is_none() && !sets_attributes(request.headers) {
-            self.check_new_name(request, user, &row, (&key, to)).await?;
-        }
-        Ok(())
-    }
-
-    /// A renamed object keeps its attributes. Checks that the caller could write the new name with these attributes.
-    async fn check_new_name(
-        &self,
-        request: PolicyRequest<'_>,
-        user: &Option<UserCaller>,
-        row: &BucketRow,
-        (from, to): (&str, &str),
-    ) -> S3Result<()> {
-        let (caller, access) = (caller_of(user), self.bucket_access(row)?);
-        if access.policy.is_none() && !caller.user().is_some_and(has_policies) {
+        let is_beside = row.name == target.name && version_id.is_none();
+        if has_own_tags || (is_beside && *key == *to) {
             return Ok(());
         }
-        let found = self.objects.attributes_to_authorize(plain_read(row.name.clone(), from, None)?, true).await;
-        let Some(kept) = found.map_err(|failure| object_error(failure, None))? else { return Ok(()) };
-        let headers = headers_with_kept(request.headers, &kept)?;
-        let request = PolicyRequest { headers: &headers, ..request };
-        let mut keys = self.keys(request, caller, &access);
-        add_keys_of_kept(&kept, &row.owner, &mut keys);
-        let rule = rule_of(request.operation, false).ok_or_else(access_denied)?;
-        self.check_object(request, caller, rule, row, (to, None), &keys, &access).await
+        let is_renamed = deletes && is_beside && !sets_attributes(request.headers);
+        let source = Source { row: &row, key: &key, version: version_id.as_deref(), is_renamed };
+        self.check_carried(request, user, source, (target, to)).boxed().await
     }
 
     /// Checks the permissions for the source of a copy or a rename.
@@ -557,7 +554,9 @@ impl Guard {
             let Some(rule) = rule_of(Operation::DeleteObject, version.is_some()) else { return Err(access_denied()) };
             let versioned = version.map(|version| with_version(keys, Some(version)));
             let (keys, named) = (versioned.as_ref().unwrap_or(keys), (object.key.as_str(), version));
-            let is_allowed = self.may_use_object(caller, rule, row, named, keys, access, false).await?;
+            let names_etag = object.e_tag.as_ref().is_some_and(|etag| etag.value() != "*");
+            let is_allowed = self.may_use_object(caller, rule, row, named, keys, access, false).await?
+                && (!names_etag || self.may_test_etag(caller, (row, &object.key), keys, access).await?);
             if !is_allowed || !may_bypass(request, caller, row, &object.key, keys, access) {
                 denied.insert(place);
             }
@@ -746,15 +745,24 @@ fn has_permission(
     object: Option<&ObjectAccess>,
 ) -> bool {
     let question = Question { action: rule.action, resource, context, need: rule.need };
-    let target = Target {
+    decide(caller, question, target_of(access, object))
+}
+
+/// Whether a statement denies the action of `rule`.
+fn is_denied(caller: Caller<'_>, rule: Rule, resource: &str, context: &Context, access: &BucketAccess) -> bool {
+    let question = Question { action: rule.action, resource, context, need: rule.need };
+    meridian_policy::is_denied(caller, question, target_of(access, None))
+}
+
+fn target_of<'a>(access: &'a BucketAccess, object: Option<&'a ObjectAccess>) -> Target<'a> {
+    Target {
         bucket_owner: &access.owner,
         policy: access.policy.as_deref(),
         acl: &access.acl,
         object: object.map(|object| (object.owner.as_str(), &object.acl)),
         block: access.block,
         ownership: access.ownership,
-    };
-    decide(caller, question, target)
+    }
 }
 
 fn bucket_arn(row: &BucketRow) -> String {

@@ -103,8 +103,8 @@ pub(crate) fn headers_with_kept(headers: &HeaderMap, kept: &Attributes) -> S3Res
     Ok(headers)
 }
 
-/// Adds the condition keys of the kept tags and ACL. They do not become headers, because the request does not change
-/// them, and so needs no permission to set them.
+/// Adds the condition keys of the kept tags and ACL. They do not become headers, because `guard::effects` decides
+/// which permissions they need.
 pub(crate) fn add_keys_of_kept(kept: &Attributes, bucket_owner: &str, keys: &mut Context) {
     for (name, value) in &kept.tags {
         keys.add(&format!("s3:RequestObjectTag/{name}"), value.clone());

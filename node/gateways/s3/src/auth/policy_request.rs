@@ -17,7 +17,7 @@ use meridian_policy::Context;
 use meridian_sigv4::{AmzDate, DATE_HEADER, form_decoded, percent_decoded};
 use s3s::dto;
 
-use crate::auth::extra_rules::BUCKET_CREATION;
+use crate::auth::extra_rules::{BUCKET_CREATION, copies_tags};
 use crate::protocol::context::RequestContext;
 use crate::protocol::document_xml::{from_text, tags_in};
 use crate::protocol::operation::{Operation, query_value};
@@ -206,6 +206,7 @@ impl<'a> PolicyRequest<'a> {
             }
             Operation::CreateBucket => self.body.and_then(|body| tags_in(BUCKET_CREATION, body).ok()?),
             Operation::TagResource => self.body.and_then(|body| tags_in(RESOURCE_TAGS, body).ok()?),
+            _ if copies_tags(self.operation, self.headers) => None,
             _ => return self.tags_of_header(),
         };
         let pairs = tags.into_iter().flatten().filter_map(|tag| Some((tag.key?, tag.value.unwrap_or_default())));

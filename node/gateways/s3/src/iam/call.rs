@@ -74,6 +74,18 @@ impl Call<'_> {
         self.may_with(action, resource, None)
     }
 
+    /// Like `may`, for the creation of a member. Tags need their own action, because they can give rights.
+    ///
+    /// # Errors
+    /// `AccessDenied`; those of `Form::tags`.
+    pub fn may_create(&self, kind: MemberKind, action: &str, resource: &str) -> Result<(), IamError> {
+        self.may(action, resource)?;
+        match self.form.tags()?.is_empty() {
+            true => Ok(()),
+            false => self.may(&format!("iam:Tag{}", words(kind).element), resource),
+        }
+    }
+
     /// Like `may`, for an action on an existing row. The row's tags become condition keys for the policies.
     ///
     /// # Errors

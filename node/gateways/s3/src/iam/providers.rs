@@ -14,7 +14,7 @@ impl Call<'_> {
         let (client_ids, thumbprints) = (self.texts("ClientIDList"), self.texts("ThumbprintList"));
         let settings = ProviderSettings { url, client_ids, thumbprints, mapping: None };
         let arn = format!("arn:aws:iam::{}:oidc-provider/{}", self.account(), settings.name());
-        self.may("iam:CreateOpenIDConnectProvider", &arn)?;
+        self.may_create(meridian_object::MemberKind::Provider, "iam:CreateOpenIDConnectProvider", &arn)?;
         let accounts = self.objects.accounts();
         let approves =
             |it: &Provider| it.row.account() == accounts.administrator().id && it.settings.is_issuer(&settings.url);

@@ -26,7 +26,7 @@ impl Call<'_> {
         let words = words(kind);
         let name = self.form.name(&format!("{}Name", words.element), words.name_length_max)?.to_owned();
         let path = self.form.path("Path")?;
-        self.may(action, &format!("arn:aws:iam::{}:{}{path}{name}", self.account(), words.word))?;
+        self.may_create(kind, action, &format!("arn:aws:iam::{}:{}{path}{name}", self.account(), words.word))?;
         if self.form.text("PermissionsBoundary").is_some() {
             return Err(IamError::new("NotImplemented", 501, "PermissionsBoundary is not implemented here."));
         }

@@ -100,9 +100,10 @@ impl ObjectGateway {
         let outcome = self.get_in_range(get, key.as_ref(), headers.get(IF_RANGE)).await;
         let (outcome, in_range) =
             outcome.map_err(failed(&extensions)).map_err(|failure| naming_range(failure, &headers))?;
-        let (info, range) = (outcome.info, outcome.range);
+        let (mut info, range) = (outcome.info, outcome.range);
         let expiration = expiration(&extensions, version_named, &info);
         let replication_status = self.replication_status(&extensions, &info);
+        conceal(&extensions, &mut info);
         let shown = requested_checksums(&info, &range, input.part_number, input.checksum_mode.as_ref());
         let mut response = S3Response::new(dto::GetObjectOutput {
             body: Some(outgoing(outcome.body)),
@@ -165,9 +166,10 @@ impl ObjectGateway {
             Some(bucket) => self.objects.keeps_chunks(&bucket, &outcome.info).await,
             None => false,
         };
-        let (info, range) = (outcome.info, outcome.range);
+        let (mut info, range) = (outcome.info, outcome.range);
         let expiration = expiration(&extensions, version_named, &info);
         let replication_status = self.replication_status(&extensions, &info);
+        conceal(&extensions, &mut info);
         let shown = requested_checksums(&info, &range, input.part_number, input.checksum_mode.as_ref());
         let mut response = S3Response::new(dto::HeadObjectOutput {
             expiration,
@@ -286,6 +288,12 @@ impl ObjectGateway {
 fn expiration(extensions: &Extensions, version_named: bool, info: &ObjectInfo) -> Option<String> {
     let bucket = context_of(extensions).and_then(|context| context.granted.bucket()).filter(|_| !version_named);
     expiration_header(bucket.map(Arc::as_ref), info)
+}
+
+fn conceal(extensions: &Extensions, info: &mut ObjectInfo) {
+    if let Some(context) = context_of(extensions) {
+        context.granted.conceal(&mut info.attributes);
+    }
 }
 
 fn lock_mode(info: &ObjectInfo) -> Option<dto::ObjectLockMode> {

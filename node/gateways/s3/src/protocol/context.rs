@@ -239,6 +239,16 @@ pub(crate) struct Granted {
     usable_buckets: OnceLock<HashSet<String>>,
     /// Set if the requester pays.
     charged: AtomicBool,
+    concealer: OnceLock<Concealer>,
+}
+
+/// Removes the attributes of an object that the sender may not see.
+pub(crate) struct Concealer(pub Box<dyn Fn(&mut Attributes) + Send + Sync>);
+
+impl std::fmt::Debug for Concealer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Concealer")
+    }
 }
 
 impl Granted {
@@ -273,6 +283,17 @@ impl Granted {
 
     pub fn set_usable_buckets(&self, names: HashSet<String>) {
         let _ = self.usable_buckets.set(names);
+    }
+
+    pub fn set_concealer(&self, concealer: Concealer) {
+        let _ = self.concealer.set(concealer);
+    }
+
+    /// Removes what a GET or HEAD must not show to its sender.
+    pub fn conceal(&self, attributes: &mut Attributes) {
+        if let Some(Concealer(conceal)) = self.concealer.get() {
+            conceal(attributes);
+        }
     }
 
     /// Whether the requester has agreed to pay.

@@ -5,6 +5,20 @@
 use super::{Effect, Policy, Rule, S3_ARN, covers, path};
 use crate::language::caller::Context;
 
+const EXISTING_TAG: &str = "s3:existingobjecttag/";
+/// The beginnings of the condition keys whose values differ between the objects that are read or written.
+const KEYS_OF_OBJECTS: [&str; 9] = [
+    EXISTING_TAG,
+    "aws:requesttag/",
+    "aws:tagkeys",
+    "s3:requestobjecttag",
+    "s3:x-amz-acl",
+    "s3:x-amz-grant-",
+    "s3:x-amz-server-side-encryption",
+    "s3:x-amz-storage-class",
+    "s3:x-amz-website-redirect-location",
+];
+
 impl Policy {
     /// Whether the use of a KMS key may depend on the name of the object's bucket.
     pub fn tests_encryption_context(&self) -> bool {
@@ -15,10 +29,15 @@ impl Policy {
     /// The policy that allows only what this one allows whatever tags the object has.
     #[must_use]
     pub fn for_any_tags(&self) -> Self {
+        self.for_any_values(&[EXISTING_TAG])
+    }
+
+    /// The policy that allows only what this one allows whatever values the keys with these beginnings have.
+    fn for_any_values(&self, keys: &[&str]) -> Self {
         let mut policy = self.clone();
         policy.statements.retain_mut(|statement| {
             let count = statement.conditions.len();
-            statement.conditions.retain(|condition| !condition.key.starts_with("s3:existingobjecttag/"));
+            statement.conditions.retain(|condition| !keys.iter().any(|start| condition.key.starts_with(start)));
             statement.effect == Effect::Deny || statement.conditions.len() == count
         });
         policy
@@ -34,7 +53,7 @@ impl Policy {
             Some(pattern) => may_begin_with(pattern, &folder),
             None => may_begin_with(pattern, S3_ARN),
         };
-        let mut policy = self.for_any_tags();
+        let mut policy = self.for_any_values(&KEYS_OF_OBJECTS);
         policy.statements.retain_mut(|statement| {
             let resources = std::mem::replace(&mut statement.resources, Rule::Is(vec!["*".to_owned()]));
             let needs_all = (statement.effect == Effect::Allow) == matches!(resources, Rule::Is(_));

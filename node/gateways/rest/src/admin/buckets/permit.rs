@@ -54,7 +54,8 @@ impl Permit {
 fn forbidden(action: &str) -> Refusal {
     let reason = format!(
         "use a key of the bucket's account that has the permissions {action} and s3:ListBucket; to fork it must be \
-         allowed to read every object, and to restore it or change a disk also to write and delete it"
+         allowed to read every object with its tags and to write it to the fork, and to restore it or change a disk \
+         to read, write and delete every object, in a bucket also with any tags and ACL"
     );
     Refusal::new(StatusCode::FORBIDDEN, reason)
 }

@@ -46,7 +46,11 @@ async fn start(
     // A restore makes deleted objects readable.
     permit.bucket(&state, &bucket, READ_HISTORY).await?;
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
-    Ok(Json(state.objects.restores().start(&row, request.read_as("request")?, permit.is_admin()).await?))
+    let request = request.read_as("request")?;
+    if !request.no_snapshot {
+        permit.check(&state, &row, "meridian:CreateSnapshot").await?;
+    }
+    Ok(Json(state.objects.restores().start(&row, request, permit.is_admin()).await?))
 }
 
 async fn show(

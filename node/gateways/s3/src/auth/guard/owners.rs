@@ -85,14 +85,26 @@ impl Guard {
         {
             return Some("kms:Decrypt");
         }
-        let on_objects: &[&'static str] = match action {
-            "meridian:ForkBucket" => &["s3:GetObject"],
-            "meridian:RestoreBucket" | "meridian:ChangeVdisk" => &["s3:GetObject", "s3:PutObject", "s3:DeleteObject"],
-            _ => &[],
-        };
-        on_objects.iter().copied().find(|&action| {
+        actions_on_objects(action, row).iter().copied().find(|&action| {
             let narrow = |policy: &Policy| policy.for_any_object(row.present_name(), keys);
             !has_narrowed_permission((caller, Rule { action, need: Need::Owner }), &arn, keys, access, narrow)
         })
+    }
+}
+
+/// The actions of the single steps of a bulk operation. The objects of a disk have neither tags nor ACLs.
+fn actions_on_objects(action: &str, row: &BucketRow) -> &'static [&'static str] {
+    // A disk that has no id yet is called `d--new`.
+    let is_disk = row.id.is_disk() || row.name.as_str() == "d--new";
+    match (action, is_disk) {
+        ("meridian:ForkBucket", true) => &["s3:GetObject"],
+        ("meridian:ForkBucket", false) => &["s3:GetObject", "s3:GetObjectTagging"],
+        // The new bucket of a fork. It inherits no ACLs.
+        ("s3:CreateBucket", false) => &["s3:PutObject", "s3:PutObjectTagging"],
+        ("meridian:RestoreBucket", false) => {
+            &["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:PutObjectAcl", "s3:PutObjectTagging"]
+        }
+        ("meridian:RestoreBucket" | "meridian:ChangeVdisk", _) => &["s3:GetObject", "s3:PutObject", "s3:DeleteObject"],
+        _ => &[],
     }
 }
