@@ -5,6 +5,9 @@ import json
 
 import pytest
 import requests
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from conftest import headers, refused, with_headers
 
 UNTIL = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1)
@@ -161,3 +164,19 @@ def test_a_backup_needs_the_permission_to_read_every_object(s3, versioned):
     rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::cloud/loot"}}
     with refused(403, "AccessDenied"):
         s3.put_bucket_replication(Bucket=versioned, ReplicationConfiguration={"Role": "none", "Rules": [rule]})
+
+
+def test_a_deny_applies_to_an_administrator_who_can_remove_it(cluster, raw, s3, bucket):
+    def of_files(method, path):
+        request = AWSRequest(method, f"{cluster.datacenters['dc-a']['rest']}/buckets/{bucket}/{path}")
+        SigV4Auth(Credentials(*cluster.admin), "meridian", "dc-a").add_auth(request)
+        return requests.request(method, request.url, headers=dict(request.headers), timeout=30).status_code
+
+    s3.put_object(Bucket=bucket, Key="d/k", Body=b"x")
+    set_policy(s3, bucket, [], ["s3:DeleteObject"])
+    assert raw("DELETE", f"/{bucket}/d/k", user="admin").status == 403
+    assert [of_files("DELETE", path) for path in ("d/k", "d/?recursive=true")] == [403, 403]
+    assert of_files("GET", "d/k") == 200
+    assert of_files("POST", f"moved?mv.from=%2Fbuckets%2F{bucket}%2Fd%2Fk") == 403
+    assert raw("DELETE", f"/{bucket}?policy", user="admin").status == 204
+    assert raw("DELETE", f"/{bucket}/d/k", user="admin").status == 204

@@ -213,7 +213,9 @@ impl<'c> Trial<'c> {
             Protection::KmsDenial => statements.push(statement("Deny", "kms:*")),
             Protection::FilePolicy => {
                 let resource = format!("arn:aws:s3:::{name}/d*/file");
-                let deny = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": resource});
+                // The administrator checks the files afterwards.
+                let deny = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": resource,
+                    "Condition": {"StringNotEquals": {"aws:username": "admin"}}});
                 let policy = json!({"Version": "2012-10-17", "Statement": [deny]}).to_string();
                 send(owner, Method::PUT, &format!("/{name}?policy"), &[], &policy).await?.ok()?;
             }

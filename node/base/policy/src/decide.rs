@@ -5,6 +5,7 @@
 //!   caller, the caller's own policies decide. A caller that is the account itself (its root user) needs no policy.
 //! - An STS session is also limited by its session policy, unless the bucket policy grants the action to the session
 //!   itself. A grant to the session's role does not lift this limit.
+//! - An administrator needs no allow, but a deny applies to it too.
 //! - A caller of another account, or an anonymous one, needs an allow from the bucket: its policy, or an ACL.
 //! - An ACL can grant other callers only the rights to read and write. Any other action is reserved for the bucket's
 //!   owner, unless a policy allows that action. The owner of a bucket or object keeps its rights, even if the ACL does
@@ -65,6 +66,8 @@ pub struct Target<'a> {
 /// A bucket policy cannot deny these actions to the account that owns the bucket, so the account cannot lock itself
 /// out.
 const NEVER_LOCKED_OUT: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
+/// Nor can it deny those or these to an administrator. An import sets the block after the policy.
+const OF_ACCESS_BLOCK: [&str; 2] = ["s3:GetBucketPublicAccessBlock", "s3:PutBucketPublicAccessBlock"];
 
 /// An action that only Meridian has. A caller with this permission and without `s3:ListAllMyBuckets` gets a list of the
 /// buckets that it may use, as in MinIO.
@@ -74,7 +77,10 @@ pub const LIST_USABLE_BUCKETS: &str = "meridian:ListUsableBuckets";
 pub fn decide(caller: Caller<'_>, question: Question<'_>, target: Target<'_>) -> bool {
     let Question { action, resource, context, .. } = question;
     if let Some(user) = caller.user().filter(|user| user.admin) {
-        return of_session(user, action, resource, context) == Some(Effect::Allow);
+        let policy =
+            target.policy.filter(|_| !NEVER_LOCKED_OUT.contains(&action) && !OF_ACCESS_BLOCK.contains(&action));
+        return !is_denied(caller, question, Target { policy, ..target })
+            && of_session(user, action, resource, context) == Some(Effect::Allow);
     }
     let is_own = caller.is_of(target.bucket_owner);
     let is_rescue = is_own && caller.user().is_some_and(UserCaller::is_account) && NEVER_LOCKED_OUT.contains(&action);
@@ -103,7 +109,7 @@ pub fn is_denied(caller: Caller<'_>, question: Question<'_>, target: Target<'_>)
 
 /// Whether a caller may perform an action that concerns its own account and not a bucket, such as `iam:CreateUser`.
 pub fn decide_own(user: &UserCaller, action: &str, resource: &str, context: &Context) -> bool {
-    (user.admin || of_user(user, action, resource, context) == Some(Effect::Allow))
+    of_user(user, action, resource, context).map_or(user.admin, |effect| effect == Effect::Allow)
         && of_session(user, action, resource, context) == Some(Effect::Allow)
 }
 

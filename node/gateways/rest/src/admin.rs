@@ -121,6 +121,17 @@ pub trait NodeView: Send + Sync + 'static {
         bucket: &BucketRow,
         action: &'static str,
     ) -> Result<bool, ObjectError>;
+    /// Whether no policy denies `action` to the administrator who has signed a verified request. `target` has the key
+    /// of an object, the prefix of a listing, or `None` for every object.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    async fn allows_administrator(
+        &self,
+        signed: (&str, &Parts),
+        target: (&BucketRow, Option<&str>),
+        action: &'static str,
+    ) -> Result<bool, ObjectError>;
     /// Updates the gauges before they are rendered.
     fn refresh_metrics(&self);
 }

@@ -24,7 +24,7 @@ use meridian_object::Objects;
 use meridian_sigv4::Verifier;
 use serde_json::Value;
 
-use crate::admin::{AdminKeys, SIGV4_SERVICE};
+use crate::admin::{AdminKeys, NodeView, SIGV4_SERVICE};
 use crate::openapi::{Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 use crate::operations::BlobOperation;
 pub use assign::Assigned;
@@ -40,6 +40,7 @@ pub(crate) use write::ttl;
 pub(crate) struct BlobState {
     pub(crate) objects: Objects,
     pub(crate) keys: Arc<dyn AdminKeys>,
+    pub(crate) view: Arc<dyn NodeView>,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) auth: BlobAuth,
     /// The URL scheme of this port: `http` or `https`. Redirects to other nodes use it too, because all nodes are
@@ -49,11 +50,17 @@ pub(crate) struct BlobState {
 }
 
 impl BlobState {
-    pub(crate) fn new(objects: Objects, keys: Arc<dyn AdminKeys>, auth: BlobAuth, secure: bool) -> Self {
+    pub(crate) fn new(
+        objects: Objects,
+        keys: Arc<dyn AdminKeys>,
+        view: Arc<dyn NodeView>,
+        auth: BlobAuth,
+        secure: bool,
+    ) -> Self {
         // Clients can protect an unsigned body with Content-MD5.
         let verifier = Arc::new(Verifier::new(SIGV4_SERVICE).allow_unsigned_payload());
         let scheme = if secure { "https" } else { "http" };
-        Self { objects, keys, verifier, auth, scheme, pictures: picture::Pictures::default() }
+        Self { objects, keys, view, verifier, auth, scheme, pictures: picture::Pictures::default() }
     }
 }
 

@@ -25,6 +25,7 @@
 mod listing;
 mod moving;
 mod path;
+mod permissions;
 mod read;
 mod responses;
 mod session;
@@ -140,20 +141,25 @@ async fn execute(
     authority: Authority,
 ) -> Result<Response, ObjectError> {
     let uri = &parts.uri;
-    match (operation_of(parts, &path), path) {
+    let operation = operation_of(parts, &path);
+    let source = match operation {
+        Some(FileOperation::Move) => Some(source_of(uri, MOVE_FROM)?),
+        Some(FileOperation::Copy) => Some(source_of(uri, COPY_FROM)?),
+        _ => None,
+    };
+    if let Some(operation) = operation {
+        Box::pin(permissions::check(&state, parts, operation, [Some(&path), source.as_ref()])).await?;
+    }
+    if let Some(from) = source {
+        return moving::transfer(&state.objects, from, path, operation == Some(FileOperation::Move), uri).await;
+    }
+    match (operation, path) {
         (Some(FileOperation::ListBuckets), _) => listing::buckets(&state.objects, uri).await,
         (Some(FileOperation::List), FilePath::Directory(directory)) => {
             listing::list(&state.objects, &directory, uri).await
         }
         (Some(FileOperation::Read), FilePath::File(file)) => read::read(&state.objects, file, parts).await,
         (Some(FileOperation::Write), path) => write::write(&state.objects, path, parts, body, authority).await,
-        (Some(operation @ (FileOperation::Copy | FileOperation::Move)), path) => {
-            let is_move = operation == FileOperation::Move;
-            let name = if is_move { MOVE_FROM } else { COPY_FROM };
-            let from = FilePath::of_text(&argument(uri, name).unwrap_or_default());
-            let from = from.map_err(|reason| responses::invalid(name, reason))?;
-            moving::transfer(&state.objects, from, path, is_move, uri).await
-        }
         (Some(FileOperation::Delete), FilePath::File(file)) => moving::delete_file(&state.objects, file, uri).await,
         (Some(FileOperation::Delete), FilePath::Directory(directory)) => {
             moving::delete_directory(&state.objects, &directory, uri).await
@@ -165,6 +171,10 @@ async fn execute(
         (Some(FileOperation::DeleteTags), FilePath::File(file)) => tagging::clear(&state.objects, &file).await,
         _ => Ok(refuse(uri, StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")),
     }
+}
+
+fn source_of(uri: &axum::http::Uri, name: &'static str) -> Result<FilePath, ObjectError> {
+    FilePath::of_text(&argument(uri, name).unwrap_or_default()).map_err(|reason| responses::invalid(name, reason))
 }
 
 /// The operation of a request; `None` if the path does not allow the method.

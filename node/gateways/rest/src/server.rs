@@ -153,8 +153,8 @@ struct Gateway {
 
 impl Gateway {
     fn new(config: &RestConfig, history: &Arc<History>) -> Self {
-        let blobs =
-            BlobState::new(config.objects.clone(), Arc::clone(&config.keys), config.blob_auth, config.tls.is_some());
+        let (keys, view) = (Arc::clone(&config.keys), Arc::clone(&config.view));
+        let blobs = BlobState::new(config.objects.clone(), keys, view, config.blob_auth, config.tls.is_some());
         Self { router: router(config, &blobs, history), blobs, metrics: Arc::clone(&config.metrics) }
     }
 

@@ -283,6 +283,15 @@ impl NodeView for View {
         self.access.allows_owner((access_key, head), bucket, action).await
     }
 
+    async fn allows_administrator(
+        &self,
+        signed: (&str, &http::request::Parts),
+        target: (&BucketRow, Option<&str>),
+        action: &'static str,
+    ) -> Result<bool, ObjectError> {
+        self.access.allows_administrator(signed, target, action).await
+    }
+
     fn refresh_metrics(&self) {
         let (metrics, wall) = (self.figures.metrics(), self.storage.clock.wall());
         if let Some(expires) = self.secrets.certificate_expires_unix_ms() {

@@ -137,7 +137,9 @@ fn bucket_policies_grant_access_and_an_explicit_deny_wins() {
     }
     assert_eq!(deny.table("s3:DeleteBucketPolicy", Need::Owner), [true, false, false, false], "owner locked out");
     let admin = UserCaller { admin: true, ..account("root") };
-    assert!(deny.is_allowed(Caller::User(&admin), GET.0, GET.1));
+    assert!(Case::default().is_allowed(Caller::User(&admin), GET.0, GET.1));
+    assert!(!deny.is_allowed(Caller::User(&admin), GET.0, GET.1));
+    assert!(deny.is_allowed(Caller::User(&admin), "s3:DeleteBucketPolicy", Need::Owner), "administrator locked out");
 }
 
 #[test]

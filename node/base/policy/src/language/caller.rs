@@ -21,7 +21,7 @@ pub struct UserCaller {
     /// The canonical id of the user's account. It equals `id` if the user is an account itself.
     pub account: String,
     pub tenant: Option<String>,
-    /// Has all permissions.
+    /// Has all permissions that no policy denies.
     pub admin: bool,
     /// Whether an account created this user through the IAM API. If so, the user's name is unique only within that
     /// account. False for users created through the admin API.

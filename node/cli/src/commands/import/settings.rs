@@ -21,18 +21,19 @@ struct Setting {
     protects: Option<&'static str>,
 }
 
-/// In the order in which the import applies them. A public access block can refuse a policy, so it comes after that.
+/// In the order in which the import applies them. A policy can deny the settings before it, and a public access block
+/// can refuse a policy.
 const SETTINGS: [Setting; 10] = [
     Setting { name: "versioning", used: "<Status>", protects: Some(">Enabled<") },
     Setting { name: "object-lock", used: "", protects: Some(">Enabled<") },
-    Setting { name: "policy", used: "", protects: Some("\"Deny\"") },
-    Setting { name: "publicAccessBlock", used: ">true<", protects: Some(">true<") },
     Setting { name: "ownershipControls", used: ">BucketOwnerEnforced<", protects: Some(">BucketOwnerEnforced<") },
     Setting { name: "requestPayment", used: ">Requester<", protects: Some(">Requester<") },
     Setting { name: "cors", used: "", protects: None },
     Setting { name: "tagging", used: "", protects: None },
     Setting { name: "encryption", used: "", protects: Some("SSEAlgorithm>") },
     Setting { name: "lifecycle", used: "", protects: None },
+    Setting { name: "policy", used: "", protects: Some("\"Deny\"") },
+    Setting { name: "publicAccessBlock", used: ">true<", protects: Some(">true<") },
 ];
 /// Settings that are not imported because they refer to other systems. Each entry has the name of the setting, an XML
 /// fragment, and a description for the user. The fragment is used to detect whether a bucket uses the setting.

@@ -171,12 +171,21 @@ impl AccessCheck {
         bucket: &meridian_object::BucketRow,
         action: &'static str,
     ) -> Result<bool, ObjectError> {
-        match self.guard.allows_owner(signed, bucket, action).await {
-            Err(refusal) if refusal.status_code().is_some_and(|status| status.is_server_error()) => {
-                Err(ObjectError::unavailable(refusal.message().unwrap_or_default()))
-            }
-            decided => Ok(decided.unwrap_or(false)),
-        }
+        decision(self.guard.allows_owner(signed, bucket, action).await)
+    }
+
+    /// Whether no policy denies `action` to the administrator who has signed a verified request. `target` has the key
+    /// of an object, the prefix of a listing, or `None` for every object.
+    ///
+    /// # Errors
+    /// `Unavailable` if the rights can't be read now.
+    pub async fn allows_administrator(
+        &self,
+        signed: (&str, &http::request::Parts),
+        target: (&meridian_object::BucketRow, Option<&str>),
+        action: &'static str,
+    ) -> Result<bool, ObjectError> {
+        decision(self.guard.allows_administrator(signed, target, action).await)
     }
 
     async fn has_only_disabled_keys(&self, user: Option<&str>) -> Result<bool, ObjectError> {
@@ -293,6 +302,15 @@ impl Facts<'_> {
             _ if self.user.is_some_and(|user| !user.is_account()) => "no policy of the user allows it".to_owned(),
             _ => "no statement and no access control list allows it".to_owned(),
         }
+    }
+}
+
+fn decision(decided: Result<bool, S3Error>) -> Result<bool, ObjectError> {
+    match decided {
+        Err(refusal) if refusal.status_code().is_some_and(|status| status.is_server_error()) => {
+            Err(ObjectError::unavailable(refusal.message().unwrap_or_default()))
+        }
+        decided => Ok(decided.unwrap_or(false)),
     }
 }
 

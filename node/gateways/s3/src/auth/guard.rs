@@ -163,11 +163,6 @@ impl Guard {
         context: &RequestContext,
     ) -> S3Result<Authorized> {
         let authorized = Authorized(request.operation);
-        let is_unlimited = request.principal.is_some_and(Principal::is_unlimited);
-        if let Some((bucket, _)) = path.filter(|_| is_unlimited && request.operation != Operation::CreateBucket) {
-            self.bucket_of(request, &bucket_name(bucket)?, context).await?;
-            return Ok(authorized);
-        }
         let user = self.caller(request.principal)?;
         let Some((bucket, key)) = path else {
             self.check_bucket_list(request, &user, context).boxed().await?;
@@ -181,6 +176,14 @@ impl Guard {
             return Ok(authorized);
         }
         let row = self.bucket_of(request, &name, context).await?;
+        // An administrator needs no `Allow`, and can remove a policy even if it can't be read.
+        let has_no_deny = row.settings.document(Setting::Policy).is_none()
+            && !matches!(request.operation, Operation::CopyObject | Operation::UploadPartCopy);
+        if user.as_ref().is_some_and(|user| user.admin && !has_policies(user))
+            && (has_no_deny || request.operation == Operation::DeleteBucketPolicy)
+        {
+            return Ok(authorized);
+        }
         self.check_bucket(request, &user, &row, key, context).await.map(|()| authorized)
     }
 
@@ -291,7 +294,7 @@ impl Guard {
         match request.operation {
             // As in S3, a caller from another account gets 405 here, even if it has the permission.
             Operation::GetBucketPolicy | Operation::PutBucketPolicy | Operation::DeleteBucketPolicy
-                if !caller.is_of(&row.owner) =>
+                if !is_owner_or_admin(caller, row) =>
             {
                 Err(method_not_allowed())
             }
@@ -664,6 +667,10 @@ impl Guard {
     }
 }
 
+fn is_owner_or_admin(caller: Caller<'_>, row: &BucketRow) -> bool {
+    caller.is_of(&row.owner) || caller.user().is_some_and(|user| user.admin)
+}
+
 fn has_policies(user: &UserCaller) -> bool {
     !user.policies.is_empty() || user.session.is_some()
 }
@@ -705,7 +712,7 @@ fn uses_tags(caller: Caller<'_>, access: &BucketAccess) -> bool {
 /// # Errors
 /// `AccessDenied` if the requester would have to pay and has not agreed to it.
 fn is_charged(request: PolicyRequest<'_>, caller: Caller<'_>, row: &BucketRow) -> S3Result<bool> {
-    if caller.is_of(&row.owner) || !requester_pays(row)? {
+    if is_owner_or_admin(caller, row) || !requester_pays(row)? {
         return Ok(false);
     }
     if caller.user().is_some() && agrees_to_pay(request) { Ok(true) } else { Err(access_denied()) }

@@ -21,12 +21,12 @@ impl Principal {
         &self.identity.account
     }
 
-    /// Whether the sender may access every bucket and object, so that no policy has to be read.
+    /// Whether the sender is an administrator whom no session policy limits.
     pub(crate) fn is_unlimited(&self) -> bool {
         self.is_admin() && self.session.as_ref().is_none_or(|session| session.policy.is_none())
     }
 
-    /// Whether the sender is an administrator, who may use every bucket independent of policies.
+    /// Whether the sender is an administrator, who may do everything that no policy denies.
     pub fn is_admin(&self) -> bool {
         self.identity.admin
     }
