@@ -472,8 +472,16 @@ pub(crate) fn access_keys(access_key: &str) -> Vec<u8> {
     join(ACCESS_KEYS, &[access_key.as_bytes(), &[KEY_END]])
 }
 
-/// The user name in a row of `access_key`.
-pub(crate) fn parse_access_key_user(row: &[u8]) -> Option<&str> {
+/// The start of the rows of one class in `MEMBERS`, in one account or in all.
+pub(crate) fn members(class: u8, account: Option<&str>) -> Vec<u8> {
+    match account {
+        Some(account) => join(MEMBERS, &[&[class], account.as_bytes(), &[KEY_END]]),
+        None => join(MEMBERS, &[&[class]]),
+    }
+}
+
+/// The user name in a row of `access_key` or of `MEMBERS`.
+pub(crate) fn parse_user_name(row: &[u8]) -> Option<&str> {
     let end = row.iter().position(|byte| *byte == KEY_END)?;
     std::str::from_utf8(&row[end + 1..]).ok()
 }

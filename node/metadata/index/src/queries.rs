@@ -18,6 +18,7 @@ pub(crate) mod kms_rows;
 pub(crate) mod list;
 pub(crate) mod lost_versions;
 pub(crate) mod lost_writes;
+pub(crate) mod members;
 pub(crate) mod moves;
 pub(crate) mod needle_owners;
 pub(crate) mod object_chunks;
@@ -47,6 +48,7 @@ use crate::queries::copy_rows::CopyPhase;
 pub use crate::queries::copy_rows::{copied_logs, copied_rows, copy_row};
 pub use crate::queries::event_rows::event_progress;
 pub use crate::queries::list::{ListPage, ListQuery, list};
+pub use crate::queries::members::{account, members_of, users, users_of_administrator};
 use crate::queries::moves::OldMoves;
 pub use crate::queries::moves::{loan, open_loans};
 pub use crate::queries::old_names::{has_renames_before, old_names, open_renames, removed_at, removed_names};
@@ -59,7 +61,7 @@ pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionLi
 pub use crate::queries::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
 use crate::rows::datacenter_rows::DatacenterRow;
 use crate::rows::locks::SHARES_CHUNKS;
-use crate::rows::user_rows::{GroupRow, MemberKind, UserRow};
+use crate::rows::user_rows::{GroupRow, UserRow};
 use crate::rows::{
     ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,
     WriteFreezeRow, imported_place, row,
@@ -423,7 +425,7 @@ pub fn user_by_access_key(kv: &dyn KvRead, access_key: &str) -> Result<Option<Us
     }
     let start = keys::access_keys(access_key);
     let names = collect(kv, &start, &keys::successor(start.clone()), usize::MAX, |row, _| {
-        keys::parse_access_key_user(row).ok_or_else(|| IndexError::key(row)).map(|name| Some(name.to_owned()))
+        keys::parse_user_name(row).ok_or_else(|| IndexError::key(row)).map(|name| Some(name.to_owned()))
     })?;
     for name in names {
         if let Some(user) = user(kv, &name)? {
@@ -431,16 +433,6 @@ pub fn user_by_access_key(kv: &dyn KvRead, access_key: &str) -> Result<Option<Us
         }
     }
     Ok(None)
-}
-
-/// All active users, sorted by name.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn users(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
-    let mut rows = all_members(kv)?;
-    rows.retain(|row| row.profile.kind == MemberKind::User);
-    Ok(rows)
 }
 
 /// All active rows of users, and of the groups, roles and policies that accounts have created.

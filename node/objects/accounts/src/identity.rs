@@ -132,7 +132,7 @@ pub struct ExplainedUser {
     pub policies: Vec<String>,
 }
 
-/// All users by canonical id and by e-mail address.
+/// The users that administrators have made, by canonical id and by e-mail address.
 #[derive(Debug, Default)]
 pub(crate) struct UserDirectory {
     pub(crate) by_id: HashMap<String, Arc<Identity>>,
@@ -147,16 +147,30 @@ pub(crate) struct Remembered {
     changes: u64,
     pub(crate) keys: HashMap<String, KeyHolder>,
     pub(crate) people: Option<Arc<UserDirectory>>,
-    pub(crate) members: Option<Arc<Members>>,
 }
 
 /// The look-ups cached since users last changed.
 #[derive(Default)]
-pub(crate) struct Identities(Mutex<Remembered>);
+pub(crate) struct Identities {
+    remembered: Mutex<Remembered>,
+    /// All members, with the catalog's count of changes when they were read.
+    members: Mutex<Option<(u64, Arc<Members>)>>,
+    /// Locked while the members are read.
+    pub reading: tokio::sync::Mutex<()>,
+}
 
 impl Identities {
+    /// The members, if they were read at this count of changes or later.
+    pub(crate) fn members_since(&self, changes: u64) -> Option<Arc<Members>> {
+        self.members.lock().as_ref().filter(|(read, _)| *read >= changes).map(|(_, members)| Arc::clone(members))
+    }
+
+    pub(crate) fn remember_members(&self, changes: u64, members: Arc<Members>) {
+        *self.members.lock() = Some((changes, members));
+    }
+
     pub(crate) fn at<T>(&self, changes: u64, read: impl FnOnce(&mut Remembered) -> T) -> T {
-        let mut remembered = self.0.lock();
+        let mut remembered = self.remembered.lock();
         if remembered.changes != changes {
             *remembered = Remembered { changes, ..Remembered::default() };
         }

@@ -29,10 +29,6 @@ use crate::user::unsealed_text;
 const IDENTITIES_MAX: usize = 4096;
 
 impl Accounts {
-    fn holder_of(&self, access_key: &str) -> query::KeyHolder {
-        query::KeyHolder { access_key: access_key.to_owned(), administrator: self.administrator().id.clone() }
-    }
-
     /// The user of an access key; `None` when there is no such key, or when the key or its user is disabled.
     ///
     /// # Errors
@@ -46,7 +42,7 @@ impl Accounts {
                 return Ok(Some(found));
             }
         }
-        let query = (self.holder_of(access_key), query::UserChanges {});
+        let query = (query::KeyHolder { access_key: access_key.to_owned() }, query::UserChanges {});
         let (rights, changes) = self.rows.look_up(query, |(rights, _)| rights.is_some()).await?;
         let found = self.opened(rights, access_key)?;
         if let Some(found) = &found {
@@ -64,13 +60,18 @@ impl Accounts {
     #[boxed]
     pub(crate) async fn current_members(&self) -> Result<Arc<Members>, ObjectError> {
         let changes = self.rows.look_up(query::UserChanges {}, |_| false).await?;
-        if let Some(members) = self.identities.at(changes, |remembered| remembered.members.clone()) {
+        if let Some(members) = self.identities.members_since(changes) {
+            return Ok(members);
+        }
+        // Anonymous clients can cause this read, so concurrent callers share one.
+        let _turn = self.identities.reading.lock().await;
+        if let Some(members) = self.identities.members_since(changes) {
             return Ok(members);
         }
         let query = ((query::AllMembers {}, query::Groups {}), query::UserChanges {});
         let ((rows, groups), changes) = self.rows.look_up(query, |_| false).await?;
         let members = Arc::new(Members { rows, groups });
-        self.identities.at(changes, |remembered| remembered.members = Some(Arc::clone(&members)));
+        self.identities.remember_members(changes, Arc::clone(&members));
         Ok(members)
     }
 
@@ -80,7 +81,7 @@ impl Accounts {
     /// As `key_holder`.
     pub fn last_known_key_holder(&self, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
         let view = self.rows.local_view(PartitionId::CATALOG)?;
-        self.opened(self.holder_of(access_key).run(&view).map_err(index_error)?, access_key)
+        self.opened(query::KeyHolder { access_key: access_key.to_owned() }.run(&view).map_err(index_error)?, access_key)
     }
 
     /// A user with all policies that apply to it.
@@ -103,21 +104,27 @@ impl Accounts {
     /// # Errors
     /// `Unavailable`, `Storage`.
     pub fn identity_by_id(&self, id: &str) -> Result<Option<Arc<Identity>>, ObjectError> {
-        Ok(self.people()?.by_id.get(id).cloned())
+        if let Some(found) = self.people()?.by_id.get(id) {
+            return Ok(Some(Arc::clone(found)));
+        }
+        // The row of a member is stored under its id.
+        let row = queries::user(&self.rows.local_view(PartitionId::CATALOG)?, id).map_err(index_error)?;
+        let user = row.filter(|row| row.profile.is_member() && row.profile.kind == MemberKind::User);
+        Ok(user.map(|user| Arc::new(with_policies(user, Vec::new()))))
     }
 
     /// All principals that a policy can name: active users and roles. Each role is represented as a session of that
-    /// role. The field `policies` is left empty.
+    /// role. The fields `policies` and `tags` are left empty.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn principals(&self) -> Result<Vec<Identity>, ObjectError> {
-        let rows = self.all_members().await?;
-        let named = rows.into_iter().filter(|row| matches!(row.profile.kind, MemberKind::User | MemberKind::Role));
-        let identity = |row: UserRow| {
+        let members = self.current_members().await?;
+        let named = members.rows.iter().filter(|row| matches!(row.profile.kind, MemberKind::User | MemberKind::Role));
+        let identity = |row: &UserRow| {
             let role_session = (row.profile.kind == MemberKind::Role).then(String::new);
-            Identity { role_session, ..with_policies(row, Vec::new()) }
+            Identity { role_session, tags: Default::default(), ..with_policies(row.clone(), Vec::new()) }
         };
         Ok(std::iter::once(Identity::clone(self.administrator())).chain(named.map(identity)).collect())
     }
@@ -131,9 +138,14 @@ impl Accounts {
         Ok(people.id_by_email.get(&email.to_lowercase()).and_then(|id| people.by_id.get(id)).cloned())
     }
 
+    /// The members of a deleted account have no rights.
+    pub(crate) fn has_its_account(&self, rights: &Rights) -> bool {
+        rights.account.is_some() || rights.user.account() == self.administrator().id
+    }
+
     /// Opens the secret of an access key, if its holder was found and the key is active.
     fn opened(&self, rights: Option<Rights>, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
-        let Some(rights) = rights else { return Ok(None) };
+        let Some(rights) = rights.filter(|rights| self.has_its_account(rights)) else { return Ok(None) };
         let user = &rights.user;
         let key = user.access_keys.get(access_key).and_then(|register| register.value.as_ref());
         let Some(key) = key.filter(|key| key.active) else { return Ok(None) };
@@ -167,7 +179,7 @@ impl Accounts {
         }
         let mut people = UserDirectory::default();
         people.by_id.insert(self.administrator().id.clone(), Arc::clone(self.administrator()));
-        for user in queries::users(&view).map_err(index_error)? {
+        for user in queries::users_of_administrator(&view).map_err(index_error)? {
             let quota = Quota::of_user(&user);
             if quota != Quota::default() {
                 people.quotas.insert(user.profile.id.clone(), quota);

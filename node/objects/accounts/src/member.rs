@@ -51,9 +51,31 @@ impl Accounts {
     /// `Unavailable`.
     #[boxed]
     pub async fn members(&self, account: &str, kind: MemberKind) -> Result<Vec<UserRow>, ObjectError> {
-        let mut rows = self.all_members().await?;
-        rows.retain(|row| row.profile.account.as_deref() == Some(account) && row.profile.kind == kind);
+        let query = query::MembersOf { account: account.to_owned(), kind };
+        let mut rows = self.rows.query(PartitionId::CATALOG, query).await?;
         rows.sort_by_cached_key(|row| row.profile.display_name.to_lowercase());
+        Ok(rows)
+    }
+
+    /// The row of the account with this canonical id. The built-in administrator has none.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[boxed]
+    pub async fn account(&self, id: &str) -> Result<Option<UserRow>, ObjectError> {
+        self.rows.query(PartitionId::CATALOG, query::Account { id: id.to_owned() }).await
+    }
+
+    /// Like `members`, with the account's own row among the users.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[boxed]
+    pub async fn rows_of(&self, account: &str, kind: MemberKind) -> Result<Vec<UserRow>, ObjectError> {
+        let mut rows = self.members(account, kind).await?;
+        if kind == MemberKind::User {
+            rows.extend(self.account(account).await?);
+        }
         Ok(rows)
     }
 

@@ -192,8 +192,10 @@ impl Accounts {
             }
             SessionOf::Directory { login, dn } => return Ok(self.directory_identity(login, dn).await?.map(with_tags)),
         };
-        let (is_wanted, rights) =
-            (|rights: &Rights| rights.user.profile.kind == kind, query::RightsOf { name: name.clone() });
+        let (is_wanted, rights) = (
+            |rights: &Rights| rights.user.profile.kind == kind && self.has_its_account(rights),
+            query::RightsOf { name: name.clone() },
+        );
         let found = self.rows.look_up(rights, Option::is_some).await?.filter(is_wanted);
         Ok(found.map(identity).map(with_tags).map(|mut identity| {
             if let SessionOf::Role { session, .. } | SessionOf::WebRole { session, .. } = &claims.of {

@@ -159,6 +159,7 @@ fn refusal_text(refusal: UserRefusal) -> &'static str {
         UserRefusal::NoSuchPolicy => "it has no such policy",
         UserRefusal::NoSuchGroup => "there is no such group",
         UserRefusal::TooMany => "it has too many keys, policies or groups, removed ones included; make a new one",
+        UserRefusal::AccountFull => "its account has too many or too large users, roles and policies; delete some",
         UserRefusal::Malformed => "a name, id or access key is empty or contains a NUL",
     }
 }

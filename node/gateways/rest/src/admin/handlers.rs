@@ -146,6 +146,7 @@ fn status_of(error: &ObjectError) -> StatusCode {
             | UserRefusal::AccessKeyTaken
             | UserRefusal::IdTaken
             | UserRefusal::EmailTaken
+            | UserRefusal::AccountFull
             | UserRefusal::TooMany => StatusCode::CONFLICT,
             UserRefusal::Malformed => StatusCode::BAD_REQUEST,
         },

@@ -130,16 +130,24 @@ impl Call<'_> {
             return self.named(MemberKind::User, action).await;
         }
         let identity = &self.principal.identity;
-        let rows = self.objects.accounts().all_members().await?;
-        let own = rows.into_iter().find(|row| row.profile.id == identity.id);
+        let own = self.own_row().await?;
         self.may_with(action, &identity.arn(), own.as_ref())?;
         own.ok_or_else(|| IamError::no_such("user", &identity.name))
+    }
+
+    /// `None` for a role's session, and for the built-in administrator.
+    pub async fn own_row(&self) -> Result<Option<UserRow>, IamError> {
+        let rows = self.objects.accounts().rows_of(self.account(), MemberKind::User).await?;
+        Ok(rows.into_iter().find(|row| row.profile.id == self.principal.identity.id))
     }
 
     /// Finds a row by name. An ordinary caller can find only its own row and the members of its account. An
     /// administrator can find any row, by name or by id.
     pub async fn find(&self, kind: MemberKind, name: &str) -> Result<Option<UserRow>, IamError> {
-        let mut rows = self.objects.accounts().all_members().await?;
+        let mut rows = match self.caller.admin {
+            true => self.objects.accounts().all_members().await?,
+            false => self.objects.accounts().rows_of(self.account(), kind).await?,
+        };
         rows.retain(|row| row.profile.kind == kind && reaches(&self.caller, row));
         let is_named = |row: &&UserRow| row.name == name || row.profile.id == name;
         let is_found = |row: &&UserRow| self.caller.admin || row.profile.id == self.caller.id;
@@ -159,7 +167,7 @@ impl Call<'_> {
         self.may(&format!("iam:List{element}s"), &format!("arn:aws:iam::{}:{word}{prefix}", self.account()))?;
         let mut rows = self.objects.accounts().members(self.account(), kind).await?;
         if self.caller.admin && kind == MemberKind::User {
-            let all = self.objects.accounts().all_members().await?;
+            let all = self.objects.accounts().list_users().await?;
             rows.extend(all.into_iter().filter(|row| row.profile.kind == kind && row.account() == row.profile.id));
         }
         if kind == MemberKind::Role {

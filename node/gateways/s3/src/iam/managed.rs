@@ -195,14 +195,22 @@ impl Call<'_> {
 
     /// The users, groups and roles to which the policy `arn` is attached. Only the caller's account is searched.
     async fn attachments(&self, arn: &str) -> Result<Vec<UserRow>, IamError> {
-        let mut rows = self.objects.accounts().all_members().await?;
-        rows.retain(|row| row.account() == self.account() && present(&row.attached).any(|(known, ())| known == arn));
+        let mut rows = self.holders().await?;
+        rows.retain(|row| present(&row.attached).any(|(known, ())| known == arn));
         Ok(rows)
     }
 
     async fn all_attached(&self) -> Result<Vec<String>, IamError> {
-        let rows = self.objects.accounts().all_members().await?;
-        let own = rows.iter().filter(|row| row.account() == self.account());
-        Ok(own.flat_map(|row| present(&row.attached).map(|(arn, ())| arn.to_owned())).collect())
+        let rows = self.holders().await?;
+        Ok(rows.iter().flat_map(|row| present(&row.attached).map(|(arn, ())| arn.to_owned())).collect())
+    }
+
+    /// The rows of the caller's account to which policies can be attached.
+    async fn holders(&self) -> Result<Vec<UserRow>, IamError> {
+        let mut rows = Vec::new();
+        for kind in [MemberKind::User, MemberKind::Group, MemberKind::Role] {
+            rows.extend(self.objects.accounts().rows_of(self.account(), kind).await?);
+        }
+        Ok(rows)
     }
 }

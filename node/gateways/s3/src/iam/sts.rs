@@ -93,11 +93,7 @@ impl Call<'_> {
         let name = match identity.id == self.objects.accounts().administrator().id {
             // The built-in administrator has no row in which to look up its name.
             true => ADMINISTRATOR.to_owned(),
-            false => {
-                let rows = self.objects.accounts().all_members().await?;
-                let own = rows.into_iter().find(|row| row.profile.id == identity.id);
-                own.ok_or_else(|| IamError::no_such("user", &identity.name))?.name
-            }
+            false => self.own_row().await?.ok_or_else(|| IamError::no_such("user", &identity.name))?.name,
         };
         let life_s_max = if identity.is_account() { ROOT_S_MAX } else { OWN_S_MAX };
         let life_s = self.life_s(OWN_S_DEFAULT.min(life_s_max), life_s_max)?;

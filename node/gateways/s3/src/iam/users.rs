@@ -47,10 +47,8 @@ impl Call<'_> {
     /// Whether the account has a user of this name. The check includes the name of the account itself, and the names of
     /// users that administrators have created. Policies refer to all these names in the same form, `user/NAME`.
     pub async fn is_user_name_taken(&self, name: &str) -> Result<bool, IamError> {
-        let rows = self.objects.accounts().all_members().await?;
-        let mut users =
-            rows.iter().filter(|row| row.profile.kind == MemberKind::User && row.account() == self.account());
-        Ok(users.any(|row| name_of(row).eq_ignore_ascii_case(name)))
+        let users = self.objects.accounts().rows_of(self.account(), MemberKind::User).await?;
+        Ok(users.iter().any(|row| name_of(row).eq_ignore_ascii_case(name)))
     }
 
     /// Describes the user that the request names, or the caller if the request names no user. An account is described

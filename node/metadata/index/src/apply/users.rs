@@ -12,6 +12,7 @@ use meridian_types::Stamp;
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Outcome};
+use crate::queries::members::{entry_of, has_room};
 use crate::rows::Row;
 use crate::rows::merge::{merge_group, merge_user};
 use crate::rows::user_rows::{
@@ -29,12 +30,25 @@ impl Apply<'_, '_> {
         name: String,
         change: UserChange,
     ) -> Result<Outcome, MachineError> {
+        // Taking a right away needs no room, although its new stamp may be a byte longer.
+        let may_grow = matches!(
+            change,
+            UserChange::Create { .. }
+                | UserChange::Profile(_)
+                | UserChange::PutAccessKey { .. }
+                | UserChange::Policy { document: Some(_), .. }
+                | UserChange::Group { member: true, .. }
+                | UserChange::Attach { attached: true, .. }
+        );
         let row = match self.changed_user(stamp, name, change)? {
             Ok(row) => row,
             Err(refusal) => return Ok(Outcome::User(Err(refusal))),
         };
         if !is_valid_user(&row) {
             return Ok(Outcome::User(Err(UserRefusal::Malformed)));
+        }
+        if may_grow && row.profile.is_member() && !has_room(self.view, &row, row.to_record().len() as u64)? {
+            return Ok(Outcome::User(Err(UserRefusal::AccountFull)));
         }
         let mutation = Mutation::User(row);
         self.append_log(stamp, mutation.encode());
@@ -106,6 +120,8 @@ impl Apply<'_, '_> {
             UserChange::Attach { arn, attached } => set(&mut row.attached, stamp, arn, attached.then_some(())),
             UserChange::Delete => {
                 row.profile.state = UserState::Deleted;
+                // The row stays, and no longer counts for its account.
+                (row.profile.tags, row.profile.description, row.profile.document) = Default::default();
                 row.profile_changed = stamp;
                 Ok(())
             }
@@ -161,7 +177,14 @@ impl Apply<'_, '_> {
     /// Checks that the id and the e-mail address are unique among all users. For rows that were created with the IAM
     /// API, also checks that the name is unique among the account's rows of the same `MemberKind`.
     fn check_identity(&self, name: &str, profile: &Profile) -> Refused<()> {
-        for user in queries::all_members(self.view)?.iter().filter(|user| user.name != name) {
+        // The id of a member is the name of its row, and a member has no e-mail address.
+        let others = match &profile.account {
+            Some(account) if profile.is_member() && profile.id == name && profile.email.is_none() => {
+                queries::members_of(self.view, account, profile.kind)?
+            }
+            _ => queries::users(self.view)?,
+        };
+        for user in others.iter().filter(|user| user.name != name) {
             let is_beside = user.profile.account == profile.account && user.profile.kind == profile.kind;
             let by_name = user.profile.is_member() && profile.is_member();
             if is_beside && by_name && user.profile.is_called(&profile.display_name) {
@@ -229,7 +252,14 @@ impl Apply<'_, '_> {
         for (access_key, _) in present(&merged.access_keys) {
             self.view.put(keys::access_key(access_key, &merged.name), Vec::new());
         }
-        self.view.put(keys::user(&merged.name), merged.to_record());
+        let record = merged.to_record();
+        if let Some(existing) = &existing {
+            self.view.delete(entry_of(existing));
+        }
+        if merged.is_active() {
+            self.view.put(entry_of(&merged), (record.len() as u64).to_be_bytes().to_vec());
+        }
+        self.view.put(keys::user(&merged.name), record);
         self.count_user_change()
     }
 
@@ -272,6 +302,7 @@ fn is_valid_text(text: &str) -> bool {
 pub(super) fn is_valid_user(user: &UserRow) -> bool {
     is_valid_text(&user.name)
         && is_valid_text(&user.profile.id)
+        && is_valid_text(user.account())
         && user.access_keys.keys().all(|key| is_valid_text(key))
 }
 

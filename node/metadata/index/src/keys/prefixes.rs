@@ -140,6 +140,8 @@ prefixes! {
     USERS = b"w";
     /// `access key 00 user name`
     ACCESS_KEYS = b"y";
+    /// `class(1) account 00 name`: an active row of `USERS`, with its size.
+    MEMBERS = b"^";
     /// `name`
     GROUPS = b"g";
     /// How often users and groups have changed here.
@@ -171,6 +173,6 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let all: Vec<u8> = ALL.iter().map(|(_, prefix)| prefix[0]).collect();
-        assert_eq!(all, b"ozTvGupqWkXBstHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbdIVhUawygxPCS");
+        assert_eq!(all, b"ozTvGupqWkXBstHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbdIVhUawy^gxPCS");
     }
 }

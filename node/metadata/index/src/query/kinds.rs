@@ -309,16 +309,11 @@ queries! { kv;
     /// A user or a role, with the rows that give it rights.
     72 Lookup RightsOf { name: String } -> Option<Rights> =
         queries::user(kv, name)?.map(|user| rights(kv, user)).transpose();
-    /// Like `RightsOf`, for the holder of an access key. `None` also if the holder's account was deleted.
-    73 Lookup KeyHolder { access_key: String, administrator: String } -> Option<Rights> = {
-        let Some(user) = queries::user_by_access_key(kv, access_key)? else { return Ok(None) };
-        let account = user.account();
-        let has_account = account == user.profile.id
-            || account == administrator
-            || !user.profile.is_member()
-            || queries::users(kv)?.iter().any(|other| other.profile.id == account);
-        has_account.then(|| rights(kv, user)).transpose()
-    };
+    /// Like `RightsOf`, for the holder of an access key.
+    73 Lookup KeyHolder { access_key: String } -> Option<Rights> =
+        queries::user_by_access_key(kv, access_key)?.map(|user| rights(kv, user)).transpose();
+    182 Lookup Account { id: String } -> Option<UserRow> = queries::account(kv, id);
+    183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = queries::members_of(kv, account, *kind);
 }
 
 fn is_undecodable(volumes: &BTreeMap<VolumeId, Remnant>, chunk: &ChunkRef) -> bool {
@@ -370,8 +365,10 @@ pub struct Rights {
     pub user: UserRow,
     /// Its groups, in the order of their names.
     pub groups: Vec<Group>,
-    /// All managed policies of the catalog, if the user or one of its groups has attached one that is not built in.
+    /// The managed policies of the accounts from which the user or one of its groups has attached one.
     pub policies: Vec<UserRow>,
+    /// `None` if the account is deleted, or is that of the administrator.
+    pub account: Option<UserRow>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -383,17 +380,24 @@ pub enum Group {
 }
 
 fn rights(kv: &dyn KvRead, user: UserRow) -> Result<Rights, IndexError> {
-    let has_own_policy = |row: &UserRow| present(&row.attached).any(|(arn, ())| !arn.starts_with("arn:aws:iam::aws:"));
-    let (mut groups, mut needs_policies) = (Vec::new(), has_own_policy(&user));
+    let owners_of_policies = |row: &UserRow| -> Vec<String> {
+        let named = present(&row.attached).filter_map(|(arn, ())| arn.strip_prefix("arn:aws:iam::"));
+        named.filter_map(|rest| Some(rest.split_once(":policy/")?.0.to_owned())).collect()
+    };
+    let (mut groups, mut owners) = (Vec::new(), BTreeSet::from_iter(owners_of_policies(&user)));
     for (name, ()) in present(&user.groups) {
         if let Some(group) = queries::user(kv, name)? {
-            needs_policies |= has_own_policy(&group);
+            owners.extend(owners_of_policies(&group));
             groups.push(Group::Member(Box::new(group)));
         } else {
             groups.extend(queries::group(kv, name)?.map(|group| Group::Plain(name.to_owned(), Box::new(group))));
         }
     }
-    let mut policies = if needs_policies { queries::all_members(kv)? } else { Vec::new() };
-    policies.retain(|row| row.profile.kind == MemberKind::Policy);
-    Ok(Rights { user, groups, policies })
+    let mut policies = Vec::new();
+    for owner in owners {
+        policies.extend(queries::members_of(kv, &owner, MemberKind::Policy)?);
+    }
+    let is_account = user.account() == user.profile.id;
+    let account = if is_account { Some(user.clone()) } else { queries::account(kv, user.account())? };
+    Ok(Rights { user, groups, policies, account })
 }

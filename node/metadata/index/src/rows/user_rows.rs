@@ -22,6 +22,8 @@ use crate::rows::row;
 /// The maximum number of registers of one kind (access keys, policies, memberships) per row. Removed registers count
 /// too.
 pub const REGISTERS_MAX: usize = 256;
+/// The most bytes that the members of one account take in the catalog.
+pub const ACCOUNT_SIZE_MAX: u64 = 4 << 20;
 
 /// An encrypted secret key. `Debug` prints dots instead of the value.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +89,19 @@ pub enum MemberKind {
     Policy,
     /// An OpenID Connect provider that an account trusts.
     Provider,
+}
+
+impl MemberKind {
+    /// The most members of this kind that an account may have: the default quotas of IAM.
+    pub fn in_account_max(self) -> usize {
+        match self {
+            Self::User => 5000,
+            Self::Group => 300,
+            Self::Role => 1000,
+            Self::Policy => 1500,
+            Self::Provider => 100,
+        }
+    }
 }
 
 /// The identity of a user.
@@ -245,6 +260,8 @@ pub enum UserRefusal {
     TooMany,
     /// A name, id or access key is empty or contains a NUL byte.
     Malformed,
+    /// The account has too many members of this kind, or they are too large.
+    AccountFull,
 }
 
 row!(UserRow, UserRow, 1);

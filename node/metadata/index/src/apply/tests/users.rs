@@ -222,3 +222,25 @@ fn an_account_member_can_join_groups_and_have_policies_attached_and_detached() {
     a.pull(&b);
     assert_eq!(present(&queries::user(&a.kv, "A1").unwrap().unwrap().attached).count(), 0);
 }
+
+#[test]
+fn an_account_has_limits_of_its_own() {
+    let (mut catalog, done, full) = (Group::catalog(1), Outcome::User(Ok(())), refused(UserRefusal::AccountFull));
+    let kind = MemberKind::Provider;
+    for number in 0..kind.in_account_max() {
+        assert_eq!(catalog.propose(member(&format!("P{number}"), "acme", &number.to_string(), kind)), done);
+    }
+    assert_eq!(catalog.propose(member("Q", "acme", "more", kind)), full);
+    assert_eq!(catalog.propose(member("R", "other", "more", kind)), done);
+    assert_eq!(catalog.propose(change("P0", UserChange::Delete)), done);
+    assert_eq!(catalog.propose(member("Q", "acme", "more", kind)), done);
+    assert_eq!(queries::members_of(&catalog.kv, "acme", kind).unwrap().len(), kind.in_account_max());
+    let large = |number: usize, document| {
+        change(&format!("P{number}"), UserChange::Policy { name: "large".to_owned(), document })
+    };
+    let text = "x".repeat(crate::ACCOUNT_SIZE_MAX as usize / 64);
+    let first_refused = (1..=64).find(|number| catalog.propose(large(*number, Some(text.clone()))) == full);
+    assert_eq!(first_refused, Some(64));
+    assert_eq!(catalog.propose(large(1, None)), done);
+    assert_eq!(catalog.propose(large(64, Some(text))), done);
+}
