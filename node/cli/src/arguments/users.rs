@@ -27,9 +27,23 @@ pub enum UserCommand {
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
     },
-    /// Disable all access keys of a user, which also ends its sessions. `user key enable` restores a key. The users
-    /// and roles that an account has created are not disabled with it.
+    /// Stop a user whose keys are stolen. This ends its keys and sessions, and for an account also those of its users,
+    /// roles and identity providers. The command returns when no earlier request can change anything any more.
     Disable { name: String },
+    /// Enable a disabled user. Of its earlier keys, roles and providers, only the named ones work again. Repeat the
+    /// command to revive more.
+    Enable {
+        name: String,
+        /// An access key of the user, or of a user of the account.
+        #[arg(long = "key", value_name = "ACCESS_KEY")]
+        keys: Vec<String>,
+        /// A role of the account.
+        #[arg(long = "role", value_name = "NAME")]
+        roles: Vec<String>,
+        /// An identity provider of the account.
+        #[arg(long = "provider", value_name = "URL")]
+        providers: Vec<String>,
+    },
     /// Delete a user. Its keys stop working in all datacenters. Its buckets stay.
     Delete { name: String },
     /// Show whether a user may perform an action, and which policy statements apply. The exit code is 1 if the action

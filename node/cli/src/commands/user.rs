@@ -4,9 +4,11 @@ pub(super) mod sso;
 
 use std::fmt::Display;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Method;
+use meridian_object::Revived;
 use meridian_rest::{
     AccessExplanation, AccessQuestion, AccessStatement, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo,
     KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
@@ -22,6 +24,8 @@ use crate::output::{Table, remark, say, say_json, table};
 const NO_BODY: Option<&()> = None;
 /// The user name that `meridian user may` accepts for requests without a signature.
 const ANONYMOUS: &str = "anonymous";
+/// The node waits for the other datacenters, for earlier requests, and then perhaps for an election.
+const DISABLE_DEADLINE: Duration = Duration::from_secs(60);
 /// What holds in a datacenter that does not have a change yet.
 const KEY_WORKS: &str = "the key still works";
 const RIGHTS_HOLD: &str = "the old rights still hold";
@@ -59,16 +63,21 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
             show(connection, &user, || one_user(&user))
         }
         UserCommand::Disable { name } => {
-            let path = format!("{}/keys", user_path(&name));
-            let (mut done, mut keys) = (RightsChanged { not_confirmed_by: Vec::new() }, Vec::new());
-            for KeyInfo { access_key, .. } in client.get::<Vec<KeyInfo>>(&path).await? {
-                let path = format!("{path}/{}", encode(&access_key));
-                done = client.send(Method::PUT, &path, Some(&ActiveRequest { active: false })).await?;
-                keys.push(access_key);
+            if !connection.json {
+                remark("Waiting about 11 s for the requests that have already begun ...");
             }
-            show_change(connection, &done, "the user's keys still work", || match keys.is_empty() {
-                true => format!("User {name} has no access key."),
-                false => format!("Disabled the access keys of user {name}: {}.", keys.join(", ")),
+            let done = client.post(&format!("{}/disable", user_path(&name)), &(), DISABLE_DEADLINE).await?;
+            show_change(connection, &done, "the user's keys still work", || {
+                format!("Disabled user {name}. `meridian user enable {name}` enables it without its old keys.")
+            })
+        }
+        UserCommand::Enable { name, keys, roles, providers } => {
+            let named = [keys.as_slice(), &roles, &providers].concat().join(", ");
+            let (path, revived) = (format!("{}/enable", user_path(&name)), Revived { keys, roles, providers });
+            let done = client.send(Method::POST, &path, Some(&revived)).await?;
+            show_change(connection, &done, "the user is still disabled", || match named.is_empty() {
+                true => format!("Enabled user {name}. Give it a new key with `meridian user key create {name}`."),
+                false => format!("Enabled user {name}, with {named}."),
             })
         }
         UserCommand::Delete { name } => {
@@ -116,6 +125,12 @@ async fn key(connection: &ConnectionArgs, client: &AdminClient, command: KeyComm
             let path = format!("{}/keys", user_path(&user));
             let request = KeyRequest { access_key, secret_key };
             let made: Created = client.send(Method::POST, &path, Some(&request)).await?;
+            if made.needs_enabling {
+                let key = &made.access_key;
+                remark(format!(
+                    "warning: {user} or its account is disabled; run `meridian user enable NAME --key {key}`"
+                ));
+            }
             show(connection, &made, || created(&made))
         }
         KeyCommand::List { user } => {
@@ -254,7 +269,7 @@ fn users_table(users: &[UserInfo]) -> Table {
             objects,
             size,
             quota,
-            user.access_keys.len().to_string(),
+            if user.disabled { "disabled".to_owned() } else { user.access_keys.len().to_string() },
             if user.admin { "yes" } else { "" }.to_owned(),
         ]);
     }

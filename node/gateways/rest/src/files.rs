@@ -129,7 +129,7 @@ async fn file(State(state): State<BlobState>, request: Request) -> Response {
         state.objects = objects;
         execute(state, path, &parts, body, authority)
     };
-    session::in_session(&state.objects, &parts.method, uri, &parts.headers, run).await
+    session::in_session(&state, &parts, run).await
 }
 
 /// Executes a request whose signature was verified.

@@ -40,7 +40,7 @@ use s3s::Body;
 
 use crate::auth::credentials::CredentialsProvider;
 use crate::auth::guard::Guard;
-use crate::auth::key_holder::session_principal;
+use crate::auth::key_holder::{Signer, session_principal};
 use crate::auth::policy_request::PolicyRequest;
 use crate::protocol::context::RequestContext;
 use crate::protocol::operation::Operation;
@@ -147,7 +147,8 @@ impl Iam {
         }
         let claim = Claim::parse(parts).map_err(signature_error)?;
         let principal = Arc::new(self.authenticate(parts, body, &claim).await?);
-        context.set_principal(Arc::clone(&principal));
+        let signed_with = (claim.access_key(), session_token(&parts.headers, &parts.uri));
+        Signer::note(context, &self.credentials, signed_with, Arc::clone(&principal));
         if !context.take_place(&self.keys, claim.access_key(), principal.is_admin()) {
             return Err(IamError::new("Throttling", 400, "Rate exceeded")); // as in IAM
         }

@@ -111,7 +111,7 @@ pub use rows::moment::{HoldId, Moment, Protection};
 pub use rows::transition::{ChunkList, ListChange, NewList, Transition};
 pub use rows::user_rows::{
     ACCOUNT_SIZE_MAX, AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers,
-    Secret, UserChange, UserRefusal, UserRow, UserState, present,
+    Secret, Standing, UserChange, UserRefusal, UserRow, UserState, present,
 };
 pub use rows::{
     BucketHome, Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectBody, ObjectVersion, Original, Part,

@@ -3,6 +3,7 @@
 //! This crate says who has sent a request, and which policies apply. The gateways check signatures and policies.
 
 mod accounts;
+mod disabling;
 mod identity;
 mod key_format;
 mod ldap;
@@ -18,6 +19,7 @@ mod sign_on;
 mod user;
 
 pub use accounts::{Accounts, SignOnConfig};
+pub use disabling::{Revived, Standings};
 pub use identity::{ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, policy_arn};
 pub use identity::{CONDITION_TAG, SignOnError};
 pub use ldap::LdapConfig;

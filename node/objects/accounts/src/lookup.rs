@@ -17,6 +17,7 @@ use meridian_sigv4::{Purpose, SealError, SecretKey};
 use meridian_types::PartitionId;
 
 use crate::accounts::Accounts;
+use crate::disabling::Standings;
 use crate::identity::{
     ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, Members, UserDirectory, documents, identity, with_policies,
 };
@@ -148,7 +149,9 @@ impl Accounts {
         let Some(rights) = rights.filter(|rights| self.has_its_account(rights)) else { return Ok(None) };
         let user = &rights.user;
         let key = user.access_keys.get(access_key).and_then(|register| register.value.as_ref());
-        let Some(key) = key.filter(|key| key.active) else { return Ok(None) };
+        let Some(key) = key.filter(|key| key.active && Standings::of(&rights).admit_key(access_key, key)) else {
+            return Ok(None);
+        };
         let damaged = |what: &str| ObjectError::Storage(format!("the secret of user {}: {what}", user.name));
         let sealed = unsealed_text(&key.secret_key).ok_or_else(|| damaged("is not base64"))?;
         let opened = self.cluster_keys.open(Purpose::SecretKey, access_key, &sealed);

@@ -12,6 +12,7 @@ use meridian_rows::ObjectError;
 use meridian_types::PartitionId;
 
 use crate::accounts::Accounts;
+use crate::disabling::Standings;
 
 /// The characters of unique ids.
 const ID_ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -35,6 +36,7 @@ impl Accounts {
         let id = unique_id(new.kind);
         let profile = Profile {
             id: id.clone(),
+            after: Standings::new(&self.account(&new.account).await?).ended(),
             account: Some(new.account),
             kind: new.kind,
             created_unix_ms: self.rows.now_unix_ms(),

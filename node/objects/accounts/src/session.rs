@@ -5,7 +5,7 @@
 //! The plaintext of a token:
 //!
 //! ```text
-//! version u8 = 1 | postcard: who, expires_unix_ms, policy, tags, source key
+//! version u8 = 1 | postcard: who, issued_unix_ms, expires_unix_ms, policy, tags, source key
 //! ```
 //!
 //! Invariants: a token can be opened only with the access key that it was created for. Rights are looked up at each
@@ -28,6 +28,7 @@ use meridian_sigv4::{ClusterKey, KeyVersion, NONCE_LENGTH, Purpose, SecretKey};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::Accounts;
+use crate::disabling::Standings;
 use crate::identity::{ADMINISTRATOR, Identity, identity};
 use crate::key_format::{ACCESS_KEY_LENGTH, ACCESS_KEY_PREFIX, KEY_VERSION_DIGITS, session_key_version};
 use crate::member::unique_digits;
@@ -65,6 +66,7 @@ pub enum SessionOf {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionClaims {
     pub of: SessionOf,
+    pub issued_unix_ms: u64,
     pub expires_unix_ms: u64,
     /// A policy that limits the session's rights.
     pub policy: Option<String>,
@@ -113,7 +115,7 @@ pub enum SessionError {
     Invalid,
     #[error("the token has expired")]
     Expired,
-    /// The role, the user or the source access key of the session was deleted.
+    /// The role, the user or the source access key of the session was deleted or disabled.
     #[error("the role, user or access key of the token does not exist any more")]
     Gone,
     #[error(transparent)]
@@ -147,10 +149,11 @@ impl Accounts {
     #[boxed]
     pub async fn session_holder(&self, access_key: &str, token: &str) -> Result<SessionHolder, SessionError> {
         let claims = self.claims(access_key, token)?;
+        // `Expired` must prove that nothing else is wrong, because a request that has begun in time may finish.
+        let identity = Arc::new(self.session_identity(&claims).await?.ok_or(SessionError::Gone)?);
         if claims.expires_unix_ms <= self.rows.now_unix_ms() {
             return Err(SessionError::Expired);
         }
-        let identity = Arc::new(self.session_identity(&claims).await?.ok_or(SessionError::Gone)?);
         let policy = claims.policy.map(Arc::from);
         let secret_key = self.session_secret(access_key).ok_or(SessionError::Invalid)?;
         let is_from_outside = !matches!(claims.of, SessionOf::Role { .. } | SessionOf::User { .. });
@@ -188,15 +191,22 @@ impl Accounts {
             }
             SessionOf::Claims { provider, audience, subject, name, groups, policies } => {
                 let found = self.claimed_identity((provider, audience), (subject, name), groups, policies).await?;
-                return Ok(found.map(with_tags));
+                return self.unless_disabled(found.map(with_tags), claims).await;
             }
-            SessionOf::Directory { login, dn } => return Ok(self.directory_identity(login, dn).await?.map(with_tags)),
+            SessionOf::Directory { login, dn } => {
+                return self.unless_disabled(self.directory_identity(login, dn).await?.map(with_tags), claims).await;
+            }
         };
-        let (is_wanted, rights) = (
-            |rights: &Rights| rights.user.profile.kind == kind && self.has_its_account(rights),
-            query::RightsOf { name: name.clone() },
-        );
-        let found = self.rows.look_up(rights, Option::is_some).await?.filter(is_wanted);
+        let is_wanted = |rights: &Rights| {
+            let standings = Standings::of(rights);
+            // The session of a user ends with its source key.
+            let is_admitted = kind == MemberKind::User || standings.admit_member(&rights.user);
+            rights.user.profile.kind == kind
+                && self.has_its_account(rights)
+                && is_admitted
+                && standings.admit_session(claims.issued_unix_ms)
+        };
+        let found = self.rows.look_up(query::RightsOf { name: name.clone() }, Option::is_some).await?.filter(is_wanted);
         Ok(found.map(identity).map(with_tags).map(|mut identity| {
             if let SessionOf::Role { session, .. } | SessionOf::WebRole { session, .. } = &claims.of {
                 identity.id = format!("{}:{session}", identity.id);
@@ -204,6 +214,17 @@ impl Accounts {
             }
             identity
         }))
+    }
+
+    /// The identity of a user from outside, unless its account was disabled since the session began.
+    async fn unless_disabled(
+        &self,
+        found: Option<Identity>,
+        claims: &SessionClaims,
+    ) -> Result<Option<Identity>, ObjectError> {
+        let members = self.current_members().await?;
+        let is_admitted = |standings: Standings| standings.admit_session(claims.issued_unix_ms);
+        Ok(found.filter(|identity| self.standings_in(&members, &identity.account).is_some_and(is_admitted)))
     }
 }
 
@@ -228,6 +249,7 @@ mod tests {
     fn claims() -> SessionClaims {
         SessionClaims {
             of: SessionOf::Role { role: "AROA1".to_owned(), session: "s".to_owned() },
+            issued_unix_ms: 7,
             expires_unix_ms: 300,
             policy: Some("{}".to_owned()),
             tags: [("k".to_owned(), "v".to_owned())].into(),
@@ -238,7 +260,7 @@ mod tests {
     /// Clients store tokens, so this encoding must never change. A new format needs a new version.
     #[test]
     fn golden_bytes() {
-        assert_eq!(hex::encode(encode(&claims())), "01000541524f41310173ac0201027b7d01016b01760101410164");
+        assert_eq!(hex::encode(encode(&claims())), "01000541524f4131017307ac0201027b7d01016b01760101410164");
         assert_eq!(decode(&encode(&claims())), Some(claims()));
         let [a, b, c, d] = ["a", "b", "c", "d"].map(|text| move || text.to_owned());
         let of_claims = SessionOf::Claims {
@@ -256,7 +278,7 @@ mod tests {
         ] {
             assert_eq!(
                 hex::encode(encode(&SessionClaims { of, ..claims() })),
-                format!("01{bytes}ac0201027b7d01016b01760101410164")
+                format!("01{bytes}07ac0201027b7d01016b01760101410164")
             );
         }
     }

@@ -14,6 +14,7 @@ use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
 use meridian_rows::ObjectError;
 
 use crate::accounts::Accounts;
+use crate::disabling::Standings;
 use crate::identity::{CONDITION_TAG, Identity, Members, SignOnError, documents_of, policy_arn};
 use crate::managed_policies::{MANAGED_ARN, managed_policy};
 use crate::member::NewMember;
@@ -199,12 +200,14 @@ impl Accounts {
 
     pub(crate) fn trusted_provider(&self, members: &Members, id: &str, audience: &String) -> Option<Provider> {
         let provider = Provider::of(members.rows.iter().find(|row| row.name == id)?)?;
-        (provider.settings.client_ids.contains(audience) && self.has_account(members, provider.row.account()))
-            .then_some(provider)
+        let is_admitted = self.standings_in(members, provider.row.account())?.admit_member(&provider.row);
+        (provider.settings.client_ids.contains(audience) && is_admitted).then_some(provider)
     }
 
-    fn has_account(&self, members: &Members, id: &str) -> bool {
-        id == self.administrator().id || members.rows.iter().any(|row| row.profile.id == id && row.account() == id)
+    /// `None` if the account does not exist.
+    pub(crate) fn standings_in(&self, members: &Members, id: &str) -> Option<Standings> {
+        let row = members.rows.iter().find(|row| row.profile.id == id && row.account() == id);
+        (row.is_some() || id == self.administrator().id).then(|| Standings::new(row))
     }
 
     pub(crate) async fn claimed_identity(
@@ -237,7 +240,7 @@ impl Accounts {
         let person = Box::pin(directory.person(login)).await.map_err(ObjectError::unavailable)?;
         let members = self.current_members().await?;
         let account = directory.config.account.as_ref().unwrap_or(&self.administrator().id);
-        let Some(person) = person.filter(|it| it.dn == dn && self.has_account(&members, account)) else {
+        let Some(person) = person.filter(|it| it.dn == dn && self.standings_in(&members, account).is_some()) else {
             return Ok(None);
         };
         let admin = directory.config.admin_group.as_ref().is_some_and(|group| person.groups.contains(group));

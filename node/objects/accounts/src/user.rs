@@ -21,6 +21,7 @@ use meridian_sigv4::{NONCE_LENGTH, Purpose};
 use meridian_types::{PartitionId, Timestamp};
 
 use crate::accounts::Accounts;
+use crate::disabling::Standings;
 use crate::identity::ADMINISTRATOR;
 use crate::key_format::is_session_key;
 use crate::quota::{Quota, is_account};
@@ -89,6 +90,10 @@ impl Accounts {
             Some(account) => Some(self.account_of(account).await?),
             None => None,
         };
+        let of_account = match &account {
+            Some(account) => Standings::new(&self.account(account).await?),
+            None => Standings::default(),
+        };
         let profile = Profile {
             id,
             display_name: new.display_name.unwrap_or_else(|| new.name.clone()),
@@ -99,7 +104,7 @@ impl Accounts {
             created_unix_ms: self.rows.now_unix_ms(),
             ..Profile::default()
         };
-        let access_key = key.as_ref().map(|key| (key.access_key.clone(), self.sealed(key)));
+        let access_key = key.as_ref().map(|key| (key.access_key.clone(), self.sealed(key, &of_account)));
         self.change_user(&new.name, UserChange::Create { profile, access_key }).await?;
         Ok((self.existing_user(&new.name).await?, key))
     }
@@ -128,7 +133,8 @@ impl Accounts {
     #[boxed]
     pub async fn create_access_key(&self, name: &str, key: NewKey) -> Result<PlainKey, ObjectError> {
         let key = key.chosen()?.ok_or_else(|| invalid("access_key", "no key was requested"))?;
-        let (access_key, sealed) = (key.access_key.clone(), self.sealed(&key));
+        let standings = self.standings(&self.existing_user(name).await?).await?;
+        let (access_key, sealed) = (key.access_key.clone(), self.sealed(&key, &standings));
         self.change_user(name, UserChange::PutAccessKey { access_key, key: sealed }).await?;
         Ok(key)
     }
@@ -137,7 +143,7 @@ impl Accounts {
     /// `UserRefused`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn change_user(&self, name: &str, change: UserChange) -> Result<(), ObjectError> {
-        let operation = CatalogOperation::ChangeUser { name: name.to_owned(), change };
+        let operation = CatalogOperation::ChangeUser { name: name.to_owned(), change: Box::new(change) };
         self.propose_user(name, operation).await
     }
 
@@ -207,11 +213,16 @@ impl Accounts {
         }
     }
 
-    fn sealed(&self, key: &PlainKey) -> AccessKey {
+    fn sealed(&self, key: &PlainKey, standings: &Standings) -> AccessKey {
         let plain = key.secret_key.as_bytes();
         let nonce = entropy::secret::<NONCE_LENGTH>();
         let sealed = self.cluster_keys.seal(Purpose::SecretKey, &key.access_key, plain, nonce);
-        AccessKey { secret_key: Secret(BASE64.encode(sealed)), active: true, created_unix_ms: self.rows.now_unix_ms() }
+        AccessKey {
+            secret_key: Secret(BASE64.encode(sealed)),
+            active: true,
+            created_unix_ms: self.rows.now_unix_ms(),
+            after: standings.ended(),
+        }
     }
 }
 

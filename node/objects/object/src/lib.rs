@@ -78,16 +78,16 @@ pub use quotas::Quotas;
 pub use meridian_accounts::{
     ADMINISTRATOR, Accounts, AuthorizationCode, CONDITION_TAG, ClaimMapping, ExplainedUser, Identity, KeyHolder,
     LdapConfig, MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, NewKey, NewMember, NewUser, PlainKey, Provider,
-    ProviderSettings, Quota, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf,
-    SignOnConfig, SignOnError, SignedOn, SourceKey, WebToken, managed_policy, new_account_id, policy_arn,
+    ProviderSettings, Quota, Revived, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf,
+    SignOnConfig, SignOnError, SignedOn, SourceKey, Standings, WebToken, managed_policy, new_account_id, policy_arn,
 };
 pub use meridian_chunks::{ByteStream, CopyError, RemoteChunks, RemoteError, Spool, StreamError};
 pub use meridian_index::{
     AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, ClassSettings,
     Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,
     ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, RemoteRow, Retention, RetentionMode,
-    STANDARD_CLASS, SettingChange, SettingName, Stored, UploadChecksum, Usage, UserChange, UserRefusal, UserRow,
-    VersionId, VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
+    STANDARD_CLASS, SettingChange, SettingName, Standing, Stored, UploadChecksum, Usage, UserChange, UserRefusal,
+    UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
 };
 pub use meridian_index::{
     DiskBucket, DiskLabel, DiskWriter, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule,
@@ -96,6 +96,6 @@ pub use meridian_remote::{RemoteSettings, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
     ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ObjectError, RefusalCode, RemoteBuckets, RemoteBytes,
-    RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, WrittenPlaces,
-    WrittenPlacesError,
+    RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
+    WrittenPlaces, WrittenPlacesError,
 };

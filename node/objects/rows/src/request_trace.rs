@@ -12,11 +12,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use meridian_index::{Attributes, BucketRow, ChunkRef, DocumentKind, ObjectVersion};
 use meridian_replicator::{LossBudget, Requester};
 use meridian_traces::Parent;
 use meridian_types::{BucketId, BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Stamp, VolumeId};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::authorized_read::AuthorizedRead;
 use crate::error::ObjectError;
@@ -27,6 +29,16 @@ use crate::written_places::WrittenPlaces;
 /// token names.
 pub const AFTER_HEADER: &str = "x-meridian-after";
 
+/// The credentials that have signed a request.
+#[async_trait]
+pub trait RequestSender: std::fmt::Debug + Send + Sync {
+    /// Whether they still work. The end of a session's lifetime does not count, so that a long upload can finish.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    async fn is_admitted(&self) -> Result<bool, ObjectError>;
+}
+
 /// A record of the reads and writes of one request. Clones share the record. The default records nothing: it is for
 /// work that belongs to no request.
 #[derive(Debug, Clone, Default)]
@@ -36,6 +48,7 @@ pub struct RequestTrace(Option<Arc<Trace>>);
 struct Trace {
     ack: Ack,
     parent: Parent,
+    began: Instant,
     record: Mutex<Record>,
 }
 
@@ -50,6 +63,7 @@ struct Record {
     authorized: Vec<AuthorizedRead>,
     requester: Option<Box<Requester>>,
     generation: Option<u64>,
+    sender: Option<Arc<dyn RequestSender>>,
 }
 
 impl RequestTrace {
@@ -60,7 +74,7 @@ impl RequestTrace {
 
     /// Like `new`, for a request that was sampled for distributed tracing. Its spans are children of `parent`.
     pub fn below(ack: Ack, parent: Parent) -> Self {
-        Self(Some(Arc::new(Trace { ack, parent, record: Mutex::default() })))
+        Self(Some(Arc::new(Trace { ack, parent, began: Instant::now(), record: Mutex::default() })))
     }
 
     /// The parent of the request's spans. They are empty if the request is not sampled.
@@ -111,6 +125,16 @@ impl RequestTrace {
     /// Makes the log entries of the request name it, for their events.
     pub fn note_requester(&self, requester: Requester) {
         self.record(|record| record.requester = Some(Box::new(requester)));
+    }
+
+    /// Makes the proposals of the request depend on its credentials.
+    pub fn note_sender(&self, sender: Arc<dyn RequestSender>) {
+        self.record(|record| record.sender = Some(sender));
+    }
+
+    /// The sender, if the request began at least `age` ago.
+    pub(crate) fn sender_older_than(&self, age: std::time::Duration) -> Option<Arc<dyn RequestSender>> {
+        self.0.as_ref().filter(|trace| trace.began.elapsed() >= age)?.record.lock().sender.clone()
     }
 
     /// Lets the request's puts and deletes change a virtual disk in this generation.

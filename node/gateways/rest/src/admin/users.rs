@@ -8,7 +8,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use meridian_http_api::{AccessExplanation, AccessQuestion};
 use meridian_object::{
-    GroupChange, GroupRow, NewKey, NewUser, Objects, PlainKey, Quota, Usage, UserChange, UserRow, present,
+    GroupChange, GroupRow, NewKey, NewUser, Objects, PlainKey, Quota, Revived, Standings, Usage, UserChange, UserRow,
+    present,
 };
 use meridian_policy::{DocumentKind, Policy};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub struct UserInfo {
     #[serde(default)]
     pub account_name: Option<String>,
     pub admin: bool,
+    /// The user or its account is disabled.
+    #[serde(default)]
+    pub disabled: bool,
     pub created_unix_ms: u64,
     pub access_keys: Vec<KeyInfo>,
     pub policies: BTreeMap<String, String>,
@@ -47,6 +51,7 @@ pub struct UserInfo {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct KeyInfo {
     pub access_key: String,
+    /// False also if a disabling of the user or its account has ended the key.
     pub active: bool,
     pub created_unix_ms: u64,
 }
@@ -63,6 +68,9 @@ pub struct GroupInfo {
 pub struct Created {
     #[serde(flatten)]
     pub user: Option<UserInfo>,
+    /// The user or its account is disabled, so the key works only after it is revived.
+    #[serde(default)]
+    pub needs_enabling: bool,
     pub access_key: String,
     pub secret_key: String,
 }
@@ -135,6 +143,8 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .post("users", create_user, "createUser", "Create a user; only this response contains its secret key")
         .get("users/{user}", show_user, "showUser", "Show a user")
         .delete("users/{user}", delete_user, "deleteUser", "Remove a user")
+        .post("users/{user}/disable", disable, "disableUser", "Stop a user or an account; takes eleven seconds")
+        .post("users/{user}/enable", enable, "enableUser", "Enable a user, and revive the named credentials")
         .put("users/{user}/quota", change_quota, "setUserQuota", "Limit what all buckets of a user store")
         .get("users/{user}/keys", list_keys, "listKeys", "List the access keys of a user")
         .post("users/{user}/keys", create_key, "createKey", "Create an access key")
@@ -161,7 +171,7 @@ async fn explain_access(State(state): State<AdminState>, question: Sent<AccessQu
 
 async fn list_users(State(state): State<AdminState>) -> Reply<Vec<UserInfo>> {
     let rows = state.objects.accounts().list_users().await?;
-    Ok(Json(with_usage(&state.objects, rows).await))
+    Ok(Json(with_usage(&state.objects, rows).await?))
 }
 
 async fn create_user(State(state): State<AdminState>, request: Sent<UserRequest>) -> Reply<Created> {
@@ -169,12 +179,13 @@ async fn create_user(State(state): State<AdminState>, request: Sent<UserRequest>
         request.read_as("request")?;
     let new = NewUser { name, id, display_name, email, tenant, account, admin, key: new_key(access_key, secret_key)? };
     let (user, key) = state.objects.accounts().create_user(new).await?;
-    Ok(Json(created(Some(user), key)))
+    let standings = state.objects.accounts().standings(&user).await?;
+    Ok(Json(created(Some(UserInfo::new(user, &standings)), key, &standings)))
 }
 
 async fn show_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<UserInfo> {
     let row = state.objects.accounts().existing_user(&user).await?;
-    Ok(Json(with_usage(&state.objects, vec![row]).await.remove(0)))
+    Ok(Json(with_usage(&state.objects, vec![row]).await?.remove(0)))
 }
 
 async fn change_quota(
@@ -183,11 +194,17 @@ async fn change_quota(
     quota: Sent<QuotaInfo>,
 ) -> Reply<UserInfo> {
     let row = state.objects.accounts().set_user_quota(&user, quota.read_as("request")?.into()).await?;
-    Ok(Json(with_usage(&state.objects, vec![row]).await.remove(0)))
+    Ok(Json(with_usage(&state.objects, vec![row]).await?.remove(0)))
 }
 
 /// Converts user rows for a response, and adds the total usage of each user's buckets.
-async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
+async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Result<Vec<UserInfo>, Refusal> {
+    let mut accounts: BTreeMap<String, Option<UserRow>> = BTreeMap::new();
+    for row in &rows {
+        if row.account() != row.profile.id && !accounts.contains_key(row.account()) {
+            accounts.insert(row.account().to_owned(), objects.accounts().account(row.account()).await?);
+        }
+    }
     let (report, buckets) = (known_usage(objects).await, objects.buckets().list_buckets().await.unwrap_or_default());
     let mut by_owner: HashMap<&str, Usage> = HashMap::new();
     for bucket in &buckets {
@@ -196,14 +213,33 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
         *sum = *sum + usage;
     }
     let info = |row: UserRow| {
-        let mut user = UserInfo::from(row);
+        let standings = Standings::new(accounts.get(row.account()).into_iter().flatten().chain([&row]));
+        let mut user = UserInfo::new(row, &standings);
         let account = user.account.as_ref().and_then(|id| objects.accounts().identity_by_id(id).ok()?);
         user.account_name = account.map(|account| account.name.clone());
         let usage = by_owner.get(user.id.as_str()).copied().unwrap_or_default();
         user.usage = report.is_some().then(|| UsageInfo::new(usage));
         user
     };
-    rows.into_iter().map(info).collect()
+    Ok(rows.into_iter().map(info).collect())
+}
+
+/// Returns when no request of the user can change anything any more, except in the datacenters that it names.
+async fn disable(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
+    let confirmed = change(&state, &user, UserChange::Disable).await?;
+    state.objects.rows().outlast_proposals().await.map_err(|error| {
+        Refusal::unavailable(format!("{user} is disabled, but its earlier writes may still commit ({error}); repeat"))
+    })?;
+    Ok(confirmed)
+}
+
+async fn enable(
+    State(state): State<AdminState>,
+    Path(user): Path<String>,
+    request: Sent<Revived>,
+) -> Reply<RightsChanged> {
+    state.objects.accounts().enable_user(&user, request.read_as("request")?).await?;
+    Ok(Json(RightsChanged::now(&state).await))
 }
 
 async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
@@ -211,7 +247,9 @@ async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) 
 }
 
 async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<Vec<KeyInfo>> {
-    Ok(Json(UserInfo::from(state.objects.accounts().existing_user(&user).await?).access_keys))
+    let row = state.objects.accounts().existing_user(&user).await?;
+    let standings = state.objects.accounts().standings(&row).await?;
+    Ok(Json(UserInfo::new(row, &standings).access_keys))
 }
 
 async fn create_key(
@@ -220,8 +258,10 @@ async fn create_key(
     request: Sent<KeyRequest>,
 ) -> Reply<Created> {
     let KeyRequest { access_key, secret_key } = request.read_as("request")?;
-    let key = state.objects.accounts().create_access_key(&user, new_key(access_key, secret_key)?).await?;
-    Ok(Json(created(None, Some(key))))
+    let accounts = state.objects.accounts();
+    let standings = accounts.standings(&accounts.existing_user(&user).await?).await?;
+    let key = accounts.create_access_key(&user, new_key(access_key, secret_key)?).await?;
+    Ok(Json(created(None, Some(key), &standings)))
 }
 
 async fn set_key(
@@ -230,7 +270,9 @@ async fn set_key(
     request: Sent<ActiveRequest>,
 ) -> Reply<RightsChanged> {
     let ActiveRequest { active } = request.read_as("request")?;
-    change(&state, &user, UserChange::SetAccessKeyActive { access_key, active }).await
+    let accounts = state.objects.accounts();
+    accounts.set_key_active(&accounts.existing_user(&user).await?, access_key, active).await?;
+    Ok(Json(RightsChanged::now(&state).await))
 }
 
 async fn delete_key(State(state): State<AdminState>, Path((user, access_key)): Names) -> Reply<RightsChanged> {
@@ -293,15 +335,16 @@ async fn change_group(state: &AdminState, group: &str, change: GroupChange) -> R
     Ok(Json(RightsChanged::now(state).await))
 }
 
-impl From<UserRow> for UserInfo {
-    fn from(user: UserRow) -> Self {
+impl UserInfo {
+    fn new(user: UserRow, standings: &Standings) -> Self {
         let key = |(access_key, key): (&str, &meridian_object::AccessKey)| KeyInfo {
             access_key: access_key.to_owned(),
-            active: key.active,
+            active: key.active && standings.admit_key(access_key, key),
             created_unix_ms: key.created_unix_ms,
         };
         UserInfo {
             account_name: None,
+            disabled: standings.is_disabled(),
             usage: None,
             quota: Quota::of_user(&user).into(),
             access_keys: present(&user.access_keys).map(key).collect(),
@@ -326,9 +369,9 @@ impl From<GroupRow> for GroupInfo {
     }
 }
 
-fn created(user: Option<UserRow>, key: Option<PlainKey>) -> Created {
+fn created(user: Option<UserInfo>, key: Option<PlainKey>, standings: &Standings) -> Created {
     let (access_key, secret_key) = key.map_or_else(Default::default, |key| (key.access_key, key.secret_key));
-    Created { user: user.map(UserInfo::from), access_key, secret_key }
+    Created { user, needs_enabling: standings.is_disabled(), access_key, secret_key }
 }
 
 fn new_key(access_key: Option<String>, secret_key: Option<String>) -> Result<NewKey, Refusal> {

@@ -8,29 +8,55 @@
 //! write waits for other datacenters.
 
 use std::future::Future;
+use std::sync::Arc;
 
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use async_trait::async_trait;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::Response;
-use meridian_object::{ACK_HEADER, AFTER_HEADER, AckTurn, ObjectError, Objects, RequestTrace};
+use meridian_object::{ACK_HEADER, AFTER_HEADER, AckTurn, ObjectError, Objects, RequestSender, RequestTrace};
+use meridian_sigv4::Claim;
 
 use super::responses::refuse_object;
+use crate::admin::AdminKeys;
+use crate::blob::BlobState;
 
 const TOKEN_HEADER: &str = "x-meridian-token";
+
+/// The signer of a request, who is looked up again before a slow request changes something.
+struct Administrator {
+    keys: Arc<dyn AdminKeys>,
+    access_key: String,
+}
+
+#[async_trait]
+impl RequestSender for Administrator {
+    async fn is_admitted(&self) -> Result<bool, ObjectError> {
+        Ok(self.keys.secret_of(&self.access_key).await.map_err(ObjectError::unavailable)?.is_some())
+    }
+}
+
+impl std::fmt::Debug for Administrator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Administrator({})", self.access_key)
+    }
+}
 
 /// Carries out an authenticated request in its session. The closure `request` receives an `Objects` handle. This handle
 /// records the request's reads and writes, and the token of the response is computed from them.
 pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>>(
-    objects: &Objects,
-    method: &Method,
-    uri: &Uri,
-    headers: &HeaderMap,
+    state: &BlobState,
+    parts: &Parts,
     request: impl FnOnce(Objects) -> F,
 ) -> Response {
+    let (objects, Parts { method, uri, headers, .. }) = (&state.objects, parts);
     let turn = match requested_ack(objects, method, headers) {
         Ok(turn) => turn,
         Err(error) => return refuse_object(uri, &error),
     };
     let trace = RequestTrace::new(turn.ack());
+    let access_key = Claim::parse(parts).map(|claim| claim.access_key().to_owned()).unwrap_or_default();
+    trace.note_sender(Arc::new(Administrator { keys: Arc::clone(&state.keys), access_key }));
     let objects = objects.traced(&trace);
     let running = async {
         if let Some(token) = headers.get(AFTER_HEADER) {

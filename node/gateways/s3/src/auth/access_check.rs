@@ -191,8 +191,10 @@ impl AccessCheck {
     async fn has_only_disabled_keys(&self, user: Option<&str>) -> Result<bool, ObjectError> {
         let Some(name) = user.filter(|name| *name != ADMINISTRATOR) else { return Ok(false) };
         let row = self.objects.accounts().existing_user(name).await?;
-        let active: Vec<bool> = present(&row.access_keys).map(|(_, key)| key.active).collect();
-        Ok(!active.is_empty() && !active.contains(&true))
+        let standings = self.objects.accounts().standings(&row).await?;
+        let works = present(&row.access_keys).map(|(name, key)| key.active && standings.admit_key(name, key));
+        let works: Vec<bool> = works.collect();
+        Ok(standings.is_disabled() || (!works.is_empty() && !works.contains(&true)))
     }
 }
 

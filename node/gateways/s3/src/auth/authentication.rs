@@ -18,7 +18,7 @@ use meridian_sigv4::{
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use crate::auth::credentials::CredentialsProvider;
-use crate::auth::key_holder::KeyHolder;
+use crate::auth::key_holder::{KeyHolder, Signer};
 use crate::auth::query_headers::take_query_headers;
 use crate::protocol::context::RequestContext;
 use crate::protocol::errors::{access_denied, error, invalid_argument, invalid_request, key_is_busy};
@@ -102,7 +102,10 @@ impl Authentication {
         if !context.take_place(&self.keys, access_key, principal.is_admin()) {
             return Err(key_is_busy());
         }
-        context.set_principal(Arc::new(principal));
+        match matches!(parts.method, http::Method::GET | http::Method::HEAD) {
+            true => context.set_principal(Arc::new(principal)),
+            false => Signer::note(context, &self.credentials, (access_key, token), Arc::new(principal)),
+        }
         let url = match signature {
             Signature::Url(url) => Some(Box::new(url)),
             Signature::Header(_) | Signature::Version2(_) => None,

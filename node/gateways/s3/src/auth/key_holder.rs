@@ -1,11 +1,15 @@
 //! The owner of an access key: a user, or a session (temporary credentials from STS). A session's token identifies the
 //! user or role for which the session acts.
 
-use meridian_object::{ObjectError, SessionError, SourceKey};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use meridian_object::{ObjectError, RequestSender, SessionError, SourceKey};
 use meridian_sigv4::SecretKey;
 use s3s::{S3ErrorCode, S3Result};
 
 use crate::auth::credentials::{CredentialsError, CredentialsProvider};
+use crate::protocol::context::RequestContext;
 use crate::protocol::errors::{SLOW_DOWN_S, error, unavailable};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
@@ -71,11 +75,58 @@ pub(crate) async fn session_principal(
     let Some(source) = principal.session.as_ref().and_then(|session| session.source.as_ref()) else {
         return Ok(principal);
     };
-    let holder = credentials.principal(&source.access_key).await.map_err(|failure| {
-        SessionError::Unknown(ObjectError::Unavailable { reason: failure.to_string(), retry_after_s: SLOW_DOWN_S })
-    })?;
-    let is_active = holder.is_some_and(|holder| SourceKey::new(&source.access_key, &holder.secret_key) == *source);
-    if is_active { Ok(principal) } else { Err(SessionError::Gone) }
+    if is_active(credentials, source).await? { Ok(principal) } else { Err(SessionError::Gone) }
+}
+
+async fn is_active(credentials: &dyn CredentialsProvider, key: &SourceKey) -> Result<bool, ObjectError> {
+    let holder = credentials.principal(&key.access_key).await;
+    let holder = holder
+        .map_err(|failure| ObjectError::Unavailable { reason: failure.to_string(), retry_after_s: SLOW_DOWN_S })?;
+    Ok(holder.is_some_and(|holder| SourceKey::new(&key.access_key, &holder.secret_key) == *key))
+}
+
+/// The verified credentials of a request that may change something.
+pub(crate) struct Signer {
+    credentials: Arc<dyn CredentialsProvider>,
+    access_key: String,
+    token: Option<String>,
+    principal: Arc<Principal>,
+}
+
+impl Signer {
+    /// Records the sender of a request. Its proposals are refused once these credentials no longer work.
+    pub fn note(
+        context: &RequestContext,
+        credentials: &Arc<dyn CredentialsProvider>,
+        (access_key, token): (&str, Option<String>),
+        principal: Arc<Principal>,
+    ) {
+        context.set_principal(Arc::clone(&principal));
+        let (credentials, access_key) = (Arc::clone(credentials), access_key.to_owned());
+        context.trace().note_sender(Arc::new(Self { credentials, access_key, token, principal }));
+    }
+}
+
+#[async_trait]
+impl RequestSender for Signer {
+    async fn is_admitted(&self) -> Result<bool, ObjectError> {
+        let credentials = &*self.credentials;
+        let Some((session, token)) = self.principal.session.as_ref().zip(self.token.as_ref()) else {
+            return is_active(credentials, &SourceKey::new(&self.access_key, &self.principal.secret_key)).await;
+        };
+        match (credentials.session(&self.access_key, token).await, &session.source) {
+            (Ok(_) | Err(SessionError::Expired), Some(source)) => is_active(credentials, source).await,
+            (Ok(_) | Err(SessionError::Expired), None) => Ok(true),
+            (Err(SessionError::Unknown(failure)), _) => Err(failure),
+            (Err(SessionError::Invalid | SessionError::Gone), _) => Ok(false),
+        }
+    }
+}
+
+impl std::fmt::Debug for Signer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Signer({})", self.access_key)
+    }
 }
 
 fn unknown_key() -> s3s::S3Error {

@@ -22,7 +22,7 @@ use s3s::{Body, S3ErrorCode, S3Result, dto};
 
 use crate::auth::credentials::CredentialsProvider;
 use crate::auth::guard::Guard;
-use crate::auth::key_holder::KeyHolder;
+use crate::auth::key_holder::{KeyHolder, Signer};
 use crate::auth::policy_request::{PolicyRequest, RESOURCE_TAGS, removed_names};
 use crate::bucket::BucketGateway;
 use crate::bucket::documents::checked_tagging;
@@ -123,7 +123,7 @@ impl ControlTags {
             return Err(key_is_busy());
         }
         context.set_operation(operation.name());
-        context.set_principal(Arc::new(principal));
+        Signer::note(context, &self.credentials, (claim.access_key(), token), Arc::new(principal));
         self.guard.audit_bucket(operation, bucket, context).await?;
         let request = PolicyRequest::new(operation, &parts.uri, &parts.headers, context, now_unix_ms);
         self.guard

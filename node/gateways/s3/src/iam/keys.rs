@@ -29,11 +29,13 @@ impl Call<'_> {
 
     pub async fn list_access_keys(&self) -> Result<String, IamError> {
         let row = self.named_or_self("iam:ListAccessKeys").await?;
+        let standings = self.objects.accounts().standings(&row).await?;
         let item = |(access_key, key): (&str, &AccessKey)| {
+            let works = key.active && standings.admit_key(access_key, key);
             let parts = [
                 element("UserName", name_of(&row)),
                 element("AccessKeyId", access_key),
-                element("Status", if key.active { "Active" } else { "Inactive" }),
+                element("Status", if works { "Active" } else { "Inactive" }),
                 element("CreateDate", &time(key.created_unix_ms)),
             ];
             (access_key.to_owned(), format!("<member>{}</member>", parts.concat()))
@@ -49,7 +51,8 @@ impl Call<'_> {
             _ => return Err(IamError::invalid("status", "must be Active or Inactive")),
         };
         let access_key = self.named_key(&row)?;
-        self.change(&row, UserChange::SetAccessKeyActive { access_key, active }).await.map(|()| String::new())
+        self.objects.accounts().set_key_active(&row, access_key, active).await?;
+        Ok(String::new())
     }
 
     pub async fn delete_access_key(&self) -> Result<String, IamError> {

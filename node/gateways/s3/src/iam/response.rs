@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
-use meridian_object::{ObjectError, UserRefusal};
+use meridian_object::{ObjectError, RefusalCode, UserRefusal};
 use s3s::Body;
 use s3s::dto::TimestampFormat;
 
@@ -99,6 +99,9 @@ impl From<ObjectError> for IamError {
                 UserRefusal::Malformed => Self::new("ValidationError", 400, text),
             },
             ObjectError::InvalidArgument { .. } => Self::new("ValidationError", 400, text),
+            ObjectError::Refused { code: RefusalCode::AccessDenied, message } => {
+                Self::new("AccessDenied", 403, message)
+            }
             ObjectError::Storage(reason) => {
                 tracing::error!(reason, "a change of a user failed with a storage error");
                 Self::new("ServiceFailure", 500, "We encountered an internal error. Please try again.")

@@ -140,7 +140,8 @@ pub(super) fn issue(
     let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;
     // This can't overwrite a tag of the caller, because callers may not use this tag name.
     tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms));
-    let claims = SessionClaims { of, expires_unix_ms, policy, tags, source: source.cloned() };
+    let claims =
+        SessionClaims { of, issued_unix_ms: now_unix_ms, expires_unix_ms, policy, tags, source: source.cloned() };
     (objects.accounts().create_session(&claims), expires_unix_ms)
 }
 

@@ -31,6 +31,7 @@ use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError};
 
 use crate::auth::credentials::CredentialsProvider;
 use crate::auth::guard::Guard;
+use crate::auth::key_holder::Signer;
 use crate::auth::policy_request::PolicyRequest;
 use crate::object::ObjectGateway;
 use crate::object::form::fields::{attributes, check_own_headers, headers};
@@ -104,7 +105,8 @@ impl Forms {
                 return Err(key_is_busy());
             }
             check_own_headers(&form, &parts.headers)?;
-            context.set_principal(Arc::new(principal));
+            let token = form.field("x-amz-security-token").map(str::to_owned);
+            Signer::note(context, &self.credentials, (access_key, token), Arc::new(principal));
         }
         let (min, max) = match form.field("policy") {
             Some(policy) => {

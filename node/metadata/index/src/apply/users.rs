@@ -16,8 +16,8 @@ use crate::queries::members::{entry_of, has_room};
 use crate::rows::Row;
 use crate::rows::merge::{merge_group, merge_user};
 use crate::rows::user_rows::{
-    AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, UserChange, UserRefusal,
-    UserRow, UserState, present,
+    AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, Standing, UserChange,
+    UserRefusal, UserRow, UserState, present,
 };
 use crate::{keys, queries};
 
@@ -74,8 +74,9 @@ impl Apply<'_, '_> {
         let done = match change {
             UserChange::Create { .. } => unreachable!("taken above"),
             UserChange::Profile(profile) => {
-                let Profile { id, created_unix_ms, account, kind, .. } = row.profile.clone();
-                let profile = Profile { id, created_unix_ms, account, kind, state: UserState::Active, ..profile };
+                let Profile { id, created_unix_ms, account, kind, after, .. } = row.profile.clone();
+                let profile =
+                    Profile { id, created_unix_ms, account, kind, after, state: UserState::Active, ..profile };
                 if let Err(refusal) = self.check_identity(&row.name, &profile)? {
                     return Ok(Err(refusal));
                 }
@@ -118,6 +119,19 @@ impl Apply<'_, '_> {
                 Err(UserRefusal::NoSuchPolicy)
             }
             UserChange::Attach { arn, attached } => set(&mut row.attached, stamp, arn, attached.then_some(())),
+            UserChange::Disable => {
+                let standing = Standing { is_disabled: true, disabled: stamp, revived: Default::default() };
+                row.standing = Register { value: Some(standing), changed: stamp };
+                Ok(())
+            }
+            UserChange::Enable { revived } => {
+                if let Some(standing) = &mut row.standing.value {
+                    standing.is_disabled = false;
+                    standing.revived.extend(revived);
+                    row.standing.changed = stamp;
+                }
+                Ok(())
+            }
             UserChange::Delete => {
                 row.profile.state = UserState::Deleted;
                 // The row stays, and no longer counts for its account.
@@ -149,6 +163,7 @@ impl Apply<'_, '_> {
             policies: Registers::new(),
             attached: Registers::new(),
             groups: Registers::new(),
+            standing: Register { value: None, changed: stamp },
             updated: stamp,
         };
         if let Some(before) = before {

@@ -10,7 +10,7 @@ use crate::{ClassSettings, DatacenterRow, GroupChange, KmsKeyChange, RemoteChang
 pub enum CatalogOperation {
     ChangeUser {
         name: String,
-        change: UserChange,
+        change: Box<UserChange>,
     },
     ChangeGroup {
         name: String,

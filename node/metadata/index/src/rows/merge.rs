@@ -198,6 +198,9 @@ pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
         merged.profile = existing.profile.clone();
         merged.profile_changed = existing.profile_changed;
     }
+    if existing.standing.changed > incoming.standing.changed {
+        merged.standing = existing.standing.clone();
+    }
     join(&mut merged.access_keys, &existing.access_keys);
     join(&mut merged.policies, &existing.policies);
     join(&mut merged.attached, &existing.attached);

@@ -15,7 +15,9 @@ use crate::rows::catalog_rows::{
     StoredBucket, Versioning,
 };
 use crate::rows::encryption::{Encryption, EncryptionMethod};
-use crate::rows::user_rows::{AccessKey, GroupRow, MemberKind, Profile, Register, Secret, UserRow, UserState};
+use crate::rows::user_rows::{
+    AccessKey, GroupRow, MemberKind, Profile, Register, Secret, Standing, UserRow, UserState,
+};
 use crate::testing::{BUCKET, attempt, body, chunk, home, key, place, seen, stamp, time, upload_id, version};
 
 fn simple_object() -> ObjectVersion {
@@ -80,7 +82,8 @@ fn stable_row() -> StableRow {
 }
 
 fn user_row() -> UserRow {
-    let key = AccessKey { secret_key: Secret("hush".to_owned()), active: true, created_unix_ms: 5 };
+    let key = AccessKey { secret_key: Secret("hush".to_owned()), active: true, created_unix_ms: 5, after: Vec::new() };
+    let standing = Standing { is_disabled: true, disabled: stamp(2, 1), revived: ["AK".to_owned()].into() };
     let changed = stamp(3, 1);
     UserRow {
         name: "alice".to_owned(),
@@ -99,12 +102,14 @@ fn user_row() -> UserRow {
             description: None,
             document: Some("{}".to_owned()),
             session_s_max: 3600,
+            after: vec![stamp(1, 1)],
         },
         profile_changed: stamp(2, 1),
         access_keys: [("AK".to_owned(), Register { value: Some(key), changed })].into(),
         policies: [("p".to_owned(), Register { value: None, changed })].into(),
         attached: [("arn".to_owned(), Register { value: Some(()), changed })].into(),
         groups: [("g".to_owned(), Register { value: Some(()), changed })].into(),
+        standing: Register { value: Some(standing), changed },
         updated: changed,
     }
 }
@@ -173,8 +178,9 @@ const GOLDEN_FENCE: &str = "140101020000000000000000000000000000000901ac02010102
 const GOLDEN_STABLE: &str = "1e01ac02c80164020100070200056e557a46";
 const GOLDEN_BUCKET: &str = "0a010670686f746f73ab9511d9bc38190579d0abbc1badbe96010401090205616c696365010101033\
     23030010464632d6101010007000100027b7d0102010300090200030101000700030102000723d2f086";
-const GOLDEN_USER: &str = "150105616c69636502613105416c696365010361406200010361636301000402032f782f01016b01760\
-    001027b7d901c02010102414b01046875736801050301010170000301010361726e010301010167010301030143ae7f79";
+const GOLDEN_USER: &str = "150105616c69636502613105416c696365010361406200010361636301000402032f782f01016b0176000102\
+    7b7d901c01010102010102414b0104687573680105000301010170000301010361726e01\
+    0301010167010301010102010102414b030103019313ac19";
 const GOLDEN_GROUP: &str = "2801016701010101017001027b7d02010201fbcd362a";
 
 fn check_round_trip<R: Row + PartialEq + std::fmt::Debug>(row: &R) {

@@ -11,7 +11,7 @@
 //! arrived yet; secrets are stored only after the gateway has sealed (encrypted) them, and never appear in `Debug`
 //! output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use meridian_types::Stamp;
@@ -64,6 +64,34 @@ pub struct AccessKey {
     pub secret_key: Secret,
     pub active: bool,
     pub created_unix_ms: u64,
+    /// The disablings of its user and its account that had ended when it was created; see `Standing`.
+    pub after: Vec<Stamp>,
+}
+
+/// The last disabling of a user. That of an account applies to everything in the account.
+///
+/// A *credential* is an access key, a role or a provider. One that existed during a disabling stays dead afterwards,
+/// unless it is revived by name. So does one that a datacenter has created before it learnt of the disabling, because
+/// the disabling is missing in its list `after` (`disabling-ends-credentials`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// False once the user is enabled again.
+    pub is_disabled: bool,
+    pub disabled: Stamp,
+    /// Access keys, and the ids of roles and providers.
+    pub revived: BTreeSet<String>,
+}
+
+impl Standing {
+    /// Whether a credential works that was created after these disablings.
+    pub fn admits(&self, credential: &str, after: &[Stamp]) -> bool {
+        !self.is_disabled && (after.contains(&self.disabled) || self.revived.contains(credential))
+    }
+
+    /// Whether a session works that was issued at this time, in milliseconds since the Unix epoch.
+    pub fn admits_session(&self, issued_unix_ms: u64) -> bool {
+        !self.is_disabled && issued_unix_ms > self.disabled.timestamp.unix_ms()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -129,6 +157,8 @@ pub struct Profile {
     pub document: Option<String>,
     /// The maximum duration of a role's sessions, in seconds. It is 0 if the row is not a role.
     pub session_s_max: u32,
+    /// Of a member: the disabling of its account that had ended when it was created; see `Standing`.
+    pub after: Vec<Stamp>,
 }
 
 impl Profile {
@@ -157,6 +187,8 @@ pub struct UserRow {
     pub attached: Registers<()>,
     /// Names of groups, or ids of an account's groups.
     pub groups: Registers<()>,
+    /// It has no value if the user was never disabled.
+    pub standing: Register<Standing>,
     pub updated: Stamp,
 }
 
@@ -196,7 +228,7 @@ pub enum UserChange {
         profile: Profile,
         access_key: Option<(String, AccessKey)>,
     },
-    /// Replaces the profile, except for the id, the state and the creation time.
+    /// Replaces the profile, except for the id, the state and the facts of its creation.
     Profile(Profile),
     /// Refused while another user has the access key.
     PutAccessKey {
@@ -230,6 +262,12 @@ pub enum UserChange {
         access_key: String,
         from: Secret,
         to: Secret,
+    },
+    /// Ends all credentials of the user, and of the account if the user is one.
+    Disable,
+    /// Ends a disabling, and revives these credentials in addition to those that are revived already.
+    Enable {
+        revived: Vec<String>,
     },
 }
 

@@ -20,9 +20,13 @@ use tokio::time::Instant;
 
 use super::Rows;
 use crate::error::{ObjectError, meta_error};
+use crate::refusals::RefusalCode;
+use crate::request_trace::RequestSender;
 
 /// How long one mutation is retried, including elections.
 const PROPOSE_WAIT: Duration = Duration::from_secs(10);
+/// For this long after its start, a request may change objects without another look at its credentials.
+const SENDER_AGE_MAX: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 
@@ -68,12 +72,19 @@ impl Rows {
                 }
             }
         }
+        let deadline = Instant::now() + PROPOSE_WAIT;
+        // A change of the catalog may create credentials, which must not outlive those of its sender.
+        let age = if partition == PartitionId::CATALOG { Duration::ZERO } else { SENDER_AGE_MAX };
+        if let Some(sender) = self.trace.sender_older_than(age)
+            && let Err(refusal) = check_sender(&*sender, deadline).await
+        {
+            return Proposed { outcome: Err(refusal), certain: true };
+        }
         draft.requester = self.trace.requester();
         let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
         draft.trace = span.trace_context();
         let request = entropy::request_id();
-        let deadline = Instant::now() + PROPOSE_WAIT;
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let mut certain = true;
         loop {
@@ -105,6 +116,18 @@ impl Rows {
         }
     }
 
+    /// Waits until no proposal of this datacenter can commit whose sender was checked before the call. This takes
+    /// eleven seconds.
+    ///
+    /// # Errors
+    /// `Unavailable` if a partition has no leader.
+    #[boxed]
+    pub async fn outlast_proposals(&self) -> Result<(), ObjectError> {
+        tokio::time::sleep(SENDER_AGE_MAX + PROPOSE_WAIT).await;
+        // Their senders have given up by now. What has reached a leader is decided before this commits.
+        self.node.meta.close_all(self.wall()).await.map_err(meta_error)
+    }
+
     /// Updates the client's causal token, which records the writes that the client has seen. Later requests that carry
     /// the token then see at least the state that this response reflects. If the outcome has a stamp, that stamp is
     /// added to the token. Otherwise, for each datacenter's log of the partition, the stamp of the last applied entry
@@ -128,6 +151,18 @@ impl Rows {
                 }
             }
         }
+    }
+}
+
+/// `disabling-ends-credentials`
+async fn check_sender(sender: &dyn RequestSender, deadline: Instant) -> Result<(), ObjectError> {
+    let late = |_| ObjectError::unavailable("the credentials of the request can't be checked now");
+    match tokio::time::timeout_at(deadline, sender.is_admitted()).await.map_err(late)?? {
+        true => Ok(()),
+        false => Err(ObjectError::Refused {
+            code: RefusalCode::AccessDenied,
+            message: "the credentials were disabled or deleted during the request".to_owned(),
+        }),
     }
 }
 

@@ -152,7 +152,7 @@ impl Apply<'_, '_> {
 
     fn catalog_operation(&mut self, stamp: Stamp, operation: CatalogOperation) -> Result<Outcome, MachineError> {
         match operation {
-            CatalogOperation::ChangeUser { name, change } => self.change_user(stamp, name, change),
+            CatalogOperation::ChangeUser { name, change } => self.change_user(stamp, name, *change),
             CatalogOperation::ChangeGroup { name, change } => self.change_group(stamp, name, change),
             CatalogOperation::ChangeKmsKey { id, change } => self.change_kms_key(stamp, &id, change),
             CatalogOperation::PutClass { name, settings, seen } => {

@@ -326,7 +326,10 @@ fn the_catalog_is_copied_with_users_and_deleted_buckets() {
     a.propose(create("photos"));
     let profile = Profile { id: "AIDA1".to_owned(), ..Profile::default() };
     let change = UserChange::Create { profile, access_key: None };
-    assert_eq!(a.propose(CatalogOperation::ChangeUser { name: "ann".to_owned(), change }), Outcome::User(Ok(())));
+    assert_eq!(
+        a.propose(CatalogOperation::ChangeUser { name: "ann".to_owned(), change: Box::new(change) }),
+        Outcome::User(Ok(()))
+    );
     copy(&mut c, &a, CopyReason::Joining);
     assert_eq!(queries::buckets(&c.kv).unwrap(), queries::buckets(&a.kv).unwrap());
     assert_eq!(queries::users(&c.kv).unwrap(), queries::users(&a.kv).unwrap());

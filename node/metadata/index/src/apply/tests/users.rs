@@ -7,11 +7,11 @@ use crate::{
 };
 
 fn key(text: &str) -> AccessKey {
-    AccessKey { secret_key: Secret(format!("secret of {text}")), active: true, created_unix_ms: 1 }
+    AccessKey { secret_key: Secret(format!("secret of {text}")), active: true, created_unix_ms: 1, after: Vec::new() }
 }
 
 fn change(name: &str, change: UserChange) -> Operation {
-    Operation::Catalog(CatalogOperation::ChangeUser { name: name.to_owned(), change })
+    Operation::Catalog(CatalogOperation::ChangeUser { name: name.to_owned(), change: Box::new(change) })
 }
 
 fn create(name: &str, access_key: &str) -> Operation {
@@ -243,4 +243,27 @@ fn an_account_has_limits_of_its_own() {
     assert_eq!(first_refused, Some(64));
     assert_eq!(catalog.propose(large(1, None)), done);
     assert_eq!(catalog.propose(large(64, Some(text))), done);
+}
+
+#[test]
+fn a_disabling_outlasts_concurrent_changes_and_keys() {
+    let (mut here, mut there) = (Group::catalog(1), Group::catalog(2));
+    here.propose(member("A1", "acme", "ann", MemberKind::User));
+    there.pull(&here);
+    here.propose(change("A1", UserChange::Disable));
+    for number in 0..3 {
+        there.propose(add_key("A1", &format!("K{number}")));
+    }
+    there.propose(change("A1", UserChange::Profile(Profile { path: "/".to_owned(), ..Profile::default() })));
+    here.pull(&there);
+    there.pull(&here);
+    let standing = |catalog: &Group| queries::user(&catalog.kv, "A1").unwrap().unwrap().standing.value.unwrap();
+    assert!(standing(&here).is_disabled && standing(&there).is_disabled);
+    here.propose(change("A1", UserChange::Enable { revived: vec!["K1".to_owned()] }));
+    let enabled = standing(&here);
+    assert_eq!(["K0", "K1"].map(|key| enabled.admits(key, &[])), [false, true]);
+    assert!(enabled.admits("new", &[enabled.disabled]));
+    here.propose(change("A1", UserChange::Disable));
+    here.propose(change("A1", UserChange::Enable { revived: Vec::new() }));
+    assert!(!standing(&here).admits("K1", &[]) && !standing(&here).admits("new", &[enabled.disabled]));
 }

@@ -147,7 +147,16 @@ fn any_user() -> impl Strategy<Value = UserRow> {
                 secret_key: Secret(raw.to_string()),
                 active: true,
                 created_unix_ms: raw,
+                after: Vec::new(),
             }),
+            standing: Register {
+                value: Some(crate::Standing {
+                    is_disabled: raw.is_multiple_of(2),
+                    disabled: stamp(raw, 1),
+                    revived: Default::default(),
+                }),
+                changed: stamp(raw, 1),
+            },
             policies: mapped(&policies, |raw| raw.to_string()),
             attached: mapped(&attached, |_| ()),
             groups: mapped(&groups, |_| ()),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesOrdered;
+use meridian_accounts::Standings;
 use meridian_index::{
     HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob, RestoreOperation, RestoreOutcome,
     RestorePhase, RestoreProgress, query,
@@ -130,6 +131,10 @@ impl Restores {
             (job.phase, job.is_cancelled) = (RestorePhase::Ending, true);
             return Ok(());
         };
+        if !job.is_by_admin && Standings::new(&objects.accounts().account(&bucket.owner).await?).is_disabled() {
+            (job.phase, job.is_cancelled) = (RestorePhase::Ending, true);
+            return Ok(());
+        }
         job.progress.problem = self.check_restorable(&bucket).err().map(|refusal| refusal.to_string());
         if job.progress.problem.is_some() {
             job.phase = RestorePhase::Failed;
