@@ -2,9 +2,13 @@
 
 import json
 import socket
+import urllib.parse
 
 import pytest
 import requests
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from conftest import refused
 from nodes import Nodes, eventually
 from receivers import Syslog, Webhook, serving
@@ -71,6 +75,60 @@ def test_records_wait_for_their_target_across_a_kill(tmp_path, handler):
         with serving(port, handler) as records:
             eventually(lambda: is_waiting(0))
             assert [(it["resource"], it["status"]) for it in records] == [(name, 200) for name in names]
+
+
+def iam_call(nodes, keys, **form):
+    url, data = nodes.nodes["dc-a-1"]["s3"] + "/", urllib.parse.urlencode(form)
+    request = AWSRequest("POST", url, {"Content-Type": "application/x-www-form-urlencoded"}, data)
+    SigV4Auth(Credentials(*keys), "iam", "dc-a").add_auth(request)
+    return requests.post(url, data=data, headers=dict(request.headers), timeout=60)
+
+
+def test_a_record_says_what_the_node_has_understood(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.configure('[audit]\nfile = "audit.log"')
+        nodes.start()
+        made = nodes.admin("POST", "users", ["backdoor", None, None, None, None, None, True]).json()
+        keys = (made["access_key"], made["secret_key"])
+        nodes.client("iam", keys=keys).create_user(UserName="boss")
+        assert iam_call(nodes, keys, Action="CreateAccessKey", UserName="boss", Url="intern").status_code == 501
+        key = nodes.client("iam", keys=keys).create_access_key(UserName="boss")["AccessKey"]["AccessKeyId"]
+        secrets = ["--url", "http://ann:hidden@127.0.0.1:1", "--access-key", "a", "--secret-key", "hidden"]
+        nodes.cli("remote", "add", "r", "s3://b12", *secrets, codes=(1, 2))
+        nodes.cli("repair", "pause")
+        log = nodes.home("dc-a-1") / "audit.log"
+        eventually(lambda: log.exists() and "repair" in log.read_text())
+        user, _, disguised, created, *_ = map(json.loads, log.read_text().splitlines())
+        assert user["details"] == {"name": "backdoor", "admin": "true", "access_key": keys[0]}
+        assert (disguised["resource"], created["details"]["AccessKeyId"]) == ("boss", key)
+        assert "hidden" not in log.read_text()
+
+
+class Choosy(Webhook):
+    def do_POST(self):
+        content = self.rfile.read(int(self.headers["Content-Length"]))
+        if len(content) > 4096 or b"poison" in content:
+            self.send_response(413)
+        else:
+            self.server.records.extend(json.loads(content)["Records"])
+            self.send_response(204)
+        self.end_headers()
+
+
+def test_no_record_holds_up_the_others(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        hook = f'[[webhook]]\nname = "siem"\nurl = "http://127.0.0.1:{nodes.spare_port}/"\naccounts = []'
+        nodes.configure(f'[audit]\nwebhook = "siem"\n{hook}')
+        nodes.start()
+        keys, poison = nodes.user("tenant")[1], nodes.user("poison")[1]
+        iam_call(nodes, poison, Action="CreateUser", UserName="refused")
+        for _ in range(20):
+            assert iam_call(nodes, keys, Action="CreateUser", UserName="\x01" * 1024).status_code == 400
+        nodes.user("last")
+        with serving(nodes.spare_port, Choosy) as records:
+            eventually(lambda: len(records) == 23)
+            assert "last" in [record["details"].get("name") for record in records]
+            assert sum(record["user"] == "tenant" and "refused" in record["details"] for record in records) == 20
 
 
 def test_policies_see_the_address_that_a_trusted_proxy_names(tmp_path):

@@ -10,8 +10,8 @@ from botocore.validate import ParamValidator
 from conftest import fresh_name
 from nodes import Nodes
 
-SOURCE = (Path(__file__).parents[2] / "node/gateways/s3/src/iam.rs").read_text()
-ACTIONS = re.findall(r'"(\w+)"', re.search(r"const ACTIONS.*?= \[(.*?)\];", SOURCE, re.DOTALL)[1])
+SOURCE = (Path(__file__).parents[2] / "node/gateways/s3/src/iam/actions.rs").read_text()
+ACTIONS = re.findall(r'\(\s*"(\w+)",', re.search(r"const ACTIONS.*?= \[(.*?)\];", SOURCE, re.DOTALL)[1])
 ALLOW = {"Effect": "Allow", "Action": "sts:*"}
 POLICY = json.dumps({"Version": "2012-10-17", "Statement": [{**ALLOW, "Resource": "*"}]})
 TRUST = json.dumps({"Version": "2012-10-17", "Statement": [{**ALLOW, "Principal": "*"}]})

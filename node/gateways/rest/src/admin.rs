@@ -208,14 +208,13 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
                 };
                 parts.extensions.insert(permit);
                 parts.extensions.insert(SignedWith(secret));
-                let audited = match audit::begin(&state, (&parts, &body), &access_key, (session, is_admin)).await {
-                    Ok(audited) => audited,
+                let audited = match audit::begin(&state, &parts, &access_key, (session, is_admin)).await {
+                    Ok(entry) => audit::Audited::new(entry),
                     Err(failure) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
                 };
+                parts.extensions.insert(audited.clone());
                 let response = next.run(Request::from_parts(parts, body.into())).await;
-                if let Some(entry) = audited {
-                    entry.finish(response.status().as_u16()).await;
-                }
+                audited.finish(response.status().as_u16()).await;
                 response
             }
             Err(too_many) => too_many.response(),

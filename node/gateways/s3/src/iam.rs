@@ -9,6 +9,7 @@
 //! Source: <https://docs.aws.amazon.com/IAM/latest/APIReference/Welcome.html>,
 //! <https://docs.aws.amazon.com/STS/latest/APIReference/welcome.html>
 
+mod actions;
 mod call;
 mod form;
 mod groups;
@@ -26,6 +27,7 @@ mod versions;
 
 use std::sync::Arc;
 
+use actions::Action;
 use bytes::Bytes;
 use call::Call;
 use form::Form;
@@ -50,24 +52,6 @@ use crate::protocol::signature_fields::session_token;
 /// Size limit of a form. It leaves room for two URL-encoded policy documents.
 const FORM_SIZE_MAX: u64 = 256 << 10;
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
-/// The fields that the audit trail shows. The first one that a request has names its resource.
-const AUDITED_FIELDS: [&str; 15] = [
-    "OpenIDConnectProviderArn",
-    "Url",
-    "ClientID",
-    "UserName",
-    "RoleName",
-    "RoleArn",
-    "GroupName",
-    "PolicyName",
-    "PolicyArn",
-    "AccessKeyId",
-    "NewUserName",
-    "NewGroupName",
-    "RoleSessionName",
-    "Status",
-    "VersionId",
-];
 
 /// Handles the IAM and STS requests of one gateway.
 pub(crate) struct Iam {
@@ -152,20 +136,21 @@ impl Iam {
         if !context.take_place(&self.keys, claim.access_key(), principal.is_admin()) {
             return Err(IamError::new("Throttling", 400, "Rate exceeded")); // as in IAM
         }
-        let Some(action) = ACTIONS.iter().find(|action| **action == name) else {
+        let Some(known) = Action::named(&name) else {
             return match KNOWN_ELSEWHERE.contains(&name.as_str()) {
                 true => Err(IamError::new("NotImplemented", 501, format!("{name} is not implemented here."))),
                 false => Err(IamError::new("InvalidAction", 400, format!("Could not find operation {name}."))),
             };
         };
+        let (action, operation) = (known.name, Operation::Iam(known.name));
         context.set_operation(action);
-        let operation = Operation::Iam(action);
-        let named = AUDITED_FIELDS.iter().filter_map(|field| Some((*field, form.text(field)?)));
-        let resource = named.clone().next().map_or("", |(_, value)| value);
-        let details = named.map(|(field, value)| (field.to_owned(), value.to_owned())).collect();
+        // A call that names nothing concerns the caller.
+        let (resource, details) = known.audited(&form);
+        let resource = resource.unwrap_or(&principal.identity.name);
         let audited = self.guard.audit(operation, (resource, details), context).await;
         audited.map_err(|failure| IamError::new("ServiceUnavailable", 503, failure.to_string()))?;
         sts::check_session(&principal, action)?;
+        known.check(&form)?;
         let request = PolicyRequest::new(operation, &parts.uri, &parts.headers, context, self.guard.now_unix_ms());
         let denied = |_| IamError::new("AccessDenied", 403, "A policy of the caller can't be read.");
         let caller = self.guard.caller(Some(&principal)).map_err(denied)?.ok_or_else(IamError::missing_token)?;
@@ -174,7 +159,8 @@ impl Iam {
             None => Some(SourceKey::new(claim.access_key(), &principal.secret_key)),
         };
         let objects = &self.objects.traced(&context.trace());
-        let call = Call { objects, form, principal: &principal, source, caller, context: request.context() };
+        let (keys, outcome) = (request.context(), &context.outcome);
+        let call = Call { objects, form, principal: &principal, source, caller, context: keys, outcome };
         Ok((action, dispatch(&call, action).await?))
     }
 
@@ -260,97 +246,6 @@ fn signature_error(failure: VerifyError) -> IamError {
     }
 }
 
-/// The supported actions.
-const ACTIONS: [&str; 87] = [
-    "AddClientIDToOpenIDConnectProvider",
-    "CreateOpenIDConnectProvider",
-    "DeleteOpenIDConnectProvider",
-    "GetOpenIDConnectProvider",
-    "ListOpenIDConnectProviderTags",
-    "RemoveClientIDFromOpenIDConnectProvider",
-    "TagOpenIDConnectProvider",
-    "UntagOpenIDConnectProvider",
-    "UpdateOpenIDConnectProviderThumbprint",
-    "AddUserToGroup",
-    "AssumeRole",
-    "AttachGroupPolicy",
-    "AttachRolePolicy",
-    "AttachUserPolicy",
-    "CreateAccessKey",
-    "CreateGroup",
-    "CreatePolicy",
-    "CreatePolicyVersion",
-    "CreateRole",
-    "CreateUser",
-    "DeleteAccessKey",
-    "DeleteGroup",
-    "DeleteGroupPolicy",
-    "DeleteLoginProfile",
-    "DeletePolicy",
-    "DeletePolicyVersion",
-    "DeleteRole",
-    "DeleteRolePolicy",
-    "DeleteUser",
-    "DeleteUserPolicy",
-    "DetachGroupPolicy",
-    "DetachRolePolicy",
-    "DetachUserPolicy",
-    "GetCallerIdentity",
-    "GetGroup",
-    "GetGroupPolicy",
-    "GetLoginProfile",
-    "GetPolicy",
-    "GetPolicyVersion",
-    "GetRole",
-    "GetRolePolicy",
-    "GetSessionToken",
-    "GetUser",
-    "GetUserPolicy",
-    "ListAccessKeys",
-    "ListAccountAliases",
-    "ListAttachedGroupPolicies",
-    "ListAttachedRolePolicies",
-    "ListAttachedUserPolicies",
-    "ListEntitiesForPolicy",
-    "ListGroupPolicies",
-    "ListGroups",
-    "ListGroupsForUser",
-    "ListInstanceProfilesForRole",
-    "ListMFADevices",
-    "ListOpenIDConnectProviders",
-    "ListPolicies",
-    "ListPolicyVersions",
-    "ListRolePolicies",
-    "ListRoleTags",
-    "ListRoles",
-    "ListSAMLProviders",
-    "ListSSHPublicKeys",
-    "ListServiceSpecificCredentials",
-    "ListSigningCertificates",
-    "ListUserPolicies",
-    "ListUserTags",
-    "ListUsers",
-    "ListVirtualMFADevices",
-    "PutGroupPolicy",
-    "PutRolePolicy",
-    "PutUserPolicy",
-    "RemoveUserFromGroup",
-    "SetDefaultPolicyVersion",
-    "TagPolicy",
-    "TagRole",
-    "TagUser",
-    "UntagPolicy",
-    "UntagRole",
-    "UntagUser",
-    "ListPolicyTags",
-    "UpdateAccessKey",
-    "UpdateAssumeRolePolicy",
-    "UpdateGroup",
-    "UpdateRole",
-    "UpdateRoleDescription",
-    "UpdateUser",
-];
-
 /// Actions that AWS has and this store does not support. They get 501 instead of `InvalidAction`.
 const KNOWN_ELSEWHERE: [&str; 15] = [
     "CreateInstanceProfile",
@@ -370,7 +265,7 @@ const KNOWN_ELSEWHERE: [&str; 15] = [
     "SimulatePrincipalPolicy",
 ];
 
-/// Runs one of `ACTIONS`; returns the content of its result element.
+/// Runs an `Action`; returns the content of its result element.
 async fn dispatch(call: &Call<'_>, action: &str) -> Result<String, IamError> {
     use MemberKind::{Group, Policy, Provider, Role, User};
     match action {

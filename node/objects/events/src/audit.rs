@@ -4,7 +4,8 @@
 //! and then deletes them, so the directory is also the cursor.
 //!
 //! Invariants (`audit-before-change`): a record is durable before its change begins, and is deleted only after the
-//! target has accepted it. A record may be sent twice.
+//! target has accepted it. A record may be sent twice. Accounts take turns, and a record that the target refuses does
+//! not hold up the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IoSlice;
@@ -31,10 +32,14 @@ use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 const VERSION: u8 = 1;
 /// With this many records in the queue, only administrators can change something.
 const QUEUED_MAX: usize = 100_000;
+/// The same for the records of one account.
+const QUEUED_OF_ACCOUNT_MAX: usize = 10_000;
 const SENT_AT_ONCE_MAX: usize = 100;
 /// The longest value in `details`, in characters.
 const DETAIL_LENGTH_MAX: usize = 1024;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The pause before the next record after the target has refused one.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 const SYSLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// The facility "log audit" with the severity "notice" (RFC 5424).
 const SYSLOG_PRIORITY: u8 = 13 * 8 + 5;
@@ -60,6 +65,9 @@ pub struct AuditConfig {
 pub struct AuditRecord {
     #[serde(skip)]
     pub unix_ms: u64,
+    /// The id of the sender's account. It decides only whose turn it is in the queue.
+    #[serde(skip)]
+    pub account: String,
     pub request_id: String,
     /// An ARN. `None` for a request without a signature.
     pub principal: Option<String>,
@@ -78,9 +86,7 @@ pub struct AuditRecord {
 pub enum AuditError {
     #[error("the audit trail can't be written, so the request is refused: {0}; see `meridian workers`")]
     Disk(String),
-    #[error(
-        "{QUEUED_MAX} records of the audit trail are not delivered, so the request is refused; see `meridian workers`"
-    )]
+    #[error("too many records of the audit trail are not delivered, so the request is refused; see `meridian workers`")]
     Full,
     #[error(transparent)]
     Webhook(#[from] WebhookError),
@@ -99,19 +105,66 @@ pub struct Audit {
 #[derive(Default)]
 struct Queue {
     next: u64,
-    /// Those whose requests have ended.
-    ready: BTreeSet<u64>,
+    /// Those whose requests have ended, by account. The accounts of records from before the start are unknown.
+    ready: BTreeMap<String, BTreeSet<u64>>,
+}
+
+impl Queue {
+    fn waiting(&self) -> usize {
+        self.ready.values().map(BTreeSet::len).sum()
+    }
+
+    fn has_room(&self, account: &str) -> bool {
+        self.waiting() < QUEUED_MAX && self.ready.get(account).is_none_or(|own| own.len() < QUEUED_OF_ACCOUNT_MAX)
+    }
+
+    /// At most `count` records in the order of their numbers: the oldest of each account, then the second, and so on.
+    fn next_batch(&self, count: usize, refused: &BTreeSet<u64>) -> Vec<u64> {
+        let mut ranked: Vec<(usize, u64)> = Vec::new();
+        for own in self.ready.values() {
+            ranked.extend(own.difference(refused).copied().take(count).enumerate());
+        }
+        ranked.sort_unstable();
+        let mut numbers: Vec<u64> = ranked.into_iter().take(count).map(|(_, number)| number).collect();
+        numbers.sort_unstable();
+        numbers
+    }
+
+    fn remove(&mut self, number: u64) {
+        self.ready.retain(|_, own| {
+            own.remove(&number);
+            !own.is_empty()
+        });
+    }
+}
+
+/// Why the target has not accepted records.
+enum Undelivered {
+    /// It would refuse the same message again.
+    Refused(String),
+    Failed(String),
+}
+
+impl From<String> for Undelivered {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
 }
 
 /// The record of a running request. If it is dropped without `finish`, it is sent without a status.
 pub struct AuditEntry {
     audit: Arc<Audit>,
     number: u64,
+    account: String,
     record: Value,
 }
 
 fn disk_error(error: impl ToString) -> AuditError {
     AuditError::Disk(error.to_string())
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(DETAIL_LENGTH_MAX).collect()
 }
 
 fn encode(record: &Value) -> Vec<u8> {
@@ -138,13 +191,14 @@ impl Audit {
             AuditTarget::Webhook(webhook) => Some(Webhook::new(WebhookConfig::clone(webhook))?),
             _ => None,
         };
-        let queue = Mutex::new(Queue { next: ready.last().map_or(0, |last| last + 1), ready });
+        let next = ready.last().map_or(0, |last| last + 1);
+        let queue = Mutex::new(Queue { next, ready: BTreeMap::from([(String::new(), ready)]) });
         Ok(Arc::new(Self { config, webhook, disk, queue, ended: Notify::new() }))
     }
 
     /// The number of records that the target has not accepted yet.
     pub fn waiting(&self) -> usize {
-        self.queue.lock().ready.len()
+        self.queue.lock().waiting()
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -158,19 +212,20 @@ impl Audit {
     pub async fn begin(self: &Arc<Self>, mut record: AuditRecord, is_admin: bool) -> Result<AuditEntry, AuditError> {
         let number = {
             let mut queue = self.queue.lock();
-            if queue.ready.len() >= QUEUED_MAX && !is_admin {
+            if !is_admin && !queue.has_room(&record.account) {
                 return Err(AuditError::Full);
             }
             queue.next += 1;
             queue.next - 1
         };
         for text in record.details.values_mut().chain([&mut record.resource]) {
-            text.truncate(text.char_indices().nth(DETAIL_LENGTH_MAX).map_or(text.len(), |(at, _)| at));
+            *text = shortened(text);
         }
+        let account = std::mem::take(&mut record.account);
         let (time, mut record) = (time_text(record.unix_ms), json!(record));
         (record["time"], record["status"]) = (time.into(), Value::Null);
         (record["datacenter"], record["node"]) = (json!(self.config.datacenter), json!(self.config.node));
-        let entry = AuditEntry { audit: Arc::clone(self), number, record };
+        let entry = AuditEntry { audit: Arc::clone(self), number, account, record };
         match Planted::AuditedAfterChange.is_enabled() {
             true => Ok(entry),
             false => entry.store().await,
@@ -183,17 +238,36 @@ impl Audit {
     }
 
     async fn run(self: Arc<Self>, health: Health) {
+        // A message may fail because of its size, or because of one record. So a failure halves the next one.
+        let (mut count, mut refused) = (SENT_AT_ONCE_MAX, BTreeSet::new());
         loop {
-            let numbers: Vec<u64> = self.queue.lock().ready.iter().take(SENT_AT_ONCE_MAX).copied().collect();
+            let numbers = self.queue.lock().next_batch(count, &refused);
             if numbers.is_empty() {
-                self.ended.notified().await;
+                match refused.is_empty() {
+                    true => self.ended.notified().await,
+                    false => tokio::time::sleep(RETRY_PAUSE).await,
+                }
+                refused.clear();
                 continue;
             }
-            let outcome = self.deliver(numbers).await;
-            health.note(&outcome);
-            if outcome.is_err() {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
+            let outcome = self.deliver(numbers.clone()).await;
+            count = if outcome.is_ok() { SENT_AT_ONCE_MAX.min(2 * count) } else { numbers.len().div_ceil(2) };
+            let (reason, pause) = match outcome {
+                Ok(()) => {
+                    if refused.is_empty() {
+                        health.note(&Ok::<(), String>(()));
+                    }
+                    continue;
+                }
+                Err(Undelivered::Refused(_)) if numbers.len() > 1 => continue,
+                Err(Undelivered::Refused(reason)) => {
+                    refused.extend(numbers);
+                    (reason, REFUSAL_PAUSE)
+                }
+                Err(Undelivered::Failed(reason)) => (reason, RETRY_PAUSE),
+            };
+            health.note(&Err::<(), String>(reason));
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -205,7 +279,7 @@ impl Audit {
         spawn_blocking(move || work(&audit)).await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
     }
 
-    async fn deliver(self: &Arc<Self>, numbers: Vec<u64>) -> Result<(), String> {
+    async fn deliver(self: &Arc<Self>, numbers: Vec<u64>) -> Result<(), Undelivered> {
         let wanted = numbers.clone();
         let records = self.blocking(move |audit| wanted.iter().filter_map(|it| audit.read(*it).transpose()).collect());
         let records: Vec<Value> = records.await?;
@@ -219,21 +293,28 @@ impl Audit {
             }
             (AuditTarget::Webhook(_), webhook) => {
                 let webhook = webhook.as_ref().expect("it was made for the target");
-                if let DeliveryEvent::Failed { reason } | DeliveryEvent::Refused { reason } =
-                    webhook.send(webhook.place().await, records).await
-                {
-                    return Err(reason);
+                let mut sent = webhook.send(webhook.place().await, records.clone()).await;
+                // The sender of a request has chosen these fields, and may have made them unacceptable.
+                if let (DeliveryEvent::Refused { .. }, [record]) = (&sent, &records[..]) {
+                    let mut record = record.clone();
+                    (record["resource"], record["details"]) = (json!(""), json!({ "refused": "by the target" }));
+                    sent = webhook.send(webhook.place().await, vec![record]).await;
+                }
+                match sent {
+                    DeliveryEvent::Failed { reason } => return Err(Undelivered::Failed(reason)),
+                    DeliveryEvent::Refused { reason } => return Err(Undelivered::Refused(reason)),
+                    _ => {}
                 }
             }
         }
         let remove = move |audit: &Self| {
             for number in numbers {
                 audit.disk.remove(&audit.path(number))?;
-                audit.queue.lock().ready.remove(&number);
+                audit.queue.lock().remove(number);
             }
             audit.disk.sync_directory(&audit.config.directory)
         };
-        self.blocking(remove).await
+        Ok(self.blocking(remove).await?)
     }
 
     /// A damaged record is replaced by one that says so. `None` if it was never written.
@@ -278,7 +359,16 @@ fn append(path: &Path, records: &[Value]) -> Result<(), DiskError> {
 }
 
 impl AuditEntry {
-    async fn store(self) -> Result<Self, AuditError> {
+    /// Adds a detail. It becomes durable with `store` or `finish`.
+    pub fn note(&mut self, name: &str, value: &str) {
+        self.record["details"][name] = shortened(value).into();
+    }
+
+    /// Makes the record durable.
+    ///
+    /// # Errors
+    /// The change must then be refused.
+    pub async fn store(self) -> Result<Self, AuditError> {
         let store = move || {
             replace_file(&*self.audit.disk, &self.audit.path(self.number), &encode(&self.record)).map(|()| self)
         };
@@ -296,7 +386,7 @@ impl AuditEntry {
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
-        self.audit.queue.lock().ready.insert(self.number);
+        self.audit.queue.lock().ready.entry(std::mem::take(&mut self.account)).or_default().insert(self.number);
         self.audit.ended.notify_one();
     }
 }
@@ -316,6 +406,16 @@ impl std::fmt::Debug for AuditEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn accounts_take_turns_and_have_their_own_limit() {
+        let flood = (0..QUEUED_OF_ACCOUNT_MAX as u64).collect();
+        let ready = BTreeMap::from([("flood".to_owned(), flood), ("other".to_owned(), [20_000].into())]);
+        let queue = Queue { next: 20_001, ready };
+        assert_eq!(queue.next_batch(3, &BTreeSet::new()), [0, 1, 20_000]);
+        assert_eq!(queue.next_batch(2, &[0].into()), [1, 20_000]);
+        assert!(!queue.has_room("flood") && queue.has_room("other") && queue.has_room("new"));
+    }
 
     #[test]
     fn golden_bytes() {

@@ -1,6 +1,7 @@
 //! Records the requests of the admin interface in the audit trail.
 //!
-//! Invariant: only the listed fields of a body are recorded, so that a new field with a secret is not.
+//! Invariants: the details come from the request as its handler has parsed it, so the sender can't make the two differ.
+//! Only the listed fields are recorded, so that a new field with a secret is not.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use meridian_http_api::Caller;
 use meridian_http_listener::Peer;
 use meridian_object::Identity;
 use meridian_sigv4::{Claim, PayloadHash};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::AdminState;
@@ -97,26 +99,75 @@ fn field<'b>(body: &'b Value, name: &str) -> &'b Value {
     places.into_iter().find_map(|place| place.get(name)).unwrap_or(&Value::Null)
 }
 
+fn text_of(value: &Value) -> Option<String> {
+    match value {
+        // A URL may have a user and a password.
+        Value::String(text) => Some(match (text.split_once("://"), text.rsplit_once('@')) {
+            (Some((scheme, _)), Some((_, rest))) => format!("{scheme}://{rest}"),
+            _ => text.clone(),
+        }),
+        Value::Array(list) if !list.iter().any(Value::is_object) => Some(value.to_string()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+/// The record of a running request. Each request has it as an extension; it is empty if the request is not recorded.
+#[derive(Clone)]
+pub(super) struct Audited(Arc<Mutex<Option<AuditEntry>>>);
+
+impl Audited {
+    pub fn new(entry: Option<AuditEntry>) -> Self {
+        Self(Arc::new(Mutex::new(entry)))
+    }
+
+    pub fn is_recorded(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// Adds the details of the parsed request durably.
+    ///
+    /// # Errors
+    /// The request must then be refused.
+    pub async fn describe(&self, request: Value) -> Result<(), AuditError> {
+        let Some(mut entry) = self.0.lock().take() else { return Ok(()) };
+        for name in FIELDS {
+            if let Some(text) = text_of(field(&request, name)) {
+                entry.note(name, &text);
+            }
+        }
+        let entry = entry.store().await?;
+        *self.0.lock() = Some(entry);
+        Ok(())
+    }
+
+    /// Adds a detail of the result.
+    pub fn note(&self, name: &str, value: &str) {
+        if let Some(entry) = self.0.lock().as_mut() {
+            entry.note(name, value);
+        }
+    }
+
+    pub async fn finish(&self, status: u16) {
+        let Some(entry) = self.0.lock().take() else { return };
+        entry.finish(status).await;
+    }
+}
+
 /// `None` if there is no audit trail, or if the request only reads.
 ///
 /// # Errors
 /// The request must then be refused.
 pub(super) async fn begin(
     state: &AdminState,
-    (parts, body): (&Parts, &[u8]),
+    parts: &Parts,
     access_key: &str,
     (session, is_admin): (Option<Arc<Identity>>, bool),
 ) -> Result<Option<AuditEntry>, AuditError> {
     let path = parts.uri.path().trim_start_matches("/admin/v1/");
     let reads = matches!(parts.method, Method::GET | Method::HEAD) || QUESTIONS.contains(&path);
     let Some(audit) = state.audit.as_ref().filter(|_| !reads) else { return Ok(None) };
-    let (body, accounts) = (serde_json::from_slice::<Value>(body).unwrap_or_default(), state.objects.accounts());
-    let text = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Array(list) if !list.iter().any(Value::is_object) => Some(value.to_string()),
-        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
-        _ => None,
-    };
+    let accounts = state.objects.accounts();
     // The keys of the built-in administrator have no row.
     let identity = match accounts.last_known_key_holder(access_key) {
         _ if session.is_some() => session,
@@ -125,6 +176,7 @@ pub(super) async fn begin(
     };
     let record = AuditRecord {
         unix_ms: state.view.now_unix_ms(),
+        account: identity.as_ref().map(|identity| identity.account.clone()).unwrap_or_default(),
         request_id: parts.extensions.get::<Caller>().map(|caller| caller.request_id().to_owned()).unwrap_or_default(),
         principal: identity.as_ref().map(|identity| identity.arn()),
         user: identity.map(|identity| identity.audited_name().to_owned()),
@@ -132,8 +184,8 @@ pub(super) async fn begin(
         address: parts.extensions.get::<Peer>().map(|peer| peer.address.ip().to_canonical()),
         service: "admin",
         action: parts.method.to_string(),
-        resource: path.to_owned(),
-        details: FIELDS.iter().filter_map(|name| Some(((*name).to_owned(), text(field(&body, name))?))).collect(),
+        resource: parts.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}")),
+        details: Default::default(),
     };
     audit.begin(record, is_admin).await.map(Some)
 }
@@ -150,6 +202,6 @@ pub(super) async fn refused(state: &AdminState, parts: &Parts, body: &[u8]) -> O
         }
     };
     state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms()).ok()?;
-    begin(state, (parts, body), claim.access_key(), (Some(identity), false)).await.ok()??.finish(403).await;
+    begin(state, parts, claim.access_key(), (Some(identity), false)).await.ok()??.finish(403).await;
     Some(())
 }

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::rejection::{BytesRejection, QueryRejection};
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequest, Request};
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
+use super::audit::Audited;
 use crate::openapi::{BAD_REQUEST, Described, Description, JSON, NOT_FOUND, Routes, Signature, UNAVAILABLE};
 
 /// The parameters that the path of a route may have.
@@ -66,11 +67,18 @@ impl<T> Sent<T> {
     }
 }
 
-impl<T: DeserializeOwned> FromRequest<AdminState> for Sent<T> {
-    type Rejection = BytesRejection;
+impl<T: DeserializeOwned + Serialize + Send> FromRequest<AdminState> for Sent<T> {
+    type Rejection = Refusal;
 
-    async fn from_request(request: Request, state: &AdminState) -> Result<Self, BytesRejection> {
-        Ok(Self(serde_json::from_slice(&Bytes::from_request(request, state).await?)))
+    async fn from_request(request: Request, state: &AdminState) -> Result<Self, Refusal> {
+        let audited = request.extensions().get::<Audited>().filter(|audited| audited.is_recorded()).cloned();
+        let body = Bytes::from_request(request, state).await.map_err(Refusal::bad_request)?;
+        let parsed: serde_json::Result<T> = serde_json::from_slice(&body);
+        let details = audited.and_then(|audited| Some((audited, serde_json::to_value(parsed.as_ref().ok()?).ok()?)));
+        if let Some((audited, details)) = details {
+            audited.describe(details).await.map_err(Refusal::unavailable)?;
+        }
+        Ok(Self(parsed))
     }
 }
 

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use axum::Json;
 use axum::extract::{Path, State};
+use axum::{Extension, Json};
 use meridian_http_api::{AccessExplanation, AccessQuestion};
 use meridian_object::{
     GroupChange, GroupRow, NewKey, NewUser, Objects, PlainKey, Quota, Revived, Standings, Usage, UserChange, UserRow,
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
+use super::audit::Audited;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
@@ -174,11 +175,18 @@ async fn list_users(State(state): State<AdminState>) -> Reply<Vec<UserInfo>> {
     Ok(Json(with_usage(&state.objects, rows).await?))
 }
 
-async fn create_user(State(state): State<AdminState>, request: Sent<UserRequest>) -> Reply<Created> {
+async fn create_user(
+    State(state): State<AdminState>,
+    Extension(audited): Extension<Audited>,
+    request: Sent<UserRequest>,
+) -> Reply<Created> {
     let UserRequest { name, id, display_name, email, tenant, account, admin, access_key, secret_key } =
         request.read_as("request")?;
     let new = NewUser { name, id, display_name, email, tenant, account, admin, key: new_key(access_key, secret_key)? };
     let (user, key) = state.objects.accounts().create_user(new).await?;
+    if let Some(key) = &key {
+        audited.note("access_key", &key.access_key);
+    }
     let standings = state.objects.accounts().standings(&user).await?;
     Ok(Json(created(Some(UserInfo::new(user, &standings)), key, &standings)))
 }
@@ -254,6 +262,7 @@ async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) ->
 
 async fn create_key(
     State(state): State<AdminState>,
+    Extension(audited): Extension<Audited>,
     Path(user): Path<String>,
     request: Sent<KeyRequest>,
 ) -> Reply<Created> {
@@ -261,6 +270,7 @@ async fn create_key(
     let accounts = state.objects.accounts();
     let standings = accounts.standings(&accounts.existing_user(&user).await?).await?;
     let key = accounts.create_access_key(&user, new_key(access_key, secret_key)?).await?;
+    audited.note("access_key", &key.access_key);
     Ok(Json(created(None, Some(key), &standings)))
 }
 

@@ -11,7 +11,7 @@ use meridian_vdisk_api::{
     AttachVdisk, Attachment, CloneVdisk, DetachVdisk, FailedOver, NewVdisk, Vdisk, VdiskSnapshot,
 };
 use meridian_vdisks::Vdisks;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
@@ -27,14 +27,14 @@ const LIST_SNAPSHOTS: &str = "meridian:ListSnapshots";
 /// In policies, it stands for the bucket of a disk that has no id yet.
 const NEW_BUCKET: &str = "d--new";
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ResizeVdisk {
     /// In bytes; at least the present size.
     size: u64,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct RestoreVdisk {
     snapshot: String,
@@ -42,14 +42,14 @@ struct RestoreVdisk {
     if_generation: Option<u64>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct MoveVdisk {
     datacenter: String,
 }
 
 /// The name of a new disk or snapshot.
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewVdiskName {
     name: String,

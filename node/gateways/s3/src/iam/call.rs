@@ -8,6 +8,7 @@ use meridian_policy::{Context, UserCaller, decide_own};
 use super::form::Form;
 use super::page::page;
 use super::response::{IamError, element, encoded_document, time};
+use crate::protocol::context::Outcome;
 use crate::protocol::principal::Principal;
 
 /// The maximum lengths of names, as in AWS IAM.
@@ -23,6 +24,7 @@ pub(super) struct Call<'a> {
     pub source: Option<SourceKey>,
     pub caller: UserCaller,
     pub context: Context,
+    pub outcome: &'a Outcome,
 }
 
 /// IAM's names for a kind of member.

@@ -17,6 +17,7 @@ impl Call<'_> {
             return Err(IamError::limit(format!("Cannot exceed quota for AccessKeysPerUser: {KEYS_MAX}")));
         }
         let key = self.objects.accounts().create_access_key(&row.name, NewKey::Generated).await?;
+        self.outcome.note_result("AccessKeyId", &key.access_key);
         let parts = [
             element("UserName", name_of(&row)),
             element("AccessKeyId", &key.access_key),

@@ -120,7 +120,9 @@ impl Call<'_> {
         let source = self.source.as_ref().ok_or_else(|| {
             IamError::new("AccessDenied", 403, "A session from single sign-on can't create another session.")
         })?;
-        Ok(credentials_element(&issue(self.objects, (of, tags), life_s, policy, Some(source))))
+        let issued = issue(self.objects, (of, tags), life_s, policy, Some(source));
+        self.outcome.note_result("AccessKeyId", &issued.0.access_key);
+        Ok(credentials_element(&issued))
     }
 
     fn life_s(&self, default: u32, max: u32) -> Result<u32, IamError> {

@@ -380,6 +380,13 @@ impl Outcome {
         *self.audited.lock() = Some(Box::new(entry));
     }
 
+    /// Adds a detail to the request's record in the audit trail, if it has one.
+    pub fn note_result(&self, name: &str, value: &str) {
+        if let Some(entry) = self.audited.lock().as_mut() {
+            entry.note(name, value);
+        }
+    }
+
     pub fn take_audited(&self) -> Option<Box<AuditEntry>> {
         self.audited.lock().take()
     }

@@ -38,6 +38,7 @@ impl Guard {
         let Some(audit) = self.audit.as_ref().filter(|_| is_administrative(operation)) else { return Ok(()) };
         let record = AuditRecord {
             unix_ms: self.now_unix_ms(),
+            account: context.principal().map(|it| it.owner().to_owned()).unwrap_or_default(),
             request_id: context.id.clone(),
             principal: context.principal().map(|it| it.identity.arn()),
             user: context.principal().map(|it| it.identity.audited_name().to_owned()),
