@@ -22,6 +22,7 @@ mod response;
 mod roles;
 mod sign_on;
 mod sts;
+mod turns;
 mod users;
 mod versions;
 
@@ -62,6 +63,7 @@ pub(crate) struct Iam {
     keys: Arc<KeyLimits>,
     iam: Verifier,
     sts: Verifier,
+    sign_ins: turns::Turns,
 }
 
 impl Iam {
@@ -71,7 +73,15 @@ impl Iam {
         guard: Guard,
         keys: Arc<KeyLimits>,
     ) -> Self {
-        Self { objects, credentials, guard, keys, iam: Verifier::new("iam"), sts: Verifier::new("sts") }
+        Self {
+            objects,
+            credentials,
+            guard,
+            keys,
+            iam: Verifier::new("iam"),
+            sts: Verifier::new("sts"),
+            sign_ins: Default::default(),
+        }
     }
 
     /// Whether a request is for IAM or STS. S3 itself has no form that is posted to `/`.
@@ -177,6 +187,8 @@ impl Iam {
         let operation = Operation::Iam(action);
         let keys =
             PolicyRequest::new(operation, &parts.uri, &parts.headers, context, self.guard.now_unix_ms()).context();
+        let busy = || IamError::new("IDPCommunicationError", 503, "Too many users are signing in from this address.");
+        let _turn = self.sign_ins.wait(context.peer).await.ok_or_else(busy)?;
         let issued = sign_on::run(&self.objects, action, form, keys).await;
         let sign_on::Issued { session, result, details } = issued.inspect_err(|failure| {
             tracing::info!(action, client = ?context.peer, reason = ?failure.message, "a sign-in is refused");

@@ -79,7 +79,8 @@ impl Directory {
             return Err(wrong());
         }
         let busy = |_| SignOnError::Unreachable("too many users are signing in; try again".to_owned());
-        let (_slot, asked) = (self.logins.try_acquire().map_err(busy)?, Instant::now());
+        let _slot = timeout(DEADLINE, self.logins.acquire()).await.map_err(busy)?;
+        let asked = Instant::now();
         let person = self.look_up(login, Some(password)).await.map_err(SignOnError::Unreachable)?.ok_or_else(wrong)?;
         *self.entry(login).lock().await = Some((asked + self.config.refresh, Ok(Some(person.clone()))));
         Ok(person)

@@ -159,7 +159,8 @@ impl Issuers {
         client_id: &str,
         code: &AuthorizationCode<'_>,
     ) -> Result<String, SignOnError> {
-        let _slot = self.exchanges.try_acquire().map_err(|_| unreachable(settings, "too many users are signing in"))?;
+        let slot = tokio::time::timeout(DEADLINE, self.exchanges.acquire()).await;
+        let _slot = slot.map_err(|_| unreachable(settings, "too many users are signing in"))?;
         let form = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([("grant_type", "authorization_code"), ("client_id", client_id), ("code", code.code)])
             .extend_pairs([("code_verifier", code.verifier), ("redirect_uri", code.redirect_uri)])
