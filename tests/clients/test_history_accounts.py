@@ -82,3 +82,21 @@ def test_a_bucket_policy_denies_actions_on_history_and_user_may_agrees(nodes):
     assert "of the bucket policy denies it" in may("bob", "DeleteSnapshot")
     for action in ("CreateSnapshot", "ReadHistory"):
         assert may("bob", action).startswith("allowed") and may("eve", action).startswith("denied")
+
+
+def test_the_restores_of_a_user_copy_at_most_twice_the_quota(nodes):
+    keys = nodes.user("mallory")[1]
+    nodes.cli("user", "set", "mallory", "--quota", "100KiB")
+    s3 = nodes.client(keys=keys)
+    s3.create_bucket(Bucket="data")
+    assert fits(s3, "data", "k", 80_000)
+
+    def restored(fork, by):
+        assert nodes.admin("POST", "buckets/data/fork", {"name": fork}, keys).ok
+        assert nodes.admin("POST", f"buckets/{fork}/snapshots", {"name": "one"}, keys).ok
+        s3.delete_object(Bucket=fork, Key="k")
+        assert nodes.admin("POST", f"buckets/{fork}/restore", {"to": "one", "no_snapshot": True}, by).ok
+        return eventually(lambda: {nodes.admin("GET", f"buckets/{fork}/restore").json()["state"]} & {"done", "failed"})
+
+    assert [restored("first", keys), restored("second", keys)] == [{"done"}, {"failed"}]
+    assert restored("third", None) == {"done"}

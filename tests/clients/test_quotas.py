@@ -105,3 +105,22 @@ def test_a_user_quota_applies_to_all_buckets_of_the_user(cluster, account):
     client.delete_object(Bucket=first, Key="k")
     client.put_object(Bucket=second, Key="k", Body=b"x" * 600)
     cluster.cli("user", "set", name, "--quota", "none")
+
+
+def test_markers_uploads_and_buckets_need_room(cluster, account):
+    (name, client), bucket = account, fresh_name()
+    client.create_bucket(Bucket=bucket)
+    client.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    cluster.cli("user", "set", name, "--quota-objects", "3")
+    client.put_object(Bucket=bucket, Key="k")
+    client.delete_object(Bucket=bucket, Key="missing")
+    upload = client.create_multipart_upload(Bucket=bucket, Key="parts")["UploadId"]
+    for call in (client.delete_object, client.create_multipart_upload, client.put_object):
+        with refused(403, "QuotaExceeded"):
+            call(Bucket=bucket, Key="more")
+    with refused(403, "QuotaExceeded"):
+        client.create_bucket(Bucket=fresh_name())
+    where = {"Bucket": bucket, "Key": "parts", "UploadId": upload}
+    parts = [{"PartNumber": 1, "ETag": client.upload_part(**where, PartNumber=1, Body=b"x")["ETag"]}]
+    client.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
+    assert client.delete_object(Bucket=bucket, Key="k")["DeleteMarker"]

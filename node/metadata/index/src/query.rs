@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::IndexError;
 use crate::kv::KvRead;
-pub use kinds::{Account, MembersOf};
+pub use kinds::{Account, BucketCount, MembersOf};
 pub use kinds::{Activity, Differences, HeldSpace, ListAt, ListVersionsAt, RowAt, SharedOf};
 pub use kinds::{
     AllApplied, AllMembers, AllUsage, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets,

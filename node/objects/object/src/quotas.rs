@@ -1,7 +1,7 @@
 //! Quotas: the most that a bucket, or all buckets of an account, may store. An account is a user that can own buckets.
 //!
-//! A quota covers the size and the number of all object versions. The parts of unfinished uploads in this datacenter
-//! count towards the size too. The partitions count this usage (`meridian_index::Usage`). A write is checked before it
+//! A quota covers the size and the number of all object versions. Delete markers and the unfinished uploads in this
+//! datacenter count too. The partitions count this usage (`meridian_index::Usage`). A write is checked before it
 //! is committed. If its size is known in advance, it is also checked before its body is received.
 //!
 //! The bytes that only holds or a configured window keep count too. They are measured in the background, so they are
@@ -12,8 +12,8 @@
 //! For writes in other datacenters, the replication lag adds to this time.
 //!
 //! Invariants: the refusal of a write is based on usage that was read after the write arrived. The exception is when a
-//! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
-//! not checked at all.
+//! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Nor is the
+//! delete of an object.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,6 +42,13 @@ const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The maximum number of buckets and accounts whose usage is cached. When it would be exceeded, the whole cache is
 /// cleared.
 const SUBJECTS_MAX: usize = 1024;
+/// The most buckets of an account, with its forks and disks, as in S3.
+const BUCKETS_OF_ACCOUNT_MAX: u64 = 10_000;
+/// Rows take space too. So a quota of bytes alone allows one object for so many bytes, but at least `OBJECTS_MIN`.
+const BYTES_OF_ROW: u64 = 1024;
+const OBJECTS_MIN: u64 = 10_000;
+/// A user's restore may fill a quota this many times, because an attacker may have filled it once.
+const RESTORE_FACTOR: u64 = 2;
 /// Compaction writes before it frees. So a disk's objects, except its log, may exceed a quota by this much, and at most
 /// by the quota itself. The margin belongs to the quota, so more disks do not enlarge it.
 const COMPACTION_MARGIN: Stored = Stored { count: 1024, bytes: 256 << 20 };
@@ -64,8 +71,10 @@ pub(crate) enum Addition {
         number: u16,
         size: u64,
     },
-    /// Completing an upload adds one object and no bytes, because the bytes were counted when the parts were stored.
-    Complete,
+    /// A new upload. It counts as the object that it becomes.
+    Upload,
+    /// A delete marker. It is free if it hides an object, so that objects can always be deleted.
+    Marker,
 }
 
 impl Addition {
@@ -73,7 +82,7 @@ impl Addition {
         match self {
             Addition::Object { size } | Addition::Edit { size, .. } => Stored { count: 1, bytes: *size },
             Addition::Part { size, .. } => Stored { count: 0, bytes: *size },
-            Addition::Complete => Stored { count: 1, bytes: 0 },
+            Addition::Upload | Addition::Marker => Stored { count: 1, bytes: 0 },
         }
     }
 }
@@ -94,6 +103,11 @@ struct Limit {
 }
 
 impl Limit {
+    fn new(subject: Subject, name: String, mut quota: Quota) -> Self {
+        quota.objects = quota.objects.or(quota.bytes.map(|bytes| OBJECTS_MIN.max(bytes / BYTES_OF_ROW)));
+        Self { subject, name, quota }
+    }
+
     fn exceeded(&self, used: Stored, added: Stored) -> ObjectError {
         let too_many = self.quota.objects.filter(|_| !Quota { bytes: None, ..self.quota }.allows(used, added));
         let (stored, more) = match too_many {
@@ -199,8 +213,52 @@ impl Quotas {
     /// `QuotaExceeded`, `Storage`, `Unavailable`.
     #[boxed]
     pub async fn check_room(&self, bucket: &BucketRow, added: Stored) -> Result<(), ObjectError> {
+        self.check_all(self.limits(bucket)?, added).await
+    }
+
+    /// Like `check_room`, for an object that the restore of a user copies.
+    #[boxed]
+    pub(crate) async fn check_restored(&self, bucket: &BucketRow, size: u64) -> Result<(), ObjectError> {
+        let mut limits = self.limits(bucket)?;
+        for Limit { quota, .. } in &mut limits {
+            let raised = |most: Option<u64>| most.map(|most| most.saturating_mul(RESTORE_FACTOR));
+            *quota = Quota { bytes: raised(quota.bytes), objects: raised(quota.objects) };
+        }
+        self.check_all(limits, Stored { count: 1, bytes: size }).await
+    }
+
+    /// Checks that an account may have another bucket, fork or disk. That of the administrator has no limit.
+    ///
+    /// # Errors
+    /// `QuotaExceeded`, `Unavailable`.
+    #[boxed]
+    pub async fn check_bucket_count(&self, owner: &str) -> Result<(), ObjectError> {
+        if owner == self.accounts.administrator().id {
+            return Ok(());
+        }
+        let count =
+            self.rows.meta().query_applied(PartitionId::CATALOG, query::BucketCount { owner: owner.to_owned() });
+        if count.await.map_err(meta_error)? < BUCKETS_OF_ACCOUNT_MAX {
+            return Ok(());
+        }
+        Err(ObjectError::QuotaExceeded(format!(
+            "the account has {BUCKETS_OF_ACCOUNT_MAX} buckets, forks and disks: delete one, or use another account"
+        )))
+    }
+
+    /// Like `check_bucket_count`, for an empty bucket. It is refused while the account's quota is full.
+    ///
+    /// # Errors
+    /// `QuotaExceeded`, `Storage`, `Unavailable`.
+    #[boxed]
+    pub async fn check_new_bucket(&self, owner: &str) -> Result<(), ObjectError> {
+        self.check_bucket_count(owner).await?;
+        self.check_all(Vec::from_iter(self.limit_of_account(owner)?), Stored { count: 1, bytes: 1 }).await
+    }
+
+    async fn check_all(&self, limits: Vec<Limit>, added: Stored) -> Result<(), ObjectError> {
         let arrived = Instant::now();
-        for limit in self.limits(bucket)? {
+        for limit in limits {
             if let Some(used) = self.exceeds(&limit, added, Some(arrived)).await {
                 return Err(limit.exceeded(used, added));
             }
@@ -230,7 +288,7 @@ impl Quotas {
         let mut limits = Vec::new();
         let quota = Quota::of_bucket(bucket);
         if quota != Quota::default() {
-            limits.push(Limit { subject: Subject::Bucket(bucket.id), name: format!("bucket {}", bucket.name), quota });
+            limits.push(Limit::new(Subject::Bucket(bucket.id), format!("bucket {}", bucket.name), quota));
         }
         limits.extend(self.limit_of_account(&bucket.owner)?);
         Ok(limits)
@@ -240,8 +298,7 @@ impl Quotas {
         if owner == self.accounts.administrator().id {
             return Ok(None);
         }
-        let limit =
-            |(user, quota)| Limit { subject: Subject::Account(owner.to_owned()), name: format!("user {user}"), quota };
+        let limit = |(user, quota)| Limit::new(Subject::Account(owner.to_owned()), format!("user {user}"), quota);
         Ok(self.accounts.quota_of_account(owner)?.map(limit))
     }
 
@@ -305,8 +362,15 @@ impl Quotas {
             }
             // The write may fit once the data that it replaces is subtracted. Look up the replaced data first, because
             // this costs less than an exact reading of all partitions.
-            let added = addition.stored() - self.replaced(bucket, key, &addition).await?;
-            if let Some(used) = self.exceeds(limit, added, Some(arrived)).await {
+            let replaced = self.replaced(bucket, key, &addition).await?;
+            let (mut added, mut quota) = (addition.stored() - replaced, limit.quota);
+            if matches!(addition, Addition::Upload) {
+                // It replaces its object only at its end, so the uploads onto one key must not all be free.
+                (added, quota.objects) =
+                    (addition.stored(), quota.objects.map(|most| most.saturating_add(replaced.count)));
+            }
+            let raised = Limit { subject: limit.subject.clone(), name: String::new(), quota };
+            if let Some(used) = self.exceeds(&raised, added, Some(arrived)).await {
                 return Err(limit.exceeded(used, added));
             }
         }
@@ -386,6 +450,10 @@ impl Quotas {
             let parts = self.rows.query(self.rows.partition(bucket.id, key), part).await?;
             let replaced = parts.iter().find(|(found, _)| found == number);
             return Ok(Stored { count: 0, bytes: replaced.map_or(0, |(_, part)| part.size) });
+        }
+        if let Addition::Marker = addition {
+            let current = self.rows.row(bucket.id, key, query::Which::Current).await?;
+            return Ok(Stored { count: u64::from(current.is_some_and(|row| row.body().is_some())), bytes: 0 });
         }
         if bucket.settings.version_mode() == VersionMode::Versioned {
             return Ok(Stored::default());

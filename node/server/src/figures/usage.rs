@@ -109,7 +109,7 @@ mod tests {
     fn buckets_beyond_the_limit_are_summed_under_one_label() {
         let buckets: Vec<BucketRow> = (0..BUCKETS_SHOWN_MAX + 3).map(bucket).collect();
         let one = Stored { count: 1, bytes: 5 };
-        let usage = Usage { objects: one, versions: one, parts: Stored::default() };
+        let usage = Usage { objects: one, versions: one, ..Usage::default() };
         let usage = buckets.iter().map(|bucket| (bucket.id, usage)).collect();
         let (bytes, objects) = series(&buckets, &usage, BUCKETS_SHOWN_MAX);
         assert_eq!((bytes.len(), objects.len()), (3 * (BUCKETS_SHOWN_MAX + 1), 2 * (BUCKETS_SHOWN_MAX + 1)));

@@ -138,6 +138,7 @@ async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal>
         changes: Default::default(),
     };
     permit.check(state, &row, "s3:CreateBucket").await?;
+    state.objects.quotas().check_bucket_count(account).await?;
     Ok(row.owner)
 }
 

@@ -126,6 +126,12 @@ impl BucketGateway {
             settings.documents.insert(DocumentKind::Tagging, to_text(&tagging)?);
         }
         let has_tags = settings.documents.contains_key(&DocumentKind::Tagging);
+        // Clients create their bucket at each start, which must work at a limit too.
+        if let Err(refusal) = self.objects.quotas().check_new_bucket(principal.owner()).await
+            && self.objects.buckets().head_bucket(&name).await.is_err()
+        {
+            return Err(failed(&request.extensions)(refusal));
+        }
         let outcome = self.objects.buckets().create_bucket(&name, settings, principal.owner()).await;
         let outcome = outcome.map_err(failed(&request.extensions))?;
         if outcome.existed {

@@ -90,6 +90,7 @@ impl Apply<'_, '_> {
         let sizes = (size_of(existing), size_of(Some(new)));
         let current = self.current_sizes(bucket, key, existing, new)?;
         self.write_version(row, new, existing);
+        self.count_markers(bucket, existing, new)?;
         self.version_replaced(bucket, sizes, current)
     }
 

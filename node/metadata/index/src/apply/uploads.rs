@@ -46,6 +46,7 @@ impl Apply<'_, '_> {
         }
         if queries::upload(self.view, bucket, &row.key, row.upload)?.is_none() {
             self.view.put(keys::upload(bucket, &row.key, row.upload), row.to_record());
+            self.count_uploads(bucket, 1)?;
             self.stamped(stamp);
         }
         Ok(Outcome::Upload(UploadOutcome::Created))
@@ -203,6 +204,7 @@ impl Apply<'_, '_> {
         parts: impl IntoIterator<Item = (u16, Part)>,
     ) -> Result<(), MachineError> {
         self.view.delete(keys::upload(bucket, key, upload));
+        self.count_uploads(bucket, -1)?;
         for (number, part) in parts {
             let row = keys::part(bucket, key, upload, number);
             self.part_replaced(bucket, Some(part.size), None)?;

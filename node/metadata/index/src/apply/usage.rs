@@ -69,6 +69,29 @@ impl Apply<'_, '_> {
         Ok(())
     }
 
+    /// Updates the count of delete markers after `new` has replaced `existing`.
+    pub(super) fn count_markers(
+        &mut self,
+        bucket: BucketId,
+        existing: Option<&ObjectVersion>,
+        new: &ObjectVersion,
+    ) -> Result<(), MachineError> {
+        let markers = |version: &ObjectVersion| u64::from(version.kind == VersionKind::DeleteMarker);
+        let (before, after) = (existing.map_or(0, markers), markers(new));
+        if before != after {
+            let usage = self.usage_of(bucket)?;
+            usage.markers = (usage.markers + after).saturating_sub(before);
+        }
+        Ok(())
+    }
+
+    /// Records that an upload has begun (1) or ended (-1).
+    pub(super) fn count_uploads(&mut self, bucket: BucketId, change: i64) -> Result<(), MachineError> {
+        let usage = self.usage_of(bucket)?;
+        usage.uploads = usage.uploads.saturating_add_signed(change);
+        Ok(())
+    }
+
     /// Records that a part was replaced; `None` stands for no part.
     pub(super) fn part_replaced(
         &mut self,

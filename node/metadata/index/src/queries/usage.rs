@@ -15,7 +15,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::queries::{collect, decode, object, read, scan};
-use crate::rows::{ObjectVersion, Part, row};
+use crate::rows::{ObjectVersion, Part, VersionKind, row};
 
 /// A number of items of one kind, and the sum of their sizes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ impl std::ops::Sub for Stored {
     }
 }
 
-/// What a bucket stores. Three kinds of rows are not counted: delete markers, tombstones, and overwritten or deleted
+/// What a bucket stores. Two kinds of rows are not counted: tombstones, and overwritten or deleted
 /// versions whose space is not reclaimed yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -61,6 +61,10 @@ pub struct Usage {
     pub versions: Stored,
     /// Parts of uploads that are not completed.
     pub parts: Stored,
+    /// The number of uploads that are not completed.
+    pub uploads: u64,
+    /// The number of delete markers.
+    pub markers: u64,
 }
 
 impl Usage {
@@ -69,9 +73,9 @@ impl Usage {
         self.versions - self.objects
     }
 
-    /// What counts towards a quota: all versions, and the bytes of parts.
+    /// What counts towards a quota: all versions, delete markers and uploads, and the bytes of parts.
     pub fn stored(&self) -> Stored {
-        self.versions + Stored { count: 0, ..self.parts }
+        self.versions + Stored { count: self.uploads + self.markers, ..self.parts }
     }
 }
 
@@ -83,6 +87,8 @@ impl std::ops::Add for Usage {
             objects: self.objects + other.objects,
             versions: self.versions + other.versions,
             parts: self.parts + other.parts,
+            uploads: self.uploads + other.uploads,
+            markers: self.markers + other.markers,
         }
     }
 }
@@ -114,7 +120,9 @@ fn count_rows(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> 
     scan(kv, keys::OBJECTS, &keys::successor(keys::OBJECTS.to_vec()), |row, value| {
         let name = keys::parse_object_name(row).ok_or_else(|| IndexError::key(row))?;
         let usage = found.entry(name.0).or_default();
-        decode::<ObjectVersion>(row, value)?.body().iter().for_each(|body| usage.versions.add(body.size));
+        let version: ObjectVersion = decode(row, value)?;
+        version.body().iter().for_each(|body| usage.versions.add(body.size));
+        usage.markers += u64::from(version.kind == VersionKind::DeleteMarker);
         if last_name.as_ref() != Some(&name) {
             let current = object(kv, name.0, &name.1)?;
             current.iter().filter_map(ObjectVersion::body).for_each(|body| usage.objects.add(body.size));
@@ -125,6 +133,10 @@ fn count_rows(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> 
     scan(kv, keys::PARTS, &keys::successor(keys::PARTS.to_vec()), |row, value| {
         let bucket = keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?;
         found.entry(bucket).or_default().parts.add(decode::<Part>(row, value)?.size);
+        Ok(Step::Next)
+    })?;
+    scan(kv, keys::UPLOADS, &keys::successor(keys::UPLOADS.to_vec()), |row, _| {
+        found.entry(keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?).or_default().uploads += 1;
         Ok(Step::Next)
     })?;
     Ok(found)

@@ -312,6 +312,9 @@ queries! { kv;
     /// Like `RightsOf`, for the holder of an access key.
     73 Lookup KeyHolder { access_key: String } -> Option<Rights> =
         queries::user_by_access_key(kv, access_key)?.map(|user| rights(kv, user)).transpose();
+    /// The number of active buckets of an account.
+    184 Range BucketCount { owner: String } -> u64 =
+        queries::buckets(kv).map(|rows| rows.iter().filter(|row| row.owner == *owner).count() as u64);
     182 Lookup Account { id: String } -> Option<UserRow> = queries::account(kv, id);
     183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = queries::members_of(kv, account, *kind);
 }

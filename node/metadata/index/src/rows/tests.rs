@@ -123,7 +123,7 @@ fn group_row() -> GroupRow {
 
 fn usage() -> Usage {
     let stored = |count, bytes| Stored { count, bytes };
-    Usage { objects: stored(1, 300), versions: stored(2, 600), parts: stored(0, 0) }
+    Usage { objects: stored(1, 300), versions: stored(2, 600), parts: stored(0, 0), uploads: 3, markers: 4 }
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn golden_bytes() {
     assert_eq!(found, wanted);
 }
 
-const GOLDEN_USAGE: &str = "3c0101ac0202d804000011e3f458";
+const GOLDEN_USAGE: &str = "3c0101ac0202d80400000304b8221bde";
 const GOLDEN_OBJECT: &str = "0101808080f6e1f39f800502000000ef070100000000000000000000000000000007000000000000\
      0000000000000000000181068780c0c4e78a8d09a18695bb0800ef0700878080804480808080e0f39f800500000000808080\
      8080200201008080808080200300808080808020be0c086c";

@@ -9,12 +9,14 @@ use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{
     BucketRow, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, VersionId,
+    VersionMode,
 };
 use meridian_rows::{FailedCondition, ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use super::Objects;
 use super::version::shown_version;
+use crate::quotas::Addition;
 
 /// The maximum number of keys in one DeleteObjects request, as in S3.
 pub const DELETES_IN_REQUEST_MAX: usize = 1000;
@@ -121,6 +123,9 @@ impl Objects {
             }
             None => None,
         };
+        if version.is_none() && bucket.settings.version_mode() != VersionMode::Null && !is_importing(bucket) {
+            self.parts.quotas.check_quota(bucket, &key, Addition::Marker).await?;
+        }
         let (mode, bucket_id) = (self.buckets.removal_mode(bucket, &key).await?, bucket.id);
         let condition = self.buckets.fork_condition(bucket, &key, condition).await?;
         let operation = match version {

@@ -163,6 +163,7 @@ impl Objects {
         check_attributes(&attributes)?;
         let bucket = self.bucket_for_write(&bucket).await?;
         super::drive::check_write(&bucket, &key, &attributes, &requested)?;
+        self.parts.quotas.check_quota(&bucket, &key, Addition::Upload).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
         // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
         // of the key's last change. So the start time must not precede an earlier change, even if a node with a faster
@@ -476,7 +477,6 @@ impl Objects {
         let stored: BTreeMap<u16, Part> = parts.into_iter().collect();
         stored.values().for_each(|part| self.rows.trace().note_chunks(&part.chunks));
         let checksums = assembled_checksums(row.checksum, &stored, request)?;
-        self.parts.quotas.check_quota(bucket, &request.key, Addition::Complete).await?;
         Ok((checksums, row.attributes.encryption))
     }
 

@@ -65,6 +65,9 @@ pub(super) async fn fork(
     let name = name.parse::<BucketName>().map_err(Refusal::bad_request)?;
     let new = BucketRow { name: name.clone(), settings: Default::default(), ..BucketRow::clone(&parent) };
     permit.check(&state, &new, "s3:CreateBucket").await?;
+    if !permit.is_admin() {
+        state.objects.quotas().check_bucket_count(&parent.owner).await?;
+    }
     let buckets = state.objects.buckets().by_admin(permit.is_admin());
     let row = buckets.fork_bucket(&parent, &name, at.as_deref(), allow_incomplete).await?;
     Ok(Json(BucketInfo::new(&state.objects, &row, None)))

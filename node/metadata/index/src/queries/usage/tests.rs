@@ -66,12 +66,14 @@ fn listed(group: &Group) -> Usage {
     let query = VersionListQuery { limit: usize::MAX, ..VersionListQuery::default() };
     for listed in list_versions(&group.kv, BUCKET, &query).unwrap().versions {
         listed.row.body().iter().for_each(|body| usage.versions.add(body.size));
+        usage.markers += u64::from(listed.row.kind == crate::VersionKind::DeleteMarker);
     }
     for text in KEYS {
         group.object(text).iter().filter_map(|row| row.body()).for_each(|body| usage.objects.add(body.size));
     }
     for upload in queries::uploads(&group.kv, BUCKET, "", None, usize::MAX).unwrap() {
         let parts = queries::parts(&group.kv, BUCKET, &upload.key, upload.upload, 0, usize::MAX).unwrap();
+        usage.uploads += 1;
         parts.iter().for_each(|(_, part)| usage.parts.add(part.size));
     }
     usage

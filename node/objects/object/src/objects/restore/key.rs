@@ -1,6 +1,7 @@
 //! Restores one key: with the chunks of its history row if the partition allows that, and otherwise with a copy.
 //!
-//! Invariants: a key can be restored any number of times, and is written at most once. No quota is checked. An object
+//! Invariants: a key can be restored any number of times, and is written at most once. Only the copies of a user's
+//! restore are checked against quotas. An object
 //! is not replaced by one whose bytes are missing.
 
 use std::time::Duration;
@@ -111,6 +112,9 @@ impl<'w> KeyWriter<'w> {
         let changed = query::ChangedSince { bucket: bucket.id, key: key.clone(), moment: self.job.began.1.clone() };
         if objects.rows.query(objects.rows.partition(bucket.id, key), changed).await.map_err(CopyError::Target)? {
             return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+        }
+        if !self.job.is_by_admin {
+            objects.parts.quotas.check_restored(bucket, body.size).await.map_err(CopyError::Source)?;
         }
         if let Some(encryption) = body.attributes.encryption.clone().filter(|_| wanted.stored_in != bucket.id) {
             let (keys, buckets) = (&objects.parts.data_keys, (wanted.stored_in, bucket.id));

@@ -25,7 +25,7 @@ use super::jobs::Restores;
 use super::key::{KeyOutcome, KeyWriter};
 use crate::Past;
 
-/// Further restores wait. Those of administrators go first.
+/// Further restores wait. Those of administrators go first, and then the accounts take turns.
 const RESTORES_MAX: usize = 8;
 /// How many keys one restore writes at once.
 const WRITES_MAX: usize = 256;
@@ -71,9 +71,17 @@ impl Worker for Dispatcher {
             jobs = meta.query_applied(PartitionId::CATALOG, query::OpenRestores {}).await.map_err(meta_error)?;
         }
         jobs.retain(|job| job.phase != RestorePhase::Failed);
-        jobs.sort_by_key(|job| (!job.is_cancelled, !job.is_by_admin, job.started));
+        jobs.sort_by_key(|job| job.started);
+        let (mut ranked, mut counts) = (Vec::new(), BTreeMap::<_, usize>::new());
+        for job in jobs {
+            let bucket = meta.query_applied(PartitionId::CATALOG, query::BucketById { id: job.bucket }).await;
+            let count = counts.entry(bucket.map_err(meta_error)?.map(|bucket| bucket.owner)).or_default();
+            *count += 1;
+            ranked.push(((!job.is_cancelled, !job.is_by_admin, *count), job));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
         let mut before = std::mem::take(&mut self.running);
-        for job in jobs.iter().take(RESTORES_MAX) {
+        for (_, job) in ranked.iter().take(RESTORES_MAX) {
             let name = (job.started, job.is_cancelled);
             let group = before.remove(&name).unwrap_or_else(|| {
                 let group = self.workers.group();
