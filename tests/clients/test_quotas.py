@@ -3,7 +3,9 @@
 import json
 
 import pytest
+import requests
 from conftest import MIB, fresh_name, refused, status
+from nodes import Nodes, eventually
 
 
 def info(cluster, bucket):
@@ -124,3 +126,19 @@ def test_markers_uploads_and_buckets_need_room(cluster, account):
     parts = [{"PartNumber": 1, "ETag": client.upload_part(**where, PartNumber=1, Body=b"x")["ETag"]}]
     client.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
     assert client.delete_object(Bucket=bucket, Key="k")["DeleteMarker"]
+
+
+def test_the_uploads_of_a_deleted_bucket_are_aborted(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        s3, uploads = nodes.client(), {}
+        for bucket in ("gone", "kept"):
+            s3.create_bucket(Bucket=bucket)
+            uploads[bucket] = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+            s3.upload_part(Bucket=bucket, Key="k", UploadId=uploads[bucket], PartNumber=1, Body=b"x")
+        s3.delete_bucket(Bucket="gone")
+        s3.create_bucket(Bucket="gone")
+        metrics = nodes.nodes["dc-a-1"]["rest"] + "/metrics"
+        aborted = 'meridian_lifecycle_actions_total{action="abort"} 1\n'
+        eventually(lambda: aborted in requests.get(metrics, timeout=30).text)
+        assert len(s3.list_parts(Bucket="kept", Key="k", UploadId=uploads["kept"])["Parts"]) == 1

@@ -19,8 +19,8 @@ use meridian_index::{
     BucketRow, ChunkRef, DocumentKind, ObjectOperation, ObjectOutcome, Outcome, UploadOperation, UploadOutcome,
     UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
-use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, is_importing, on_blocking_thread};
-use meridian_types::{ObjectKey, PartitionId, Timestamp};
+use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, is_importing, meta_error, on_blocking_thread};
+use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::Workers;
 
 use crate::rules::{LifecycleRule, due_unix_ms};
@@ -45,6 +45,8 @@ const GRACE_MIN: Duration = Duration::from_secs(60);
 const LAG_MS_MAX: u64 = 6_000;
 /// How often a round checks whether these writes have arrived.
 const LAG_PAUSE: Duration = Duration::from_millis(100);
+/// How often the uploads of deleted buckets are looked for.
+const LEFT_UPLOADS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Parses the lifecycle document of a bucket; disabled rules are omitted.
 pub type ParseRules = Arc<dyn Fn(&str) -> Vec<LifecycleRule> + Send + Sync>;
@@ -107,6 +109,11 @@ impl Lifecycle {
     pub fn start(self, workers: &Workers) {
         let interval = self.config.interval();
         let lifecycle = Arc::new(self);
+        let cleaner = Arc::clone(&lifecycle);
+        workers.every("uploads of deleted buckets", LEFT_UPLOADS_INTERVAL, move || {
+            let cleaner = Arc::clone(&cleaner);
+            async move { Ok(cleaner.abort_left_uploads().await?) }
+        });
         workers.every("lifecycle", interval, move || {
             let lifecycle = Arc::clone(&lifecycle);
             async move { Ok(lifecycle.round().await?) }
@@ -279,17 +286,40 @@ impl Lifecycle {
         if rules.iter().all(|rule| rule.abort_days.is_none()) {
             return Ok(());
         }
+        let (now_unix_ms, day_ms) = (self.rows.trusted_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
+        self.abort_where(partition, bucket.id, prefix, &|row| is_upload_due(row, rules, now_unix_ms, day_ms)).await
+    }
+
+    /// As in S3, a bucket can be deleted while it has uploads. No client can abort them afterwards.
+    async fn abort_left_uploads(&self) -> Result<(), ObjectError> {
+        for partition in (0..self.rows.partitions()).map(PartitionId).filter(|one| self.rows.meta().serving(*one)) {
+            let usages = self.rows.meta().query_applied(partition, query::AllUsage {}).await.map_err(meta_error)?;
+            for (bucket, _) in usages.into_iter().filter(|(_, usage)| usage.uploads > 0) {
+                if queries::is_deleted(&self.rows.local_view(PartitionId::CATALOG)?, bucket).map_err(index_error)? {
+                    self.abort_where(partition, bucket, "", &|_| true).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn abort_where(
+        &self,
+        partition: PartitionId,
+        id: BucketId,
+        prefix: &str,
+        is_due: &(dyn Fn(&UploadRow) -> bool + Sync),
+    ) -> Result<(), ObjectError> {
         let mut after: Option<UploadRow> = None;
         loop {
             let view = self.rows.local_view(partition)?;
-            let (id, prefix, behind) = (bucket.id, prefix.to_owned(), after.take());
+            let (prefix, behind) = (prefix.to_owned(), after.take());
             let rows = on_blocking_thread(move || {
                 let marker = behind.as_ref().map(|row| (&row.key, Some(row.upload)));
                 queries::uploads(&view, id, &prefix, marker, PAGE_ROWS).map_err(index_error)
             })
             .await?;
-            let (now_unix_ms, day_ms) = (self.rows.trusted_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
-            for row in rows.iter().filter(|row| is_upload_due(row, rules, now_unix_ms, day_ms)) {
+            for row in rows.iter().filter(|row| is_due(row)) {
                 let operation = UploadOperation::Abort { bucket: id, key: row.key.clone(), upload: row.upload };
                 let counter = match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
                     Outcome::Upload(UploadOutcome::Aborted) => &self.counts.aborted,
