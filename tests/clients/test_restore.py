@@ -181,6 +181,23 @@ class TestThreeDatacenters:
         assert contents(s3, "single") == {"far": b"good", "near": b"good", "rewritten": b"new"}
 
 
+def test_the_result_of_an_earlier_restore_is_no_success_after_new_damage(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        s3 = start(nodes).client()
+        s3.create_bucket(Bucket="data")
+        s3.put_object(Bucket="data", Key="k", Body=b"good")
+        nodes.cli("snapshot", "create", "data", "good")
+        for is_damaged_again in (False, True):
+            s3.put_object(Bucket="data", Key="k", Body=b"bad")
+            assert nodes.admin("POST", "buckets/data/restore", {"to": "good", "resume": True, "no_snapshot": True}).ok
+            eventually(lambda: nodes.admin("GET", "buckets/data/restore").json()["state"] == "done")
+            if is_damaged_again:
+                s3.put_object(Bucket="data", Key="k", Body=b"bad again")
+                assert "Nothing was restored" in nodes.cli("bucket", "restore", "data", "--to", "good", codes=(1,))
+            restore(nodes, "data", "--to", "good")
+            assert contents(s3, "data") == {"k": b"good"}
+
+
 def test_a_restore_outlives_its_command_and_all_nodes(tmp_path):
     with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes:
         s3, names = start(nodes).client(), [f"{number:04}" for number in range(600)]
@@ -192,6 +209,9 @@ def test_a_restore_outlives_its_command_and_all_nodes(tmp_path):
         s3.put_object(Bucket="data", Key=names[-1], Body=b"new")
         each(nodes.kill, list(nodes.nodes))
         nodes.start()
-        done = restore(nodes, "data", "--to", "good")
+        # If the job has ended by now, the new object makes the exit code 1.
+        said = nodes.cli("bucket", "restore", "data", "--to", "good", "--json", codes=(0, 1))
+        done, _ = json.JSONDecoder().raw_decode(said)
+        assert done["state"] == "done"
         assert (done["undo"], done["restored"] + done["kept"]) == (first["undo"], len(names))
         assert contents(nodes.client(), "data") == {**dict.fromkeys(names, b"good"), names[-1]: b"new"}

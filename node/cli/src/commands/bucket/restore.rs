@@ -44,6 +44,7 @@ pub(super) async fn restore(
     let at_home = home.and_then(|home| AdminClient::connect_to(connection, &home).ok());
     let (client, path) = (at_home.as_ref().unwrap_or(any), format!("{bucket}/restore"));
     let request = |to, prefix| RestoreRequest { to, prefix, allow_incomplete, no_snapshot, resume: true };
+    let names_moment = to.is_some();
     let first: RestoreReport = match to {
         Some(to) => client.post(&path, &request(to, prefix.unwrap_or_default()), START_DEADLINE).await?,
         None if cancel => client.send(Method::DELETE, &path, None::<&()>).await?,
@@ -55,6 +56,7 @@ pub(super) async fn restore(
         },
     };
     let started = time_of(first.started_unix_ms);
+    let is_earlier = names_moment && !first.is_running();
     if !first.is_running() {
         remark(format!("The restore of {started} had already ended. Repeat it with --to to revert later changes too."));
     } else if !cancel {
@@ -69,7 +71,24 @@ pub(super) async fn restore(
         remark(format!("warning: the same command will show this result once more: {}", in_words(&error)));
     }
     let is_complete = last.state == RestoreState::Done && !last.omits_writes;
+    if is_complete && is_earlier && has_changed(client, &bucket, &last).await? {
+        remark(format!("Nothing was restored now, and {name} differs from {}. Run this command again.", last.to));
+        return Ok(ExitCode::FAILURE);
+    }
     Ok(if is_complete || cancel { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Whether a key differs now from the moment of a restore. `bucket` is the path of the bucket in the admin interface.
+async fn has_changed(client: &AdminClient, bucket: &str, restore: &RestoreReport) -> Result<bool> {
+    let path = format!("{bucket}/diff?from={}&prefix={}", encode(&restore.to), encode(&restore.prefix));
+    let mut after = String::new();
+    loop {
+        let page: DiffPage = client.get(&format!("{path}{after}")).await?;
+        match page.next {
+            Some(next) if page.keys.is_empty() => after = format!("&after={}", encode(&next)),
+            _ => return Ok(!page.keys.is_empty()),
+        }
+    }
 }
 
 async fn follow(client: &AdminClient, path: &str, mut report: RestoreReport) -> Result<RestoreReport> {
