@@ -40,9 +40,10 @@ def refusal(nodes, *words):
 def test_a_remote_is_added_checked_and_removed(nodes, request, name, storage_class):
     store = request.getfixturevalue(name)
     store.put("other", b"bytes")
-    for _ in range(2):
-        store.register(nodes.cli, name, "cloud/a b/", "--storage-class", storage_class)
-    assert states(nodes)[name] == "active" and len(store.proxy.requests) == 4
+    store.register(nodes.cli, name, "cloud/a b/", "--storage-class", storage_class)
+    probes = len(store.proxy.requests)
+    store.register(nodes.cli, name, "cloud/a b/", "--storage-class", storage_class)
+    assert states(nodes)[name] == "active" and len(store.proxy.requests) == probes
     assert "/cloud/a%20b/.meridian-probe/" in store.proxy.requests[0][1]
     assert "403" in refusal(nodes, "set", name, "--secret-key", "d3Jvbmc=")
     assert "400" in refusal(nodes, "set", name, "--storage-class", "Unheard")

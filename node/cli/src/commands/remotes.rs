@@ -62,11 +62,12 @@ fn request(name: String, access: RemoteAccess) -> Result<RemoteRequest> {
 }
 
 fn rows_of(remotes: &[RemoteInfo]) -> Table {
-    let mut rows = table(&["NAME", "LOCATION", "ADDRESS", "CLASS", "STATE", "USED BY"]);
-    for RemoteInfo { name, location, url, storage_class, state, used_by, .. } in remotes.iter().cloned() {
-        let uses = (!used_by.is_empty()).then(|| used_by.join(", "));
-        let [url, class, uses] = [url, storage_class, uses].map(|text| text.unwrap_or_else(|| "-".to_owned()));
-        rows.add_row(vec![name, location, url, class, state, uses]);
+    let mut rows = table(&["NAME", "LOCATION", "ADDRESS", "CLASS", "STATE", "USED BY", "QUIRKS"]);
+    for RemoteInfo { name, location, url, storage_class, state, used_by, quirks, .. } in remotes.iter().cloned() {
+        let [uses, quirks] = [used_by, quirks].map(|list| (!list.is_empty()).then(|| list.join(", ")));
+        let [url, class, uses, quirks] =
+            [url, storage_class, uses, quirks].map(|text| text.unwrap_or_else(|| "-".to_owned()));
+        rows.add_row(vec![name, location, url, class, state, uses, quirks]);
     }
     rows
 }

@@ -54,11 +54,9 @@ fn cause(error: &object_store::Error) -> String {
         (_, Some("InvalidObjectState" | "BlobArchived")) => {
             "has moved the object to an archive class; restore it there, and remove the rule that archives it".into()
         }
+        (Some(421), _) => "is this cluster itself, so it would keep nothing elsewhere".into(),
         (Some(status), Some(code)) => format!("responded with {status} {code}"),
         (Some(status), None) => format!("responded with {status}"),
-        _ if matches!(error, object_store::Error::InvalidPath { .. }) => {
-            "has a key with a control character, or with an empty, `.` or `..` segment".into()
-        }
         _ if text.contains("redirect") => "responded with a redirect; check its region".into(),
         _ => "sent an invalid response".into(),
     }

@@ -2,6 +2,7 @@
 
 mod error;
 mod in_class;
+mod listing;
 mod probe;
 mod settings;
 mod transport;
@@ -13,9 +14,9 @@ use object_store::ObjectStore;
 use object_store::list::PaginatedListStore;
 
 pub use self::error::{ErrorResponse, RemoteError};
-pub use self::probe::{PROBE_FOLDER, probe};
+pub use self::probe::{PROBE_FOLDER, Quirks, learn, probe, refuses_checksums};
 pub use self::settings::{Client, RemoteSettings};
-pub use self::transport::Traffic;
+pub use self::transport::{SENDER_HEADER, Traffic};
 
 /// The remotes that an operator has registered.
 #[async_trait::async_trait]
@@ -29,6 +30,9 @@ pub trait Remotes: Send + Sync + 'static {
 
     /// Like `open`, for listings page by page.
     async fn open_pages(&self, remote: &str, bucket: &str) -> Result<Arc<dyn PaginatedListStore>, RemoteError>;
+
+    /// Like `open`, with both interfaces and the quirks of the store.
+    async fn open_client(&self, remote: &str, bucket: Option<&str>) -> Result<Client, RemoteError>;
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use meridian_authorities::{Authorities, client_config};
 use meridian_s3_client::HttpClient;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
@@ -19,6 +19,7 @@ use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 use serde::{Deserialize, Serialize};
 
 use crate::in_class::InClass;
+use crate::probe::Quirks;
 use crate::transport::{Traffic, Transport};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,6 +47,8 @@ pub struct RemoteSettings {
     pub access_key: Option<String>,
     /// The secret key of S3, the account key of Azure, or the JSON key of a service account of Google.
     pub secret_key: String,
+    /// What the last probe with these settings has learnt.
+    pub quirks: Quirks,
 }
 
 /// The two interfaces of one client.
@@ -54,12 +57,13 @@ pub struct Client {
     pub store: Arc<dyn ObjectStore>,
     /// It lists from the root of the bucket, whatever the prefix of the remote.
     pub pages: Arc<dyn PaginatedListStore>,
+    pub quirks: Quirks,
 }
 
 impl Client {
     fn new(store: impl ObjectStore + PaginatedListStore) -> Self {
         let store = Arc::new(store);
-        Self { store: store.clone(), pages: store }
+        Self { store: store.clone(), pages: store, quirks: Quirks::default() }
     }
 }
 
@@ -108,11 +112,11 @@ impl RemoteSettings {
     }
 
     /// A client for the root of `bucket`, or else for the bucket and the prefix of the remote. The settings must have
-    /// been `checked`. It blocks while it reads the CA certificates of the system.
+    /// been `checked`. `sender` is the id of this cluster. It blocks while it reads the CA certificates of the system.
     ///
     /// # Errors
     /// The name of the bucket, the CA certificates or the secret key are malformed.
-    pub fn client(&self, bucket: Option<&str>, traffic: Arc<Traffic>) -> Result<Client, String> {
+    pub fn client(&self, bucket: Option<&str>, sender: &str, traffic: Arc<Traffic>) -> Result<Client, String> {
         let (scheme, own, prefix) = self.parts()?;
         let (bucket, prefix) = bucket.map_or((own, prefix), |bucket| (bucket, Path::default()));
         if !is_word(bucket, b"-_.") {
@@ -120,9 +124,11 @@ impl RemoteSettings {
         }
         let authorities = self.ca.as_deref().map_or(Authorities::System, Authorities::Pem);
         let roots = (!self.is_plain_http()).then(|| authorities.load()).transpose().map_err(|it| it.to_string())?;
-        let transport = Transport { client: HttpClient::new(client_config(roots), Some(CONNECT_TIMEOUT)), traffic };
+        let sender = sender.parse().map_err(|_| "the id of the cluster is malformed")?;
+        let transport =
+            Transport { client: HttpClient::new(client_config(roots), Some(CONNECT_TIMEOUT)), traffic, sender };
         // The library's error may quote the secret.
-        let Client { mut store, pages } =
+        let Client { mut store, pages, .. } =
             self.build(scheme, bucket, transport).map_err(|_| "the secret key is malformed")?;
         if let Some(class) = self.storage_class.clone() {
             store = Arc::new(InClass { store, class });
@@ -130,7 +136,7 @@ impl RemoteSettings {
         if !prefix.as_ref().is_empty() {
             store = Arc::new(PrefixStore::new(store, prefix));
         }
-        Ok(Client { store, pages })
+        Ok(Client { store, pages, quirks: self.quirks })
     }
 
     fn build(&self, scheme: &str, bucket: &str, transport: Transport) -> object_store::Result<Client> {
@@ -143,6 +149,8 @@ impl RemoteSettings {
                 let builder = builder.with_access_key_id(access_key).with_secret_access_key(&self.secret_key);
                 let builder = self.region.iter().fold(builder, AmazonS3Builder::with_region);
                 let builder = endpoint.into_iter().fold(builder, AmazonS3Builder::with_endpoint);
+                let checksum = (!self.quirks.refuses_checksums).then_some(Checksum::SHA256);
+                let builder = checksum.into_iter().fold(builder, AmazonS3Builder::with_checksum_algorithm);
                 // Some stores have no bulk delete.
                 Client::new(builder.with_bucket_name(bucket).with_disable_bulk_delete(true).build()?)
             }

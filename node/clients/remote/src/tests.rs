@@ -28,7 +28,7 @@ async fn get(head: &str, length: u64, body: &str) -> object_store::Result<GetRes
     let (url, access_key) = ("s3://bucket".to_owned(), Some("KEY".to_owned()));
     let settings = RemoteSettings { url, endpoint, access_key, ..RemoteSettings::default() };
     let options = GetOptions { range: Some((0..100).into()), ..GetOptions::default() };
-    settings.client(None, Arc::default()).unwrap().store.get_opts(&"object".into(), options).await
+    settings.client(None, "c", Arc::default()).unwrap().store.get_opts(&"object".into(), options).await
 }
 
 fn cause<T: std::fmt::Debug>(outcome: object_store::Result<T>) -> String {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
-use http::{Method, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use meridian_s3_client::{HttpClient, SendError, whole_body};
@@ -21,6 +21,11 @@ use object_store::client::{
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use crate::listing::without_odd_keys;
+
+/// Has the id of the cluster that sends a request to a remote. That cluster's own gateways respond with 421.
+/// It is not signed, so its name is not `x-meridian-*`.
+pub const SENDER_HEADER: &str = "meridian-sender";
 /// A request or a body fails after this time without progress.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// How long a store may take to join the parts of an upload.
@@ -70,6 +75,7 @@ impl Traffic {
 pub(crate) struct Transport {
     pub client: HttpClient,
     pub traffic: Arc<Traffic>,
+    pub sender: HeaderValue,
 }
 
 impl HttpConnector for Transport {
@@ -80,7 +86,8 @@ impl HttpConnector for Transport {
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        request.headers_mut().insert(SENDER_HEADER, self.sender.clone());
         let has = |pair: &str| request.uri().query().is_some_and(|query| query.split('&').any(|it| it == pair));
         let kind = match *request.method() {
             Method::GET if has("list-type=2") || has("comp=list") => Kind::List,
@@ -107,7 +114,13 @@ impl HttpService for Transport {
             (Kind::Read, StatusCode::PARTIAL_CONTENT) => range_length(&response).unwrap_or(0),
             _ => DOCUMENT_SIZE_MAX,
         };
-        Ok(response.map(|body| self.watched(Limited::new(body, size_max), idle_max)))
+        let response = response.map(|body| self.watched(Limited::new(body, size_max), idle_max));
+        if kind != Kind::List || response.status() != StatusCode::OK {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let page = without_odd_keys(&String::from_utf8_lossy(&body.bytes().await?));
+        Ok(Response::from_parts(head, page.into()))
     }
 }
 

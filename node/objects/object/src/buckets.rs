@@ -57,6 +57,15 @@ pub struct Buckets {
     is_by_admin: bool,
 }
 
+/// A part of `ObjectsConfig`.
+pub(crate) struct BucketsConfig {
+    pub cluster: String,
+    pub default_code: ReplicaCode,
+    pub cluster_keys: ClusterKeys,
+    pub webhooks: event_rules::Webhooks,
+    pub read_grace: std::time::Duration,
+}
+
 /// What all requests of a node share.
 struct Node {
     control: Control,
@@ -84,16 +93,10 @@ pub struct CreateBucketOutcome {
 }
 
 impl Buckets {
-    pub(crate) fn new(
-        rows: Rows,
-        control: Control,
-        default_code: ReplicaCode,
-        cluster_keys: ClusterKeys,
-        webhooks: event_rules::Webhooks,
-        read_grace: std::time::Duration,
-    ) -> Self {
+    pub(crate) fn new(rows: Rows, control: Control, config: BucketsConfig) -> Self {
+        let BucketsConfig { cluster, default_code, cluster_keys, webhooks, read_grace } = config;
         let (cache, write_freezing) = Default::default();
-        let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone()));
+        let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone(), cluster));
         Self {
             rows,
             is_by_admin: false,

@@ -92,7 +92,7 @@ pub use meridian_index::{
 pub use meridian_index::{
     DiskBucket, DiskLabel, DiskWriter, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule,
 };
-pub use meridian_remote::{RemoteSettings, Traffic as RemoteTraffic};
+pub use meridian_remote::{RemoteSettings, SENDER_HEADER, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
     ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ObjectError, RefusalCode, RemoteBuckets, RemoteBytes,

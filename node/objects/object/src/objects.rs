@@ -57,6 +57,8 @@ use crate::quotas::Quotas;
 
 #[derive(Debug, Clone)]
 pub struct ObjectsConfig {
+    /// The id of the cluster.
+    pub cluster: String,
     pub datacenter: DatacenterId,
     /// The number of partitions P, at least 1.
     pub partitions: u16,
@@ -136,8 +138,14 @@ impl Objects {
             Accounts::new(rows.clone(), keys.clone(), config.account, config.sign_on),
             Kms::new(rows.clone(), config.kms),
         );
-        let buckets =
-            Buckets::new(rows.clone(), control.clone(), code, keys.clone(), config.webhooks, config.read_grace);
+        let of_buckets = crate::buckets::BucketsConfig {
+            cluster: config.cluster,
+            default_code: code,
+            cluster_keys: keys.clone(),
+            webhooks: config.webhooks,
+            read_grace: config.read_grace,
+        };
+        let buckets = Buckets::new(rows.clone(), control.clone(), of_buckets);
         let parts = Parts {
             acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
             blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone(), code),

@@ -120,6 +120,7 @@ impl Datacenter {
         control.attach_known_lengths(replication.committed_lengths());
         service.set(replication.clone());
         let objects = ObjectsConfig {
+            cluster: "test".to_owned(),
             transit: None,
             sign_on: Default::default(),
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),

@@ -151,6 +151,7 @@ fn objects(
     replication: &Replication,
 ) -> Result<Objects> {
     let objects = ObjectsConfig {
+        cluster: config.cluster.to_string(),
         datacenter: config.datacenter.id,
         partitions: config.partitions,
         region: config.datacenter.name.clone(),

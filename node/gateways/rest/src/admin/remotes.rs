@@ -25,6 +25,8 @@ pub struct RemoteInfo {
     /// `active`; `unconfirmed` until every datacenter has it; `removed` if a use began at the time of its removal.
     pub state: String,
     pub used_by: Vec<String>,
+    /// How the store differs from Amazon S3, in words.
+    pub quirks: Vec<String>,
 }
 
 /// The settings of a remote. Absent ones keep their present or default values. An empty text restores the default.
@@ -114,19 +116,20 @@ impl RemoteRequest {
             storage_class: choose(&self.storage_class, old.storage_class),
             access_key: choose(&self.access_key, old.access_key),
             secret_key: self.secret_key.clone().unwrap_or(old.secret_key),
+            quirks: old.quirks,
         }
     }
 }
 
 async fn info(state: &AdminState, row: &RemoteRow) -> Result<RemoteInfo, Refusal> {
     let (buckets, name) = (state.objects.buckets(), row.name.clone());
-    let RemoteSettings { url: location, endpoint: url, region, storage_class, access_key, .. } =
+    let RemoteSettings { url: location, endpoint: url, region, storage_class, access_key, quirks, .. } =
         buckets.remote_settings(row)?;
     let state = match buckets.is_remote_confirmed(row)? {
         _ if row.is_removed => "removed",
         true => "active",
         false => "unconfirmed",
     };
-    let used_by = buckets.uses_of_remote(&name).await?;
-    Ok(RemoteInfo { name, location, url, region, storage_class, access_key, state: state.to_owned(), used_by })
+    let (used_by, quirks) = (buckets.uses_of_remote(&name).await?, quirks.in_words());
+    Ok(RemoteInfo { name, location, url, region, storage_class, access_key, state: state.to_owned(), used_by, quirks })
 }

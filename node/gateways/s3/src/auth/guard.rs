@@ -162,6 +162,11 @@ impl Guard {
         path: Option<(&str, Option<&str>)>,
         context: &RequestContext,
     ) -> S3Result<Authorized> {
+        let sender = request.headers.get(meridian_object::SENDER_HEADER);
+        if sender.is_some_and(|id| id == self.objects.buckets().cluster_id()) {
+            let (status, text) = (http::StatusCode::MISDIRECTED_REQUEST, "A cluster can't be its own remote");
+            return Err(crate::protocol::errors::error_with_status("MisdirectedRequest", status, text));
+        }
         let authorized = Authorized(request.operation);
         let user = self.caller(request.principal)?;
         let Some((bucket, key)) = path else {

@@ -22,6 +22,8 @@ const CLIENTS_MAX: usize = 256;
 pub(super) struct RemoteClients {
     rows: Rows,
     keys: ClusterKeys,
+    /// The id of this cluster.
+    pub sender: String,
     kept: Mutex<BTreeMap<String, Kept>>,
 }
 
@@ -38,8 +40,8 @@ fn sealing_context(name: &str) -> String {
 }
 
 impl RemoteClients {
-    pub fn new(rows: Rows, keys: ClusterKeys) -> Self {
-        Self { rows, keys, kept: Mutex::default() }
+    pub fn new(rows: Rows, keys: ClusterKeys, sender: String) -> Self {
+        Self { rows, keys, sender, kept: Mutex::default() }
     }
 
     pub fn seal(&self, name: &str, settings: &RemoteSettings) -> Vec<u8> {
@@ -76,7 +78,7 @@ impl RemoteClients {
             }
         };
         let settings = self.settings(row).map_err(|error| error.to_string())?;
-        let client = block_in_place(|| settings.client(bucket, traffic))?;
+        let client = block_in_place(|| settings.client(bucket, &self.sender, traffic))?;
         let mut all = self.kept.lock();
         let kept = all.entry(row.name.clone()).or_default();
         if kept.sealed != row.sealed || kept.by_bucket.len() >= CLIENTS_MAX {
@@ -86,24 +88,24 @@ impl RemoteClients {
         kept.by_bucket.insert(key, client.clone());
         Ok(client)
     }
+}
 
-    async fn named(&self, remote: &str, bucket: Option<&str>) -> Result<Client, RemoteError> {
+#[async_trait::async_trait]
+impl Remotes for RemoteClients {
+    async fn open(&self, remote: &str, bucket: Option<&str>) -> Result<Arc<dyn ObjectStore>, RemoteError> {
+        Ok(self.open_client(remote, bucket).await?.store)
+    }
+
+    async fn open_pages(&self, remote: &str, bucket: &str) -> Result<Arc<dyn PaginatedListStore>, RemoteError> {
+        Ok(self.open_client(remote, Some(bucket)).await?.pages)
+    }
+
+    async fn open_client(&self, remote: &str, bucket: Option<&str>) -> Result<Client, RemoteError> {
         let client = match self.row(remote).await {
             Ok(Some(row)) => self.client(&row, bucket),
             Ok(None) => Err("this datacenter does not know it".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         client.map_err(|reason| RemoteError { remote: remote.to_owned(), cause: format!("can't be used: {reason}") })
-    }
-}
-
-#[async_trait::async_trait]
-impl Remotes for RemoteClients {
-    async fn open(&self, remote: &str, bucket: Option<&str>) -> Result<Arc<dyn ObjectStore>, RemoteError> {
-        Ok(self.named(remote, bucket).await?.store)
-    }
-
-    async fn open_pages(&self, remote: &str, bucket: &str) -> Result<Arc<dyn PaginatedListStore>, RemoteError> {
-        Ok(self.named(remote, Some(bucket)).await?.pages)
     }
 }

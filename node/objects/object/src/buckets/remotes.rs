@@ -11,7 +11,7 @@ use meridian_env::block_in_place;
 use meridian_index::{
     CatalogOperation, Outcome, RemoteChange, RemoteLocation, RemoteRow, is_remote_name, queries, query,
 };
-use meridian_remote::{RemoteSettings, Remotes, Traffic, probe};
+use meridian_remote::{Quirks, RemoteError, RemoteSettings, Remotes, Traffic, learn, probe, refuses_checksums};
 use meridian_rows::{ObjectError, RefusalCode, index_error, unexpected};
 use meridian_sigv4::key_version;
 use meridian_types::{PartitionId, Planted, Timestamp};
@@ -48,6 +48,11 @@ impl Buckets {
             }
         }
         Ok(uses)
+    }
+
+    /// The value of `SENDER_HEADER` in this cluster's requests to remotes.
+    pub fn cluster_id(&self) -> &str {
+        &self.node.remotes.sender
     }
 
     /// The clients of all remotes, also of removed ones.
@@ -136,12 +141,14 @@ impl Buckets {
         let rows = self.all_remote_rows().await?;
         match rows.iter().find(|row| row.name == name) {
             Some(row) if row.location != location => return Err(taken()),
-            Some(row) if !row.is_removed && self.remote_settings(row)? == settings => {}
+            Some(row)
+                if !row.is_removed
+                    && (RemoteSettings { quirks: settings.quirks, ..self.remote_settings(row)? }) == settings => {}
             Some(row) if !row.is_removed => return Err(refused(format!("{name} exists; use `meridian remote set`"))),
             None if rows.len() >= REMOTES_MAX => return Err(refused(format!("{REMOTES_MAX} remotes are the limit"))),
             known => {
                 self.check_tier_folder(name, &location).await?;
-                let sealed = self.probe_and_seal(name, &settings).await?;
+                let sealed = self.probe_and_seal(name, &location, settings).await?;
                 self.put_remote(name, known, RemoteChange::Add { location: location.clone(), sealed }).await?;
             }
         }
@@ -162,7 +169,7 @@ impl Buckets {
         if (&settings.url, &settings.endpoint) != (&row.location.url, &row.location.endpoint) {
             return Err(refused("the location of a remote can't change; add another remote"));
         }
-        let sealed = self.probe_and_seal(&row.name, &settings).await?;
+        let sealed = self.probe_and_seal(&row.name, &row.location, settings).await?;
         self.put_remote(&row.name, Some(row), RemoteChange::Set(sealed)).await
     }
 
@@ -200,11 +207,30 @@ impl Buckets {
         Ok(())
     }
 
-    async fn probe_and_seal(&self, name: &str, settings: &RemoteSettings) -> Result<Vec<u8>, ObjectError> {
-        let client = block_in_place(|| settings.client(None, Arc::default())).map_err(refused)?;
+    async fn probe_and_seal(
+        &self,
+        name: &str,
+        location: &RemoteLocation,
+        mut settings: RemoteSettings,
+    ) -> Result<Vec<u8>, ObjectError> {
+        let store = |settings: &RemoteSettings, bucket| {
+            let client = block_in_place(|| settings.client(bucket, self.cluster_id(), Arc::default()));
+            client.map(|client| client.store).map_err(refused)
+        };
         let advice = "nothing was changed; check the address, the bucket and the rights of the key";
-        probe(name, &*client.store).await.map_err(|error| refused(format!("{error}; {advice}")))?;
-        Ok(self.node.remotes.seal(name, settings))
+        let failed = |error: RemoteError| refused(format!("{error}; {advice}"));
+        let is_s3 = settings.url.starts_with("s3:");
+        settings.quirks = Quirks::default();
+        if is_s3 {
+            let refuses = refuses_checksums(name, &*store(&settings, None)?).await;
+            settings.quirks.refuses_checksums = refuses.map_err(failed)?;
+        }
+        probe(name, &*store(&settings, None)?).await.map_err(failed)?;
+        if is_s3 {
+            let root = store(&settings, Some(location.bucket()))?;
+            settings.quirks = learn(name, &*root, location.prefix(), settings.quirks).await.map_err(failed)?;
+        }
+        Ok(self.node.remotes.seal(name, &settings))
     }
 
     async fn put_remote(&self, name: &str, seen: Option<&RemoteRow>, change: RemoteChange) -> Result<(), ObjectError> {

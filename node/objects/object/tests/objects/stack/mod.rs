@@ -123,6 +123,7 @@ impl Stack {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let config = ObjectsConfig {
+            cluster: "test".to_owned(),
             transit: None,
             sign_on: Default::default(),
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),
