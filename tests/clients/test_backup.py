@@ -1,4 +1,4 @@
-"""Backups to a real MinIO and to Azurite, and their restore with `meridian import`. FULL=1 uses more data."""
+"""Backups to a real MinIO and to Azurite, and their restore. FULL=1 uses more data."""
 
 import functools
 import hashlib
@@ -11,6 +11,7 @@ import pytest
 from botocore.exceptions import ClientError
 from nodes import Nodes, eventually
 from remotes import Azurite, Minio
+from test_import import garage, seaweedfs  # noqa: F401
 
 FULL = bool(os.environ.get("FULL"))
 HEADERS = {
@@ -128,6 +129,14 @@ def test_a_backup_keeps_deleted_objects_and_names_what_it_has_not_stored(tmp_pat
         nodes.cli("backup", "remove", "photos", "--to", "cloud")
         assert backups(nodes) == [] and len(store.objects()) == 5
 
+        assert "no such backup" in refused("backup", "restore", "back", "--from", "cloud")
+        assert "Restored 5 objects" in nodes.cli("backup", "restore", "back", "--from", "cloud/cloud/p")
+        assert "5 were in the bucket" in nodes.cli("backup", "restore", "back", "--from", "cloud/cloud/p")
+        s3.delete_object(Bucket="photos", Key="secret")
+        here, back = contents(s3, "photos"), contents(s3, "back")
+        assert back.keys() - here.keys() == {"deleted"} and back["headers"] == here["headers"]
+        assert all(back[key][0] == here[key][0] for key in here)
+
 
 def test_an_owner_replicates_only_to_a_destination_that_an_administrator_has_allowed(tmp_path):
     with Minio(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
@@ -159,8 +168,10 @@ def test_an_owner_replicates_only_to_a_destination_that_an_administrator_has_all
         s3.delete_object(Bucket="anns", Key="in/" + "x" * 1021)
         s3.delete_object(Bucket="anns", Key="in/2")
         wait(nodes, "anns")
-        assert store.objects() == {"ann/in/1": 5} | {f"backups/anns/{key}": 5 for key in ["in/1", "in/2", "out"]}
-        assert nodes.cli("backup", "keys", "anns", "--json").strip() == "[]"
+        sizes = {"ann/in/1": 6, "backups/anns/in/1": 6, "backups/anns/in/2": 5, "backups/anns/out": 5}
+        assert store.objects() == sizes, "the delete of a version changes no copy"
+        listed = json.loads(nodes.cli("backup", "keys", "anns", "--json"))
+        assert [(it["key"], "newer" in it["reason"]) for it in listed] == [("in/1", True)] * 2
         s3.put_object(Bucket="anns", Key="wordy", Body=b"bytes", Metadata={"a": "x" * 2000})
         wait(nodes, "anns")
         assert store.get("backups/anns/wordy") == b"bytes" and "without its" in nodes.cli("backup", "keys", "anns")
@@ -172,3 +183,60 @@ def test_an_owner_replicates_only_to_a_destination_that_an_administrator_has_all
             s3.get_bucket_replication(Bucket="anns")
         with pytest.raises(ClientError, match="backup allow"):
             replicate("cloud/cloud/ann")
+
+
+ODD_KEYS = ["empty", "a", "a/b", "c/d", "c", "folder/", "full/", "x//y", " blanks ", "ä +%20#?", "/root", "../up"]
+
+
+def round_trip(tmp_path, url, keys, bucket):
+    """Every key comes back with its bytes, headers and tags, from one command and from an import."""
+    with Nodes(tmp_path / "source", "--datacenters", 1) as nodes:
+        nodes.start()
+        s3, access = nodes.client(), ["--access-key", keys[0], "--secret-key", keys[1]]
+        nodes.cli("remote", "add", "cloud", f"s3://{bucket}", "--url", url, *access)
+        s3.create_bucket(Bucket="photos")
+        for key in ODD_KEYS:
+            body = b"" if key in ("empty", "folder/") else key.encode()
+            s3.put_object(Bucket="photos", Key=key, Body=body, Tagging="team=a", ContentType="text/x-note")
+        s3.upload_fileobj(io.BytesIO(os.urandom(9 << 20)), "photos", "parts")
+        nodes.cli("backup", "add", "photos", "--to", "cloud")
+        wait(nodes, "photos")
+        s3.delete_object(Bucket="photos", Key="empty")
+        s3.put_object(Bucket="photos", Key="empty/later", Body=b"its folder is a file there")
+        wait(nodes, "photos")
+        nodes.cli("backup", "restore", "back", "--from", "cloud", "--of", "photos")
+        nodes.cli("import", "start", "it", "--from", url, *access, "--bucket", f"imported={bucket}/backups/photos")
+        nodes.cli("import", "cut-over", "it")
+        summary = lambda name: {key: (it[0], it[1]["ContentType"], it[2]) for key, it in contents(s3, name).items()}
+        expected = summary("photos")
+        for name in ["back", "imported"]:
+            found = summary(name)
+            assert found.pop("empty") and {key: found.get(key) for key in expected} == expected, name
+
+
+def test_a_backup_in_minio_restores_every_key(tmp_path):
+    with Minio(tmp_path) as store:
+        round_trip(tmp_path, store.url, store.keys, "cloud")
+
+
+def test_a_backup_in_seaweedfs_restores_every_key(tmp_path, seaweedfs):  # noqa: F811
+    seaweedfs.client().create_bucket(Bucket="cloud")
+    round_trip(tmp_path, seaweedfs.endpoint, seaweedfs.keys, "cloud")
+
+
+def test_a_backup_in_garage_restores_every_key(tmp_path, garage):  # noqa: F811
+    store, bucket = garage
+    round_trip(tmp_path, store.endpoint, store.keys, bucket)
+
+
+def test_a_backup_in_a_locked_bucket_of_meridian_restores_every_key(tmp_path):
+    with Nodes(tmp_path / "vault", "--datacenters", 1) as vault:
+        vault.start()
+        keys = vault.user("ann")[1]
+        s3, rule = vault.client(keys=keys), {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+        s3.create_bucket(Bucket="cloud", ObjectLockEnabledForBucket=True)
+        lock = {"ObjectLockEnabled": "Enabled", "Rule": rule}
+        s3.put_object_lock_configuration(Bucket="cloud", ObjectLockConfiguration=lock)
+        own = ["--url", s3.meta.endpoint_url, "--access-key", keys[0], "--secret-key", keys[1]]
+        assert "this cluster itself" in vault.cli("remote", "add", "self", "s3://cloud", *own, codes=(1, 2))
+        round_trip(tmp_path, s3.meta.endpoint_url, keys, "cloud")

@@ -501,8 +501,10 @@ def test_a_bucket_is_imported_from_seaweedfs(cluster, seaweedfs):
     move(cluster, seaweedfs, bucket)
 
 
-def test_a_bucket_is_imported_from_garage(cluster, tmp_path):
-    port, garage = free_ports(), program("garage")
+@pytest.fixture
+def garage(tmp_path):
+    """The store and its bucket."""
+    port, binary = free_ports(), program("garage")
     config = tmp_path / "garage.toml"
     config.write_text(f"""
 metadata_dir = "{tmp_path}/meta"
@@ -518,10 +520,10 @@ api_bind_addr = "127.0.0.1:{port + 1}"
 """)
 
     def call(*words):
-        done = subprocess.run([garage, "-c", str(config), *words], capture_output=True, text=True)
+        done = subprocess.run([binary, "-c", str(config), *words], capture_output=True, text=True)
         return done.stdout if done.returncode == 0 else ""
 
-    store = Store([garage, "-c", config, "server"], f"http://127.0.0.1:{port + 1}", tmp_path)
+    store = Store([binary, "-c", config, "server"], f"http://127.0.0.1:{port + 1}", tmp_path)
     try:
         deadline = time.monotonic() + 60
         while not (node := call("node", "id", "-q").partition("@")[0].strip()) or not call("status"):
@@ -536,6 +538,10 @@ api_bind_addr = "127.0.0.1:{port + 1}"
         call("bucket", "create", bucket)
         call("bucket", "allow", "--read", "--write", "--owner", bucket, "--key", store.keys[0])
         store.wait()
-        move(cluster, store, bucket)
+        yield store, bucket
     finally:
         store.stop()
+
+
+def test_a_bucket_is_imported_from_garage(cluster, garage):
+    move(cluster, *garage)

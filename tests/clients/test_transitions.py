@@ -106,3 +106,18 @@ def test_clients_restore_read_and_copy_an_archived_object(nodes, tmp_path):
     folder = nodes.nodes["dc-a-1"]["rest"] + "/dav/tools"
     copied = requests.request("COPY", f"{folder}/key", headers={"Destination": f"{folder}/copy"}, auth=nodes.keys)
     assert copied.status_code == 201, "dc-a does not store GLACIER, so the copy must begin in STANDARD"
+
+
+def test_a_directory_expires_only_after_its_files(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.set("lifecycle", day_seconds=1)
+        nodes.start()
+        s3, keys = nodes.client(), lambda: [it["Key"] for it in s3.list_objects_v2(Bucket="scratch")["Contents"]]
+        s3.create_bucket(Bucket="scratch")
+        for key in ["empty/", "private/", "zero/"]:
+            s3.put_object(Bucket="scratch", Key=key, Metadata={"mode": "16832"})
+        s3.put_object(Bucket="scratch", Key="private/file", Body=b"too large for the rule")
+        rule = {"Filter": {"ObjectSizeLessThan": 5}, "Status": "Enabled", "Expiration": {"Days": 1}}
+        s3.put_bucket_lifecycle_configuration(Bucket="scratch", LifecycleConfiguration={"Rules": [rule]})
+        eventually(lambda: not {"empty/", "zero/"} & set(keys()))
+        assert keys() == ["private/", "private/file"]

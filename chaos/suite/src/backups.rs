@@ -15,9 +15,11 @@ use crate::requests::Request;
 pub async fn operate(cluster: &Cluster, node: &Node, random: &mut Random) {
     let buckets = Request::s3("GET", "/").send(cluster, node).await.text();
     for bucket in meridian_s3_client::xml::texts(&buckets, "Name") {
-        let line = match *pick(random, &["add", "add --deletes", "add --deletes", "add --deletes", "verify", "remove"])
-        {
-            "verify" => format!("backup verify {bucket}"),
+        let line = match *pick(
+            random,
+            &["add", "add --deletes", "add --deletes", "add --deletes", "verify", "acknowledge", "remove"],
+        ) {
+            word @ ("verify" | "acknowledge") => format!("backup {word} {bucket}"),
             // A bucket may have had a predecessor of the same name.
             add if add != "remove" => format!("backup {add} {bucket} --to cloud --overwrite"),
             _ => format!("backup remove {bucket} --to cloud"),
@@ -50,8 +52,8 @@ async fn all_keys(cluster: &Cluster, node: &Node, bucket: &str) -> Result<Vec<St
     }
 }
 
-/// Each backup becomes complete. As soon as it says so, it has the bytes of every object, and with `--deletes` no
-/// other objects. Only lifecycle rules may change the buckets meanwhile.
+/// Each backup becomes complete, and has missed nothing. As soon as it says so, it has the bytes of every object, or
+/// lists the key because it keeps a newer one. Only lifecycle rules may change the buckets meanwhile.
 pub async fn verify(cluster: &Cluster) -> Result<()> {
     if !cluster.cloud.is_started() {
         return Ok(());
@@ -64,15 +66,20 @@ pub async fn verify(cluster: &Cluster) -> Result<()> {
         let before = all_keys(cluster, node, bucket).await?;
         let wait = format!("backup wait {bucket} --timeout 20s");
         cluster.eventually("C19", bucket, async || cluster.command(Some(node), &wait).await).await?;
+        let keys = format!("backup keys {bucket} --json");
+        let runner = cluster.nodes().into_iter().find(|it| backup["datacenter"] == it.datacenter.name.as_str());
+        let asked = runner.as_ref().unwrap_or(node);
+        let listed = cluster.eventually("C19", bucket, async || cluster.command(Some(asked), &keys).await).await?;
+        let mut newer: Vec<serde_json::Value> = serde_json::from_str(&listed)?;
+        newer.retain(|it| it["reason"].as_str().is_some_and(|reason| reason.contains("newer")));
         let mut there = stored(cluster, to);
         for key in &before {
             let (path, copy) = (format!("/{bucket}/{key}"), there.remove(key));
             let here = Request::s3("GET", &path).insist(cluster, node).await?;
             let (is_equal, size) = (copy.as_ref() == Some(&here.body), copy.map(|copy| copy.len()));
-            check!(cluster, "C19", &path, is_equal || here.status == 404, "the backup has {size:?} bytes");
+            let is_newer = size.is_some() && newer.iter().any(|it| it["key"] == key.as_str());
+            check!(cluster, "C19", &path, is_equal || is_newer || here.status == 404, "the backup has {size:?} bytes");
         }
-        let extra: Vec<_> = there.keys().filter(|key| !key.starts_with(".meridian/lost/")).collect();
-        check!(cluster, "C19", bucket, extra.is_empty() || backup["deletes"] == false, "the backup keeps {extra:?}");
     }
     Ok(())
 }

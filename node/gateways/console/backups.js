@@ -25,6 +25,10 @@ export function backupTable(context, backups) {
     const send = () => context.api.admin("DELETE", pathOf(bucket), { to });
     edit(context, `End the backup to ${to}?`, [h("p", {}, "The remote keeps its objects.")], "End it", send, "danger");
   };
+  const acknowledge = (/** @type {any} */ { bucket }) => {
+    const send = () => context.api.admin("POST", `${pathOf(bucket)}/seen`);
+    edit(context, "Clear the list of missed keys?", [], "Clear it", send);
+  };
   const rows = backups.map((it) => [
     h("strong", {}, it.prefix ? `${it.bucket}/${it.prefix}` : it.bucket),
     it.deletes ? `${it.to}, with deletes` : it.to,
@@ -33,8 +37,9 @@ export function backupTable(context, backups) {
     it.lag_ms === null ? "unknown" : span(it.lag_ms),
     it.state === "unknown" ? "unknown" : `${counted(it.backlog_keys, "key")}, ${size(it.backlog_bytes)}`,
     [
-      it.failed + it.skipped + it.escaped > 0 &&
+      it.failed + it.skipped + it.escaped + it.missed > 0 &&
         button(`${it.failed} failed, ${it.skipped} skipped`, () => showKeys(context, it), ".small"),
+      it.missed > 0 && button(`Acknowledge ${it.missed} missed`, () => acknowledge(it), ".small"),
       button("End", () => remove(it), ".small"),
     ],
   ]);
@@ -53,10 +58,21 @@ export async function bucketBackups(context, bucket) {
   const add = (/** @type {Record<string, string>} */ { to, deletes }) =>
     context.api.admin("POST", pathOf(bucket), {}, { to, deletes: Boolean(deletes) });
   const verify = () => context.api.admin("POST", `${pathOf(bucket)}/verify`);
+  const restore = async (/** @type {Record<string, string>} */ { from }) => {
+    let [after, found] = [null, 0];
+    do {
+      const page = await context.api.admin("POST", `${pathOf(bucket)}/restore`, {}, { from, after });
+      if (page.failures.length) throw new Error(page.failures[0]);
+      [after, found] = [page.next, found + page.restored + page.existing];
+    } while (after);
+    if (!found) throw new Error(`${from} has no backup.`);
+  };
+  const source = () => [field("From", "from", { required: true }, "As the destination. Existing keys stay as they are.")];
   return [
     backupTable(context, backups),
     allowed.length > 0 && h("p.note", {}, `The owner may replicate to ${allowed.join(", ")}.`),
     button("New backup", () => edit(context, "New backup", fields(), "Begin", add)),
+    button("Copy back", () => edit(context, "Copy a backup into this bucket", source(), "Copy", restore)),
     backups.length > 0 && button("Verify", () => edit(context, "Compare every key?", [], "Compare", verify)),
   ];
 }

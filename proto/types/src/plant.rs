@@ -122,8 +122,12 @@ pub enum Planted {
     BackupIgnoresGap,
     /// cursor-follows-upload: a key is not checked again after a request with an unknown outcome.
     BackupTrustsTimeouts,
-    /// cursor-follows-upload: a backup overwrites a write that the cluster has lost.
+    /// backups-destroy-nothing: a backup overwrites a write that the cluster has lost.
     BackupDropsLostWrite,
+    /// backups-destroy-nothing: an expiry is passed on like the delete of a client.
+    BackupPassesExpiry,
+    /// expiry-waits-for-backup: an object expires although its backup does not have it.
+    ExpiryIgnoresBackup,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
     /// During a rename, the request to take over the object's chunks is delayed. The partition of the new name reports
@@ -342,6 +346,8 @@ impl Planted {
         Planted::BackupIgnoresGap,
         Planted::BackupTrustsTimeouts,
         Planted::BackupDropsLostWrite,
+        Planted::BackupPassesExpiry,
+        Planted::ExpiryIgnoresBackup,
         Planted::ImportOverwritesWrites,
         Planted::LateMoveAccepted,
         Planted::MovedBytesReclaimed,

@@ -13,6 +13,7 @@ const TO: &str = "cloud/safe";
 
 pub fn all() -> Vec<Scenario> {
     let short_logs = shape(2, 1).partitions(2).with("log", "retain_bytes", 8 << 10);
+    let short_days = || shape(2, 1).with("lifecycle", "day_seconds", 20);
     vec![
         scenario!(backup_through_an_outage_and_kills, shape(1, 3).partitions(2), BackupPassesFailure),
         scenario!(backup_of_a_key_that_changes_during_its_upload, shape(1, 1), BackupMissesOverwrite),
@@ -22,6 +23,9 @@ pub fn all() -> Vec<Scenario> {
         scenario!(backup_of_a_rebuilt_datacenter, shape(2, 1), BackupDropsLostWrite),
         scenario!(backup_when_another_survivor_forgets, shape(3, 1).code([0, 0, 0]), BackupDropsLostWrite),
         scenario!(backup_when_another_datacenter_is_rebuilt, shape(3, 1).code([0, 0, 0]), BackupDropsLostWrite),
+        scenario!(expiry_during_an_outage_of_the_backup, short_days(), ExpiryIgnoresBackup),
+        scenario!(backup_keeps_what_expires, short_days(), BackupPassesExpiry),
+        scenario!(backup_lists_what_it_has_missed, short_days()),
         scenario!(backup_of_a_removed_datacenter, shape(3, 1).code([1, 0, 0])),
     ]
 }
@@ -42,6 +46,62 @@ async fn has(scene: Scene<'_>, key: &str, size: usize) -> Result<()> {
     scene.until(async || stored(scene.0, TO).get(key).map(|it| it.len()), |it| *it == Some(size)).await.map(drop)
 }
 
+async fn has_no(scene: Scene<'_>, key: &str) -> Result<()> {
+    scene.until(async || stored(scene.0, TO).contains_key(key), |has| !has).await.map(drop)
+}
+
+/// Keys that begin with `short` expire after one day.
+async fn begin_with_expiry(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let rule = "<LifecycleConfiguration><Rule><ID>r</ID><Filter><Prefix>short</Prefix></Filter><Status>Enabled</Status>\
+                <Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>";
+    scene.insist("dc-a", Request::s3("PUT", "/bucket?lifecycle").document(rule)).await?;
+    scene.settle().await
+}
+
+async fn is_present(scene: Scene<'_>, key: &str) -> bool {
+    !scene
+        .insist("dc-a", Request::s3("GET", format!("/bucket?prefix={key}")))
+        .await
+        .is_ok_and(|it| it.listed().is_empty())
+}
+
+async fn expiry_during_an_outage_of_the_backup(scene: Scene<'_>) -> Result<()> {
+    begin_with_expiry(scene).await?;
+    scene.cloud.set(Mode::Down);
+    for place in ["dc-a", "dc-b"] {
+        scene.put(place, &format!("short-{place}"), 100).await?;
+    }
+    pass(200).await;
+    scene.cloud.set(Mode::Up);
+    has(scene, "short-dc-a", 100).await?;
+    has(scene, "short-dc-b", 100).await?;
+    scene.until(async || is_present(scene, "short").await, |is| !is).await.map(drop)
+}
+
+async fn backup_keeps_what_expires(scene: Scene<'_>) -> Result<()> {
+    begin_with_expiry(scene).await?;
+    scene.put("dc-b", "short", 100).await?;
+    scene.until(async || is_present(scene, "short").await, |is| *is).await?;
+    scene.until(async || is_present(scene, "short").await, |is| !is).await?;
+    scene.run("dc-a", "backup verify bucket").await?;
+    verify(scene.0).await?;
+    has(scene, "short", 100).await
+}
+
+async fn backup_lists_what_it_has_missed(scene: Scene<'_>) -> Result<()> {
+    begin_with_expiry(scene).await?;
+    scene.cloud.set(Mode::Down);
+    scene.put("dc-b", "short", 100).await?;
+    pass(29 * 20).await;
+    ensure!(is_present(scene, "short").await);
+    scene.until(async || is_present(scene, "short").await, |is| !is).await?;
+    scene.cloud.set(Mode::Up);
+    let status = scene.shown("dc-b", "replication status", |it| it["backups"][0]["missed"] == 1).await?;
+    ensure!(status["verdict"] != "ok" && scene.json("dc-a", "backup keys bucket").await[0]["state"] == "missed");
+    scene.run("dc-b", "backup acknowledge bucket").await.map(drop)
+}
+
 async fn backup_through_an_outage_and_kills(scene: Scene<'_>) -> Result<()> {
     begin(scene).await?;
     scene.cloud.set(Mode::Down);
@@ -57,7 +117,7 @@ async fn backup_through_an_outage_and_kills(scene: Scene<'_>) -> Result<()> {
         pass(10).await;
     }
     scene.cloud.set(Mode::Up);
-    Ok(())
+    has_no(scene, "old/20000").await
 }
 
 async fn backup_of_a_key_that_changes_during_its_upload(scene: Scene<'_>) -> Result<()> {
@@ -114,18 +174,27 @@ async fn lose_writes(scene: Scene<'_>) -> Result<()> {
     scene.put("dc-b", "later", 300).await.map(drop)
 }
 
-async fn expect_lost_writes(scene: Scene<'_>) -> Result<()> {
+/// The backup keeps these objects under their keys, also through a comparison, and a restore returns them.
+async fn expect_kept(scene: Scene<'_>, kept: [(&str, usize); 2]) -> Result<()> {
     scene.settle().await?;
+    scene.run("dc-b", "backup verify bucket").await?;
     verify(scene.0).await?;
-    let kept = stored(scene.0, TO).into_iter().filter(|(name, _)| name.starts_with(".meridian/lost/"));
-    let sizes: Vec<usize> = kept.map(|(_, bytes)| bytes.len()).collect();
-    ensure!(sizes.contains(&100) && sizes.contains(&200), "the backup has kept only {sizes:?}");
+    scene.run("dc-b", &format!("backup restore restored --from {TO}")).await?;
+    for (key, size) in kept {
+        let found = scene.insist("dc-b", Request::s3("GET", format!("/restored/{key}"))).await?.body.len();
+        ensure!(found == size, "the backup has {found} bytes of {key}");
+    }
     Ok(())
+}
+
+async fn expect_lost_writes(scene: Scene<'_>) -> Result<()> {
+    expect_kept(scene, [("old/20001", 100), ("only", 200)]).await
 }
 
 async fn backup_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {
     lose_writes(scene).await?;
     scene.forget("dc-b", "dc-a").await?;
+    has_no(scene, "old/20000").await?;
     expect_lost_writes(scene).await
 }
 
@@ -153,13 +222,8 @@ async fn write_versions_in_dc_c(scene: Scene<'_>) -> Result<()> {
 }
 
 async fn expect_lost_versions(scene: Scene<'_>) -> Result<()> {
-    scene.settle().await?;
-    has(scene, "old/20001", 20_001).await?;
-    verify(scene.0).await?;
-    let kept = stored(scene.0, TO).into_iter().filter(|(name, _)| name.starts_with(".meridian/lost/"));
-    let sizes: Vec<usize> = kept.map(|(_, bytes)| bytes.len()).collect();
-    ensure!(sizes == [50_000, 50_001], "the backup has kept {sizes:?}");
-    Ok(())
+    expect_kept(scene, [("old/20001", 50_000), ("only", 50_001)]).await?;
+    has(scene, "removed", 50_002).await
 }
 
 async fn backup_when_another_survivor_forgets(scene: Scene<'_>) -> Result<()> {

@@ -18,18 +18,31 @@ pub enum BackupCommand {
         /// Only keys that begin with this.
         #[arg(long)]
         prefix: Option<String>,
-        /// Also remove objects from the backup that are, or were, deleted here.
+        /// Also pass on the deletes of keys. Expiries and the deletes of versions are never passed on.
         #[arg(long)]
         deletes: bool,
-        /// Replace objects at the destination that no backup of this bucket has written.
+        /// Replace older objects at the destination that no backup of this bucket has written.
         #[arg(long)]
         overwrite: bool,
     },
     /// Show the backups with their lag and backlog. The exit code is 1 if one has a problem.
     List { bucket: Option<String> },
-    /// List the keys that have failed, were skipped, or are stored under an escaped name.
+    /// List the keys that were missed, have failed, were skipped, or are stored under an escaped name.
     Keys { bucket: String },
-    /// Wait until the remote has every change until now. The exit code is 2 on a timeout.
+    /// Clear the list of the keys that have expired before they were copied, and its warning.
+    Acknowledge { bucket: String },
+    /// Copy every object of a backup into a bucket, which is created if it is missing. Keys that the bucket has are
+    /// left alone, so the command can be repeated. The exit code is 1 if an object fails.
+    Restore {
+        bucket: String,
+        /// As `--to` of `backup add`.
+        #[arg(long, value_name = "REMOTE[/BUCKET[/PREFIX]]")]
+        from: String,
+        /// The bucket that was backed up, if it had another name and `--from` names only a remote.
+        #[arg(long, value_name = "BUCKET")]
+        of: Option<String>,
+    },
+    /// Wait until the remote has every change until now. The exit code is 2 on a timeout, and 1 if keys were missed.
     Wait {
         bucket: String,
         /// How long to wait.

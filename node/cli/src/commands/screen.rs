@@ -42,7 +42,7 @@ pub fn screen(status: &ReplicationStatus) -> String {
 pub(super) fn backups(rows: &[BackupStatus]) -> String {
     let mut shown = table(&["backup of", "to", "run by", "deletes", "state", "lag", "backlog"]);
     let mut notes = String::new();
-    for row @ BackupStatus { bucket, to, failed, skipped, escaped, .. } in rows {
+    for row @ BackupStatus { bucket, to, failed, skipped, escaped, missed, .. } in rows {
         let backlog = format!("{} keys, {}", short_count(row.backlog_keys), short_bytes(row.backlog_bytes));
         shown.add_row(vec![
             if row.prefix.is_empty() { bucket.clone() } else { format!("{bucket}/{}", row.prefix.escape_debug()) },
@@ -54,8 +54,8 @@ pub(super) fn backups(rows: &[BackupStatus]) -> String {
             if row.state == "unknown" { "?".to_owned() } else { backlog },
         ]);
         notes.extend(row.problem.iter().map(|problem| format!("\n{bucket}: {problem}")));
-        if failed + skipped + escaped > 0 {
-            let counts = format!("{failed} failed, {skipped} skipped, {escaped} escaped");
+        if failed + skipped + escaped + missed > 0 {
+            let counts = format!("{failed} failed, {skipped} skipped, {escaped} escaped, {missed} missed");
             notes += &format!("\n{bucket}: {counts}; see `meridian backup keys {bucket}`");
         }
     }

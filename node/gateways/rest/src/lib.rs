@@ -25,7 +25,7 @@ mod openapi;
 mod operations;
 mod server;
 
-pub use admin::backups::BackupDestinations;
+pub use admin::backups::{BackupDestinations, BackupRestoreRequest};
 pub use admin::buckets::forks::{ForkInfo, ForkRequest};
 pub use admin::buckets::snapshots::{SnapshotLockRequest, SnapshotRequest, WindowRequest};
 pub use admin::buckets::{
@@ -56,6 +56,7 @@ pub use admin::volumes::RepairRequest;
 pub use admin::{AdminKeys, NodeView, Readiness};
 pub use blob::{Assigned, BlobAuth};
 pub use console::PublicAddresses;
+pub use meridian_backup::RestoredPage;
 pub use meridian_http_api::{AccessExplanation, AccessQuestion, AccessStatement, ErrorBody, S3Body, S3Handler};
 pub use meridian_webdav::DavMethod;
 pub use metrics::{NodeMetrics, RequestKind};

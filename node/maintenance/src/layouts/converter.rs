@@ -120,8 +120,7 @@ impl Conversions {
             && !self.shared.is_departing(self.local.own());
         let rules_of = |code| classes.of(code).filter(|_| is_steady).map(|class| &class.settings.layouts[..]);
         let (nodes, now_ms, mut mirrors) = (control.segment_nodes(), self.local.clock.confirmed().unix_ms(), None);
-        let is_full = |it: &meridian_topology::SegmentNode| it.is_member() && it.disks > 0 && it.node.free_bytes == 0;
-        let is_short_of_space = nodes.values().any(is_full);
+        let is_short_of_space = control.is_short_of_space();
         let files: BTreeMap<VolumeId, VolumeStatus> =
             self.volumes.states().into_iter().map(|it| (it.header.volume, it)).collect();
         let mut due = Vec::new();

@@ -80,7 +80,7 @@ pub use queries::version_list::{ListedVersion, VersionListPage, VersionListQuery
 pub use queries::write_freeze_outcome::{WriteFreezeOutcome, WriteFreezePage};
 pub use rows::FALL_BACK_DATACENTER;
 pub use rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};
-pub use rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupState, BackupStep};
+pub use rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
 pub use rows::catalog_rows::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
     SettingStamp, StoredBucket, Versioning,

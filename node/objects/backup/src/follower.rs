@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use meridian_env::{Backoff, spawn_blocking};
 use meridian_index::{BackupAttempt, BackupNews, BackupProgress, BackupState};
 use meridian_types::{ObjectKey, PartitionId};
@@ -20,8 +18,6 @@ use crate::transfer::Transfers;
 
 /// The most keys that are attempted at once.
 const ATTEMPTS_MAX: usize = 32;
-/// The most remote objects that one step compares. No more are listed while this many keys wait.
-const LISTED_MAX: usize = 512;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between steps, so that attempts share them.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
@@ -35,9 +31,6 @@ pub(crate) struct Follower {
     progress: BackupProgress,
     attempts: JoinSet<BackupAttempt>,
     attempted: BTreeSet<ObjectKey>,
-    listing: Option<BoxStream<'static, Result<Vec<ObjectKey>, String>>>,
-    /// A listing that fails does not hold up the uploads.
-    listing_outage: Outage,
     outage: Outage,
 }
 
@@ -69,16 +62,7 @@ impl Outage {
 impl Follower {
     pub fn new(transfers: Arc<Transfers>, partition: PartitionId, progress: BackupProgress) -> Self {
         let (attempts, attempted, outage) = (JoinSet::new(), BTreeSet::new(), Outage::new());
-        Self {
-            transfers,
-            partition,
-            progress,
-            attempts,
-            attempted,
-            listing: None,
-            listing_outage: Outage::new(),
-            outage,
-        }
+        Self { transfers, partition, progress, attempts, attempted, outage }
     }
 
     /// Runs until this node no longer leads the partition.
@@ -90,13 +74,11 @@ impl Follower {
             let has_keys = self.progress.counts[..BackupState::Skipped as usize].iter().any(|count| *count > 0);
             if has_keys || self.progress.comparison.is_some() || applied != seen || saves_cursors {
                 (seen, saved) = (applied, if saves_cursors { Instant::now() } else { saved });
-                let listed = self.list().await;
-                let problem = self.outage.reason.clone().or_else(|| self.listing_outage.reason.clone());
-                let now_ms = objects.now_unix_ms();
-                let news = BackupNews { now_ms, first_revision, attempts, listed, problem, saves_cursors };
+                let (now_ms, problem) = (objects.now_unix_ms(), self.outage.reason.clone());
+                let news = BackupNews { now_ms, first_revision, attempts, problem, saves_cursors };
                 let has_stepped = self.step(news).await?;
                 self.begin_attempts().await?;
-                attempts = self.ended_attempts(has_stepped || self.listing.is_some()).await?;
+                attempts = self.ended_attempts(has_stepped).await?;
             } else {
                 sleep(LOOK_INTERVAL).await;
             }
@@ -125,7 +107,7 @@ impl Follower {
             if self.attempted.len() < ATTEMPTS_MAX && self.attempted.insert(key.clone()) {
                 let transfers = Arc::clone(&self.transfers);
                 self.attempts.spawn(async move {
-                    let left = transfers.attempt(&key, entry.follows_loss).await;
+                    let left = transfers.attempt(&key, &entry).await;
                     BackupAttempt { key, entry, began_ms, left }
                 });
             }
@@ -152,38 +134,5 @@ impl Follower {
             self.outage.note(waits.map(|(_, reason)| reason));
         }
         Ok(ended)
-    }
-
-    /// The next remote keys of this partition, if a comparison needs them, and whether they are the last.
-    async fn list(&mut self) -> (Vec<ObjectKey>, bool) {
-        if !self.progress.comparison.as_ref().is_some_and(|it| it.lists_remote) {
-            (self.listing, self.listing_outage) = (None, Outage::new());
-            return (Vec::new(), false);
-        }
-        if !self.listing_outage.is_due() || self.progress.counts[BackupState::Waiting as usize] > LISTED_MAX as u64 {
-            return (Vec::new(), false);
-        }
-        let reading = async {
-            let mut listing = match self.listing.take() {
-                Some(listing) => listing,
-                None => self.transfers.list().await?.fuse().boxed(),
-            };
-            let mut page = Vec::new();
-            while page.len() < LISTED_MAX
-                && let Some(keys) = listing.try_next().await?
-            {
-                page.push(keys);
-            }
-            self.listing = Some(listing);
-            Ok::<_, String>(page)
-        };
-        let page = reading.await;
-        let has_ended = page.as_ref().is_ok_and(|page| page.len() < LISTED_MAX);
-        if has_ended || page.is_err() {
-            self.listing_outage.note(page.as_ref().err().cloned());
-        }
-        let (rows, bucket) = (self.transfers.objects.rows(), self.transfers.bucket.id);
-        let keys = page.into_iter().flatten().flatten().filter(|key| rows.partition(bucket, key) == self.partition);
-        (keys.collect(), has_ended)
     }
 }

@@ -1,36 +1,30 @@
-//! Makes the remote equal to the current row of one key.
+//! Does what `decision` asks for one key.
 //!
-//! Invariants: an object that this bucket did not write is replaced only if the operator has allowed it. An upload
-//! is completed only with all bytes. All uploads of a node together hold `MEMORY_KIB_MAX`, or one larger part.
+//! Invariants: an upload is completed only with all bytes. All uploads of a node together hold `MEMORY_KIB_MAX`, or
+//! one larger part.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
-use meridian_index::{BackupScope, BackupState, BucketRow, EncryptionMethod, ObjectBody, query};
-use meridian_object::backup_format::{
-    Mark, headers, holds, key_of, lost_name, name_of, part_sizes, plain_path, source_of,
-};
-use meridian_object::{Backup, ByteStream, GetOutcome, GetRequest, ObjectError, Objects, Preconditions};
+use futures::StreamExt;
+use meridian_index::{BackupEntry, BackupScope, BackupState, BucketRow, ObjectVersion, query};
+use meridian_object::backup_format::{Mark, escaped_name, headers, lost_name, part_sizes, source_of};
+use meridian_object::{Backup, ByteStream, GetOutcome, GetRequest, ListRequest, ObjectError, Objects, Preconditions};
+use meridian_remote::ErrorResponse;
 use meridian_remote::object_store::path::Path;
-use meridian_remote::object_store::{
-    self, GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload,
-};
-use meridian_remote::{ErrorResponse, RemoteError};
+use meridian_remote::object_store::{self, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, TagSet};
 use meridian_types::{ObjectKey, Planted};
 use tokio::sync::Semaphore;
+
+use crate::decision::{Decision, decide, reason_to_skip};
+use crate::destination::{Failure, Opened, folders_of};
 
 pub(crate) const MEMORY_KIB_MAX: u32 = 128 << 10;
 /// The most keys of one backup that a node works on at once.
 const TRANSFERS_MAX: usize = 32;
 /// The client repeats a request after a timeout, so an attempt that took this long may have left a request open.
 const SLOW: Duration = Duration::from_secs(8);
-/// A HEAD of this name shows whether the remote works at all.
-const PROBE: &str = ".meridian/probe";
-/// Every store accepts names of this many bytes.
-const SAFE_NAME_LENGTH: usize = 255;
 /// In bytes.
 const REASON_LENGTH_MAX: usize = 300;
 
@@ -44,139 +38,176 @@ pub(crate) struct Transfers {
     turns: Semaphore,
 }
 
-/// The client of a destination.
-struct Opened {
-    store: Arc<dyn ObjectStore>,
-    prefix: String,
-    is_azure: bool,
-}
-
-enum Failure {
-    Remote(object_store::Error),
-    Other(String),
-}
-
-impl From<object_store::Error> for Failure {
-    fn from(error: object_store::Error) -> Self {
-        Self::Remote(error)
-    }
-}
-
-impl From<ObjectError> for Failure {
-    fn from(error: ObjectError) -> Self {
-        Self::Other(format!("it can't be read here: {error}"))
-    }
+/// What an upload carries beside the bytes. A store that refuses one gets the next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Extras {
+    All,
+    /// The tags are only in the metadata.
+    PackedTags,
+    NoTags,
+    Nothing,
 }
 
 /// As `BackupAttempt::left`.
 type Left = Option<(BackupState, String)>;
 
 impl Transfers {
-    pub fn new(objects: Objects, bucket: BucketRow, backup: Backup, memory: Arc<Semaphore>) -> Self {
+    pub fn new(objects: Objects, mut bucket: BucketRow, backup: Backup, memory: Arc<Semaphore>) -> Self {
         let scope = backup.scope(&bucket, objects.datacenter());
+        // An object that is being imported is backed up when it has a row, and never read from its old store.
+        bucket.settings.documents.remove(&meridian_index::DocumentKind::Import);
         Self { objects, bucket, backup, scope, memory, turns: Semaphore::new(TRANSFERS_MAX) }
     }
 
-    async fn open(&self) -> Result<Opened, String> {
-        let (buckets, to) = (self.objects.buckets(), &self.backup.to);
-        let store = buckets.remotes().open(&to.remote, to.bucket.as_deref()).await.map_err(|it| it.to_string())?;
-        Ok(Opened { is_azure: store.to_string().contains("MicrosoftAzure"), store, prefix: to.prefix.clone() })
-    }
-
     /// If the whole remote fails, the key is left waiting, so that an outage does not list every key as failed.
-    pub async fn attempt(&self, key: &ObjectKey, follows_loss: bool) -> Left {
+    pub async fn attempt(&self, key: &ObjectKey, entry: &BackupEntry) -> Left {
         let _turn = self.turns.acquire().await;
-        let remote = match self.open().await {
+        let remote = match Opened::open(&self.objects, &self.backup.to).await {
             Ok(remote) => remote,
-            Err(reason) => return Some((BackupState::Waiting, reason)),
+            Err(error) => return Some((BackupState::Waiting, error.to_string())),
         };
         let began = tokio::time::Instant::now();
-        let (state, mut reason) = match self.equalise(&remote, key, follows_loss).await {
+        let failure = match self.equalise(&remote, key, entry).await {
             Ok(None | Some((BackupState::Escaped, _))) if began.elapsed() >= SLOW => {
-                (BackupState::Doubtful, String::new())
+                return Some((BackupState::Doubtful, String::new()));
             }
             Ok(left) => return left,
-            Err(Failure::Other(reason)) => (BackupState::Failed, reason),
-            Err(Failure::Remote(error)) => {
-                let is_up = remote.head(PROBE).await.is_ok();
-                let state = if is_up { BackupState::Failed } else { BackupState::Waiting };
-                (state, RemoteError::new(&self.backup.to.remote, &error).to_string())
-            }
+            Err(failure) => failure,
         };
+        let is_down = matches!(failure, Failure::Remote(_)) && !remote.is_up().await;
+        let mut reason = remote.reason(failure);
         reason.truncate(reason.floor_char_boundary(REASON_LENGTH_MAX));
-        Some((state, reason))
+        Some((if is_down { BackupState::Waiting } else { BackupState::Failed }, reason))
     }
 
-    async fn equalise(&self, remote: &Opened, key: &ObjectKey, follows_loss: bool) -> Result<Left, Failure> {
+    async fn equalise(&self, remote: &Opened, key: &ObjectKey, entry: &BackupEntry) -> Result<Left, Failure> {
         let (rows, bucket, is_write_back) = (self.objects.rows(), self.bucket.id, self.backup.is_write_back);
         let current = query::Row { bucket, key: key.clone(), which: query::Which::Current };
-        let row = rows.query(rows.partition(bucket, key), current).await?;
+        let (row, source) = (rows.query(rows.partition(bucket, key), current).await?, source_of(&self.bucket));
         let (row, body) = (row.as_ref(), row.as_ref().and_then(|row| row.body()));
-        if !row.map_or(!is_write_back, |row| self.scope.covers(key, row)) || (body.is_none() && !self.backup.deletes) {
+        let decision = |there| decide((&self.backup, &source), row, entry.removal, there);
+        let has_work = is_write_back || body.is_some() || decision(None) == Decision::Miss;
+        let may_delete = self.backup.deletes && entry.removal.is_some();
+        if !row.map_or(!is_write_back, |row| self.scope.covers(key, row)) || !(has_work || may_delete) {
             return Ok(None);
         }
         // A cloud drive must write everything back, so its key fails until the object is replaced or deleted.
         let state = if is_write_back { BackupState::Failed } else { BackupState::Skipped };
-        let skipped = |reason: &str| Ok(body.map(|_| (state, reason.to_owned())));
-        if body
-            .and_then(|it| it.attributes.encryption.as_ref())
-            .is_some_and(|it| it.method == EncryptionMethod::Customer)
-        {
-            return skipped("only the client has its key (SSE-C)");
+        let skipped = |reason: &str| Ok(Some((state, reason.to_owned())));
+        if let Some(reason) = body.filter(|_| !is_write_back).and_then(|body| reason_to_skip(body, &source)) {
+            return skipped(reason);
         }
-        let name = if is_write_back { key.as_str().to_owned() } else { name_of(key.as_str()) };
-        let Ok(path) = remote.path(&name) else { return skipped("its name can't be sent to a remote") };
-        let done = body.filter(|_| name != key.as_str()).map(|_| (BackupState::Escaped, format!("stored as {name}")));
-        let there = match remote.head(&name).await {
-            Err(Failure::Remote(error)) if is_too_long(&path, &error) => {
-                remote.head(PROBE).await?;
-                return skipped("its name is too long for the remote");
-            }
-            there => there?,
+        let found = match is_write_back {
+            true => remote.head(key.as_str()).await.map(|there| (key.as_str().to_owned(), there)),
+            false => remote.find(key.as_str()).await,
         };
-        let mark = there.as_ref().and_then(|there| Mark::of(&there.attributes));
-        let mark = mark.filter(|mark| mark.source == source_of(&self.bucket));
-        if let Some((there, mark)) = there.as_ref().zip(mark.as_ref()) {
-            if row.zip(body).is_some_and(|(row, body)| holds(&there.attributes, row) && there.meta.size == body.size) {
-                return Ok(done);
-            }
-            let is_newer = row.is_none_or(|row| mark.is_reverted_by(row.stamp));
-            let asked = query::MayFollowLoss { scope: self.scope.clone(), key: key.clone() };
-            let is_lost = is_newer && (follows_loss || rows.query(rows.partition(bucket, key), asked).await?);
-            if is_lost && !Planted::BackupDropsLostWrite.is_enabled() {
-                let kept = remote.path(&lost_name(&name, mark))?;
-                remote.store.copy(&path, &kept).await?;
-                tracing::warn!(bucket = %self.bucket.name, %kept, "a backup keeps a write that the cluster has lost");
-            }
+        let (mut name, there) = match found {
+            Err(Failure::Name(reason)) if body.is_some() => return skipped(reason),
+            Err(Failure::Name(_)) => (String::new(), None),
+            found => found?,
+        };
+        let decision = decision(there.as_ref());
+        let mark = there.as_ref().and_then(|there| there.own_mark(&source));
+        if let Some((row, mark)) = row.zip(mark).filter(|_| is_write_back && decision != Decision::Nothing) {
+            self.keep_lost_write(remote, (key, row), &mark, entry.follows_loss).await?;
         }
-        match body {
-            Some(_) if there.is_some() && mark.is_none() && !self.backup.overwrites => {
-                let reason =
-                    "the remote has another object of this name: remove it, or add the backup with --overwrite";
-                return Err(Failure::Other(reason.to_owned()));
+        match (decision, row) {
+            (Decision::Skip(reason), _) => return skipped(reason),
+            (Decision::Fail(reason), _) => return Err(Failure::Other(reason.to_owned())),
+            (Decision::Miss, _) => {
+                return Ok(Some((BackupState::Missed, "it has expired before it was copied".to_owned())));
             }
-            Some(body) => match self.upload(remote, key, &path, body, true).await {
-                Err(Failure::Remote(error)) if !is_write_back && refuses_metadata(&error) => {
-                    self.upload(remote, key, &path, body, false).await?;
-                    return skipped("it is stored without its metadata and tags, which the remote refuses");
+            (Decision::Delete, _) => remote.client.store.delete(&remote.path(&name)?).await?,
+            (Decision::Upload, Some(row)) => {
+                let is_new_path = there.is_none() && remote.client.quirks.has_folders && name == key.as_str();
+                if is_new_path && !is_write_back && self.collides(remote, key.as_str()).await? {
+                    name = escaped_name(key.as_str());
                 }
-                outcome => outcome?,
-            },
-            None if mark.is_some() || (there.is_some() && is_write_back) => remote.store.delete(&path).await?,
-            None => {}
+                if let Some(reason) = self.upload_most(remote, (key, row), &remote.path(&name)?).await? {
+                    return skipped(reason);
+                }
+            }
+            (Decision::Upload | Decision::Nothing, _) => {}
         }
-        Ok(done)
+        Ok(body.filter(|_| name != key.as_str()).map(|_| (BackupState::Escaped, format!("stored as {name}"))))
     }
 
-    /// Uploads the current object, which may be newer than `expected`.
+    /// The remote of a cloud drive must follow its rows, so a write that the cluster has lost is copied aside.
+    async fn keep_lost_write(
+        &self,
+        remote: &Opened,
+        (key, row): (&ObjectKey, &ObjectVersion),
+        mark: &Mark,
+        follows_loss: bool,
+    ) -> Result<(), Failure> {
+        let (rows, asked) = (self.objects.rows(), query::MayFollowLoss { scope: self.scope.clone(), key: key.clone() });
+        let is_lost = mark.is_reverted_by(row.stamp)
+            && (follows_loss
+                || mark.stamp > row.stamp
+                || rows.query(rows.partition(self.bucket.id, key), asked).await?);
+        if is_lost && !Planted::BackupDropsLostWrite.is_enabled() {
+            let kept = remote.path(&lost_name(key.as_str(), mark))?;
+            remote.client.store.copy(&remote.path(key.as_str())?, &kept).await?;
+            tracing::warn!(bucket = %self.bucket.name, %kept, "a remote keeps a write that the cluster has lost");
+        }
+        Ok(())
+    }
+
+    /// Whether `key` would be both a file and a folder, or lie in such a folder. The bucket is asked too, because the
+    /// upload of the other key may be running.
+    async fn collides(&self, remote: &Opened, key: &str) -> Result<bool, Failure> {
+        for folder in folders_of(key).filter_map(|name| name.parse::<ObjectKey>().ok()) {
+            let row = self.objects.rows().row(self.bucket.id, &folder, query::Which::Current).await?;
+            if row.is_some_and(|row| row.kind.is_visible()) {
+                return Ok(true);
+            }
+        }
+        let inside = self.objects.list_here(self.bucket.id, first_below(&self.bucket, key)).await?;
+        Ok(!inside.entries.is_empty() || remote.has_collision(key).await?)
+    }
+
+    /// Uploads the object with as many extras as the store takes. Returns what the copy is missing.
+    async fn upload_most(
+        &self,
+        remote: &Opened,
+        (key, row): (&ObjectKey, &ObjectVersion),
+        path: &Path,
+    ) -> Result<Option<&'static str>, Failure> {
+        let has_tags = row.body().is_some_and(|body| !body.attributes_now().tags.is_empty());
+        let mut extras = match has_tags {
+            true if remote.client.quirks.refuses_tags => Extras::PackedTags,
+            _ => Extras::All,
+        };
+        loop {
+            let error = match self.upload(remote, (key, row), path, extras).await {
+                Err(Failure::Remote(error)) if !self.backup.is_write_back => error,
+                Err(failure) => return Err(failure),
+                Ok(()) if extras == Extras::NoTags => return Ok(Some("it is stored without its tags")),
+                Ok(()) if extras == Extras::Nothing => {
+                    return Ok(Some("it is stored without its metadata and tags, which the remote refuses"));
+                }
+                Ok(()) => return Ok(None),
+            };
+            extras = match extras {
+                Extras::All if has_tags && matches!(ErrorResponse::of(&error).status, Some(400 | 403 | 501)) => {
+                    Extras::PackedTags
+                }
+                Extras::PackedTags if refuses_metadata(&error) => Extras::NoTags,
+                Extras::All | Extras::NoTags if refuses_metadata(&error) => Extras::Nothing,
+                _ => return Err(error.into()),
+            };
+        }
+    }
+
+    /// Uploads the current object, which may be newer than `row`.
     async fn upload(
         &self,
         remote: &Opened,
-        key: &ObjectKey,
+        (key, row): (&ObjectKey, &ObjectVersion),
         path: &Path,
-        expected: &ObjectBody,
-        with_metadata: bool,
+        extras: Extras,
     ) -> Result<(), Failure> {
+        let Some(expected) = row.body() else { return Ok(()) };
         let kib = |size: u64, parts| {
             let largest = part_sizes(size, parts).into_iter().max().unwrap_or(size);
             largest.div_ceil(1024).min(MEMORY_KIB_MAX.into()) as u32
@@ -195,18 +226,26 @@ impl Transfers {
             };
         let more = self.memory.try_acquire_many(kib(info.size, &info.parts).saturating_sub(reserved));
         let _more = more.map_err(|_| Failure::Other("it has grown while it waited".to_owned()))?;
-        if !with_metadata {
-            (info.attributes.user_metadata, info.attributes.tags) = (Vec::new(), Vec::new());
+        if info.stamp < row.stamp {
+            return Ok(()); // the version was removed meanwhile, and the remote may have a newer one than this
         }
-        let mark = Mark::new(&source_of(&self.bucket), info.stamp, &info.etag, &info.attributes);
-        let (attributes, tags) = headers(&info.attributes, &mark, remote.is_azure);
+        if extras >= Extras::NoTags {
+            info.attributes.tags.clear();
+        }
+        if extras == Extras::Nothing {
+            info.attributes.user_metadata.clear();
+        }
+        let position = if info.stamp == row.stamp { row.order() } else { info.stamp };
+        let mark = Mark::new(&source_of(&self.bucket), position, &info.etag, &info.attributes);
+        let (attributes, tags) = headers(&info.attributes, &mark, remote.is_azure());
+        let tags = if extras == Extras::All { tags } else { TagSet::default() };
         let (sizes, mut reader) = (part_sizes(info.size, &info.parts), Reader { body, rest: Bytes::new() });
         if sizes.is_empty() {
             let options = PutOptions { attributes, tags, ..PutOptions::default() };
-            return Ok(remote.store.put_opts(path, reader.take(info.size).await?, options).await.map(drop)?);
+            return Ok(remote.client.store.put_opts(path, reader.take(info.size).await?, options).await.map(drop)?);
         }
         let options = PutMultipartOptions { attributes, tags, ..PutMultipartOptions::default() };
-        let mut upload = remote.store.put_multipart_opts(path, options).await?;
+        let mut upload = remote.client.store.put_multipart_opts(path, options).await?;
         let sending = async {
             for size in sizes {
                 upload.put_part(reader.take(size).await?).await?;
@@ -219,44 +258,16 @@ impl Transfers {
         }
         sent
     }
-
-    /// For each remote object, the keys that it may belong to.
-    pub async fn list(&self) -> Result<BoxStream<'static, Result<Vec<ObjectKey>, String>>, String> {
-        let (Opened { store, prefix, .. }, remote) = (self.open().await?, self.backup.to.remote.clone());
-        let listing = store.list(Some(&Path::parse(&prefix).map_err(|error| error.to_string())?));
-        let keys = listing.map_ok(move |found| {
-            let name = found.location.as_ref().strip_prefix(&prefix).unwrap_or_default().trim_start_matches('/');
-            // The listing shows a folder without its final slash.
-            key_of(name).into_iter().chain(key_of(&format!("{name}/")).filter(|_| found.size == 0)).collect()
-        });
-        Ok(keys.map_err(move |error| RemoteError::new(&remote, &error).to_string()).boxed())
-    }
 }
 
-/// The response to a HEAD has no error code.
-fn is_too_long(path: &Path, error: &object_store::Error) -> bool {
-    path.as_ref().len() > SAFE_NAME_LENGTH && ErrorResponse::of(error).status == Some(400)
+fn first_below(bucket: &BucketRow, key: &str) -> ListRequest {
+    ListRequest { bucket: bucket.name.clone(), prefix: format!("{key}/"), delimiter: None, after: None, limit: 1 }
 }
 
 fn refuses_metadata(error: &object_store::Error) -> bool {
     // Each store has codes of its own.
     let ErrorResponse { status, code } = ErrorResponse::of(error);
     status == Some(400) && code.is_some_and(|code| code.contains("Metadata") || code.contains("Tag"))
-}
-
-impl Opened {
-    fn path(&self, name: &str) -> Result<Path, Failure> {
-        plain_path(&self.prefix, name)
-            .map(|path| meridian_object::backup_format::request_path(&*self.store, path))
-            .ok_or_else(|| Failure::Other(format!("{name:?} is not a valid name")))
-    }
-
-    async fn head(&self, name: &str) -> Result<Option<GetResult>, Failure> {
-        match self.store.get_opts(&self.path(name)?, GetOptions { head: true, ..GetOptions::default() }).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => Ok(Some(found?)),
-        }
-    }
 }
 
 struct Reader {

@@ -89,13 +89,13 @@ impl Backups {
             if !self.objects.buckets().runs_job_of(backup.datacenter, bucket) {
                 continue;
             }
-            let is_same =
-                |it: &Running| it.transfers.backup == *backup && it.transfers.bucket.created == bucket.created;
+            let scope = backup.scope(bucket, self.objects.datacenter());
+            let is_same = |Running { transfers, .. }: &Running| {
+                (&transfers.backup, &transfers.scope, transfers.bucket.created) == (backup, &scope, bucket.created)
+            };
             let running = before.remove(&backup.id).filter(is_same).unwrap_or_else(|| {
-                // An object that is being imported is backed up when it has a row, and never read from its old store.
-                let mut bucket = bucket.clone();
-                bucket.settings.documents.remove(&meridian_index::DocumentKind::Import);
-                let transfers = Transfers::new(self.objects.clone(), bucket, backup.clone(), Arc::clone(&self.memory));
+                let (objects, memory) = (self.objects.clone(), Arc::clone(&self.memory));
+                let transfers = Transfers::new(objects, bucket.clone(), backup.clone(), memory);
                 Running { transfers: Arc::new(transfers), followers: BTreeMap::new() }
             });
             self.running.insert(backup.id, running);

@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use meridian_object::backup_format::{ESCAPED, key_of};
 use meridian_object::{
-    BucketRow, DocumentKind, ListVersionsRequest, ObjectError, SettingChange, VersionName, Versioning,
+    BucketRow, Condition, DocumentKind, ListRequest, ListVersionsRequest, ObjectError, RenameRequest, SettingChange,
+    VersionName, Versioning,
 };
 use meridian_types::BucketName;
 use meridian_workers::{Health, Workers, contain_panics};
@@ -316,6 +318,27 @@ impl Imports {
         }
     }
 
+    /// If the source is a backup, gives the objects with escaped names their own keys back.
+    async fn unescape(&self, name: &BucketName) -> Result<(), ObjectError> {
+        let (bucket, prefix) = (name.clone(), ESCAPED.to_owned());
+        let mut request = ListRequest { bucket, prefix, delimiter: None, after: None, limit: PAGE_MAX };
+        loop {
+            let page = self.objects.list(request.clone()).await?;
+            for (from, to) in page.entries.iter().filter_map(|it| Some((it.key.clone(), key_of(it.key.as_str())?))) {
+                let (condition, source) = (Condition::Absent, Default::default());
+                match self.objects.rename(RenameRequest { bucket: name.clone(), from, to, condition, source }).await {
+                    Err(error @ (ObjectError::Unavailable { .. } | ObjectError::Busy(_))) => return Err(error),
+                    Err(error) => tracing::warn!(bucket = %name, %error, "an imported object keeps its escaped name"),
+                    Ok(_) => {}
+                }
+            }
+            request.after = page.entries.last().filter(|_| page.truncated).map(|it| it.key.as_str().to_owned());
+            if request.after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
     /// Ends the import for all gateways. If the bucket is unversioned, the function then removes the bucket's delete
     /// markers, because only the import needed them.
     async fn clean(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
@@ -324,6 +347,7 @@ impl Imports {
             row = self.objects.buckets().set_import(name, None).await?;
         }
         self.wait_until_known(&row, progress).await?;
+        self.unescape(name).await?;
         if row.settings.versioning != Versioning::Off {
             return Ok(());
         }

@@ -116,16 +116,8 @@ impl KeyWalk {
         let written_unix_ms = seen.modified_ms;
         let (key, version, stamp) = (seen.key.clone(), seen.version, seen.stamp);
         match &seen.object {
-            Some((size, tags)) => {
-                let is_due = |rule: &LifecycleRule| {
-                    rule.filter.covers(&seen.key, *size, tags)
-                        && rule.expiration.is_some_and(|it| clock.is_due(stamp, at(it, written_unix_ms, clock.day_ms)))
-                };
-                let is_expired = seen.expires_unix_ms.is_some_and(|expires| clock.is_due(stamp, expires));
-                if is_expired || rules.iter().any(is_due) {
-                    actions.push(Action::Expire { key, stamp });
-                }
-            }
+            Some(_) if is_expired(seen, rules, clock) => actions.push(Action::Expire { key, stamp }),
+            Some(_) => {}
             None => {
                 let is_due = |rule: &LifecycleRule| {
                     let covers = seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object();
@@ -139,6 +131,14 @@ impl KeyWalk {
             }
         }
     }
+}
+
+/// Whether a current object is due, by a rule or by its time to live.
+pub(crate) fn is_expired(seen: &Seen, rules: &[LifecycleRule], clock: &Clock) -> bool {
+    let Some((size, tags)) = &seen.object else { return false };
+    let covering = rules.iter().filter(|rule| rule.filter.covers(&seen.key, *size, tags));
+    let by_rules = covering.filter_map(|rule| Some(at(rule.expiration?, seen.modified_ms, clock.day_ms)));
+    by_rules.chain(seen.expires_unix_ms).any(|due| clock.is_due(seen.stamp, due))
 }
 
 /// `place` is the number of newer noncurrent versions.

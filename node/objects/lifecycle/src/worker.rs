@@ -14,17 +14,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use meridian_backup::ExpiryCheck;
 use meridian_control::Control;
 use meridian_index::{
-    BucketRow, ChunkRef, DocumentKind, ObjectOperation, ObjectOutcome, Outcome, UploadOperation, UploadOutcome,
-    UploadRow, VersionListPage, VersionListQuery, queries, query,
+    BucketRow, ChunkRef, DocumentKind, ListedVersion, ObjectOperation, ObjectOutcome, Outcome, SettingName,
+    UploadOperation, UploadOutcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
+use meridian_object::{ListRequest, Objects};
 use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, is_importing, meta_error, on_blocking_thread};
-use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
+use meridian_types::{BucketId, ObjectKey, PartitionId, Planted, Timestamp};
 use meridian_workers::Workers;
 
 use crate::rules::{LifecycleRule, due_unix_ms};
-use crate::walk::{Action, Clock, KeyWalk, Seen};
+use crate::walk::{Action, Clock, KeyWalk, Seen, is_expired};
 
 /// The number of rows read from a partition at a time.
 pub(crate) const PAGE_ROWS: usize = 1000;
@@ -45,6 +47,8 @@ const GRACE_MIN: Duration = Duration::from_secs(60);
 const LAG_MS_MAX: u64 = 6_000;
 /// How often a round checks whether these writes have arrived.
 const LAG_PAUSE: Duration = Duration::from_millis(100);
+/// How long an expiry waits for a backup.
+const BACKUP_WAIT_DAYS_MAX: u64 = 30;
 /// How often the uploads of deleted buckets are looked for.
 const LEFT_UPLOADS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -94,6 +98,7 @@ pub struct LifecycleCounts {
 
 /// The worker that applies the lifecycle rules.
 pub struct Lifecycle {
+    objects: Objects,
     rows: Rows,
     control: Control,
     config: LifecycleConfig,
@@ -101,8 +106,8 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub fn new(rows: Rows, control: Control, config: LifecycleConfig, counts: Arc<LifecycleCounts>) -> Self {
-        Self { rows, control, config, counts }
+    pub fn new(objects: Objects, control: Control, config: LifecycleConfig, counts: Arc<LifecycleCounts>) -> Self {
+        Self { rows: objects.rows().clone(), objects, control, config, counts }
     }
 
     /// Starts the worker. The first round begins after one interval.
@@ -131,8 +136,9 @@ impl Lifecycle {
         let mut result = Ok(());
         let began = self.rows.wall();
         for (bucket, rules) in &buckets {
+            let backups = ExpiryCheck::new(&self.objects, bucket);
             for &partition in &led {
-                if let Err(failure) = self.walk(partition, bucket, rules, began).await {
+                if let Err(failure) = self.walk(partition, (bucket, &backups), rules, began).await {
                     let bucket = bucket.name.as_str();
                     tracing::warn!(
                         %failure,
@@ -167,7 +173,7 @@ impl Lifecycle {
     async fn walk(
         &self,
         partition: PartitionId,
-        bucket: &BucketRow,
+        (bucket, backups): (&BucketRow, &ExpiryCheck),
         rules: &[LifecycleRule],
         began: Timestamp,
     ) -> Result<(), ObjectError> {
@@ -191,6 +197,7 @@ impl Lifecycle {
                 walk.end(&mut actions);
             }
             self.counts.scanned.fetch_add(page.versions.len() as u64, Ordering::Relaxed);
+            let actions = self.without_waiting((bucket, backups), rules, (&page, &clock), actions).await?;
             self.act(partition, bucket, actions).await?;
             tokio::time::sleep(PAGE_PAUSE).await;
             match page.versions.last().filter(|_| page.truncated) {
@@ -203,6 +210,63 @@ impl Lifecycle {
             }
         }
         self.abort_uploads(partition, bucket, rules, &prefix).await
+    }
+
+    /// Removes the expiries that have to wait. `actions` were decided for `page`.
+    async fn without_waiting(
+        &self,
+        (bucket, backups): (&BucketRow, &ExpiryCheck),
+        rules: &[LifecycleRule],
+        (page, clock): (&VersionListPage, &Clock),
+        actions: Vec<Action>,
+    ) -> Result<Vec<Action>, ObjectError> {
+        // An old object that a new rule or backup finds has not waited yet.
+        let settings = [DocumentKind::Lifecycle, DocumentKind::Backups, DocumentKind::Import];
+        let changes = settings.iter().filter_map(|kind| bucket.changes.get(&SettingName::Document(*kind)));
+        let changed_ms = changes.map(|change| change.stamp.timestamp.unix_ms()).max().unwrap_or(0);
+        let long_ago =
+            Clock { now_unix_ms: clock.now_unix_ms.saturating_sub(BACKUP_WAIT_DAYS_MAX * clock.day_ms), ..*clock };
+        let may_wait =
+            backups.has_backups() && !self.control.is_short_of_space() && !Planted::ExpiryIgnoresBackup.is_enabled();
+        let waits = async |listed: &ListedVersion| {
+            if self.is_directory_in_use(bucket, listed).await? {
+                return Ok(true);
+            }
+            let seen = seen(listed, &self.control);
+            let has_waited = changed_ms <= long_ago.now_unix_ms && is_expired(&seen, rules, &long_ago);
+            // Nothing can read an object whose time to live has ended, so its backup can't either.
+            let is_gone = seen.expires_unix_ms.is_some_and(|end| end <= clock.now_unix_ms);
+            Ok::<_, ObjectError>(
+                may_wait && !has_waited && !is_gone && backups.is_needed(&listed.key, &listed.row).await,
+            )
+        };
+        let (mut current, mut checks) = (page.versions.iter().filter(|listed| listed.is_latest), Vec::new());
+        for action in actions {
+            let expiring = match &action {
+                Action::Expire { key, .. } => current.find(|listed| listed.key.as_str() == key),
+                Action::Remove { .. } => None,
+            };
+            let check = expiring.map(&waits);
+            checks.push(async move {
+                let waits = if let Some(check) = check { check.await? } else { false };
+                Ok::<_, ObjectError>((!waits).then_some(action))
+            });
+        }
+        let outcomes: Vec<_> = stream::iter(checks).buffered(ACTIONS_IN_FLIGHT_MAX).collect().await;
+        outcomes.into_iter().filter_map(Result::transpose).collect()
+    }
+
+    /// Whether an object has the owner and the mode of a directory with files. Without it, all users could enter.
+    async fn is_directory_in_use(&self, bucket: &BucketRow, listed: &ListedVersion) -> Result<bool, ObjectError> {
+        let has_mode =
+            || listed.row.body().is_some_and(|it| it.attributes_now().user_metadata.iter().any(|it| it.0 == "mode"));
+        let key = listed.key.as_str();
+        if !key.ends_with('/') || !has_mode() {
+            return Ok(false);
+        }
+        let (name, prefix, after) = (bucket.name.clone(), key.to_owned(), Some(key.to_owned()));
+        let first = ListRequest { bucket: name, prefix, delimiter: None, after, limit: 1 };
+        Ok(!self.objects.list_here(bucket.id, first).await?.entries.is_empty())
     }
 
     /// Waits until the partition has the writes of the other datacenters up to `began`, or for `LAG_MS_MAX` since then.
@@ -357,7 +421,7 @@ fn operation(bucket: &BucketRow, action: Action) -> Option<(ObjectOperation, Cou
     })
 }
 
-fn seen(listed: &meridian_index::ListedVersion, control: &Control) -> Seen {
+fn seen(listed: &ListedVersion, control: &Control) -> Seen {
     // A volume loses its end with the only node that had it.
     let is_lost = |chunk: &ChunkRef| {
         let length = control.volume(chunk.fid.volume).and_then(|volume| volume.sealed_length);

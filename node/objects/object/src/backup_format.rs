@@ -12,10 +12,12 @@ use meridian_types::{ObjectKey, Stamp};
 /// The user metadata that a backup adds (docs/formats/backup.md).
 const BACKUP_MARK: &str = "meridianbackup";
 const BACKUP_HEADERS: &str = "meridianheaders";
+const TAGS: &str = "x-amz-tagging";
 /// Names below this folder belong to the backup itself.
 const RESERVED: &str = ".meridian/";
 pub(crate) const LOST: &str = ".meridian/lost/";
-const ESCAPED: &str = ".meridian/escaped/";
+/// The folder of the keys that are not stored under their own names.
+pub const ESCAPED: &str = ".meridian/escaped/";
 /// Stores that keep objects in files limit a name between two slashes to 255 bytes.
 const SEGMENT_LENGTH_MAX: usize = 200;
 const PART_SIZE: u64 = 8 << 20;
@@ -29,6 +31,7 @@ const PARTS_MAX: u64 = 10_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mark {
     pub source: String,
+    /// `ObjectVersion::order` of the write.
     pub stamp: Stamp,
     /// Covers what can change without a new stamp.
     digest: String,
@@ -53,6 +56,11 @@ impl Mark {
         row != self.stamp && row.timestamp <= if is_second { self.stamp.timestamp.next() } else { self.stamp.timestamp }
     }
 
+    /// Whether the marked write is newer than `row`. A fall-back sorts above the lost write, but keeps an older time.
+    pub fn is_newer_than(&self, row: &ObjectVersion) -> bool {
+        self.stamp != row.order() && (self.stamp > row.stamp || self.stamp.timestamp.unix_ms() > row.modified_ms())
+    }
+
     fn text(&self) -> String {
         format!("1-{}-{}-{}", self.source, hex::encode(self.stamp.to_bytes()), self.digest)
     }
@@ -61,7 +69,18 @@ impl Mark {
 /// Whether a remote object with these attributes is the upload of `row`, with its present tags and metadata.
 pub fn holds(remote: &object_store::Attributes, row: &ObjectVersion) -> bool {
     let (Some(mark), Some(body)) = (Mark::of(remote), row.body()) else { return false };
-    mark == Mark::new(&mark.source, row.stamp, &body.etag, &body.attributes_now())
+    mark == Mark::new(&mark.source, row.order(), &body.etag, &body.attributes_now())
+}
+
+/// Whether an object was written by a backup, of this or another cluster.
+pub fn is_copy(attributes: &Attributes) -> bool {
+    attributes.user_metadata.iter().any(|(name, _)| name == BACKUP_MARK)
+}
+
+/// Whether an object has come from the bucket `source` through one or more backups.
+pub fn is_copy_from(attributes: &Attributes, source: &str) -> bool {
+    let mut added = attributes.user_metadata.iter().filter(|(name, _)| name == BACKUP_MARK || name == BACKUP_HEADERS);
+    added.any(|(_, value)| value.contains(source))
 }
 
 /// Identifies a bucket. Its id alone would be the same in another cluster.
@@ -95,26 +114,33 @@ pub fn name_of(key: &str) -> String {
     if plain_path("", key).is_some() && !key.starts_with(RESERVED) {
         return key.to_owned();
     }
+    escaped_name(key)
+}
+
+/// The name of a key that a store can't keep as it is.
+pub fn escaped_name(key: &str) -> String {
     let escaped = form_urlencoded::byte_serialize(key.as_bytes()).collect::<String>().replace('.', "%2E");
     let segments: Vec<_> = escaped.as_bytes().chunks(SEGMENT_LENGTH_MAX).map(String::from_utf8_lossy).collect();
-    format!("{ESCAPED}{}", segments.join("/"))
+    // With `~`, no folder has the name of an object.
+    format!("{ESCAPED}{}", segments.join("~/"))
 }
 
-/// Reverses `name_of`.
+/// Reverses `name_of` and `escaped_name`.
 pub fn key_of(name: &str) -> Option<ObjectKey> {
     let key = match name.strip_prefix(ESCAPED) {
-        Some(escaped) => form_urlencoded::parse(escaped.replace('/', "").as_bytes()).next()?.0.into_owned(),
+        Some(escaped) => form_urlencoded::parse(escaped.replace("~/", "").as_bytes()).next()?.0.into_owned(),
         None => name.to_owned(),
     };
-    key.parse().ok().filter(|_| name_of(&key) == name)
+    key.parse().ok().filter(|_| name_of(&key) == name || escaped_name(&key) == name)
 }
 
-/// Where a write is kept that the cluster has lost.
+/// Where a cloud drive keeps a write that the cluster has lost.
 pub fn lost_name(name: &str, mark: &Mark) -> String {
     format!("{LOST}{}/{name}", hex::encode(mark.stamp.to_bytes()))
 }
 
 /// The headers of an upload. Those that `object_store` or the store can't carry are packed into one metadata value.
+/// So are the tags, because some stores drop them without a word.
 pub fn headers(of: &Attributes, mark: &Mark, is_azure: bool) -> (object_store::Attributes, TagSet) {
     let (mut sent, mut packed) = (object_store::Attributes::new(), Vec::new());
     let mut add = |name: &str, attribute: Option<Attribute>, value: Option<&String>| match (attribute, value) {
@@ -130,6 +156,7 @@ pub fn headers(of: &Attributes, mark: &Mark, is_azure: bool) -> (object_store::A
     add("content-language", Some(Attribute::ContentLanguage), of.content_language.as_ref());
     add("expires", None, of.expires.as_ref());
     add("x-amz-website-redirect-location", None, of.website_redirect.as_ref());
+    add(TAGS, None, Some(&encoded(&of.tags)).filter(|tags| !tags.is_empty()));
     for (name, value) in &of.user_metadata {
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || it == '_' || (!is_azure && "-.".contains(it));
         let is_plain = name.starts_with(|it: char| it.is_ascii_alphabetic())
@@ -148,6 +175,27 @@ pub fn headers(of: &Attributes, mark: &Mark, is_azure: bool) -> (object_store::A
     (sent, tags)
 }
 
+/// The attributes of an object with these headers. It reverses `headers`.
+pub fn attributes_of(headers: &object_store::Attributes) -> Attributes {
+    let header = |name| headers.get(&name).map(|value| decode_words(value)).filter(|it| !it.contains(char::is_control));
+    let metadata = headers.iter().filter_map(|(name, value)| match name {
+        Attribute::Metadata(name) => Some((name.to_string(), decode_words(value))),
+        _ => None,
+    });
+    let mut attributes = Attributes {
+        content_type: header(Attribute::ContentType),
+        cache_control: header(Attribute::CacheControl),
+        content_disposition: header(Attribute::ContentDisposition),
+        content_encoding: header(Attribute::ContentEncoding),
+        content_language: header(Attribute::ContentLanguage),
+        user_metadata: metadata.collect(),
+        ..Attributes::default()
+    };
+    attributes.user_metadata.sort();
+    restore_backup_headers(&mut attributes);
+    attributes
+}
+
 /// Removes the metadata that a backup has added, and unpacks the headers that it could not send as such.
 pub fn restore_backup_headers(attributes: &mut Attributes) {
     let mut take = |name: &str| attributes.user_metadata.extract_if(.., |it| it.0 == name).next();
@@ -161,6 +209,10 @@ pub fn restore_backup_headers(attributes: &mut Attributes) {
             "content-language" => &mut attributes.content_language,
             "expires" => &mut attributes.expires,
             "x-amz-website-redirect-location" => &mut attributes.website_redirect,
+            TAGS => {
+                attributes.tags = form_urlencoded::parse(value.as_bytes()).into_owned().collect();
+                continue;
+            }
             other => {
                 let name = other.strip_prefix("x-amz-meta-").filter(|_| other.parse::<HeaderName>().is_ok());
                 attributes.user_metadata.extend(name.map(|name| (name.to_owned(), value)));
@@ -203,8 +255,10 @@ pub fn part_sizes(size: u64, parts: &[PartSize]) -> Vec<u64> {
     let are_kept = match parts.split_last() {
         None => size <= KEPT_SIZE_MAX,
         Some((last, others)) => {
-            (1..=KEPT_SIZE_MAX).contains(&last.size)
-                && others.iter().all(|part| (PART_SIZE_MIN..=KEPT_SIZE_MAX).contains(&part.size))
+            // Cloudflare R2 demands equal parts, and a last one that is not larger.
+            let each = parts[0].size;
+            (1..=each.min(KEPT_SIZE_MAX)).contains(&last.size)
+                && others.iter().all(|part| part.size == each && (PART_SIZE_MIN..=KEPT_SIZE_MAX).contains(&each))
         }
     };
     if are_kept {

@@ -39,6 +39,8 @@ pub struct BackupStatus {
     pub skipped: u64,
     /// Keys that are stored under an escaped name.
     pub escaped: u64,
+    /// Keys that have expired before they were copied.
+    pub missed: u64,
     pub problem: Option<String>,
 }
 
@@ -51,7 +53,7 @@ impl Inspection {
             let datacenter = self.peers.name_of(runner);
             let known = backlogs.get(&runner).and_then(|all| all.get(&backup.id));
             let (requests, backlog) = known.cloned().unwrap_or_default();
-            let [waiting, failed, _, skipped, escaped] = backlog.counts;
+            let [waiting, failed, _, skipped, escaped, missed] = backlog.counts;
             let is_comparing = backlog.oldest_ms == Some(0) || requests != backup.requests;
             // The backup has only the objects that are imported already.
             let is_importing = bucket.settings.document(meridian_index::DocumentKind::Import).is_some();
@@ -66,6 +68,13 @@ impl Inspection {
             let (state, problem) = match backlog.problem {
                 _ if known.is_none() => ("unknown", Some(format!("{datacenter} runs it, and has not reported on it"))),
                 Some(problem) => ("failing", Some(problem)),
+                None if missed > 0 => {
+                    let advice = format!(
+                        "see `meridian backup keys {0}`, then run `meridian backup acknowledge {0}`",
+                        bucket.name
+                    );
+                    ("following", Some(format!("{missed} objects have expired before they were copied: {advice}")))
+                }
                 None if is_importing => ("importing", None),
                 None => (if is_comparing { "comparing" } else { "following" }, late),
             };
@@ -82,6 +91,7 @@ impl Inspection {
                 failed,
                 skipped,
                 escaped,
+                missed,
                 problem,
             });
         }

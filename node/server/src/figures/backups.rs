@@ -16,7 +16,8 @@ pub fn show(metrics: &NodeMetrics, meta: &Meta, own: DatacenterId, now: Timestam
     let oldest_ms = backlogs.iter().filter_map(|it| it.oldest_ms).filter(|ms| *ms > 0).min();
     let lag_ms = oldest_ms.map_or(0, |ms| now.unix_ms().saturating_sub(ms));
     let sum = backlogs.into_iter().fold(BackupBacklog::default(), BackupBacklog::join);
-    for (state, count) in ["waiting", "failed", "doubtful", "skipped", "escaped"].into_iter().zip(sum.counts) {
+    for (state, count) in ["waiting", "failed", "doubtful", "skipped", "escaped", "missed"].into_iter().zip(sum.counts)
+    {
         metrics.gauge("meridian_backup_keys", vec![Label::new("state", state)]).set(count as f64);
     }
     metrics.gauge("meridian_backup_backlog_bytes", Vec::new()).set(sum.bytes as f64);

@@ -46,7 +46,7 @@ pub(super) fn serve(
     let lifecycle = Arc::new(LifecycleCounts::default());
     let (rules, control) = (lifecycle::config(config.lifecycle), consensus.control.clone());
     Mover::new(objects.clone(), rules.clone(), Arc::clone(&lifecycle)).start(serving);
-    Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
+    Lifecycle::new(objects.clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
     objects.start_workers(serving);
     serving.run("reload the files of client ports", |health| ports.clone().follow(health));
     let events = events(&config, consensus)?;

@@ -9,7 +9,7 @@ use http::Method;
 use indicatif::ProgressBar;
 use meridian_object::{BackupKeyPage, BackupRequest};
 use meridian_replication::{BackupStatus, ReplicationStatus, short_bytes};
-use meridian_rest::BackupDestinations;
+use meridian_rest::{BackupDestinations, BackupRestoreRequest, BucketInfo, BucketRequest, RestoredPage};
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::{BackupCommand, ConnectionArgs};
@@ -20,6 +20,8 @@ use crate::commands::user::show;
 use crate::output::{remark, table};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A step of a restore copies whole objects, of any size.
+const RESTORE_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub async fn backup(connection: &ConnectionArgs, command: BackupCommand) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
@@ -32,6 +34,12 @@ pub async fn backup(connection: &ConnectionArgs, command: BackupCommand) -> Resu
         }
         BackupCommand::Keys { bucket } => return keys(connection, &client, &bucket).await,
         BackupCommand::Wait { bucket, timeout } => return wait(connection, &client, &bucket, timeout).await,
+        BackupCommand::Restore { bucket, from, of } => {
+            return restore(connection, &client, &bucket, BackupRestoreRequest { from, of, after: None }).await;
+        }
+        BackupCommand::Acknowledge { bucket } => {
+            (Method::POST, "/seen".to_owned(), None, "The list of missed keys is cleared.".to_owned(), bucket)
+        }
         BackupCommand::Add { bucket, to, prefix, deletes, overwrite } => {
             let request = BackupRequest { to, prefix: prefix.unwrap_or_default(), deletes, overwrites: overwrite };
             (Method::POST, String::new(), Some(request), follow(&bucket), bucket)
@@ -74,7 +82,8 @@ async fn wait(connection: &ConnectionArgs, client: &AdminClient, bucket: &str, l
         let late = found.iter().find(|it| it.lag_ms.is_none_or(|lag_ms| lag_ms >= waited_ms));
         let Some(BackupStatus { to, backlog_keys, backlog_bytes, problem, state, .. }) = late else {
             spinner.finish_and_clear();
-            return show(connection, &found, || backups(&found));
+            show(connection, &found, || backups(&found))?;
+            return Ok(ExitCode::from(u8::from(found.iter().any(|it| it.missed > 0))));
         };
         let problem = problem.as_ref().unwrap_or(state);
         let left = format!("{backlog_keys} keys ({}) are left for {to}; {problem}", short_bytes(*backlog_bytes));
@@ -108,4 +117,46 @@ async fn keys(connection: &ConnectionArgs, asked: &AdminClient, bucket: &str) ->
         }
         rows
     })
+}
+
+async fn restore(
+    connection: &ConnectionArgs,
+    client: &AdminClient,
+    bucket: &str,
+    mut request: BackupRestoreRequest,
+) -> Result<ExitCode> {
+    let known: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
+    if known.iter().all(|it| it.name != bucket) {
+        let new = BucketRequest { name: bucket.to_owned(), ..BucketRequest::default() };
+        client.send::<BucketInfo>(Method::POST, "/admin/v1/buckets", Some(&new)).await?;
+    }
+    let (mut all, spinner) = (RestoredPage::default(), ProgressBar::new_spinner());
+    let done = |all: &RestoredPage| format!("Restored {} objects ({})", all.restored, short_bytes(all.restored_bytes));
+    loop {
+        let page = client.post(&format!("{}/restore", path(bucket)), &request, RESTORE_DEADLINE).await;
+        let mut page: RestoredPage = page.with_context(|| format!("{}; repeat the command to go on", done(&all)))?;
+        request.after = page.next.take();
+        all.add(page);
+        spinner.set_message(done(&all));
+        if request.after.is_none() {
+            break;
+        }
+    }
+    spinner.finish_and_clear();
+    let (RestoredPage { restored, existing, foreign, failures, .. }, from) = (&all, &request.from);
+    ensure!(
+        restored + existing > 0 || !failures.is_empty(),
+        "{from} has no such backup: give --from as --to of `backup add`, and --of if the bucket had another name"
+    );
+    failures.iter().for_each(|failure| remark(format!("error: {failure}")));
+    show(connection, &all, || {
+        let counts = [
+            (*existing, "were in the bucket already, and are unchanged"),
+            (*foreign, "objects in that place were not written by a backup, and are left out"),
+            (failures.len() as u64, "have failed; repeat the command to try them again"),
+        ];
+        let notes = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("\n{count} {what}."));
+        format!("{} into {bucket}.{}", done(&all), notes.collect::<String>())
+    })?;
+    Ok(ExitCode::from(u8::from(!failures.is_empty())))
 }

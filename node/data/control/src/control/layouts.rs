@@ -23,6 +23,11 @@ impl Control {
         self.inner.proposing.registry().layouts.get(&volume).cloned()
     }
 
+    /// Whether the disks of a node of this datacenter are so full that it gets no new volumes.
+    pub fn is_short_of_space(&self) -> bool {
+        self.segment_nodes().values().any(|it| it.is_member() && it.disks > 0 && it.node.free_bytes == 0)
+    }
+
     /// The nodes as they are now. One that gossip misses counts as `Missed`.
     pub fn segment_nodes(&self) -> SegmentNodes {
         let (registry, place) = (self.inner.proposing.registry(), &self.inner.place);

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use meridian_backup::{RestoredPage, restore_page};
 use meridian_object::{BackupKeyPage, BackupRequest, allowed_destinations, backups};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,18 @@ pub struct BackupDestinations {
     pub backups: Vec<String>,
     /// The destinations that the bucket's replication configuration may name.
     pub allowed: Vec<String>,
+}
+
+/// One step of the restore of a backup.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupRestoreRequest {
+    /// `REMOTE[/BUCKET[/PREFIX]]`, as `to` of the backup.
+    pub from: String,
+    /// The bucket that was backed up, if `from` names only a remote. The default is the bucket that is filled.
+    pub of: Option<String>,
+    /// `next` of the previous step.
+    pub after: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -41,6 +54,8 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .delete("buckets/{bucket}/backups", remove, "removeBackup", "End a backup; the remote keeps its objects")
         .post("buckets/{bucket}/backups/allow", allow, "allowBackup", "Let the owner replicate to a destination")
         .post("buckets/{bucket}/backups/verify", verify, "verifyBackups", "Compare every key with the remote")
+        .post("buckets/{bucket}/backups/seen", acknowledge, "acknowledgeMisses", "Clear the list of missed keys")
+        .post("buckets/{bucket}/backups/restore", restore, "restoreBackup", "Copy the next objects of a backup back")
         .get("buckets/{bucket}/backups/keys", keys, "backupKeys", "List failed and skipped keys of backups run here")
 }
 
@@ -88,6 +103,23 @@ async fn verify(State(state): State<AdminState>, Path(bucket): Path<String>) -> 
     let name = bucket_named(&bucket)?;
     state.objects.buckets().verify_backups(&name).await?;
     destinations(&state, &name).await
+}
+
+async fn acknowledge(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
+    let name = bucket_named(&bucket)?;
+    state.objects.buckets().acknowledge_misses(&name).await?;
+    destinations(&state, &name).await
+}
+
+async fn restore(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BackupRestoreRequest>,
+) -> Reply<RestoredPage> {
+    let (BackupRestoreRequest { from, of, after }, buckets) = (request.read_as("request")?, state.objects.buckets());
+    let row = buckets.head_bucket(&bucket_named(&bucket)?).await?;
+    let from = buckets.destination(&from, &bucket_named(of.as_ref().unwrap_or(&bucket))?).await?;
+    Ok(Json(Box::pin(restore_page(&state.objects, &row, &from, after)).await?))
 }
 
 async fn keys(

@@ -17,6 +17,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Overlay, Step};
 use crate::log::logged::{entry, version_of};
+use crate::queries::derived::position_of;
 use crate::queries::{self, collect, read, scan};
 use crate::rows::backup_rows::{BackupEntry, BackupProgress, BackupState, BackupStep};
 use crate::rows::{ObjectVersion, Row, is_derived};
@@ -28,7 +29,7 @@ const PAGE_MAX: usize = 512;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupBacklog {
     /// The number of keys in each `BackupState`.
-    pub counts: [u64; 5],
+    pub counts: [u64; 6],
     pub bytes: u64,
     /// The time of the oldest waiting change, in milliseconds since the Unix epoch. 0 if it is unknown.
     pub oldest_ms: Option<u64>,
@@ -59,6 +60,47 @@ struct LoggedChange {
     at_ms: u64,
     /// It reverts a write that was lost with a datacenter.
     follows_loss: bool,
+    cause: Cause,
+}
+
+/// Who has made a change, in case it removes an object.
+#[derive(Clone, Copy)]
+enum Cause {
+    Client,
+    Expiry,
+    /// The removal of a version, a fall-back, an import, or a change that removes nothing.
+    Other,
+}
+
+impl Cause {
+    fn of(mutation: &Mutation) -> Self {
+        match mutation {
+            // Renames have a mark.
+            Mutation::Derived { row, mark: None, .. } if row.restored_at().is_none() => Self::Expiry,
+            Mutation::Object { .. } | Mutation::Moved { .. } | Mutation::Derived { .. } => Self::Client,
+            Mutation::Removed { .. }
+            | Mutation::Annotated { .. }
+            | Mutation::Imported { .. }
+            | Mutation::Renamed { .. }
+            | Mutation::Copied { .. }
+            | Mutation::Stranded { .. }
+            | Mutation::Bucket(_)
+            | Mutation::Holds(_)
+            | Mutation::User(_)
+            | Mutation::Group(_)
+            | Mutation::KmsKey(_)
+            | Mutation::Class(_)
+            | Mutation::Remote(_)
+            | Mutation::Datacenter(_) => Self::Other,
+        }
+    }
+
+    /// For a comparison, which has only the row. It can't tell a rename from an expiry.
+    fn of_row(row: &ObjectVersion) -> Self {
+        let is_removed_version = row.kind == crate::VersionKind::Tombstone && row.version != crate::VersionId::Null;
+        let is_by_client = !is_derived(position_of(row)) && !row.is_imported() && !is_removed_version;
+        if is_by_client { Self::Client } else { Self::Other }
+    }
 }
 
 fn unread(kv: &dyn KvRead, own: DatacenterId, bucket: BucketId, after: &CursorVector) -> Result<Unread, IndexError> {
@@ -88,8 +130,9 @@ fn unread(kv: &dyn KvRead, own: DatacenterId, bucket: BucketId, after: &CursorVe
                 Mutation::Removed { .. } => entry.requester.as_ref().is_some_and(|it| it.kind == RequestKind::FallBack),
                 _ => false,
             };
+            let cause = Cause::of(&mutation);
             if let Some((_, key, row)) = version_of(entry, mutation).filter(|(of, ..)| *of == bucket) {
-                found.changes.push(LoggedChange { key, row, at_ms, follows_loss });
+                found.changes.push(LoggedChange { key, row, at_ms, follows_loss, cause });
             }
             Ok(Step::Next)
         })?;
@@ -128,7 +171,7 @@ pub(crate) fn entries(
 pub(crate) fn backlog(kv: &dyn KvRead, scope: &planning::BackupScope) -> Result<BackupBacklog, IndexError> {
     let objects = queries::bucket_usage(kv, scope.bucket)?.objects;
     let unknown = |(count, bytes): (u64, u64)| BackupBacklog {
-        counts: [objects.count.saturating_sub(count), 0, 0, 0, 0],
+        counts: [objects.count.saturating_sub(count), 0, 0, 0, 0, 0],
         bytes: objects.bytes.saturating_sub(bytes),
         oldest_ms: Some(0),
         problem: None,

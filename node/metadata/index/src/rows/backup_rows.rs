@@ -2,7 +2,7 @@
 //! exist only in the datacenter that runs the backup. Times are milliseconds since the Unix epoch.
 
 use meridian_replicator::CursorVector;
-use meridian_types::{Incarnation, ObjectKey};
+use meridian_types::{Incarnation, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::row;
@@ -23,7 +23,7 @@ pub struct BackupProgress {
     /// How many of the comparisons that operators have requested were begun.
     pub requests: u32,
     /// The number of entries in each `BackupState`.
-    pub counts: [u64; 5],
+    pub counts: [u64; 6],
     /// The size of the objects that are waiting or have failed.
     pub backlog_bytes: u64,
     /// Why the remote can't be used.
@@ -41,8 +41,6 @@ pub struct BackupComparison {
     pub after: Option<ObjectKey>,
     /// The number of objects that were passed, and their bytes.
     pub passed: (u64, u64),
-    /// All local keys are passed, and the remote is being listed.
-    pub lists_remote: bool,
     /// No change is known to be missing.
     pub is_routine: bool,
     /// The remote may have writes that the cluster has lost.
@@ -62,13 +60,47 @@ pub enum BackupState {
     Skipped,
     /// Confirmed, under an escaped name.
     Escaped,
+    /// It has expired before it was copied. It stays listed until an operator acknowledges that.
+    Missed,
+}
+
+/// Why a key has lost its object, with the position of that change. The removal of a version by its id is none of
+/// these. Discriminants are on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupRemoval {
+    /// A client has deleted or renamed the key, or restored a moment without it.
+    Deleted(Stamp),
+    Expired(Stamp),
+}
+
+impl BackupRemoval {
+    pub(crate) fn position(self) -> Stamp {
+        let (Self::Deleted(position) | Self::Expired(position)) = self;
+        position
+    }
+
+    /// Whether the removed object is the write at `written`, or a later one.
+    pub fn follows(self, written: Stamp) -> bool {
+        written < self.position()
+    }
+
+    /// Whether the removed object is later than the write at `written`.
+    pub fn is_of_later_write(self, written: Stamp) -> bool {
+        let directly_after = match written.timestamp {
+            time if time < crate::rows::IMPORTED_PLACES_END => crate::rows::IMPORTED_PLACES_END,
+            time if crate::rows::is_derived(written) => time.next(),
+            time => time,
+        };
+        directly_after < self.position().timestamp
+    }
 }
 
 /// A key that needs work or the attention of an operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupEntry {
     pub state: BackupState,
-    /// If waiting, the time of the oldest missing change, or 0 if it is unknown. Otherwise when the key is due.
+    /// If waiting, the time of the oldest missing change, or 0 if it is unknown. If missed, when that was found.
+    /// Otherwise when the key is due.
     pub at_ms: u64,
     /// The step that has last found a change of the key.
     pub revision: u64,
@@ -79,6 +111,8 @@ pub struct BackupEntry {
     pub has_open_request: bool,
     /// As in `BackupComparison`.
     pub follows_loss: bool,
+    /// The latest one since the key was listed.
+    pub removal: Option<BackupRemoval>,
     pub reason: String,
 }
 

@@ -11,7 +11,7 @@ use super::Buckets;
 use super::backups::backups;
 
 const PAGE_MAX: usize = 1000;
-const STATES: [BackupState; 3] = [BackupState::Failed, BackupState::Skipped, BackupState::Escaped];
+const STATES: [BackupState; 4] = [BackupState::Missed, BackupState::Failed, BackupState::Skipped, BackupState::Escaped];
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct BackupKeyPage {
@@ -24,7 +24,7 @@ pub struct BackupKeyPage {
 pub struct BackupKey {
     pub key: String,
     pub to: String,
-    /// `failed`, `skipped` or `escaped`.
+    /// `missed`, `failed`, `skipped` or `escaped`.
     pub state: String,
     pub reason: String,
 }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_index::{BackupScope, BucketRow, DocumentKind, RemoteLocation, RemoteRow, SettingChange};
+use meridian_index::{BackupScope, BucketRow, DocumentKind, RemoteLocation, RemoteRow, SettingChange, VersionMode};
 use meridian_remote::object_store::path::Path;
 use meridian_rows::ObjectError;
 use meridian_types::{BucketName, DatacenterId};
@@ -42,6 +42,8 @@ pub struct Backup {
     pub is_rule: bool,
     /// How many comparisons were requested.
     pub requests: u32,
+    /// An operator has seen the keys that were missed up to this time, in milliseconds since the Unix epoch.
+    pub acknowledged_ms: u64,
     /// It writes the changes of a cloud drive back.
     #[serde(skip)]
     pub is_write_back: bool,
@@ -64,9 +66,9 @@ pub struct BackupRequest {
     pub to: String,
     /// Only keys that begin with this.
     pub prefix: String,
-    /// Whether deletes are forwarded.
+    /// Whether the deletes of keys are passed on. Expiries and the deletes of versions never are.
     pub deletes: bool,
-    /// Whether to replace remote objects that no backup of this bucket has written.
+    /// Whether to replace older remote objects that no backup of this bucket has written.
     pub overwrites: bool,
 }
 
@@ -80,13 +82,25 @@ struct Document {
 impl Backup {
     pub fn write_back(id: u64, to: Destination, datacenter: DatacenterId) -> Self {
         let (prefix, deletes, overwrites) = (String::new(), true, true);
-        Self { id, to, datacenter, prefix, deletes, overwrites, is_rule: false, requests: 0, is_write_back: true }
+        Self {
+            id,
+            to,
+            datacenter,
+            prefix,
+            deletes,
+            overwrites,
+            is_rule: false,
+            requests: 0,
+            acknowledged_ms: 0,
+            is_write_back: true,
+        }
     }
 
     pub fn scope(&self, bucket: &BucketRow, own: DatacenterId) -> BackupScope {
-        let Self { id, prefix, deletes, is_write_back, requests, datacenter, .. } = self.clone();
-        let is_inherited = datacenter != own;
-        BackupScope { id, own, bucket: bucket.id, prefix, deletes, is_write_back, is_inherited, requests }
+        let Self { id, prefix, is_write_back, requests, acknowledged_ms, datacenter, .. } = self.clone();
+        let (is_inherited, has_versions) = (datacenter != own, bucket.settings.version_mode() != VersionMode::Null);
+        let bucket = bucket.id;
+        BackupScope { id, own, bucket, prefix, has_versions, is_write_back, is_inherited, requests, acknowledged_ms }
     }
 }
 
@@ -141,6 +155,7 @@ impl Document {
         for mut backup in new.iter().cloned() {
             if let Some(old) = old.iter().find(|old| (&old.to, &old.prefix) == (&backup.to, &backup.prefix)) {
                 (backup.id, backup.datacenter, backup.requests) = (old.id, old.datacenter, old.requests);
+                backup.acknowledged_ms = old.acknowledged_ms;
                 backup.requests = backup.requests.wrapping_add(u32::from(backup != *old));
             }
             let collides = |it: &&Backup| match it.to == backup.to {
@@ -265,30 +280,54 @@ impl Buckets {
         self.revise_backups(name, request).await
     }
 
+    /// Removes the keys that were missed until now from the lists of a bucket's backups.
+    ///
+    /// # Errors
+    /// As `add_backup`.
+    #[boxed]
+    pub async fn acknowledge_misses(&self, name: &BucketName) -> Result<(), ObjectError> {
+        let now_ms = self.rows.now_unix_ms();
+        let acknowledge = |document: &mut Document| {
+            document.backups.iter_mut().for_each(|it| it.acknowledged_ms = now_ms);
+            document.backups.first().map(drop).ok_or_else(|| invalid(format!("{name} has no backup")))
+        };
+        self.revise_backups(name, acknowledge).await
+    }
+
+    /// Parses `REMOTE[/BUCKET[/PREFIX]]`. A remote alone stands for the usual place of the backup of `name`.
+    ///
+    /// # Errors
+    /// `InvalidArgument`; those of `usable_remote`.
+    #[boxed]
+    pub async fn destination(&self, text: &str, name: &BucketName) -> Result<Destination, ObjectError> {
+        let mut parts = text.trim_end_matches('/').splitn(3, '/').map(str::to_owned);
+        let (remote, bucket) = (parts.next().unwrap_or_default(), parts.next());
+        let is_plain =
+            bucket.iter().flat_map(|it| it.bytes()).all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it));
+        if !is_plain || text.len() > DESTINATION_LENGTH_MAX || Path::parse(text).is_err() {
+            return Err(invalid(format!(
+                "a destination is REMOTE[/BUCKET[/PREFIX]], in {DESTINATION_LENGTH_MAX} bytes"
+            )));
+        }
+        let location = self.usable_remote(&remote).await?.location;
+        Ok(match bucket {
+            Some(_) => Destination { remote, bucket, prefix: parts.next().unwrap_or_default() },
+            None => Destination::below(&remote, &location, &format!("backups/{name}")),
+        })
+    }
+
     async fn new_backup(
         &self,
         name: &BucketName,
         request: BackupRequest,
         is_rule: bool,
     ) -> Result<Backup, ObjectError> {
-        let BackupRequest { to: text, prefix, deletes, overwrites } = request;
-        let mut parts = text.trim_end_matches('/').splitn(3, '/').map(str::to_owned);
-        let (remote, bucket) = (parts.next().unwrap_or_default(), parts.next());
-        let is_plain =
-            bucket.iter().flat_map(|it| it.bytes()).all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it));
-        if !is_plain || text.len() > DESTINATION_LENGTH_MAX || Path::parse(&text).is_err() {
-            return Err(invalid(format!(
-                "a destination is REMOTE[/BUCKET[/PREFIX]], in {DESTINATION_LENGTH_MAX} bytes"
-            )));
-        }
+        let BackupRequest { to, prefix, deletes, overwrites } = request;
         if prefix.len() > PREFIX_LENGTH_MAX || prefix.contains('\0') {
             return Err(invalid("no key can begin with this prefix".to_owned()));
         }
-        let location = self.usable_remote(&remote).await?.location;
-        let to = match bucket {
-            Some(_) => Destination { remote, bucket, prefix: parts.next().unwrap_or_default() },
-            None => Destination::below(&remote, &location, &format!("backups/{name}")),
-        };
+        let to = self.destination(&to, name).await?;
+        let location = self.remote_row(&to.remote).await?.location;
         for alias in self.remotes_of_store(&location).await? {
             let tier = Destination::below(&to.remote, &alias.location, TIER_FOLDER);
             if to.overlaps(&tier) {
@@ -299,7 +338,18 @@ impl Buckets {
         }
         self.check_unused(&location, &to, Some(name)).await?;
         let (id, datacenter) = (entropy::below(u64::MAX), self.rows.datacenter());
-        Ok(Backup { id, to, datacenter, prefix, deletes, overwrites, is_rule, requests: 0, is_write_back: false })
+        Ok(Backup {
+            id,
+            to,
+            datacenter,
+            prefix,
+            deletes,
+            overwrites,
+            is_rule,
+            requests: 0,
+            acknowledged_ms: 0,
+            is_write_back: false,
+        })
     }
 
     /// Refuses a new remote whose tiers the clients of a backed up bucket or of a cloud drive could change.
@@ -361,7 +411,8 @@ mod tests {
     fn the_stored_form_is_fixed_and_a_changed_backup_keeps_its_progress() {
         let text = concat!(
             r#"{"version":1,"backups":[{"id":7,"to":{"remote":"r","bucket":"b","prefix":"p"},"datacenter":1,"#,
-            r#""prefix":"","deletes":false,"overwrites":false,"is_rule":false,"requests":0}],"allowed":[]}"#
+            r#""prefix":"","deletes":false,"overwrites":false,"is_rule":false,"requests":0,"acknowledged_ms":0}],"#,
+            r#""allowed":[]}"#
         );
         let mut document = Document::parse(Some(text)).unwrap();
         assert_eq!(serde_json::to_string(&document).unwrap(), text);

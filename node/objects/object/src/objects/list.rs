@@ -59,7 +59,7 @@ impl Objects {
     }
 
     /// A page from this datacenter's index only. During an import, it omits objects that are not copied yet.
-    pub(super) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
+    pub async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
         let limit = request.limit;
 
         let query = ListQuery {

@@ -6,15 +6,16 @@ use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted};
 use serde::{Deserialize, Serialize};
 
-use super::{PAGE_MAX, entries, progress, size_of, unread};
+use super::{Cause, PAGE_MAX, entries, progress, size_of, unread};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
+use crate::queries::derived::position_of;
 use crate::queries::{self, collect, read};
-use crate::rows::ObjectVersion;
-use crate::rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupState, BackupStep};
+use crate::rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
+use crate::rows::{ObjectVersion, VersionKind};
 
-/// With this many waiting or failed keys in a partition, the cursors stop.
+/// With this many waiting or failed keys in a partition, the cursors stop. No more missed keys are kept.
 const BACKLOG_MAX: u64 = 1 << 20;
 /// A request that was given up is assumed to take effect within this time, or never.
 const LATE_MS_MAX: u64 = 60_000;
@@ -29,12 +30,15 @@ pub struct BackupScope {
     pub bucket: BucketId,
     /// Only keys that begin with this.
     pub prefix: String,
-    pub deletes: bool,
+    /// The delete of a key leaves a marker, so a tombstone stands for the removal of a version.
+    pub has_versions: bool,
     pub is_write_back: bool,
     /// Another datacenter has run the backup before.
     pub is_inherited: bool,
     /// How many comparisons operators have requested.
     pub requests: u32,
+    /// An operator has seen the keys that were missed up to this time.
+    pub acknowledged_ms: u64,
 }
 
 /// An attempt to make the remote equal to the current row of a key.
@@ -56,8 +60,6 @@ pub struct BackupNews {
     /// The revision at which this worker began. Its predecessor may have sent requests for the entries up to it.
     pub first_revision: u64,
     pub attempts: Vec<BackupAttempt>,
-    /// Keys that the remote has, and whether its listing has ended.
-    pub listed: (Vec<ObjectKey>, bool),
     pub problem: Option<String>,
     /// Whether to take a step that only moves the cursors a little.
     pub saves_cursors: bool,
@@ -67,8 +69,25 @@ impl BackupScope {
     /// Whether the backup is responsible for this row.
     pub fn covers(&self, key: &ObjectKey, row: &ObjectVersion) -> bool {
         // In a cloud drive, the delete of a client is a marker.
-        let is_cache = row.remote_copy().is_some() || row.kind == crate::VersionKind::Tombstone;
+        let is_cache = row.remote_copy().is_some() || row.kind == VersionKind::Tombstone;
         key.as_str().starts_with(&self.prefix) && !(self.is_write_back && is_cache)
+    }
+
+    fn removal(&self, row: &ObjectVersion, cause: Cause) -> Option<BackupRemoval> {
+        let removes_key = match row.kind {
+            VersionKind::Object(_) => false,
+            VersionKind::DeleteMarker => true,
+            VersionKind::Tombstone => !self.has_versions,
+        };
+        let position = row.restored_at().unwrap_or_else(|| position_of(row));
+        match cause {
+            Cause::Client if removes_key => Some(BackupRemoval::Deleted(position)),
+            Cause::Expiry if removes_key && Planted::BackupPassesExpiry.is_enabled() => {
+                Some(BackupRemoval::Deleted(position))
+            }
+            Cause::Expiry if removes_key => Some(BackupRemoval::Expired(position)),
+            _ => None,
+        }
     }
 
     /// The keys to attempt now: up to `limit` of each state.
@@ -96,6 +115,7 @@ impl BackupScope {
         let revision = known.revision.saturating_add(1);
         let progress = BackupProgress { revision, problem: news.problem.clone(), ..known.clone() };
         let mut plan = Plan { kv, scope: self, news: &news, progress, entries: BTreeMap::new() };
+        plan.drop_missed()?;
         news.attempts.iter().try_for_each(|attempt| plan.end_attempt(attempt))?;
         plan.continue_comparison()?;
         plan.begin_due_comparison()?;
@@ -130,7 +150,25 @@ impl Plan<'_> {
         Ok(stored)
     }
 
-    fn enqueue(&mut self, key: ObjectKey, at_ms: u64, size: u64, follows_loss: bool) -> Result<(), IndexError> {
+    fn drop_missed(&mut self) -> Result<(), IndexError> {
+        let count = self.progress.counts[BackupState::Missed as usize];
+        let oldest = entries(self.kv, (self.scope.id, BackupState::Missed), None, 1)?;
+        if count > BACKLOG_MAX || oldest.iter().any(|(_, entry)| entry.at_ms <= self.scope.acknowledged_ms) {
+            let mut page = entries(self.kv, (self.scope.id, BackupState::Missed), None, PAGE_MAX)?;
+            page.retain(|(_, entry)| count > BACKLOG_MAX || entry.at_ms <= self.scope.acknowledged_ms);
+            self.entries.extend(page.into_iter().map(|(key, _)| (key, None)));
+        }
+        Ok(())
+    }
+
+    fn enqueue(
+        &mut self,
+        (key, row): (ObjectKey, &ObjectVersion),
+        at_ms: u64,
+        cause: Cause,
+        follows_loss: bool,
+    ) -> Result<(), IndexError> {
+        let (removal, size) = (self.scope.removal(row, cause), size_of(row));
         let mut entry = self.entry(&key)?.unwrap_or(BackupEntry { at_ms, ..BackupEntry::default() });
         match entry.state {
             BackupState::Waiting => entry.at_ms = entry.at_ms.min(at_ms),
@@ -138,6 +176,7 @@ impl Plan<'_> {
             _ => (entry.state, entry.at_ms) = (BackupState::Waiting, at_ms),
         }
         entry.follows_loss |= follows_loss;
+        entry.removal = entry.removal.into_iter().chain(removal).max_by_key(|removal| removal.position());
         self.entries.insert(key, Some(BackupEntry { revision: self.progress.revision, size, ..entry }));
         Ok(())
     }
@@ -164,6 +203,10 @@ impl Plan<'_> {
                 let at_ms = self.news.now_ms + LATE_MS_MAX;
                 Some(BackupEntry { state: BackupState::Doubtful, at_ms, failures: 0, follows_loss: false, ..entry })
             }
+            Some((state @ BackupState::Missed, reason)) => {
+                let at_ms = self.news.now_ms.max(self.scope.acknowledged_ms + 1);
+                Some(BackupEntry { state, reason, at_ms, ..entry })
+            }
             left => left.map(|(state, reason)| BackupEntry { state, reason, at_ms: 0, follows_loss: false, ..entry }),
         };
         self.entries.insert(attempt.key.clone(), next);
@@ -177,7 +220,7 @@ impl Plan<'_> {
             self.compare(false, true); // the gap may hide fall-backs
         }
         for change in log.changes.into_iter().filter(|change| self.scope.covers(&change.key, &change.row)) {
-            self.enqueue(change.key, change.at_ms, size_of(&change.row), change.follows_loss)?;
+            self.enqueue((change.key, &change.row), change.at_ms, change.cause, change.follows_loss)?;
         }
         self.progress.cursors = log.through;
         Ok(log.more_from_ms.is_some())
@@ -190,7 +233,15 @@ impl Plan<'_> {
 
     fn begin_due_comparison(&mut self) -> Result<(), IndexError> {
         let (state, is_first) = (queries::state(self.kv)?, self.progress.revision == 1);
-        if is_first {
+        let has_predecessor = self.scope.is_inherited || state.incarnation.0 > 0;
+        if is_first && self.scope.is_inherited {
+            // Only the logs show the deletes that the predecessor has not passed on.
+            for origin in state.cursors.iter().map(|(origin, _)| origin).chain([self.scope.own]) {
+                if let Some(last) = queries::trimmed(self.kv, origin)? {
+                    self.progress.cursors.advance(origin, OriginCursor::from(last.position));
+                }
+            }
+        } else if is_first {
             self.progress.cursors = state.cursors;
             let head = queries::log_head(self.kv, self.scope.own)?.position;
             self.progress.cursors.advance(self.scope.own, OriginCursor::from(head));
@@ -198,7 +249,6 @@ impl Plan<'_> {
         let is_routine_due = self.progress.comparison.is_none() && self.progress.next_comparison_ms <= self.news.now_ms;
         if is_first || self.progress.incarnation != state.incarnation {
             // The list of an earlier worker is gone, and some of its requests may still arrive.
-            let has_predecessor = self.scope.is_inherited || state.incarnation.0 > 0;
             let pause_ms = if has_predecessor { LATE_MS_MAX } else { COMPARISON_INTERVAL_MS };
             self.progress.next_comparison_ms = self.news.now_ms + pause_ms;
             self.compare(false, has_predecessor);
@@ -216,31 +266,23 @@ impl Plan<'_> {
         let Some(mut pass) = self.progress.comparison.clone() else { return Ok(()) };
         let (BackupScope { bucket, prefix, .. }, news) = (self.scope, self.news);
         let at_ms = if pass.is_routine { news.now_ms } else { 0 };
-        let mut has_ended = false;
-        if pass.lists_remote {
-            for key in news.listed.0.iter().filter(|key| key.as_str().starts_with(prefix)) {
-                if queries::object(self.kv, *bucket, key)?.is_none() && self.entry(key)?.is_none() {
-                    self.enqueue(key.clone(), at_ms, 0, pass.follows_loss)?;
-                }
+        if !self.has_room() || self.progress.counts[BackupState::Waiting as usize] >= PAGE_MAX as u64 {
+            return Ok(());
+        }
+        let first = keys::objects_from(*bucket, prefix);
+        let start = pass.after.as_ref().map_or(first.clone(), |key| keys::objects_after(*bucket, key.as_str()));
+        let mut names = collect(self.kv, &start, &keys::successor(first), PAGE_MAX, |row, _| {
+            keys::parse_object_name(row).map(|(_, key)| Some(key)).ok_or_else(|| IndexError::key(row))
+        })?;
+        let has_ended = names.len() < PAGE_MAX;
+        names.dedup();
+        for key in names {
+            let row = queries::object_row(self.kv, *bucket, &key)?;
+            if let Some(row) = row.filter(|row| self.scope.covers(&key, row)) {
+                pass.passed = (pass.passed.0 + u64::from(row.kind.is_visible()), pass.passed.1 + size_of(&row));
+                self.enqueue((key.clone(), &row), at_ms, Cause::of_row(&row), pass.follows_loss)?;
             }
-            has_ended = news.listed.1;
-        } else if self.has_room() && self.progress.counts[BackupState::Waiting as usize] < PAGE_MAX as u64 {
-            let first = keys::objects_from(*bucket, prefix);
-            let start = pass.after.as_ref().map_or(first.clone(), |key| keys::objects_after(*bucket, key.as_str()));
-            let mut names = collect(self.kv, &start, &keys::successor(first), PAGE_MAX, |row, _| {
-                keys::parse_object_name(row).map(|(_, key)| Some(key)).ok_or_else(|| IndexError::key(row))
-            })?;
-            pass.lists_remote = names.len() < PAGE_MAX;
-            has_ended = pass.lists_remote && (!self.scope.deletes || self.scope.is_write_back);
-            names.dedup();
-            for key in names {
-                let row = queries::object_row(self.kv, *bucket, &key)?;
-                if let Some(row) = row.filter(|row| self.scope.covers(&key, row)) {
-                    pass.passed = (pass.passed.0 + u64::from(row.kind.is_visible()), pass.passed.1 + size_of(&row));
-                    self.enqueue(key.clone(), at_ms, size_of(&row), pass.follows_loss)?;
-                }
-                pass.after = Some(key);
-            }
+            pass.after = Some(key);
         }
         self.progress.comparison = (!has_ended).then_some(pass);
         Ok(())

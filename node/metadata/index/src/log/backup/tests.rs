@@ -6,13 +6,14 @@ use crate::testing::{BUCKET, Group, dc, key, place, put};
 use crate::{Command, Operation, RecoveryOperation, Response};
 
 fn scope() -> BackupScope {
-    let (deletes, is_write_back, is_inherited) = (false, false, false);
+    let (has_versions, is_write_back, is_inherited) = (false, false, false);
     BackupScope {
         id: 7,
         own: dc(1),
         bucket: BUCKET,
         prefix: String::new(),
-        deletes,
+        has_versions,
+        acknowledged_ms: 0,
         is_write_back,
         is_inherited,
         requests: 0,
@@ -125,16 +126,17 @@ fn golden_bytes() {
         failures: 5,
         has_open_request: true,
         follows_loss: false,
+        removal: None,
         reason: "r".to_owned(),
     };
     let mut bytes = entry.to_record();
-    assert_eq!(hex::encode(&bytes[..bytes.len() - 4]), "b501010203040501000172");
+    assert_eq!(hex::encode(&bytes[..bytes.len() - 4]), "b50101020304050100000172");
     assert_eq!(BackupEntry::from_record(&bytes).unwrap(), entry);
     bytes[3] ^= 1;
     assert!(BackupEntry::from_record(&bytes).is_err());
     let comparison = Some(crate::BackupComparison { passed: (2, 3), is_routine: true, ..Default::default() });
     let bytes =
         BackupProgress { revision: 9, comparison, requests: 4, backlog_bytes: 5, ..Default::default() }.to_record();
-    assert_eq!(hex::encode(&bytes[..bytes.len() - 4]), "b40109000001000203000100000400000000000500");
+    assert_eq!(hex::encode(&bytes[..bytes.len() - 4]), "b40109000001000203010000040000000000000500");
     assert_eq!(hex::encode(keys::backup_order(7, 1, 2, "a")), "4b000000000000000701000000000000000261");
 }

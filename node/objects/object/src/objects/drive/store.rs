@@ -11,17 +11,17 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::{
-    Attributes, ObjectBody, ObjectVersion, Original, RemoteCopy, Stamped, VersionId, VersionKind, imported_place,
+    ObjectBody, ObjectVersion, Original, RemoteCopy, Stamped, VersionId, VersionKind, imported_place,
 };
 use meridian_remote::object_store::list::{PaginatedListOptions, PaginatedListResult};
 use meridian_remote::object_store::path::Path;
-use meridian_remote::object_store::{self, Attribute, GetOptions, GetResult, ObjectMeta};
+use meridian_remote::object_store::{self, GetOptions, GetResult, ObjectMeta};
 use meridian_remote::{ErrorResponse, RemoteError, Remotes};
 use meridian_rows::ObjectError;
 use meridian_types::ObjectKey;
 use meridian_types::limits::{LIST_PAGE_MAX, OBJECT_SIZE_MAX};
 
-use crate::backup_format::{LOST, decode_words, request_path};
+use crate::backup_format::{LOST, attributes_of, request_path};
 use crate::buckets::drives::Drive;
 
 /// How long the remote may take to begin a response.
@@ -267,26 +267,6 @@ impl DriveStore {
             Ok(page)
         }
     }
-}
-
-fn attributes_of(headers: &object_store::Attributes) -> Attributes {
-    let header = |name| headers.get(&name).map(|value| decode_words(value)).filter(|it| !it.contains(char::is_control));
-    let metadata = headers.iter().filter_map(|(name, value)| match name {
-        Attribute::Metadata(name) => Some((name.to_string(), decode_words(value))),
-        _ => None,
-    });
-    let mut attributes = Attributes {
-        content_type: header(Attribute::ContentType),
-        cache_control: header(Attribute::CacheControl),
-        content_disposition: header(Attribute::ContentDisposition),
-        content_encoding: header(Attribute::ContentEncoding),
-        content_language: header(Attribute::ContentLanguage),
-        user_metadata: metadata.collect(),
-        ..Attributes::default()
-    };
-    attributes.user_metadata.sort();
-    crate::restore_backup_headers(&mut attributes);
-    attributes
 }
 
 fn unavailable(error: RemoteError) -> ObjectError {
