@@ -314,6 +314,9 @@ impl Disks {
     }
 
     fn check(&self, request: &DiskRequest) -> Result<(), String> {
+        if request.action == DiskAction::Add && is_volatile(Path::new(&request.path)) {
+            return Err("a restart of the machine may empty it; name a directory of its own on a drive".to_owned());
+        }
         for tag in request.disk_type.iter().chain(&request.device) {
             if request.action != DiskAction::Add {
                 return Err("only `add` takes a type or a device".to_owned());
@@ -355,4 +358,13 @@ impl Disks {
 fn shown(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).ok().filter(|_| !meridian_env::simulation::is_simulated());
     absolute.unwrap_or_else(|| path.to_owned())
+}
+
+/// Whether any machine has this directory, and keeps nothing in it. A thief could drain all other disks into it.
+fn is_volatile(path: &Path) -> bool {
+    let real = (!meridian_env::simulation::is_simulated()).then(|| path.canonicalize().ok()).flatten();
+    real.is_some_and(|path| {
+        ["/dev", "/proc", "/run", "/sys"].iter().any(|top| path.starts_with(top))
+            || ["/tmp", "/var/tmp"].iter().any(|shared| path == Path::new(shared))
+    })
 }

@@ -39,6 +39,8 @@ pub struct MaintenanceConfig {
     pub coded_bytes_min: u64,
     /// How long an unused object stays in a tier (remote-deletes-wait).
     pub remote_delete_ms: u64,
+    /// How long a new tier gets no protected bytes (`protected-bytes-wait`).
+    pub protected_move_ms: u64,
 }
 
 impl Maintenance {
@@ -79,7 +81,7 @@ impl Maintenance {
         let conversions = Conversions::start(
             replication,
             (replicas.layouts(), volumes),
-            (config.coded_bytes_min, config.remote_delete_ms),
+            (config.coded_bytes_min, config.remote_delete_ms, config.protected_move_ms),
             workers,
         );
         Self { reclaim, scrub, comparisons, repair, disks, conversions }

@@ -13,6 +13,7 @@
 mod converter;
 mod estimate;
 mod files;
+mod protected;
 mod remotes;
 mod segments;
 
@@ -152,6 +153,8 @@ pub struct Conversions {
     volumes: Arc<VolumeSet>,
     /// A volume with fewer live bytes stays in its files.
     coded_bytes_min: u64,
+    protected_move_ms: u64,
+    searched: Mutex<protected::Searched>,
     running: Mutex<BTreeMap<Task, (Instant, LayoutWork)>>,
     failures: Mutex<BTreeMap<(Task, VolumeId), Failure>>,
 }
@@ -160,13 +163,24 @@ impl Conversions {
     pub(crate) fn start(
         replication: &Replication,
         (layouts, volumes): (&Arc<Layouts>, &Arc<VolumeSet>),
-        (coded_bytes_min, remote_delete_ms): (u64, u64),
+        (coded_bytes_min, remote_delete_ms, protected_move_ms): (u64, u64, u64),
         workers: &Workers,
     ) -> Arc<Self> {
         let Replication { local, peers, layouts: shared, .. } = replication.clone();
         let (layouts, volumes, running, failures) =
             (Arc::clone(layouts), Arc::clone(volumes), Mutex::default(), Mutex::default());
-        let conversions = Arc::new(Self { local, peers, shared, layouts, volumes, coded_bytes_min, running, failures });
+        let conversions = Arc::new(Self {
+            local,
+            peers,
+            shared,
+            layouts,
+            volumes,
+            coded_bytes_min,
+            protected_move_ms,
+            searched: Mutex::default(),
+            running,
+            failures,
+        });
         let weak = Arc::downgrade(&conversions);
         let report = move || weak.upgrade().and_then(|it| serde_json::to_string(&(it.summary(), it.own_work())).ok());
         conversions.shared.serve_status(move || report().unwrap_or_default());

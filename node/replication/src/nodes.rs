@@ -183,7 +183,9 @@ impl Nodes {
     /// `NoSuchNode`; `NodeRuns`; or the reason why the control group did not commit the change.
     pub async fn lose_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
         let (control, node) = (&self.local.control, self.node_named(name)?);
-        if control.is_live(node.id) {
+        // Gossip misses a node for a while after a start.
+        let is_sibling = self.peers.siblings().get(node.id).is_some();
+        if control.is_live(node.id) || (is_sibling && self.check_responds(node.id).await.is_ok()) {
             return Err(ReplicationError::NodeRuns { name: node.info.name.to_string() });
         }
         let mut content = self.content(node.id, node.info.name.to_string());

@@ -61,6 +61,9 @@ use crate::peers::reported_members::ReportedMembers;
 use crate::peers::siblings::Siblings;
 use crate::peers::source_map::SourceMap;
 
+/// How long `Peers::runs` waits for a node.
+pub(crate) const HANDSHAKE_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// What this node knows about its siblings and its sources.
 pub struct Peers {
     local: Arc<Local>,
@@ -155,6 +158,20 @@ impl Peers {
         source.choice.lock().origin_forgotten();
         let workers = self.adopted.add(&source, workers);
         Ok((source, workers))
+    }
+
+    /// Whether a node of a datacenter completes a TLS handshake. It does so also while either side is in a drill.
+    pub(crate) async fn runs(&self, datacenter: DatacenterId) -> bool {
+        let Some(source) = self.sources().get(datacenter) else { return false };
+        let name = &source.peer.name;
+        let handshakes = source.links_in_turn().into_iter().map(|link| {
+            tokio::time::timeout(HANDSHAKE_WAIT, async move {
+                let pipe = self.local.config.dialer.connect(&link.peer.bulk).await.ok()?;
+                let name = meridian_wire::tls::server_name(&link.peer.name, name).try_into().ok()?;
+                self.identity.connect_bulk(name, pipe).await.ok().map(drop)
+            })
+        });
+        futures::future::join_all(handshakes).await.contains(&Ok(Some(())))
     }
 
     fn new_source(&self, peer: &PeerDatacenter, data: Timestamp) -> Result<Source, ReplicationError> {

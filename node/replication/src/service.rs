@@ -445,7 +445,14 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.peer(&shown, request.caller.as_ref())?;
         let Replication { peers, .. } = &self.served()?.replication;
-        Ok(Response::new(peers.datacenters_reply().map_err(Status::unavailable)?))
+        let mut reply = peers.datacenters_reply().map_err(Status::unavailable)?;
+        let probed = request.probed.and_then(|id| meridian_types::DatacenterId::new(u8::try_from(id).ok()?).ok());
+        if let Some(id) = probed
+            && peers.runs(id).await
+        {
+            reply.silent.retain(|silent| Some(*silent) != request.probed);
+        }
+        Ok(Response::new(reply))
     }
 
     async fn boot(&self, request: Request<BootRequest>) -> Result<Response<BootReply>, Status> {

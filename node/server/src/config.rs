@@ -38,6 +38,7 @@ const BUCKET_LOGS_SECONDS: u64 = 300;
 const LOG_RETAIN_BYTES: u64 = 64 << 30;
 const VERIFY_DAYS: u64 = 30;
 const REMOTE_DELETE_MS: u64 = 7 * 24 * 3600 * 1000;
+const PROTECTED_MOVE_MS: u64 = 7 * 24 * 3_600_000;
 const UNCONFIRMED_DAYS_MAX: u64 = 7;
 const RECLAIM_RETRY_MS: u64 = 30_000;
 /// The values that `timing.read_grace_ms` and `timing.reclaim_retry_ms` may have.
@@ -238,6 +239,9 @@ pub struct TimingSection {
     /// An object in a tier is deleted this long after the last datacenter has given it up.
     #[serde(skip_serializing_if = "is_default::<REMOTE_DELETE_MS>")]
     pub remote_delete_ms: u64,
+    /// Bytes that a lock or a window protects move to a remote only when their class has named it for this long.
+    #[serde(skip_serializing_if = "is_default::<PROTECTED_MOVE_MS>")]
+    pub protected_move_ms: u64,
     /// A node whose clock has skipped this many days refuses writes until another datacenter confirms the date.
     #[serde(skip_serializing_if = "is_default::<UNCONFIRMED_DAYS_MAX>")]
     pub unconfirmed_days_max: u64,
@@ -272,6 +276,7 @@ impl Default for TimingSection {
             reclaim_retry_ms: RECLAIM_RETRY_MS,
             verify_days: VERIFY_DAYS,
             remote_delete_ms: REMOTE_DELETE_MS,
+            protected_move_ms: PROTECTED_MOVE_MS,
             unconfirmed_days_max: UNCONFIRMED_DAYS_MAX,
             session_wait_ms: 5_000,
             remote_ack_wait_ms: 10_000,

@@ -128,6 +128,8 @@ pub enum Planted {
     BackupPassesExpiry,
     /// expiry-waits-for-backup: an object expires although its backup does not have it.
     ExpiryIgnoresBackup,
+    /// protected-bytes-wait: a new remote gets the bytes of a window at once.
+    ProtectedBytesMoveAtOnce,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
     /// During a rename, the request to take over the object's chunks is delayed. The partition of the new name reports
@@ -348,6 +350,7 @@ impl Planted {
         Planted::BackupDropsLostWrite,
         Planted::BackupPassesExpiry,
         Planted::ExpiryIgnoresBackup,
+        Planted::ProtectedBytesMoveAtOnce,
         Planted::ImportOverwritesWrites,
         Planted::LateMoveAccepted,
         Planted::MovedBytesReclaimed,

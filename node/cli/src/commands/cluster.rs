@@ -105,7 +105,8 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let damaged_stores = damaged_stores(&status.nodes);
     let is_intact = !status.verification.nodes.iter().any(NodeVerification::has_damage) && damaged_stores.is_none();
     let is_well = *ready && status.short_volumes.is_empty() && is_intact && status.rebuilds.is_empty();
-    let disk_warnings = [disks::warnings(&status.disks), layouts::warnings(&status.layouts)].concat();
+    let disk_warnings =
+        [disks::warnings(&status.disks), layouts::warnings(&status.layouts), status.warnings.clone()].concat();
     let code = if is_well && disk_warnings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) };
     if connection.json {
         say_json(&response)?;

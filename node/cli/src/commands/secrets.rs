@@ -249,7 +249,7 @@ impl Rotation<'_> {
 
     /// Replaces the certificates of all nodes, and revokes the old ones. With `new_ca`, also replaces the CA.
     async fn renew(&self, directory: &Path, (new_ca, retire): (bool, bool), days: u32) -> Result<()> {
-        let ca = CaDirectory::open(directory)?;
+        let ca = CaDirectory::open(directory, if new_ca { "ca.pem" } else { "ca.key" })?;
         let silent = |listing: &SecretsListing| {
             let silent = listing.nodes.iter().filter(|node| node.problem.is_some());
             silent.map(|node| node.node.clone()).collect()
@@ -257,7 +257,9 @@ impl Rotation<'_> {
         self.wait("a response", silent).await?;
         if new_ca {
             let trusted = ca.prepare_next()?;
-            self.install(&trusted, &self.places().await?, None).await?;
+            let proof = ca.authority().and_then(|present| present.endorse(&trusted)).ok();
+            let endorsement = proof.map(|proof| (proof.certificate_pem, proof.key_pem));
+            self.install((&trusted, endorsement), &self.places().await?, None).await?;
             ca.take_next(&trusted)?;
         }
         let authority = ca.authority()?;
@@ -266,10 +268,10 @@ impl Rotation<'_> {
         let newest = nodes.iter().filter_map(|node| node.certificate_issued_unix_ms).max().unwrap_or(0);
         let mut validity = Validity::from_now(days);
         validity.issued_unix_ms = validity.issued_unix_ms.max(newest.saturating_add(1));
-        self.install(authority.certificate_pem(), &self.places().await?, Some((&authority, validity))).await?;
+        self.install((authority.certificate_pem(), None), &self.places().await?, Some((&authority, validity))).await?;
         if retire {
             let present = ca.present()?;
-            self.install(&present, &self.places().await?, None).await?;
+            self.install((&present, None), &self.places().await?, None).await?;
             ca.trust(&present)?;
         }
         // A node that loses its data directory falls back to the files in `tls`, which are about to be revoked.
@@ -319,7 +321,12 @@ impl Rotation<'_> {
     }
 
     /// Installs the trusted CA certificates on the nodes. With a `signer`, also issues a new certificate to each node.
-    async fn install(&self, trusted: &str, places: &[NodePlace], signer: Option<(&Authority, Validity)>) -> Result<()> {
+    async fn install(
+        &self,
+        (trusted, endorsement): (&str, Option<(String, String)>),
+        places: &[NodePlace],
+        signer: Option<(&Authority, Validity)>,
+    ) -> Result<()> {
         let mut left = places.to_vec();
         let mut problems = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
@@ -336,8 +343,8 @@ impl Rotation<'_> {
                         made.keys.into_iter().map(|made| sign(authority, made, validity)).collect::<Result<_>>()?
                     }
                 };
-                let authorities_pem = trusted.to_owned();
-                let installed = self.step(&SecretsStep::Install { authorities_pem, certificates }).await?;
+                let (authorities_pem, endorsement) = (trusted.to_owned(), endorsement.clone());
+                let installed = self.step(&SecretsStep::Install { authorities_pem, certificates, endorsement }).await?;
                 problems.extend(installed.problems);
             }
             if problems.is_empty() {
@@ -403,12 +410,12 @@ struct CaDirectory {
 }
 
 impl CaDirectory {
-    fn open(directory: &Path) -> Result<Self> {
+    fn open(directory: &Path, needed: &str) -> Result<Self> {
         let path = directory.join("ca");
-        if !path.join("ca.key").exists() {
+        if !path.join(needed).exists() {
             let directory = directory.display();
             let advice = "run this command in the directory that `meridian init` created, or name it with --dir";
-            return Err(UsageError(format!("{directory} has no ca/ca.key; {advice}")).into());
+            return Err(UsageError(format!("{directory} has no ca/{needed}; {advice}")).into());
         }
         let nodes = meridian_server::setup::node_files(directory)?;
         let node = nodes.iter().find(|file| file.exists()).context("the directory has no node.toml of any node")?;

@@ -21,6 +21,7 @@ use meridian_types::{
 use meridian_volume::VolumeStatus;
 use meridian_workers::{Next, WorkError, Worker};
 
+use super::protected::Clearance;
 use super::{Conversions, INTERVAL, Task, Waiting};
 
 const HOUR_MS: u64 = 3600 * 1000;
@@ -40,6 +41,8 @@ pub(super) struct Survey {
     /// With their live bytes, the most urgent first.
     due: Vec<(VolumeId, Conversion, u64)>,
     to_seal: Waiting,
+    /// They are due for a new remote, unless they have protected bytes.
+    to_search: Waiting,
     /// Those whose conversion has begun, or which wait for a seal or a copy.
     unsettled: Waiting,
     pub(super) held: BTreeMap<String, u64>,
@@ -48,7 +51,7 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn waiting(&self) -> Waiting {
         let due = self.due.iter().map(|(volume, _, bytes)| (*volume, *bytes));
-        due.chain(self.to_seal.iter().chain(&self.unsettled).copied()).collect()
+        due.chain(self.to_seal.iter().chain(&self.unsettled).chain(&self.to_search).copied()).collect()
     }
 }
 
@@ -90,6 +93,10 @@ impl Worker for Converter {
         let Some((volume, conversion, bytes)) =
             survey.due.into_iter().find(|it| conversions.may_try(Task::Encode, it.0))
         else {
+            if !survey.to_search.is_empty() {
+                conversions.search_protected(survey.to_search.into_iter().map(|(volume, _)| volume).collect()).await?;
+                return Ok(Next::Now);
+            }
             return Ok(Next::After(INTERVAL));
         };
         let outcome = match conversion {
@@ -169,7 +176,20 @@ impl Conversions {
                 is_forced: (is_short_of_space && !is_tiered) || coding.is_some_and(|coding| coding.built < requested),
             };
             let deleted_bytes = coding.map_or(0, |coding| coding.needle_bytes().saturating_sub(live_bytes));
-            match plan_conversion(&planned, &nodes) {
+            let conversion = plan_conversion(&planned, &nodes);
+            let clearance = match &conversion {
+                // A volume that is compacted within its remote does not move.
+                Conversion::Remote(name) if newest.and_then(Layout::remote).is_none_or(|it| it.name != *name) => {
+                    self.clearance(volume, code, name)
+                }
+                _ => Clearance::Given,
+            };
+            match conversion {
+                _ if clearance == Clearance::Unknown => survey.to_search.push((volume, live_bytes)),
+                _ if clearance == Clearance::Refused => {
+                    let reason = "they have locked objects or history, and their remote is new; see `meridian status`";
+                    *survey.held.entry(reason.to_owned()).or_default() += 1
+                }
                 Conversion::None if planned.is_settled => {}
                 Conversion::None => survey.unsettled.push((volume, 0)),
                 Conversion::Held(reason) => *survey.held.entry(reason).or_default() += 1,

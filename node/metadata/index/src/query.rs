@@ -8,6 +8,7 @@
 //! needs to know only the single queries. Nothing here is stored.
 
 mod kinds;
+mod protected;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +32,7 @@ pub use kinds::{
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};
 pub use kinds::{ChangedSince, Disk, Disks, Editable, LastRestore, OpenRestores};
 pub use kinds::{HeldBuckets, Holds, HoldsOf, LostHistory, OmitsWrite, Passed, Protections};
+pub use kinds::{ProtectedBuckets, VolumesOfBucket};
 
 const VERSION: u8 = 1;
 /// The number of the step that begins a vector.

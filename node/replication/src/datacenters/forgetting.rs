@@ -190,8 +190,9 @@ impl Datacenters {
     }
 
     /// Declares a datacenter lost. From now on the others accept nothing from it, and refuse its requests. A datacenter
-    /// in the state `leaving` can be declared lost even if it still responds. A datacenter in any other state must be
-    /// unreachable from every member, and each member has to confirm that. A dry run only returns what would be lost.
+    /// in the state `leaving` can be declared lost once it has handed over everything. A datacenter in any other state
+    /// must be unreachable from every member, and each member has to confirm that. A dry run only returns what would be
+    /// lost.
     ///
     /// # Errors
     /// `NoSuchDatacenter`; `BadDatacenter` if the request names the local datacenter, or a datacenter that may still be
@@ -215,6 +216,8 @@ impl Datacenters {
             if let Some(reason) = self.reason_to_keep((name, row.id), &also_lost).await {
                 return Err(Self::conflict(name, reason));
             }
+        } else {
+            self.check_handed_over(name, row.id).await?;
         }
         self.change_datacenter(DatacenterRow { state: DatacenterState::Lost, ..row }, before).await?;
         self.departure(name).await

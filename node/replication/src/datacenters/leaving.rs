@@ -24,6 +24,9 @@ use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
 use crate::human_format::short_bytes;
 
+/// How long the last step of a removal waits for the reports to agree with those that the command has seen.
+const HANDOVER_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// A datacenter that leaves. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeavingDatacenter {
@@ -85,6 +88,21 @@ impl Datacenters {
             leaving = self.nodes_that_write(row.id).await;
         }
         self.leaving(name, row.id, leaving).await
+    }
+
+    /// Refuses to give up a leaving datacenter that something still depends on (`protected-bytes-wait`).
+    pub(super) async fn check_handed_over(&self, name: &str, id: DatacenterId) -> Result<(), ReplicationError> {
+        let until = tokio::time::Instant::now() + HANDOVER_WAIT;
+        loop {
+            let waits_for = self.leaving(name, id, self.nodes_that_write(id).await).await?.waits_for;
+            if waits_for.is_empty() {
+                return Ok(());
+            }
+            if tokio::time::Instant::now() >= until {
+                return Err(Self::conflict(name, format!("it has not left yet: {}", waits_for.join("; "))));
+            }
+            tokio::time::sleep(HANDOVER_WAIT / 10).await;
+        }
     }
 
     async fn leaving(
@@ -190,7 +208,8 @@ impl Datacenters {
         let Some(source) = self.peers.sources().get(leaving) else { return Vec::new() };
         let source = &source;
         let requests = source.links_in_turn().into_iter().map(|link| async move {
-            let (mut client, request) = (link.client(), DatacentersRequest { caller: self.local.caller() });
+            let (mut client, request) =
+                (link.client(), DatacentersRequest { caller: self.local.caller(), probed: None });
             let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
             let name = source.node_name(link.node).unwrap_or_default();

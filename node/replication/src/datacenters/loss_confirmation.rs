@@ -4,6 +4,8 @@
 //! Declaring a datacenter lost is final, and a single member can't distinguish a broken link from a lost datacenter. So
 //! every other member must confirm the loss. A member does not have to confirm if the same request names that member as
 //! lost too, or if that member was declared lost earlier. There are no other exceptions.
+//!
+//! A drill is not silence: a node with closed links still completes a TLS handshake (`Peers::runs`).
 
 use std::collections::BTreeSet;
 
@@ -33,7 +35,15 @@ impl Datacenters {
             let other = self.peers.sources().get(*other).map(|source| source.peer.name.to_string()).unwrap_or_default();
             return Some(format!("{other} is also named as lost, but it responds; leave it out"));
         }
-        if responds(lost) {
+        for other in also_lost.iter().filter(|other| **other != lost) {
+            if self.peers.runs(*other).await {
+                return Some(format!(
+                    "{} is also named as lost, but it runs; leave it out",
+                    self.peers.name_of(*other)
+                ));
+            }
+        }
+        if responds(lost) || self.peers.runs(lost).await {
             return Some(
                 "it responds; stop its nodes if it is gone for good, or let it leave with `meridian dc remove`"
                     .to_owned(),
@@ -81,8 +91,8 @@ impl Datacenters {
         mut client: ReplicationClient<Channel>,
         datacenter: DatacenterId,
     ) -> Result<bool, String> {
-        let (request, deadline) =
-            (DatacentersRequest { caller: self.local.caller() }, self.local.config.limits.call_deadline);
+        let request = DatacentersRequest { caller: self.local.caller(), probed: Some(datacenter.get().into()) };
+        let deadline = self.local.config.limits.call_deadline + crate::peers::HANDSHAKE_WAIT;
         let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
         let reply = reply.map_err(|status| reason_of(&status))?;
         Ok(!reply.silent.contains(&u32::from(datacenter.get())))

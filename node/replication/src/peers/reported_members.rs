@@ -93,7 +93,7 @@ impl Peers {
     /// The rows that another datacenter has.
     pub(crate) async fn rows_at(&self, source: &Source) -> Result<Vec<DatacenterRow>, String> {
         let (mut client, caller) = (source.client(), self.local.caller());
-        let (request, deadline) = (DatacentersRequest { caller }, self.local.config.limits.call_deadline);
+        let (request, deadline) = (DatacentersRequest { caller, probed: None }, self.local.config.limits.call_deadline);
         let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
         let reply = reply.map_err(|status| reason_of(&status))?;
         reply.rows.iter().map(|row| DatacenterRow::decode(row).map_err(|error| error.to_string())).collect()

@@ -105,6 +105,7 @@ pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
         smart_reports: config.smart_reports.clone(),
         coded_bytes_min: config.limits.coded_kib_min.saturating_mul(1024),
         remote_delete_ms: config.timing.remote_delete_ms,
+        protected_move_ms: config.timing.protected_move_ms,
     }
 }
 

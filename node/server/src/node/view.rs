@@ -242,6 +242,7 @@ impl NodeView for View {
             layouts,
             histories: None,
             vdisks: None,
+            warnings: Vec::new(),
             rebuilds: self.replication.reporter.rebuilds(),
             unreachable_datacenters: self.replication.peers.unreachable_datacenters(),
             failing_workers: workers::failing(own, &self.workers, &self.gossip),

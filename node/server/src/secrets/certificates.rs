@@ -181,6 +181,32 @@ impl NodeCertificate {
         Ok(())
     }
 
+    /// Refuses a CA that this node does not trust yet, unless a trusted CA has endorsed it, or it is in the file
+    /// `next-ca.pem` of the data directory. The holder of a CA's key can act as any node (`protected-bytes-wait`).
+    ///
+    /// # Errors
+    /// The text says how to proceed.
+    pub fn check_endorsed(&self, authorities_pem: &str, endorsement: Option<&(String, String)>) -> Result<()> {
+        let (trusted, file) = (self.identity.authorities_pem(), self.file.with_file_name("next-ca.pem"));
+        let known = authorities(&(trusted.clone() + &std::fs::read_to_string(&file).unwrap_or_default()))?;
+        let signers = self.signers.lock().clone(); // `install` ignores those that are retired
+        let is_known =
+            |(new, _): &(Fingerprint, String)| signers.contains(new) || known.iter().any(|(it, _)| it == new);
+        let is_endorsed = endorsement.is_some_and(|(certificate, key)| {
+            let name = super::pki::endorsed_name(authorities_pem);
+            Identity::from_pem(&trusted, certificate, key).is_ok_and(|it| it.check_name(&name).is_ok())
+        });
+        // One block could hide a second certificate from the first parser.
+        let is_plain = authorities_pem.matches("-----BEGIN").count() == authorities(authorities_pem)?.len();
+        anyhow::ensure!(
+            is_plain && (is_endorsed || authorities(authorities_pem)?.iter().all(is_known)),
+            "a new CA needs the key of the present one, ca/ca.key; if that is lost, copy ca/next.pem to {} on the \
+             node that gets this command",
+            file.display()
+        );
+        Ok(())
+    }
+
     /// Whether this authority has signed the node's current certificate.
     fn has_signed(&self, authority_pem: &str) -> bool {
         let identity = Identity::from_pem(authority_pem, &self.identity.certificate_pem(), &self.identity.key_pem());

@@ -92,6 +92,14 @@ impl SecretExchange {
         &self.0.keeper
     }
 
+    /// See `check_endorsed` of this node's certificate.
+    ///
+    /// # Errors
+    /// The text says how to proceed.
+    pub fn check_endorsed(&self, authorities_pem: &str, endorsement: Option<&(String, String)>) -> anyhow::Result<()> {
+        self.0.certificate.check_endorsed(authorities_pem, endorsement)
+    }
+
     /// Sets the nodes of the cluster, grouped by datacenter. The local datacenter must come first.
     pub fn set_nodes(&self, datacenters: Vec<Datacenter>) {
         *self.0.nodes.write() = datacenters;

@@ -100,7 +100,18 @@ impl Authority {
         public_key: Vec<u8>,
         validity: Validity,
     ) -> Result<String> {
-        let server_name = meridian_wire::tls::server_name(node, datacenter);
+        self.sign_name(meridian_wire::tls::server_name(node, datacenter), public_key, validity)
+    }
+
+    /// Proves that the holder of this CA's key wants the nodes to trust `authorities_pem`. It is a certificate with its
+    /// key, for a name that no node can have.
+    pub fn endorse(&self, authorities_pem: &str) -> Result<NodeCertificate> {
+        let (key, name) = (KeyPair::generate().context("make a key")?, endorsed_name(authorities_pem));
+        let certificate_pem = self.sign_name(name, key.public_key_raw().to_vec(), Validity::from_now(2))?;
+        Ok(NodeCertificate { certificate_pem, key_pem: key.serialize_pem() })
+    }
+
+    fn sign_name(&self, server_name: String, public_key: Vec<u8>, validity: Validity) -> Result<String> {
         let mut params = CertificateParams::new(vec![server_name.clone()]).context("name a node")?;
         params.distinguished_name = name(&server_name);
         let serial = meridian_wire::serial_number(validity.issued_unix_ms, entropy::secret());
@@ -113,6 +124,11 @@ impl Authority {
         let certificate = params.signed_by(&NodeKey(public_key), &self.issuer).context("sign a node's certificate")?;
         Ok(certificate.pem())
     }
+}
+
+pub(crate) fn endorsed_name(authorities_pem: &str) -> String {
+    let digest = <sha2::Sha256 as sha2::Digest>::digest(authorities_pem);
+    format!("h{}.new.authority.endorsement.invalid", hex::encode(&digest[..24]))
 }
 
 /// The public key of a node.

@@ -125,7 +125,8 @@ pub async fn change(
             }
             report
         }
-        SecretsStep::Install { authorities_pem, certificates } => {
+        SecretsStep::Install { authorities_pem, certificates, endorsement } => {
+            exchange.check_endorsed(&authorities_pem, endorsement.as_ref())?;
             let certificates = certificates.into_iter().map(|new| (new.place, new.certificate_pem.unwrap_or_default()));
             let responses = exchange.install(&authorities_pem, &certificates.collect()).await;
             let problems: Vec<(NodePlace, String)> =

@@ -90,8 +90,14 @@ pub enum SecretsStep {
     /// Makes each listed node create a key pair for its next certificate.
     NextKeys { nodes: Vec<NodePlace> },
     /// Replaces the CA certificates that the listed nodes trust. Also replaces a node's own certificate if a new one is
-    /// given.
-    Install { authorities_pem: String, certificates: Vec<NewCertificate> },
+    /// given. A new CA needs an `endorsement`: a certificate and its key, which the present CA has issued for that.
+    Install {
+        authorities_pem: String,
+        certificates: Vec<NewCertificate>,
+        #[serde(default)]
+        #[schema(value_type = Option<Vec<String>>)]
+        endorsement: Option<(String, String)>,
+    },
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
     /// until the report shows one of two results: the version was removed, or some data is still sealed under it.
     /// Normally, the version is removed only after all temporary credentials issued under it have expired. If

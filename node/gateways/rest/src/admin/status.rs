@@ -52,6 +52,9 @@ pub struct Status {
     /// The virtual disks with their recovery points. Omitted with the volumes, and if they can't be read in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vdisks: Option<Vec<Vdisk>>,
+    /// A line for each further thing that an operator should look at.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     pub rebuilds: Vec<RebuildListing>,
     pub unreachable_datacenters: Vec<String>,
     #[serde(default)]
@@ -151,6 +154,7 @@ struct StatusQuery {
 async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>) -> Reply<Status> {
     let Query(StatusQuery { volumes }) = query?;
     let mut status = state.view.status().await;
+    status.warnings = state.maintenance.conversions.tier_warnings().await;
     if volumes == Some(false) {
         status.volumes = None;
     } else {

@@ -65,7 +65,7 @@ mod tests {
         let updated = stamp(300, 1);
         let settings = ClassSettings { code: "100".parse().ok(), datacenters: [updated.datacenter].into(), ..on("s") };
         let row = ClassRow { name: "C".to_owned(), settings, updated };
-        let (record, body) = (row.to_record(), "0143010331303001010101730100ac0201");
+        let (record, body) = (row.to_record(), "014301033130300101010173010000ac0201");
         assert_eq!(hex::encode(&record[..record.len() - 4]), format!("9801{body}"));
         assert_eq!(hex::encode(Mutation::Class(row.clone()).encode()), format!("010e{body}"));
         assert_eq!(ComparedRow::decode(b"CC", &record).unwrap(), ComparedRow::Class(Box::new(row)));

@@ -2,7 +2,7 @@
 //!
 //! Invariants: a row is never removed, because volumes refer to it. Of two rows of one class, the later one wins.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{ClassId, DatacenterId, LayoutRule, ReplicaCode, Stamp};
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ pub struct ClassSettings {
     pub compression: Compression,
     /// How sealed volumes are stored, by age. Without a rule, they stay whole files.
     pub layouts: Vec<LayoutRule>,
+    /// Since when `layouts` has named each of its remotes, in milliseconds since the Unix epoch.
+    pub remotes_since_ms: BTreeMap<String, u64>,
 }
 
 /// Which objects are compressed, if their content shrinks. Discriminants are on disk.
@@ -49,6 +51,13 @@ pub enum Compression {
 }
 
 impl ClassSettings {
+    /// The remotes that get no protected bytes yet, each with the time at which that ends (`protected-bytes-wait`).
+    pub fn new_remotes(&self, now_ms: u64, wait_ms: u64) -> impl Iterator<Item = (&str, u64)> {
+        let ends =
+            self.remotes_since_ms.iter().map(move |(name, since)| (name.as_str(), since.saturating_add(wait_ms)));
+        ends.filter(move |(_, end_ms)| wait_ms > 0 && *end_ms > now_ms)
+    }
+
     /// Whether a datacenter may store bytes of this class.
     pub fn allows(&self, datacenter: DatacenterId) -> bool {
         self.datacenters.is_empty() || self.datacenters.contains(&datacenter)

@@ -315,6 +315,11 @@ queries! { kv;
     /// The number of active buckets of an account.
     184 Range BucketCount { owner: String } -> u64 =
         queries::buckets(kv).map(|rows| rows.iter().filter(|row| row.owner == *owner).count() as u64);
+    185 Range ProtectedBuckets { now_ms: u64 } -> std::collections::BTreeSet<BucketId> =
+        super::protected::protected_buckets(kv, *now_ms);
+    186 Range VolumesOfBucket { bucket: BucketId, from: Option<Vec<u8>> }
+        -> (std::collections::BTreeSet<meridian_types::VolumeId>, Option<Vec<u8>>) =
+        super::protected::volumes_of_bucket(kv, *bucket, from.as_deref());
     182 Lookup Account { id: String } -> Option<UserRow> = queries::account(kv, id);
     183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = queries::members_of(kv, account, *kind);
 }

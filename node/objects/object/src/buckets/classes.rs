@@ -74,7 +74,12 @@ impl Buckets {
         let mut settings = before.clone().filter(|_| !is_new).unwrap_or_default();
         change(&mut settings);
         match (before, is_new) {
-            (Some(before), _) if before == settings => return Ok(settings),
+            (Some(before), _)
+                if before
+                    == (ClassSettings { remotes_since_ms: before.remotes_since_ms.clone(), ..settings.clone() }) =>
+            {
+                return Ok(before);
+            }
             (Some(_), true) => return Err(refused(format!("class {name} exists; use `meridian class set`"))),
             (Some(before), false) => self.check_change(&before, &settings)?,
             (None, false) => return Err(unknown(name)),
@@ -91,6 +96,9 @@ impl Buckets {
                 self.usable_remote(remote).await?;
             }
         }
+        let since = |name: &String| settings.remotes_since_ms.get(name).copied().unwrap_or(self.rows.now_unix_ms());
+        let remotes = settings.layouts.iter().filter_map(|rule| rule.remote.as_ref());
+        settings.remotes_since_ms = remotes.map(|name| (name.clone(), since(name))).collect();
         if dry_run {
             return Ok(settings);
         }

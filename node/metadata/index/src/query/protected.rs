@@ -1,0 +1,69 @@
+//! Finds the bytes that locks and windows protect (`protected-bytes-wait`).
+
+use std::collections::BTreeSet;
+
+use meridian_types::{BucketId, VolumeId};
+
+use crate::error::IndexError;
+use crate::holds::{BucketHolds, first_rows};
+use crate::keys;
+use crate::kv::{KvRead, Step};
+use crate::queries::{self, history::scan_with_changes};
+use crate::rows::holds::HoldKind;
+
+/// The most rows that one call of `volumes_of_bucket` reads.
+const ROWS_MAX: usize = 10_000;
+
+/// The buckets with object lock, a window or a locked snapshot, and those that such a fork inherits from.
+pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<BucketId>, IndexError> {
+    let locked = queries::buckets(kv)?.into_iter().filter(|row| row.is_active() && row.settings.object_lock.is_some());
+    let (mut found, mut forks): (BTreeSet<_>, _) = (locked.map(|row| row.id).collect(), Vec::new());
+    for bucket in first_rows(kv)?.into_iter().map(|row| row.bucket) {
+        let holds = BucketHolds::read(kv, bucket)?;
+        if holds.windows(holds.closed).next().is_some() || holds.moments().any(|it| it.locked_until_unix_ms > now_ms) {
+            found.insert(bucket);
+        }
+        for hold in holds.moments() {
+            if let HoldKind::Fork { fork } = hold.kind {
+                forks.push((bucket, fork));
+            }
+        }
+    }
+    while let Some((parent, _)) = forks.iter().find(|(parent, fork)| found.contains(fork) && !found.contains(parent)) {
+        found.insert(*parent);
+    }
+    Ok(found)
+}
+
+/// The volumes with bytes of the versions and of the history of a bucket, and the row at which to continue.
+pub fn volumes_of_bucket(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    from: Option<&[u8]>,
+) -> Result<(BTreeSet<VolumeId>, Option<Vec<u8>>), IndexError> {
+    let objects = keys::objects_from(bucket, "");
+    let (mut volumes, mut next, mut count) = (BTreeSet::new(), None, 0);
+    for (start, end) in [(objects.clone(), keys::successor(objects.clone())), keys::history::changes(&objects)] {
+        let start = match from {
+            Some(from) if (start.as_slice()..end.as_slice()).contains(&from) => from,
+            Some(from) if from.first() != objects.first() && start == objects => continue,
+            _ => start.as_slice(),
+        };
+        scan_with_changes(kv, start, |row, version| {
+            if row < start || row >= end.as_slice() {
+                return Ok(Step::Stop);
+            }
+            if count == ROWS_MAX {
+                next = Some(row.to_vec());
+                return Ok(Step::Stop);
+            }
+            count += 1;
+            volumes.extend(version?.chunks().iter().map(|chunk| chunk.fid.volume));
+            Ok(Step::Next)
+        })?;
+        if next.is_some() {
+            break;
+        }
+    }
+    Ok((volumes, next))
+}
