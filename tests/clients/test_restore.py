@@ -81,7 +81,7 @@ class TestThreeDatacenters:
         each(lambda key: s3.put_object(Bucket="photos", Key=key, Body=content(f"locked {key}")), names)
         each(lambda key: s3.delete_object(Bucket="photos", Key=key), names[::2])
         s3.put_object(Bucket="photos", Key="ransom", Body=b"pay")
-        assert nodes.admin("PUT", "buckets/photos/history", {"window_ms": None}, keys=owner).ok
+        assert nodes.admin("PUT", "buckets/photos/history", {"window_ms": None}, keys=owner).status_code == 409
         nodes.settle()
 
         half = len(names) // 2

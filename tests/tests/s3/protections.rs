@@ -88,7 +88,7 @@ impl Protection {
     }
 
     fn file_headers(self) -> &'static [(&'static str, &'static str)] {
-        const UNTIL: (&str, &str) = ("x-amz-object-lock-retain-until-date", "2098-01-01T00:00:00Z");
+        const UNTIL: (&str, &str) = ("x-amz-object-lock-retain-until-date", "2050-01-01T00:00:00Z");
         match self {
             // These locks stop no request of the table, but the operations that read locks need some.
             Self::None => &[("x-amz-object-lock-mode", "GOVERNANCE"), UNTIL, ("x-amz-object-lock-legal-hold", "OFF")],

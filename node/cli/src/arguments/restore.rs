@@ -14,6 +14,9 @@ pub struct RestoreArgs {
     /// Only keys that begin with this.
     #[arg(long, conflicts_with_all = ["resume", "cancel"])]
     pub prefix: Option<String>,
+    /// A deleted bucket comes back under this name, instead of its own.
+    #[arg(long, value_name = "NEW-NAME", conflicts_with_all = ["resume", "cancel"])]
+    pub into: Option<String>,
     /// List what would change, and change nothing.
     #[arg(long, conflicts_with_all = ["resume", "cancel"])]
     pub dry_run: bool,

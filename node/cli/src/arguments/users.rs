@@ -182,6 +182,13 @@ pub enum GroupCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum BucketCommand {
+    /// Show or set the floors and ceilings for the owner of a bucket. A window, a schedule or a snapshot of an
+    /// administrator is a floor by itself.
+    Limits {
+        name: String,
+        #[command(flatten)]
+        limits: LimitArgs,
+    },
     /// Create a bucket.
     Create {
         name: String,
@@ -292,4 +299,27 @@ pub enum BucketCommand {
     Restore(super::restore::RestoreArgs),
     /// List the keys that were added, changed or deleted between two moments.
     Diff(super::restore::DiffArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct LimitArgs {
+    /// The longest window.
+    #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
+    pub window_max: Option<std::time::Duration>,
+    /// The longest lock of a snapshot.
+    #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
+    pub snapshot_lock_max: Option<std::time::Duration>,
+    /// The most snapshots.
+    #[arg(long, value_name = "COUNT")]
+    pub snapshots_max: Option<u64>,
+    /// The shortest retention of an object, also as the default. It must then be in compliance mode.
+    #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
+    pub retention_min: Option<std::time::Duration>,
+    /// The longest retention of an object in compliance mode.
+    #[arg(long, value_name = "DURATION", value_parser = super::parse_duration)]
+    pub retention_max: Option<std::time::Duration>,
+    /// Return to the limits of the cluster.
+    #[arg(long, conflicts_with_all = ["window_max", "snapshot_lock_max", "snapshots_max"])]
+    #[arg(conflicts_with_all = ["retention_min", "retention_max"])]
+    pub reset: bool,
 }

@@ -3,6 +3,7 @@
 pub(super) mod backup;
 mod events;
 mod fork;
+mod limits;
 mod restore;
 pub(super) mod snapshots;
 
@@ -33,6 +34,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         BucketCommand::Fork { bucket, new: name, at, allow_incomplete } => {
             return fork::fork(connection, &client, &bucket, ForkRequest { name, at, allow_incomplete }).await;
         }
+        BucketCommand::Limits { name, limits } => return limits::limits(connection, &client, &name, limits).await,
         BucketCommand::List => {
             let mut buckets: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
             buckets.retain(|it| !it.name.parse::<meridian_types::BucketName>().is_ok_and(|name| name.is_of_disk()));

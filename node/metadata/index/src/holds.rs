@@ -113,10 +113,24 @@ impl BucketHolds {
         moment.earliest() >= self.floor(at, grace_ms) || self.moments().any(|row| row.moment == *moment)
     }
 
-    /// The schedule, and when it was set. Of concurrent settings, the later wins.
+    /// The row of the schedule. Of concurrent settings, that of an administrator wins, and then the later.
+    pub fn schedule_row(&self) -> Option<&HoldRow> {
+        let schedules = self.rows.iter().filter(|row| row.is_live() && matches!(row.kind, HoldKind::Schedule(_)));
+        schedules.max_by_key(|row| (row.is_by_admin, row.created))
+    }
+
+    /// The schedule, and when it was set.
     pub fn schedule(&self) -> Option<(Schedule, Timestamp)> {
-        self.rows.iter().rev().filter(|row| row.is_live()).find_map(|row| match row.kind {
+        self.schedule_row().and_then(|row| match row.kind {
             HoldKind::Schedule(schedule) => Some((schedule, row.created.timestamp)),
+            _ => None,
+        })
+    }
+
+    /// The settings with which the bucket was deleted.
+    pub fn settings(&self) -> Option<&crate::BucketSettings> {
+        self.rows.iter().rev().filter(|row| row.is_live()).find_map(|row| match &row.kind {
+            HoldKind::Settings(settings) => Some(&**settings),
             _ => None,
         })
     }

@@ -60,6 +60,7 @@ pub struct Buckets {
 /// A part of `ObjectsConfig`.
 pub(crate) struct BucketsConfig {
     pub cluster: String,
+    pub owner_limits: crate::OwnerLimits,
     pub default_code: ReplicaCode,
     pub cluster_keys: ClusterKeys,
     pub webhooks: event_rules::Webhooks,
@@ -75,6 +76,8 @@ struct Node {
     webhooks: event_rules::Webhooks,
     cache: BucketCache,
     grace_ms: u64,
+    /// For the buckets that have none of their own.
+    owner_limits: crate::OwnerLimits,
     moments: moments::MomentCache,
     scans: held_space::Scans,
     /// The rows of `bucket_or_past` for names with a moment.
@@ -94,7 +97,7 @@ pub struct CreateBucketOutcome {
 
 impl Buckets {
     pub(crate) fn new(rows: Rows, control: Control, config: BucketsConfig) -> Self {
-        let BucketsConfig { cluster, default_code, cluster_keys, webhooks, read_grace } = config;
+        let BucketsConfig { cluster, owner_limits, default_code, cluster_keys, webhooks, read_grace } = config;
         let (cache, write_freezing) = Default::default();
         let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone(), cluster));
         Self {
@@ -107,6 +110,7 @@ impl Buckets {
                 webhooks,
                 cache,
                 grace_ms: read_grace.as_millis() as u64,
+                owner_limits,
                 moments: Default::default(),
                 scans: Default::default(),
                 past_cache: BucketCache::default(),
@@ -120,7 +124,8 @@ impl Buckets {
         Self { rows: self.rows.traced(trace), node: Arc::clone(&self.node), is_by_admin: self.is_by_admin }
     }
 
-    /// With `is_by_admin`, the holds, windows and schedules of the new handle may use the rows that users can't.
+    /// With `is_by_admin`, the holds, windows and schedules of the new handle are those of an administrator, who has no
+    /// ceilings.
     #[must_use]
     pub fn by_admin(&self, is_by_admin: bool) -> Self {
         Self { is_by_admin, ..self.clone() }
@@ -168,6 +173,9 @@ impl Buckets {
         let bucket = self.bucket_row(name).await?;
         drives::check_change(&bucket, &change)?;
         forks::check_change(&bucket, &change)?;
+        if let SettingChange::ObjectLock(lock) = &change {
+            self.limits_of_sender(&bucket).check_default_retention(lock.default)?;
+        }
         let operation = BucketOperation::Change { bucket: bucket.id, change };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Bucket(BucketOutcome::Updated) => Ok(()),

@@ -17,6 +17,7 @@ mod buckets;
 mod checksum;
 mod encryption;
 mod objects;
+mod owner_limits;
 mod precondition;
 mod quotas;
 
@@ -71,6 +72,7 @@ pub use objects::upload::{
 pub use objects::upload_list::{ListPartsRequest, ListUploadsRequest, PartInfo, PartsPage, UploadInfo, UploadsPage};
 pub use objects::version::{ListVersionsRequest, VersionInfo, VersionsPage};
 pub use objects::{Objects, ObjectsConfig};
+pub use owner_limits::OwnerLimits;
 pub use precondition::{EtagMatch, Preconditions, RangeSpec};
 pub use quotas::Quotas;
 

@@ -59,6 +59,8 @@ use crate::quotas::Quotas;
 pub struct ObjectsConfig {
     /// The id of the cluster.
     pub cluster: String,
+    /// For the buckets that have none of their own.
+    pub owner_limits: crate::OwnerLimits,
     pub datacenter: DatacenterId,
     /// The number of partitions P, at least 1.
     pub partitions: u16,
@@ -140,6 +142,7 @@ impl Objects {
         );
         let of_buckets = crate::buckets::BucketsConfig {
             cluster: config.cluster,
+            owner_limits: config.owner_limits,
             default_code: code,
             cluster_keys: keys.clone(),
             webhooks: config.webhooks,

@@ -37,6 +37,8 @@ pub trait RequestSender: std::fmt::Debug + Send + Sync {
     /// # Errors
     /// `Unavailable`.
     async fn is_admitted(&self) -> Result<bool, ObjectError>;
+
+    fn is_admin(&self) -> bool;
 }
 
 /// A record of the reads and writes of one request. Clones share the record. The default records nothing: it is for
@@ -130,6 +132,11 @@ impl RequestTrace {
     /// Makes the proposals of the request depend on its credentials.
     pub fn note_sender(&self, sender: Arc<dyn RequestSender>) {
         self.record(|record| record.sender = Some(sender));
+    }
+
+    /// Whether it is the request of a client who is anonymous or no administrator. That of a worker is not.
+    pub fn is_of_user(&self) -> bool {
+        self.0.as_ref().is_some_and(|trace| trace.record.lock().sender.as_ref().is_none_or(|sender| !sender.is_admin()))
     }
 
     /// The sender, if the request began at least `age` ago.

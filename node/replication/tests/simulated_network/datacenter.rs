@@ -121,6 +121,7 @@ impl Datacenter {
         service.set(replication.clone());
         let objects = ObjectsConfig {
             cluster: "test".to_owned(),
+            owner_limits: Default::default(),
             transit: None,
             sign_on: Default::default(),
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),

@@ -150,8 +150,15 @@ fn objects(
     consensus: &Consensus,
     replication: &Replication,
 ) -> Result<Objects> {
+    let in_ms = |days: u64| Some(days.saturating_mul(meridian_lifecycle::DAY_MS));
     let objects = ObjectsConfig {
         cluster: config.cluster.to_string(),
+        owner_limits: meridian_object::OwnerLimits {
+            window_ms_max: in_ms(config.limits.owner_window_days_max),
+            snapshot_lock_ms_max: in_ms(config.limits.owner_snapshot_lock_days_max),
+            retention_ms_max: in_ms(config.limits.owner_retention_days_max),
+            ..Default::default()
+        },
         datacenter: config.datacenter.id,
         partitions: config.partitions,
         region: config.datacenter.name.clone(),

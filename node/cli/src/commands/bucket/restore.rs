@@ -34,7 +34,7 @@ pub(super) async fn restore(
     any: &AdminClient,
     arguments: RestoreArgs,
 ) -> Result<ExitCode> {
-    let RestoreArgs { name, to, prefix, dry_run, allow_incomplete, no_snapshot, cancel, resume: _ } = arguments;
+    let RestoreArgs { name, to, prefix, into, dry_run, allow_incomplete, no_snapshot, cancel, resume: _ } = arguments;
     if let Some(from) = to.clone().filter(|_| dry_run) {
         return diff(connection, any, &DiffArgs { name, from, to: None, prefix }, Some(allow_incomplete)).await;
     }
@@ -43,7 +43,8 @@ pub(super) async fn restore(
     let home = any.get::<BucketInfo>(&bucket).await.ok().and_then(|bucket| bucket.home);
     let at_home = home.and_then(|home| AdminClient::connect_to(connection, &home).ok());
     let (client, path) = (at_home.as_ref().unwrap_or(any), format!("{bucket}/restore"));
-    let request = |to, prefix| RestoreRequest { to, prefix, allow_incomplete, no_snapshot, resume: true };
+    let request =
+        |to, prefix| RestoreRequest { to, prefix, allow_incomplete, no_snapshot, resume: true, into: into.clone() };
     let names_moment = to.is_some();
     let first: RestoreReport = match to {
         Some(to) => client.post(&path, &request(to, prefix.unwrap_or_default()), START_DEADLINE).await?,
@@ -55,6 +56,16 @@ pub(super) async fn restore(
             last => last,
         },
     };
+    let (mut name, mut path) = (name, path);
+    if first.is_of_deleted {
+        name = into.unwrap_or_else(|| name.split('~').next().unwrap_or_default().to_owned());
+        path = format!("/admin/v1/buckets/{}/restore", encode(&name));
+        remark(format!(
+            "The deleted bucket comes back as {name}, with its settings and its window. Set its policy, ACL, lifecycle \
+             and event rules, website, home, schedule and backups again: an attacker may have changed them."
+        ));
+    }
+    first.locks.iter().for_each(|locks| remark(locks.clone()));
     let started = time_of(first.started_unix_ms);
     let is_earlier = names_moment && !first.is_running();
     if !first.is_running() {
@@ -71,7 +82,7 @@ pub(super) async fn restore(
         remark(format!("warning: the same command will show this result once more: {}", in_words(&error)));
     }
     let is_complete = last.state == RestoreState::Done && !last.omits_writes;
-    if is_complete && is_earlier && has_changed(client, &bucket, &last).await? {
+    if is_complete && is_earlier && !last.is_of_deleted && has_changed(client, &bucket, &last).await? {
         remark(format!("Nothing was restored now, and {name} differs from {}. Run this command again.", last.to));
         return Ok(ExitCode::FAILURE);
     }
@@ -182,6 +193,9 @@ pub(super) async fn diff(
     let (mut after, mut counts, mut all) = (None, [0_u64; 3], Vec::new());
     loop {
         let page: DiffPage = client.get(&format!("{path}{}", parameter("after", &after))).await?;
+        if let Some(locks) = page.locks.clone().filter(|_| after.is_none() && dry_run.is_some()) {
+            remark(locks);
+        }
         if page.is_incomplete && after.is_none() {
             let omits = "the snapshot omits writes of a datacenter that was behind or lost";
             ensure!(dry_run != Some(false), "{omits}; add --allow-incomplete");

@@ -8,8 +8,8 @@ pub(crate) mod snapshots;
 use axum::Json;
 use axum::extract::{Path, State};
 use meridian_object::{
-    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, Duplicates, LossBudget, ObjectError, Objects, Quota,
-    STANDARD_CLASS, SettingChange, UsageReport,
+    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, Duplicates, LossBudget, ObjectError, Objects, OwnerLimits,
+    Quota, STANDARD_CLASS, SettingChange, UsageReport,
 };
 use meridian_types::{BucketName, ReplicaCode};
 use serde::{Deserialize, Serialize};
@@ -157,6 +157,8 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .put("buckets/{bucket}/home", change_home, "moveBucketHome", "Set, move or remove the home of a bucket")
         .post("buckets/{bucket}/takeover", take_over, "takeOverBucket", "Take over from an unreachable home")
         .put("buckets/{bucket}/quota", change_quota, "setBucketQuota", "Limit what a bucket stores")
+        .get("buckets/{bucket}/limits", limits, "showOwnerLimits", "Show the floors and ceilings of the owner")
+        .put("buckets/{bucket}/limits", change_limits, "setOwnerLimits", "Set floors and ceilings; none resets all")
         .put("buckets/{bucket}/max-loss", change_max_loss, "setBucketLossBudget", "Limit what a bucket may lose")
 }
 
@@ -313,6 +315,23 @@ async fn change_quota(
     let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_bucket_quota(&name, quota.into()).await?;
     reply(&state.objects, &row).await
+}
+
+async fn limits(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<OwnerLimits> {
+    let buckets = state.objects.buckets();
+    Ok(Json(buckets.owner_limits(&*buckets.head_bucket(&bucket_named(&bucket)?).await?)))
+}
+
+async fn change_limits(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<OwnerLimits>,
+) -> Reply<OwnerLimits> {
+    let (mut limits, name, buckets) = (request.read_as("request")?, bucket_named(&bucket)?, state.objects.buckets());
+    if limits != OwnerLimits::default() {
+        limits = limits.or(OwnerLimits::of(&*buckets.head_bucket(&name).await?));
+    }
+    Ok(Json(buckets.owner_limits(&*buckets.set_owner_limits(&name, limits).await?)))
 }
 
 async fn change_max_loss(

@@ -31,6 +31,10 @@ struct Administrator {
 
 #[async_trait]
 impl RequestSender for Administrator {
+    fn is_admin(&self) -> bool {
+        true
+    }
+
     async fn is_admitted(&self) -> Result<bool, ObjectError> {
         Ok(self.keys.secret_of(&self.access_key).await.map_err(ObjectError::unavailable)?.is_some())
     }

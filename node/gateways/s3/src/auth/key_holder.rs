@@ -109,6 +109,10 @@ impl Signer {
 
 #[async_trait]
 impl RequestSender for Signer {
+    fn is_admin(&self) -> bool {
+        self.principal.is_admin()
+    }
+
     async fn is_admitted(&self) -> Result<bool, ObjectError> {
         let credentials = &*self.credentials;
         let Some((session, token)) = self.principal.session.as_ref().zip(self.token.as_ref()) else {

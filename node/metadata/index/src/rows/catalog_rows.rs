@@ -66,6 +66,8 @@ pub enum DocumentKind {
     Fork,
     /// The label of a virtual disk. It is set when the bucket is created.
     Disk,
+    /// The floors and ceilings that an administrator has set for the owner.
+    OwnerLimits,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -113,6 +115,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::Drive => "drive",
                 DocumentKind::Fork => "fork",
                 DocumentKind::Disk => "disk",
+                DocumentKind::OwnerLimits => "owner-limits",
             },
         })
     }

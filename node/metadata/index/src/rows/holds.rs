@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use meridian_types::{BucketId, BucketName, DatacenterId, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::rows::catalog_rows::BucketSettings;
 use crate::rows::moment::{HoldId, Moment};
 use crate::rows::row;
 
-/// The most live rows of one kind that a datacenter accepts for a bucket. Administrators have a reserve beyond it.
+/// The most live rows of one kind that a datacenter accepts for a bucket, from users and again from administrators.
 pub const HOLDS_MAX: usize = 1024;
 /// The length of a bucket name, less that of `--at-`.
 const NAMES_LENGTH_MAX: usize = 63 - 5;
@@ -42,6 +43,8 @@ pub struct HoldRow {
     /// The last change by each datacenter. A comparison of datacenters recognises changes in transit by them.
     pub changes: BTreeMap<DatacenterId, Timestamp>,
     pub loss: Option<HoldLoss>,
+    /// The owner of the bucket can't end it.
+    pub is_by_admin: bool,
 }
 
 /// The moment reaches beyond the end of a log that was lost (`lost-history-fails`). Discriminants are on disk.
@@ -69,6 +72,8 @@ pub enum HoldKind {
         window_ms: u64,
     },
     Schedule(Schedule),
+    /// The settings with which the bucket was deleted. Its own row passes to the next bucket of its name.
+    Settings(Box<BucketSettings>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +131,10 @@ pub enum HoldChange {
         id: HoldId,
         loss: HoldLoss,
     },
+    KeepSettings {
+        id: HoldId,
+        settings: Box<BucketSettings>,
+    },
 }
 
 /// Discriminants are on disk.
@@ -140,12 +149,14 @@ pub enum HoldRefusal {
     /// Some datacenter may have reclaimed a part of the moment.
     Unprotected,
     Malformed,
+    /// An administrator has set the schedule, or a longer window.
+    SetByAdmin,
 }
 
 impl HoldKind {
     /// Whether it keeps one moment, unlike a window or a schedule.
     pub fn has_moment(&self) -> bool {
-        !matches!(self, Self::Window { .. } | Self::Schedule(_))
+        !matches!(self, Self::Window { .. } | Self::Schedule(_) | Self::Settings(_))
     }
 
     /// The name in messages and in the API.
@@ -156,6 +167,7 @@ impl HoldKind {
             Self::Restore => "restore",
             Self::Window { .. } => "window",
             Self::Schedule(_) => "schedule",
+            Self::Settings(_) => "settings",
         }
     }
 }
@@ -209,7 +221,7 @@ impl HoldRow {
             && match &self.kind {
                 HoldKind::Snapshot { name, .. } => is_snapshot_name(&self.bucket_name, name),
                 HoldKind::Schedule(schedule) => schedule.every_ms > 0 && schedule.keep > 0,
-                HoldKind::Fork { .. } | HoldKind::Restore | HoldKind::Window { .. } => true,
+                HoldKind::Fork { .. } | HoldKind::Restore | HoldKind::Window { .. } | HoldKind::Settings(_) => true,
             }
     }
 

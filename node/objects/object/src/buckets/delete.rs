@@ -47,6 +47,7 @@ impl Buckets {
             // Deleting a non-empty bucket is a common mistake, so detect it before blocking writes everywhere.
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
+        self.keep_settings(&bucket).await?;
         let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket.id) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };

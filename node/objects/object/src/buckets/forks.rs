@@ -22,12 +22,21 @@ pub(crate) const CREATION_MS_MAX: u64 = 30_000;
 /// The most ancestors that a read may have to look at.
 pub(super) const DEPTH_MAX: usize = 32;
 /// The settings that a fork takes from its parent, apart from the replica code and the region. None grants access.
-const INHERITED: [DocumentKind; 4] = [
+const INHERITED: [DocumentKind; 5] = [
+    DocumentKind::OwnerLimits,
     DocumentKind::Encryption,
     DocumentKind::OwnershipControls,
     DocumentKind::PublicAccessBlock,
     DocumentKind::StorageClass,
 ];
+
+/// The settings that a deleted bucket gets back. An attacker may have set the others, to keep access or to delete.
+pub(super) fn restored_settings(deleted: &BucketSettings) -> BucketSettings {
+    use DocumentKind::{Cors, LossBudget, Quota, Tagging};
+    let mut settings = BucketSettings { home: None, ..deleted.clone() };
+    settings.documents.retain(|kind, _| INHERITED.contains(kind) || [Cors, LossBudget, Quota, Tagging].contains(kind));
+    settings
+}
 
 pub(super) struct NewFork {
     pub(super) name: BucketName,
@@ -37,6 +46,32 @@ pub(super) struct NewFork {
 }
 
 impl Buckets {
+    /// Creates the empty bucket `name` with the owner, the settings and the window of the deleted bucket `old`.
+    /// Repeating the call succeeds.
+    ///
+    /// # Errors
+    /// `Refused` if the name belongs to a bucket with objects or other settings; those of `create_bucket`.
+    #[boxed]
+    pub(crate) async fn create_again(&self, old: &BucketRow, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+        let settings = restored_settings(&old.settings);
+        let taken = || refused(format!("the name {name} is in use again: delete that bucket, or add --into NEW-NAME"));
+        let new = match self.create_bucket(name, settings.clone(), &old.owner).await {
+            Err(ObjectError::BucketAlreadyExists(_)) => return Err(taken()),
+            created => created?,
+        };
+        let is_empty = super::write_freezing::is_empty(self.rows.meta(), new.bucket.id);
+        if new.existed && (new.bucket.settings != settings || !is_empty.await?) {
+            return Err(taken());
+        }
+        let holds = self.holds_of(old.id).await?;
+        if let Some((row, window_ms)) =
+            holds.windows(holds.closed).max_by_key(|(row, _)| (row.is_by_admin, row.created))
+        {
+            self.by_admin(row.is_by_admin).set_window(&new.bucket, Some(window_ms)).await?;
+        }
+        Ok(new.bucket)
+    }
+
     /// Creates the bucket `name` with the objects that `parent` has now, or had at the moment `at`. It belongs to the
     /// owner of `parent`, which may be deleted. No object is read. With `allow_incomplete`, `name` may also be a
     /// fork of `parent` that has lost writes, which then shows what has survived.

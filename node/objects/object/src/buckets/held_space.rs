@@ -163,15 +163,22 @@ impl Buckets {
         if keeps_history(&holds) {
             self.node.scans.refresh(vec![bucket.id], MEASURE_WAIT).await;
         }
-        let mut history = self.history_report((&bucket.name, bucket.id), Some(bucket), &holds);
+        let earlier = self.predecessors(bucket).await?;
+        Ok(BucketHistory { earlier, ..self.history_report((&bucket.name, bucket.id), Some(bucket), &holds) })
+    }
+
+    /// The deleted buckets of the same name and owner that still have a history, as `NAME~ID`.
+    #[boxed]
+    pub(super) async fn predecessors(&self, bucket: &BucketRow) -> Result<Vec<String>, ObjectError> {
+        let mut found = Vec::new();
         for (name, id) in self.rows.query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
             if name == bucket.name && id != bucket.id {
                 let holds = self.holds_of(id).await?;
                 let is_shown = keeps_history(&holds) && holds.latest().is_some_and(|row| row.owner == bucket.owner);
-                history.earlier.extend(is_shown.then(|| format!("{name}~{id}")));
+                found.extend(is_shown.then(|| format!("{name}~{id}")));
             }
         }
-        Ok(history)
+        Ok(found)
     }
 
     /// The buckets that have a hold or a window, by name. They are read from this node's replica of the catalog, so
@@ -350,7 +357,7 @@ impl Buckets {
     }
 }
 
-fn keeps_history(holds: &BucketHolds) -> bool {
+pub(super) fn keeps_history(holds: &BucketHolds) -> bool {
     holds.moments().next().is_some() || holds.windows(holds.closed).next().is_some()
 }
 

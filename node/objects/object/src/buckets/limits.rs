@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use meridian_accounts::Quota;
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, DocumentKind, SettingChange, Usage, query};
+use meridian_index::{BucketRow, DocumentKind, Retention, SettingChange, Usage, query};
 use meridian_replicator::LossBudget;
 use meridian_rows::{BudgetOf, ObjectError};
 use meridian_types::{BucketId, BucketName};
 
 use super::Buckets;
+use crate::OwnerLimits;
 
 /// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
 /// only about once a second.
@@ -49,6 +50,42 @@ impl Buckets {
     pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
         self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
         self.bucket_row_linearizable(name).await
+    }
+
+    /// The floors and ceilings of the bucket's owner, with those of the cluster.
+    pub fn owner_limits(&self, bucket: &BucketRow) -> OwnerLimits {
+        OwnerLimits::of(bucket).or(self.node.owner_limits)
+    }
+
+    /// Replaces the limits that are set for this bucket. Existing windows and locks stay.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a floor above its ceiling; `NoSuchBucket`, `Busy`, `Unavailable`.
+    #[boxed]
+    pub async fn set_owner_limits(
+        &self,
+        name: &BucketName,
+        limits: OwnerLimits,
+    ) -> Result<Arc<BucketRow>, ObjectError> {
+        let all = limits.or(self.node.owner_limits);
+        if all.retention_ms_min.zip(all.retention_ms_max).is_some_and(|(least, most)| least > most) {
+            let reason = "the shortest retention is longer than the longest".to_owned();
+            return Err(ObjectError::InvalidArgument { argument: "limits", reason });
+        }
+        let text = serde_json::to_string(&limits).ok().filter(|_| limits != OwnerLimits::default());
+        self.change_bucket(name, SettingChange::Document(DocumentKind::OwnerLimits, text)).await?;
+        self.bucket_row_linearizable(name).await
+    }
+
+    /// The limits for the request of this handle.
+    pub(crate) fn limits_of_sender(&self, bucket: &BucketRow) -> OwnerLimits {
+        if self.rows.trace().is_of_user() { self.owner_limits(bucket) } else { OwnerLimits::default() }
+    }
+
+    /// Checks a retention that a request names. `None` removes or bypasses one.
+    pub(crate) fn check_retention(&self, bucket: &BucketRow, retention: Option<Retention>) -> Result<(), ObjectError> {
+        let length = retention.map(|it| (it.mode, it.until_unix_ms.saturating_sub(self.rows.now_unix_ms())));
+        self.limits_of_sender(bucket).check_retention(length)
     }
 
     /// Gives a bucket to another account, with the objects that its owner has written.

@@ -85,8 +85,8 @@ impl Buckets {
         Ok(holds)
     }
 
-    /// The bucket `NAME` or `NAME~ID`. It may be deleted. If its name is in use again, the row has default settings
-    /// and the creation time zero.
+    /// The bucket `NAME` or `NAME~ID`. It may be deleted. If its name is in use again, the row has only the settings
+    /// that a restore gives back, and the creation time zero.
     ///
     /// # Errors
     /// `NoSuchBucket`, or `Refused` with that code; `Unavailable`.
@@ -115,7 +115,7 @@ impl Buckets {
             updated: hold.updated,
             owner: hold.owner.clone(),
             state: BucketState::Deleted,
-            settings: Default::default(),
+            settings: holds.settings().cloned().unwrap_or_default(),
             changes: BTreeMap::new(),
         }))
     }
@@ -139,13 +139,25 @@ impl Buckets {
         accepts_loss: bool,
     ) -> Result<Past, ObjectError> {
         let holds = self.holds_of(bucket.id).await?;
-        let past = match (holds.snapshot(text), parse_time(text)) {
-            (Some(hold), _) => Past::of(hold),
-            (None, Some(unix_ms)) => self.past_at(bucket, &holds, unix_ms)?,
+        let found = match (holds.snapshot(text), parse_time(text)) {
+            (Some(hold), _) => Ok(Past::of(hold)),
+            (None, Some(unix_ms)) => self.past_at(bucket, &holds, unix_ms),
             (None, None) => {
                 let hint = "see `meridian snapshot list`";
-                return Err(missing(format!("{text:?} is no snapshot and no time like 20261231t063700z: {hint}")));
+                Err(missing(format!("{text:?} is no snapshot and no time like 20261231t063700z: {hint}")))
             }
+        };
+        let past = match found {
+            Err(ObjectError::Refused { code: RefusalCode::NoSuchBucket, mut message }) if bucket.is_active() => {
+                for earlier in self.predecessors(bucket).await? {
+                    message += &format!(
+                        ". A bucket of this name was deleted, and has a history: meridian bucket restore {earlier} \
+                         --to MOMENT --into NEW-NAME"
+                    );
+                }
+                return Err(missing(message));
+            }
+            found => found?,
         };
         self.arrived(bucket.id, past, accepts_loss).await
     }

@@ -76,13 +76,16 @@ impl Buckets {
             let purge = Operation::Hold(Box::new(HoldOperation::Purge { bucket, grace_ms, at }));
             self.rows.propose(PartitionId::CATALOG, purge, Timestamp::ZERO).await.outcome?;
         }
-        if is_deleted {
-            for setting in &holds.rows {
-                if setting.is_live() && !setting.kind.has_moment() {
-                    self.remove_hold(bucket, setting.id).await?;
-                }
+        for setting in holds.rows.iter().filter(|row| row.is_live() && !row.kind.has_moment()) {
+            let is_over = match setting.kind {
+                HoldKind::Settings(_) => !super::held_space::keeps_history(&holds),
+                _ => is_deleted,
+            };
+            if is_over {
+                self.remove_hold(bucket, setting.id).await?;
             }
-        } else if let Some(row) = row {
+        }
+        if let Some(row) = row.filter(|_| !is_deleted) {
             // Two datacenters that disagree about the owner must not correct each other for ever.
             if row.updated.timestamp <= at && holds.latest().is_some_and(|hold| hold.updated.timestamp <= at) {
                 self.follow_owner(&row).await?;
@@ -99,7 +102,8 @@ impl Buckets {
         let Some(turn) = holds.due_turn(self.rows.now_unix_ms(), rank as u64 * TAKEOVER_MS) else { return Ok(()) };
         let locks = holds.schedule().is_some_and(|(schedule, _)| schedule.locks);
         let kind = HoldKind::Snapshot { name: scheduled_name(turn.began_unix_ms), turn: Some(turn) };
-        self.add_locked_hold(bucket, kind, None, if locks { turn.expires_unix_ms } else { 0 }).await.map(drop)
+        let taker = self.by_admin(holds.schedule_row().is_some_and(|row| row.is_by_admin));
+        taker.add_locked_hold(bucket, kind, None, if locks { turn.expires_unix_ms } else { 0 }).await.map(drop)
     }
 }
 

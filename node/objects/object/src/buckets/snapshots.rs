@@ -17,8 +17,11 @@ use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Buckets;
+use super::forks::restored_settings;
+use super::held_space::keeps_history;
 use super::moments::{POLL_PAUSE, Past, check_has_history, compact_time, missing, no_longer_kept};
 use super::schedules::{SCHEDULED_PREFIX, scheduled_name};
+use crate::OwnerLimits;
 
 /// How long a new cluster may take until this datacenter has a watermark for each other one.
 const WATERMARKS_WAIT: Duration = Duration::from_secs(25);
@@ -54,7 +57,8 @@ impl Buckets {
         if bucket.id.is_disk() && name.starts_with(meridian_index::RESCUE_PREFIX) {
             return Err(invalid("name", "such names are reserved for the recovery points of disks"));
         }
-        locked_until_unix_ms.map_or(Ok(()), |until| self.check_lock_end(until))?;
+        locked_until_unix_ms.map_or(Ok(()), |until| self.check_lock_end(bucket, until))?;
+        self.check_snapshot_count(bucket, 1).await?;
         let kind = HoldKind::Snapshot { name: name.to_owned(), turn: None };
         self.add_locked_hold(bucket, kind, None, locked_until_unix_ms.unwrap_or(0)).await
     }
@@ -190,16 +194,53 @@ impl Buckets {
     /// # Errors
     /// `InvalidArgument` unless the end is within the next 3,650 days. `Refused` if the snapshot is locked for longer.
     #[boxed]
-    pub async fn lock_snapshot(&self, snapshot: HoldRow, until_unix_ms: u64) -> Result<HoldRow, ObjectError> {
-        self.check_lock_end(until_unix_ms)?;
+    pub async fn lock_snapshot(
+        &self,
+        bucket: &BucketRow,
+        snapshot: HoldRow,
+        until_unix_ms: u64,
+    ) -> Result<HoldRow, ObjectError> {
+        self.check_lock_end(bucket, until_unix_ms)?;
         let change = HoldChange::Lock { id: snapshot.id, until_unix_ms };
         self.change_holds(snapshot.bucket, change).await?.map_err(refused)?;
         Ok(HoldRow { locked_until_unix_ms: until_unix_ms, ..snapshot })
     }
 
-    fn check_lock_end(&self, until_unix_ms: u64) -> Result<(), ObjectError> {
+    /// Like `remove_hold`, for the request of a client.
+    ///
+    /// # Errors
+    /// Also `Refused` if an administrator has taken it, and this is not the handle of one.
+    pub async fn delete_snapshot(&self, snapshot: &HoldRow) -> Result<(), ObjectError> {
+        if snapshot.is_by_admin && !self.is_by_admin {
+            return Err(refused(HoldRefusal::SetByAdmin));
+        }
+        self.remove_hold(snapshot.bucket, snapshot.id).await
+    }
+
+    fn ceilings(&self, bucket: &BucketRow) -> OwnerLimits {
+        if self.is_by_admin { OwnerLimits::default() } else { self.owner_limits(bucket) }
+    }
+
+    /// Checks that the owner may have `more` snapshots than those that were taken by hand.
+    async fn check_snapshot_count(&self, bucket: &BucketRow, more: u64) -> Result<(), ObjectError> {
+        let holds = self.holds_of(bucket.id).await?;
+        let own = holds.moments().filter(|it| !it.is_by_admin && it.name().is_some() && it.turn().is_none());
+        self.ceilings(bucket).check_snapshots(own.count() as u64 + more)
+    }
+
+    /// Stores the settings that a restore gives back, if the history outlives the bucket. None grants access.
+    pub(super) async fn keep_settings(&self, bucket: &BucketRow) -> Result<(), ObjectError> {
+        if !keeps_history(&*self.holds_of(bucket.id).await?) {
+            return Ok(());
+        }
+        let settings = Box::new(restored_settings(&bucket.settings));
+        let change = HoldChange::KeepSettings { id: HoldId(entropy::secret()), settings };
+        self.by_admin(true).change_holds(bucket.id, change).await?.map_err(refused)
+    }
+
+    fn check_lock_end(&self, bucket: &BucketRow, until_unix_ms: u64) -> Result<(), ObjectError> {
         match until_unix_ms.saturating_sub(self.rows.now_unix_ms()) {
-            1..=KEPT_MS_MAX => Ok(()),
+            lock_ms @ 1..=KEPT_MS_MAX => self.ceilings(bucket).check_snapshot_lock(lock_ms),
             _ => Err(invalid("lock", "it must end within the next 3650 days")),
         }
     }
@@ -210,6 +251,7 @@ impl Buckets {
     /// `InvalidArgument` for a window below `grace_ms` or above 3,650 days; otherwise as `add_hold`.
     #[boxed]
     pub async fn set_window(&self, bucket: &BucketRow, window_ms: Option<u64>) -> Result<(), ObjectError> {
+        self.ceilings(bucket).check_window(window_ms.unwrap_or(0))?;
         match window_ms {
             Some(ms) if (self.grace_ms()..=KEPT_MS_MAX).contains(&ms) => self.prepare_history(bucket).await?,
             Some(_) => return Err(invalid("history", &format!("use {} ms to 3650 days, or off", self.grace_ms()))),
@@ -236,7 +278,11 @@ impl Buckets {
             Some(_) if !is_snapshot_name(&bucket.name, &scheduled_name(0)) => {
                 return Err(invalid("bucket", "a name of more than 38 characters leaves no room for the snapshots"));
             }
-            Some(_) => self.prepare_history(bucket).await?,
+            Some(Schedule { every_ms, keep, locks }) => {
+                self.ceilings(bucket).check_snapshot_lock(if locks { every_ms * u64::from(keep) } else { 0 })?;
+                self.check_snapshot_count(bucket, keep.into()).await?;
+                self.prepare_history(bucket).await?;
+            }
             None if self.holds_of(bucket.id).await?.schedule().is_none() => return Ok(()),
             None => {}
         }
@@ -286,6 +332,9 @@ fn refused(refusal: HoldRefusal) -> ObjectError {
     let message = match refusal {
         HoldRefusal::NotFound | HoldRefusal::Unprotected => return no_longer_kept(),
         HoldRefusal::Malformed => return invalid("hold", "its kind or its name is not allowed"),
+        HoldRefusal::SetByAdmin => {
+            "an administrator has set or taken it, and only an administrator can end it".to_owned()
+        }
         HoldRefusal::NameTaken => "the bucket has a snapshot of this name: choose another".to_owned(),
         HoldRefusal::Locked { until_unix_ms } => {
             format!("the snapshot is locked until {}, and nobody can shorten that", compact_time(until_unix_ms))

@@ -90,6 +90,9 @@ impl Objects {
         preconditions: &Preconditions,
     ) -> Result<Option<ChangeOutcome>, ObjectError> {
         let ChangeRequest { key, version, change, bypass_governance, .. } = request;
+        if let Change::Retention(retention) = change {
+            self.buckets.check_retention(bucket, retention)?;
+        }
         // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
         let found = self.row_in(bucket, &key, version.as_ref()).await?;
         let (etag, last_modified_unix_ms) = (found.info.etag.clone(), found.info.last_modified_unix_ms);

@@ -102,6 +102,8 @@ impl Objects {
 
     async fn delete_object(&self, bucket: &BucketRow, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
         let DeleteItem { key, version, condition, bypass_governance } = item;
+        // Some clients send this with every delete, so it is dropped and not refused.
+        let bypass_governance = bypass_governance && self.buckets.check_retention(bucket, None).is_ok();
         super::drive::check_key(bucket, &key)?;
         // In a cloud drive or a fork, the removal of the only version may need a marker too, which clients never see.
         let hides_markers = bucket.settings.is_drive() || bucket.settings.is_fork();

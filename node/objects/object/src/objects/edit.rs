@@ -28,7 +28,7 @@ use super::Objects;
 use super::head::ObjectInfo;
 use super::put::{PutOutcome, PutRequest, check_attributes, stored_version};
 use super::read_row::ReadRow;
-use super::version::{shown_version, with_default_lock};
+use super::version::shown_version;
 use crate::checksum::{BodyFinish, computed_checksum, of_parts};
 use crate::encryption::{RequestedEncryption, invalid_request};
 use crate::quotas::Addition;
@@ -150,7 +150,7 @@ impl Objects {
             return Err(ObjectError::PreconditionFailed(FailedCondition::ChangedDuringEdit));
         }
         self.mark_if_expiring(bucket, &attributes).await?;
-        let mut attributes = with_default_lock(bucket, attributes, self.now_unix_ms())?;
+        let mut attributes = self.with_lock(bucket, attributes, self.now_unix_ms())?;
         let storage = self.buckets.storage(bucket, &mut attributes).await?;
         self.rows.trace().check_copies(storage.code.other_datacenters())?;
         let (patches, size) = self.patches(bucket, &old, (&change, length), &mut attributes).await?;

@@ -16,7 +16,7 @@ use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
 use super::Objects;
-use super::version::{shown_version, with_default_lock};
+use super::version::shown_version;
 use crate::checksum::BodyFinish;
 use crate::encryption::{NewEncryption, RequestedEncryption};
 use crate::quotas::Addition;
@@ -125,7 +125,7 @@ impl Objects {
         if let Some(size) = request.length {
             self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         }
-        let mut attributes = with_default_lock(bucket, request.attributes, self.rows.wall().unix_ms())?;
+        let mut attributes = self.with_lock(bucket, request.attributes, self.rows.wall().unix_ms())?;
         let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested).await?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 

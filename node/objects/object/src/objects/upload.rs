@@ -26,7 +26,7 @@ use super::copy::CopySource;
 use super::head::ObjectInfo;
 use super::put::{check_attributes, check_md5};
 use super::read_row::check_part_number;
-use super::version::{shown_version, with_default_lock};
+use super::version::shown_version;
 use crate::checksum::{ALGORITHM_DEFAULT, BodyFinish, computed_checksum};
 use crate::encryption::{CustomerKey, NewEncryption, RequestedEncryption, invalid_request};
 use crate::precondition::RangeSpec;
@@ -170,7 +170,7 @@ impl Objects {
         // clock stamped that change.
         let initiated = self.rows.wall().max(self.last_change(bucket.id, &key).await?);
         let upload = new_upload_id(self.rows.datacenter(), initiated);
-        let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;
+        let mut attributes = self.with_lock(&bucket, attributes, initiated.unix_ms())?;
         let mut encryption =
             self.parts.data_keys.new_encryption(&bucket, &key, &requested).await?.map(|new| new.encryption);
         if let Some(new) = encryption.as_mut().filter(|_| is_for_edit)

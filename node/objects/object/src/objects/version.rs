@@ -72,6 +72,21 @@ pub(super) fn shown_version<V>(bucket: &BucketRow, version: V) -> Option<V> {
     (bucket.settings.versioning != Versioning::Off).then_some(version)
 }
 
+impl Objects {
+    /// `with_default_lock` for the write of a client.
+    pub(super) fn with_lock(
+        &self,
+        bucket: &BucketRow,
+        attributes: Attributes,
+        now_unix_ms: u64,
+    ) -> Result<Attributes, ObjectError> {
+        if attributes.retention.is_some() && bucket.settings.object_lock.is_some() {
+            self.buckets.check_retention(bucket, attributes.retention)?;
+        }
+        with_default_lock(bucket, attributes, now_unix_ms)
+    }
+}
+
 /// Applies the bucket's default retention to a new version, unless the version has its own retention.
 ///
 /// # Errors

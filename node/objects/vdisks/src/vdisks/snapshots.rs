@@ -76,7 +76,10 @@ impl Vdisks {
                 self.check_intact(disk).await?;
             }
         }
-        self.buckets.remove_hold(disk.row.id, id).await
+        match self.buckets.holds_of(disk.row.id).await?.live(id) {
+            Some(snapshot) => self.buckets.delete_snapshot(snapshot).await,
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn snapshot_named(&self, disk: &DiskBucket, name: &str) -> Result<HoldRow, ObjectError> {

@@ -47,6 +47,14 @@ async fn start(
     permit.bucket(&state, &bucket, READ_HISTORY).await?;
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
     let request = request.read_as("request")?;
+    if !row.is_active() && !permit.is_admin() {
+        let name = request.into.as_deref().map_or(Ok(row.name.clone()), str::parse).map_err(Refusal::bad_request)?;
+        let new = meridian_object::BucketRow { name, settings: Default::default(), ..(*row).clone() };
+        for action in ["s3:CreateBucket", RESTORE] {
+            permit.check(&state, &new, action).await?;
+        }
+        state.objects.quotas().check_bucket_count(&row.owner).await?;
+    }
     if !request.no_snapshot {
         permit.check(&state, &row, "meridian:CreateSnapshot").await?;
     }

@@ -119,7 +119,7 @@ async fn delete(
     Path((bucket, name)): Path<(String, String)>,
 ) -> Reply<Done> {
     let (row, buckets) = (permit.bucket(&state, &bucket, DELETE).await?, state.objects.buckets());
-    buckets.remove_hold(row.id, buckets.snapshot_named(&row, &name).await?.id).await?;
+    buckets.by_admin(permit.is_admin()).delete_snapshot(&buckets.snapshot_named(&row, &name).await?).await?;
     Ok(Json(Done {}))
 }
 
@@ -131,7 +131,9 @@ async fn lock(
 ) -> Reply<HoldInfo> {
     let (row, buckets) = (permit.bucket(&state, &bucket, LOCK).await?, state.objects.buckets());
     let (request, snapshot) = (request.read_as("request")?, buckets.snapshot_named(&row, &name).await?);
-    Ok(Json(buckets.hold_info(&buckets.lock_snapshot(snapshot, request.locked_until_unix_ms).await?)))
+    Ok(Json(buckets.hold_info(
+        &buckets.by_admin(permit.is_admin()).lock_snapshot(&row, snapshot, request.locked_until_unix_ms).await?,
+    )))
 }
 
 async fn set_schedule(
@@ -155,6 +157,6 @@ async fn end_schedule(
     Path(bucket): Path<String>,
 ) -> Reply<BucketHistory> {
     let (row, buckets) = (permit.bucket(&state, &bucket, CONFIGURE).await?, state.objects.buckets());
-    buckets.set_schedule(&row, None).await?;
+    buckets.by_admin(permit.is_admin()).set_schedule(&row, None).await?;
     Ok(Json(buckets.history_of(&row).await?))
 }

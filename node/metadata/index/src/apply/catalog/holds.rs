@@ -18,8 +18,6 @@ use crate::{keys, queries};
 const ROWS_MAX: usize = 4 * HOLDS_MAX;
 /// The same for windows. Every read of the past looks at them.
 const WINDOWS_MAX: usize = 256;
-/// Administrators may exceed each limit by this many rows, so that stolen keys can't block a recovery.
-const RESERVED_ROWS: usize = 256;
 /// `FollowOwner` changes this many rows at a time.
 const OWNERS_CHANGED_MAX: usize = 256;
 
@@ -73,6 +71,7 @@ impl Apply<'_, '_> {
             removed: None,
             changes: Default::default(),
             loss: None,
+            is_by_admin,
         };
         let mut changing = Changing { holds: &holds, stamp, is_by_admin, rows: Vec::new() };
         let result = match change {
@@ -92,6 +91,10 @@ impl Apply<'_, '_> {
             HoldChange::SetSchedule { id, schedule } => {
                 let row = schedule.map(|schedule| new(id, HoldKind::Schedule(schedule)));
                 changing.replace(|kind| matches!(kind, HoldKind::Schedule(_)), row)
+            }
+            HoldChange::KeepSettings { id, settings } => {
+                let row = new(id, HoldKind::Settings(settings));
+                changing.replace(|kind| matches!(kind, HoldKind::Settings(_)), Some(row))
             }
             HoldChange::Lose { id, loss } => changing.unended(id).map(|row| {
                 changing.rows.push(HoldRow { loss: row.loss.max(Some(loss)), ..row });
@@ -145,14 +148,14 @@ impl Changing<'_> {
             return Err(HoldRefusal::Malformed);
         }
         self.check_name(&row)?;
-        // Users can reach a limit in several datacenters at once. That must not use up the reserve.
-        let counts = |other: &HoldRow| !self.is_by_admin || other.created.datacenter == self.stamp.datacenter;
+        // The rows of users take nothing from an administrator, and neither do those of other datacenters.
+        let counts = |other: &HoldRow| {
+            other.is_by_admin == self.is_by_admin
+                && (!self.is_by_admin || other.created.datacenter == self.stamp.datacenter)
+        };
         let alike = || self.holds.rows.iter().filter(|other| other.kind.word() == row.kind.word() && counts(other));
-        let reserve = if self.is_by_admin { RESERVED_ROWS } else { 0 };
         let rows_max = if row.window_ms().is_some() { WINDOWS_MAX } else { ROWS_MAX };
-        if alike().count() >= rows_max + reserve
-            || alike().filter(|other| other.ended().is_none()).count() >= HOLDS_MAX + reserve
-        {
+        if alike().count() >= rows_max || alike().filter(|other| other.ended().is_none()).count() >= HOLDS_MAX {
             return Err(HoldRefusal::TooMany);
         }
         self.rows.push(row);
@@ -205,11 +208,18 @@ impl Changing<'_> {
         Ok(())
     }
 
-    /// Ends the live rows of a setting, and adds the `new` one. A row with the same value stays instead.
+    /// Ends the live rows of a setting, and adds the `new` one. A row with the same value stays instead. The row of an
+    /// administrator is a floor: a user can only add a longer window to it.
     fn replace(&mut self, is_setting: fn(&HoldKind) -> bool, new: Option<HoldRow>) -> Result<(), HoldRefusal> {
-        let (holds, removed) = (self.holds, Some(self.stamp));
+        let (holds, removed, is_by_admin) = (self.holds, Some(self.stamp), self.is_by_admin);
         let live = holds.rows.iter().filter(|row| row.is_live() && is_setting(&row.kind));
-        let (same, others): (Vec<_>, Vec<_>) = live.partition(|row| new.as_ref().is_some_and(|it| it.kind == row.kind));
+        let is_same =
+            |row: &&HoldRow| new.as_ref().is_some_and(|it| it.kind == row.kind) && row.is_by_admin >= is_by_admin;
+        let (same, mut others): (Vec<_>, Vec<_>) = live.partition(is_same);
+        let new_ms = new.as_ref().and_then(HoldRow::window_ms);
+        if others.extract_if(.., |row| row.is_by_admin && !is_by_admin).any(|floor| new_ms <= floor.window_ms()) {
+            return Err(HoldRefusal::SetByAdmin);
+        }
         if let Some(new) = new.filter(|_| same.is_empty()) {
             self.add(new)?;
         }

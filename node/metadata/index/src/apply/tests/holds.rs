@@ -302,10 +302,11 @@ fn holds_have_fixed_bytes() {
         removed: None,
         changes: [(dc(1), time(7))].into(),
         loss: Some(HoldLoss::Found),
+        is_by_admin: false,
     };
     let (mut record, place, ids) =
         (row.to_record(), keys::hold(row.bucket, row.id), ["01".repeat(16), "02".repeat(16)]);
-    let body = format!("{}03616263016f00017300050102040006010701010009000101070100", ids.concat());
+    let body = format!("{}03616263016f0001730005010204000601070101000900010107010000", ids.concat());
     assert_eq!(hex::encode(&record[..record.len() - 4]), format!("af01{body}"));
     assert_eq!(hex::encode(Mutation::Holds(vec![row.clone()]).encode()), format!("010a01{body}"));
     assert_eq!(hex::encode(&place), format!("68{}{}", ids[1], ids[0]));

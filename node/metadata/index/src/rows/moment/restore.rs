@@ -38,6 +38,8 @@ pub struct RestoreJob {
     /// The operator has been shown the result.
     pub is_acknowledged: bool,
     pub progress: RestoreProgress,
+    /// The deleted bucket that has the hold `target`, if it is not `bucket`.
+    pub source: Option<BucketId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

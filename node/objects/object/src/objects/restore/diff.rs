@@ -29,6 +29,8 @@ pub struct DiffPage {
     pub next: Option<String>,
     /// One of the moments is a snapshot that omits writes.
     pub is_incomplete: bool,
+    /// The locks that a restore would put on the objects, in words.
+    pub locks: Option<String>,
 }
 
 /// A key with its object at each moment. If the ETags are equal, other properties differ, such as the tags.
@@ -97,7 +99,12 @@ impl Restores {
             to: it.to.and_then(shown),
         });
         let is_incomplete = from.is_incomplete || to.is_some_and(|to| to.is_incomplete);
-        Ok(DiffPage { keys: keys.collect(), next: next.map(|key| key.as_str().to_owned()), is_incomplete })
+        Ok(DiffPage {
+            keys: keys.collect(),
+            next: next.map(|key| key.as_str().to_owned()),
+            is_incomplete,
+            locks: super::jobs::locks_in_words(bucket),
+        })
     }
 
     /// The differences that follow `after`, and the key up to which they are complete, unless that is the end.

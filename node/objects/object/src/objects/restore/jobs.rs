@@ -45,6 +45,9 @@ pub struct RestoreRequest {
     /// If the same request was done within a day and is not acknowledged, report it instead of restoring again.
     #[serde(default)]
     pub resume: bool,
+    /// For a deleted bucket, the name of the new one. The default is its own name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub into: Option<String>,
 }
 
 impl Restores {
@@ -62,7 +65,32 @@ impl Restores {
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
         crate::buckets::disks::refuse(bucket)?;
-        self.spawn(bucket, request, is_admin).await
+        let (target, source) = match bucket.is_active() {
+            true if request.into.is_some() => {
+                let reason = "the bucket is not deleted; `meridian bucket fork` copies its past".to_owned();
+                return Err(ObjectError::InvalidArgument { argument: "into", reason });
+            }
+            true => (bucket.clone(), None),
+            false => (self.successor(bucket, &request).await?, Some(bucket.clone())),
+        };
+        let locks = locks_in_words(&target);
+        Ok(RestoreReport { locks, ..self.spawn((target, source), request, is_admin).await? })
+    }
+
+    /// The bucket that gets the objects of the deleted bucket `old`. It is created if it is missing.
+    async fn successor(&self, old: &BucketRow, request: &RestoreRequest) -> Result<BucketRow, ObjectError> {
+        let invalid = |error: _| ObjectError::InvalidArgument { argument: "into", reason: format!("{error}") };
+        let name = request.into.as_deref().map_or(Ok(old.name.clone()), str::parse).map_err(invalid)?;
+        let buckets = &self.objects.buckets;
+        check_has_all_rows(old)?;
+        if let Ok(known) = buckets.bucket_row_linearizable(&name).await
+            && known.owner == old.owner
+            && self.job(known.id).await?.is_some_and(|job| job.source == Some(old.id))
+        {
+            return Ok(BucketRow::clone(&known));
+        }
+        self.target_of(old, request).await?; // a mistyped request creates nothing
+        Ok(BucketRow::clone(&*buckets.create_again(old, &name).await?))
     }
 
     /// See `DiskBuckets::restore`.
@@ -90,20 +118,21 @@ impl Restores {
             Some(job) => return Ok(self.shown(job)),
             None => {}
         }
-        let report = self.spawn(disk, request, true).await?;
+        let report = self.spawn((disk.clone(), None), request, true).await?;
         Ok(failed.unwrap_or(report))
     }
 
+    /// `source` is the deleted bucket whose past is restored, if there is one.
     async fn spawn(
         &self,
-        bucket: &BucketRow,
+        (bucket, source): (BucketRow, Option<BucketRow>),
         request: RestoreRequest,
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
-        let (mut restores, bucket) = (self.clone(), bucket.clone());
+        let mut restores = self.clone();
         restores.objects.buckets = self.objects.buckets.by_admin(is_admin);
         // Run in a separate task, so that a client disconnect can't leave holds without a job.
-        meridian_env::spawn(async move { restores.begin(&bucket, request, is_admin).await })
+        meridian_env::spawn(async move { restores.begin((&bucket, source.as_ref()), request, is_admin).await })
             .await
             .unwrap_or_else(|error| Err(ObjectError::Storage(format!("the start of a restore ended early: {error}"))))
     }
@@ -111,17 +140,18 @@ impl Restores {
     #[boxed]
     async fn begin(
         &self,
-        bucket: &BucketRow,
+        (bucket, source): (&BucketRow, Option<&BucketRow>),
         request: RestoreRequest,
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
         let (rows, buckets) = (&self.objects.rows, &self.objects.buckets);
         self.check_restorable(bucket)?;
+        let old = source.unwrap_or(bucket);
         if !request.prefix.is_empty() && request.prefix.parse::<ObjectKey>().is_err() {
             return Err(ObjectError::InvalidArgument { argument: "prefix", reason: "no key begins with it".into() });
         }
         if is_admin && self.job(bucket.id).await?.is_some_and(|job| is_open_by_user(&job)) {
-            self.target_of(bucket, &request).await?; // a mistyped request cancels nothing
+            self.target_of(old, &request).await?; // a mistyped request cancels nothing
             self.end_job(bucket.id, is_open_by_user).await?;
         }
         let mut revision = 0;
@@ -149,10 +179,10 @@ impl Restores {
                 }
             }
         }
-        let past = self.target_of(bucket, &request).await?;
-        let target = buckets.add_hold(bucket, HoldKind::Restore, Some(&past)).await?;
-        let mut made = vec![target.id];
-        let error = match self.hold_present(bucket, &target, request.no_snapshot, &mut made).await {
+        let past = self.target_of(old, &request).await?;
+        let target = buckets.add_hold(old, HoldKind::Restore, Some(&past)).await?;
+        let (mut made, no_snapshot) = (Vec::new(), request.no_snapshot || source.is_some());
+        let error = match self.hold_present(bucket, &target, no_snapshot, &mut made).await {
             Ok((began, undo)) => {
                 let mut job = RestoreJob {
                     bucket: bucket.id,
@@ -169,6 +199,7 @@ impl Restores {
                     is_cancelled: false,
                     is_acknowledged: !request.resume,
                     progress: RestoreProgress::default(),
+                    source: source.map(|source| source.id),
                 };
                 // After an error, the job may exist and need its holds. If it does not, the worker removes them.
                 if self.save(&mut job).await? {
@@ -178,6 +209,7 @@ impl Restores {
             }
             Err(error) => error,
         };
+        buckets.remove_hold(old.id, target.id).await?;
         for id in made {
             buckets.remove_hold(bucket.id, id).await?;
         }
@@ -306,7 +338,7 @@ impl Restores {
         check_has_all_rows(bucket)?;
         let rows = &self.objects.rows;
         let reason = match bucket.settings.home.filter(|home| *home != rows.datacenter()) {
-            _ if !bucket.is_active() => "it is deleted; `meridian bucket fork` recovers its objects".to_owned(),
+            _ if !bucket.is_active() => "it was deleted meanwhile".to_owned(),
             Some(home) => format!("only its home {} can restore it; use an endpoint there", rows.name_of(home)),
             None => return Ok(()),
         };
@@ -348,6 +380,14 @@ pub(super) fn check_has_all_rows(bucket: &BucketRow) -> Result<(), ObjectError> 
         return Ok(());
     };
     Err(ObjectError::InvalidArgument { argument: "bucket", reason: reason.to_owned() })
+}
+
+/// The locks that a restore puts on the objects that it writes. Those that they had do not come back.
+pub(super) fn locks_in_words(bucket: &BucketRow) -> Option<String> {
+    let meridian_index::DefaultRetention { mode, days, years } = bucket.settings.object_lock?.default?;
+    let (mode, length) =
+        (format!("{mode:?}").to_uppercase(), if years > 0 { format!("{years} years") } else { format!("{days} days") });
+    Some(format!("Each restored object gets the bucket's default retention: {mode} for {length}."))
 }
 
 fn is_open_by_user(job: &RestoreJob) -> bool {

@@ -32,6 +32,10 @@ pub struct RestoreReport {
     pub failures: Vec<RestoreFailure>,
     /// Why the restore waits or has stopped.
     pub problem: Option<String>,
+    /// It fills a new bucket with the objects of a deleted one.
+    pub is_of_deleted: bool,
+    /// In the response to its start: the locks that the restored objects get, in words.
+    pub locks: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -85,6 +89,8 @@ impl RestoreReport {
             kept_keys: progress.kept_keys.iter().map(|key| key.as_str().to_owned()).collect(),
             failures: failures.map(|(key, reason)| RestoreFailure { key: key.as_str().to_owned(), reason }).collect(),
             problem: progress.problem,
+            is_of_deleted: job.source.is_some(),
+            locks: None,
         }
     }
 

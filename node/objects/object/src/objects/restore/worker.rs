@@ -151,8 +151,13 @@ impl Restores {
         let (from, to) = (past_of(&job.target), past_of(&job.began));
         objects.buckets.await_moment(&from.moment).await?;
         objects.buckets.await_moment(&to.moment).await?;
-        let span =
-            Span { bucket: &bucket, prefix: &job.prefix, from: &from, to: Some(&to), now_ms: job.started.unix_ms() };
+        // The present of a deleted bucket is empty, so each of its objects differs.
+        let source = match job.source {
+            Some(id) => Some(objects.buckets.bucket_with_history(&format!("{}~{id}", bucket.name)).await?),
+            None => None,
+        };
+        let (compared, to) = source.as_deref().map_or((&bucket, Some(&to)), |source| (source, None));
+        let span = Span { bucket: compared, prefix: &job.prefix, from: &from, to, now_ms: job.started.unix_ms() };
         let (mut found, next) = self.differences(span, job.progress.after.clone()).await?;
         found.retain(|it| !bucket.id.is_disk() || it.key.as_str() != meridian_index::DESCRIPTOR_KEY);
         if job.phase == RestorePhase::Counting {
@@ -201,7 +206,7 @@ impl Restores {
                 outcome => return Err(unexpected("the end of a restore", &outcome)),
             }
         }
-        self.objects.buckets.remove_hold(job.bucket, job.target.0).await?;
+        self.objects.buckets.remove_hold(job.source.unwrap_or(job.bucket), job.target.0).await?;
         self.objects.buckets.remove_hold(job.bucket, job.began.0).await?;
         (job.phase, job.progress.problem) = (RestorePhase::Ended, None);
         Ok(())

@@ -124,6 +124,7 @@ impl Stack {
         }
         let config = ObjectsConfig {
             cluster: "test".to_owned(),
+            owner_limits: Default::default(),
             transit: None,
             sign_on: Default::default(),
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),

@@ -262,6 +262,7 @@ fn job(revision: u64, phase: RestorePhase) -> RestoreJob {
         is_cancelled: false,
         is_acknowledged: false,
         progress: RestoreProgress { after: Some(key("k")), total: 3, ..RestoreProgress::default() },
+        source: None,
     }
 }
 
@@ -295,7 +296,7 @@ fn the_rows_have_fixed_bytes() {
     );
     assert_eq!(bytes(RestoreFence(time(9))), "09");
     let golden = "b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7010901610162010101010101010101010101010101010700\
-        020202020202020202020202020202020800010163000101000001016b0300000000000000000000";
+        020202020202020202020202020202020800010163000101000001016b030000000000000000000000";
     assert_eq!(bytes(job(1, RestorePhase::Writing)), golden);
 }
 

@@ -1,0 +1,50 @@
+//! `meridian bucket limits`: the floors and ceilings for the owner of a bucket.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use http::Method;
+use meridian_object::OwnerLimits;
+use meridian_replication::short_duration;
+
+use crate::arguments::ConnectionArgs;
+use crate::arguments::users::LimitArgs;
+use crate::client::AdminClient;
+use crate::commands::inspect::encode;
+use crate::commands::user::show;
+use crate::output::table;
+
+pub(super) async fn limits(
+    connection: &ConnectionArgs,
+    client: &AdminClient,
+    name: &str,
+    given: LimitArgs,
+) -> Result<ExitCode> {
+    let in_ms = |duration: Option<Duration>| duration.map(|it| it.as_millis() as u64);
+    let wanted = OwnerLimits {
+        window_ms_max: in_ms(given.window_max),
+        snapshot_lock_ms_max: in_ms(given.snapshot_lock_max),
+        snapshots_max: given.snapshots_max,
+        retention_ms_min: in_ms(given.retention_min),
+        retention_ms_max: in_ms(given.retention_max),
+    };
+    let path = format!("/admin/v1/buckets/{}/limits", encode(name));
+    let now: OwnerLimits = match given.reset || wanted != OwnerLimits::default() {
+        true => client.send(Method::PUT, &path, Some(&wanted)).await?,
+        false => client.get(&path).await?,
+    };
+    show(connection, &now, || {
+        let mut rows = table(&["LIMIT", "VALUE"]);
+        for (limit, value) in [
+            ("longest window", now.window_ms_max.map(short_duration)),
+            ("longest lock of a snapshot", now.snapshot_lock_ms_max.map(short_duration)),
+            ("most snapshots", now.snapshots_max.map(|count| count.to_string())),
+            ("shortest retention", now.retention_ms_min.map(short_duration)),
+            ("longest retention", now.retention_ms_max.map(short_duration)),
+        ] {
+            rows.add_row(vec![limit.to_owned(), value.unwrap_or_else(|| "-".to_owned())]);
+        }
+        rows
+    })
+}
