@@ -55,7 +55,7 @@ operator:
   enabled: false
   # Required. It must be unique among the Kubernetes clusters that use this Meridian cluster, and must never change.
   clusterName: ""
-  # A Secret with MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY of an administrator, and with `tls` also ca.pem.
+  # A Secret with MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY of the driver `clusterName`, and with `tls` also ca.pem.
   secret: meridian-operator
   # REST addresses in one datacenter. Default: the first three nodes of the first datacenter.
   endpoints: []

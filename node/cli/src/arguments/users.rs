@@ -116,6 +116,10 @@ pub struct UserCreateArgs {
     /// Make the user an administrator, with access to all buckets and commands.
     #[arg(long)]
     pub admin: bool,
+    /// Make an account for the CSI driver or the operator. It manages its own buckets, and the accounts whose names
+    /// begin with its name and a dot.
+    #[arg(long, conflicts_with_all = ["admin", "account"])]
+    pub driver: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -42,6 +42,7 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
                 tenant: args.tenant,
                 account: args.account,
                 admin: args.admin,
+                driver: args.driver,
                 access_key: args.access_key,
                 secret_key: args.secret_key,
             };
@@ -270,7 +271,14 @@ fn users_table(users: &[UserInfo]) -> Table {
             size,
             quota,
             if user.disabled { "disabled".to_owned() } else { user.access_keys.len().to_string() },
-            if user.admin { "yes" } else { "" }.to_owned(),
+            if user.admin {
+                "yes"
+            } else if user.driver {
+                "driver"
+            } else {
+                ""
+            }
+            .to_owned(),
         ]);
     }
     rows

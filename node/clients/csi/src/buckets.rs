@@ -22,8 +22,6 @@ const CALL_DEADLINE: Duration = Duration::from_secs(30);
 const DELETES_IN_FLIGHT_MAX: usize = 32;
 /// How many pages of 1,000 versions one call deletes. A client that keeps writing must not keep it running for ever.
 const PAGES_MAX: usize = 1000;
-/// The account that owns the buckets which the driver creates.
-const OWNER: &str = "admin";
 
 pub struct Buckets {
     pub admin: Api,
@@ -34,7 +32,7 @@ pub struct Buckets {
 pub struct Bucket {
     pub name: String,
     pub quota: Quota,
-    owner_name: Option<String>,
+    is_own: bool,
     class: Option<String>,
     replication: Option<String>,
 }
@@ -46,7 +44,7 @@ pub struct Quota {
 }
 
 impl Buckets {
-    /// Keys that are not an administrator's have no buckets as volumes.
+    /// Keys that are neither a driver's nor an administrator's have no buckets as volumes.
     pub async fn list(&self) -> Result<Vec<Bucket>, Status> {
         let listed = self.manage(Method::GET, "", None).await;
         listed.or_else(|status| if status.code() == Code::PermissionDenied { Ok(Vec::new()) } else { Err(status) })
@@ -64,7 +62,7 @@ impl Buckets {
             Some(bucket) => bucket,
             None => self.manage(Method::POST, "", Some(request)).await?,
         };
-        if bucket.owner_name.as_deref() != Some(OWNER) {
+        if !bucket.is_own {
             return Err(Status::already_exists(format!("bucket {} belongs to another account", new.name)));
         }
         let is_alike = bucket.class == new.class && bucket.replication == new.replica_code;

@@ -2,7 +2,8 @@
 //!
 //! Invariants: every admin request is signed with SigV4 (service `meridian`), using an access key that has the admin
 //! policy, or the session of an administrator from single sign-on; an error response does not reveal which access keys
-//! exist, nor which check failed. Only histories and virtual disks are open to their owners (`buckets::permit`).
+//! exist, nor which check failed. Only histories and virtual disks are open to their owners (`buckets::permit`),
+//! and a few calls to drivers (`drivers`).
 
 mod audit;
 pub(crate) mod backups;
@@ -11,6 +12,7 @@ pub(crate) mod classes;
 mod datacenters;
 mod disks;
 mod drill;
+mod drivers;
 pub(crate) mod drives;
 mod events;
 pub(crate) mod handlers;
@@ -53,6 +55,7 @@ use utoipa::ToSchema;
 
 use crate::openapi::Routes;
 use buckets::permit::{Permit, is_for_owners};
+use drivers::{Driver, is_for_drivers};
 use handlers::AdminRoutes;
 use history::History;
 use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
@@ -190,8 +193,14 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
             Err(refusal) => return *refusal,
         },
     };
+    let mut driver = None;
     let (signed, is_admin) = match verified(&state, &parts, &body).await {
         Err(Unverified::Signature(_)) if is_for_owners(&parts) => (verified_user(&state, &parts, &body).await, false),
+        Err(Unverified::Signature(_)) if is_for_drivers(&parts) => {
+            let signed = verified_driver(&state, &parts, &body).await;
+            driver = signed.as_ref().ok().map(|(_, driver)| driver.clone());
+            (signed.map(|(signed, _)| signed), false)
+        }
         signed => (signed, true),
     };
     match signed {
@@ -200,6 +209,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
             Ok(()) => {
                 let permit = match is_admin {
                     true => Permit::Administrator,
+                    false if let Some(driver) = &driver => Permit::Driver(driver.clone()),
                     false => Permit::User {
                         access_key: access_key.clone(),
                         account: session.as_ref().map(|identity| identity.account.clone()).unwrap_or_default(),
@@ -213,7 +223,12 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
                     Err(failure) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
                 };
                 parts.extensions.insert(audited.clone());
-                let response = next.run(Request::from_parts(parts, body.into())).await;
+                let response = match &driver {
+                    Some(driver) if let Err(refusal) = driver.check(&state, &mut parts, &body).await => {
+                        axum::response::IntoResponse::into_response(refusal)
+                    }
+                    _ => next.run(Request::from_parts(parts, body.into())).await,
+                };
                 audited.finish(response.status().as_u16()).await;
                 response
             }
@@ -344,4 +359,12 @@ async fn verified_user(state: &AdminState, parts: &Parts, body: &Bytes) -> Resul
     let (identity, secret) = holder.ok_or(VerifyError::Mismatch)?;
     state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms())?;
     Ok(Signed { access_key, secret, session: Some(identity) })
+}
+
+async fn verified_driver(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<(Signed, Driver), Unverified> {
+    let signed = verified_user(state, parts, body).await?;
+    let signer = signed.session.as_deref().ok_or(VerifyError::Mismatch)?;
+    let driver =
+        Driver::of(state, signer).await.map_err(|failure| Unverified::UsersUnavailable(failure.to_string()))?;
+    Ok((signed, driver.ok_or(VerifyError::Mismatch)?))
 }

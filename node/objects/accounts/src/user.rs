@@ -44,6 +44,8 @@ pub struct NewUser {
     /// The account that the user belongs to. With `None`, the user is an account of its own.
     pub account: Option<String>,
     pub admin: bool,
+    /// As in `Profile`.
+    pub driver: bool,
     pub key: NewKey,
 }
 
@@ -101,6 +103,7 @@ impl Accounts {
             tenant: new.tenant,
             account,
             admin: new.admin,
+            driver: new.driver,
             created_unix_ms: self.rows.now_unix_ms(),
             ..Profile::default()
         };

@@ -5,8 +5,8 @@ pub(super) mod permit;
 pub(super) mod restores;
 pub(crate) mod snapshots;
 
-use axum::Json;
 use axum::extract::{Path, State};
+use axum::{Extension, Json};
 use meridian_object::{
     ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, Duplicates, LossBudget, ObjectError, Objects, OwnerLimits,
     Quota, STANDARD_CLASS, SettingChange, UsageReport,
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use self::forks::ForkInfo;
+use self::permit::Permit;
 use super::AdminState;
 use super::drives::{CACHE_SIZE_BYTES_DEFAULT, DriveInfo, DriveSettings};
 use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
@@ -32,6 +33,9 @@ pub struct BucketInfo {
     /// The name of that account, unless it was deleted.
     #[serde(default)]
     pub owner_name: Option<String>,
+    /// It belongs to the account of the signer.
+    #[serde(default)]
+    pub is_own: bool,
     pub versioning: String,
     /// The bucket's replica code; `None`: the cluster's default.
     pub replication: Option<String>,
@@ -167,19 +171,25 @@ pub(super) fn bucket_named(name: &str) -> Result<BucketName, Refusal> {
     name.parse().map_err(|_| Refusal::not_found(format!("there is no bucket {name:?}")))
 }
 
-async fn list(State(state): State<AdminState>) -> Reply<Vec<BucketInfo>> {
-    let rows = state.objects.buckets().list_buckets().await?;
+async fn list(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<BucketInfo>> {
+    let mut rows = state.objects.buckets().list_buckets().await?;
+    rows.retain(|row| permit.driver().is_none_or(|driver| row.owner == driver.account));
     let usage = known_usage(&state.objects).await;
-    Ok(Json(rows.iter().map(|row| BucketInfo::new(&state.objects, row, usage.as_ref())).collect()))
+    Ok(Json(rows.iter().map(|row| BucketInfo::new(&state.objects, row, usage.as_ref()).seen_by(&permit)).collect()))
 }
 
-async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -> Reply<BucketInfo> {
+async fn create(
+    State(state): State<AdminState>,
+    Extension(permit): Extension<Permit>,
+    request: Sent<BucketRequest>,
+) -> Reply<BucketInfo> {
     let (request, objects) = (request.read_as("request")?, &state.objects);
     let Ok(name) = request.name.parse::<BucketName>() else {
         return Err(Refusal::bad_request(format!("{:?} is not a bucket name", request.name)));
     };
     let code = checked_code(objects, request.replication.as_deref())?;
-    let owner = account_named(objects, request.owner.as_deref().unwrap_or(ADMINISTRATOR)).await?;
+    let signer = permit.driver().map_or(ADMINISTRATOR, |driver| &driver.name);
+    let owner = account_named(objects, request.owner.as_deref().unwrap_or(signer)).await?;
     let home = request.home.as_deref().map(|name| objects.buckets().home_named(name)).transpose()?.flatten();
     let class = objects.buckets().class_document(request.class.as_deref().unwrap_or(STANDARD_CLASS)).await?;
     let drive = match (request.remote, request.drive) {
@@ -197,12 +207,24 @@ async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -
     if outcome.existed {
         return Err(ObjectError::BucketAlreadyOwnedByYou(name).into());
     }
-    reply(objects, &outcome.bucket).await
+    Ok(Json(reply(objects, &outcome.bucket).await?.0.seen_by(&permit)))
 }
 
-async fn show(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BucketInfo> {
-    let row = state.objects.buckets().head_bucket(&bucket_named(&bucket)?).await?;
-    reply(&state.objects, &row).await
+async fn show(
+    State(state): State<AdminState>,
+    Extension(permit): Extension<Permit>,
+    Path(bucket): Path<String>,
+) -> Reply<BucketInfo> {
+    let mut row = state.objects.buckets().head_bucket(&bucket_named(&bucket)?).await?;
+    if let Some(driver) = permit.driver()
+        && !driver.has_buckets_of(&state, &row.owner).await?
+    {
+        // It learns only that the name is taken.
+        let hidden = std::sync::Arc::make_mut(&mut row);
+        (hidden.owner, hidden.settings) = Default::default();
+        return Ok(Json(BucketInfo::new(&state.objects, &row, None)));
+    }
+    Ok(Json(reply(&state.objects, &row).await?.0.seen_by(&permit)))
 }
 
 async fn duplicates(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Duplicates> {
@@ -369,10 +391,15 @@ fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaC
 }
 
 impl BucketInfo {
+    fn seen_by(self, permit: &Permit) -> Self {
+        Self { is_own: permit.driver().map_or(self.is_own, |driver| driver.account == self.owner), ..self }
+    }
+
     fn new(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) -> Self {
         let of_bucket = |report: &UsageReport| report.buckets.get(&row.id).copied().unwrap_or_default();
         BucketInfo {
             owner_name: objects.accounts().identity_by_id(&row.owner).ok().flatten().map(|it| it.name.clone()),
+            is_own: row.owner == objects.accounts().administrator().id,
             usage: usage.map(|report| UsageInfo::new(of_bucket(report))),
             quota: Quota::of_bucket(row).into(),
             max_loss: meridian_object::Buckets::loss_budget(row).map(|budget| LossBudgetInfo {

@@ -17,6 +17,7 @@ use utoipa::ToSchema;
 
 use super::AdminState;
 use super::audit::Audited;
+use super::buckets::permit::Permit;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
@@ -33,6 +34,9 @@ pub struct UserInfo {
     #[serde(default)]
     pub account_name: Option<String>,
     pub admin: bool,
+    /// It is the account of the CSI driver or of the operator.
+    #[serde(default)]
+    pub driver: bool,
     /// The user or its account is disabled.
     #[serde(default)]
     pub disabled: bool,
@@ -88,6 +92,9 @@ pub struct UserRequest {
     pub tenant: Option<String>,
     pub account: Option<String>,
     pub admin: bool,
+    /// It is the account of the CSI driver or of the operator.
+    #[serde(default)]
+    pub driver: bool,
     pub access_key: Option<String>,
     pub secret_key: Option<String>,
 }
@@ -170,8 +177,12 @@ async fn explain_access(State(state): State<AdminState>, question: Sent<AccessQu
     Ok(Json(state.view.explain_access(&question.read_as("request")?).await?))
 }
 
-async fn list_users(State(state): State<AdminState>) -> Reply<Vec<UserInfo>> {
-    let rows = state.objects.accounts().list_users().await?;
+async fn list_users(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<UserInfo>> {
+    let mut rows = state.objects.accounts().list_users().await?;
+    if let Some(driver) = permit.driver() {
+        let accounts = driver.accounts_among(&rows);
+        rows.retain(|row| accounts.contains(row.account()) && driver.owns_name(&row.name));
+    }
     Ok(Json(with_usage(&state.objects, rows).await?))
 }
 
@@ -180,9 +191,22 @@ async fn create_user(
     Extension(audited): Extension<Audited>,
     request: Sent<UserRequest>,
 ) -> Reply<Created> {
-    let UserRequest { name, id, display_name, email, tenant, account, admin, access_key, secret_key } =
+    let UserRequest { name, id, display_name, email, tenant, account, admin, driver, access_key, secret_key } =
         request.read_as("request")?;
-    let new = NewUser { name, id, display_name, email, tenant, account, admin, key: new_key(access_key, secret_key)? };
+    if driver && (admin || account.is_some()) {
+        return Err(Refusal::bad_request("a driver is an account of its own, and no administrator"));
+    }
+    let new = NewUser {
+        name,
+        id,
+        display_name,
+        email,
+        tenant,
+        account,
+        admin,
+        driver,
+        key: new_key(access_key, secret_key)?,
+    };
     let (user, key) = state.objects.accounts().create_user(new).await?;
     if let Some(key) = &key {
         audited.note("access_key", &key.access_key);
@@ -367,6 +391,7 @@ impl UserInfo {
             tenant: user.profile.tenant,
             account: user.profile.account,
             admin: user.profile.admin,
+            driver: user.profile.driver,
             created_unix_ms: user.profile.created_unix_ms,
         }
     }

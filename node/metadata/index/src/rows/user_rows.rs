@@ -144,6 +144,8 @@ pub struct Profile {
     pub account: Option<String>,
     /// May use the admin API.
     pub admin: bool,
+    /// May manage the accounts whose names begin with its own and a dot, and their buckets.
+    pub driver: bool,
     pub state: UserState,
     pub created_unix_ms: u64,
     pub kind: MemberKind,

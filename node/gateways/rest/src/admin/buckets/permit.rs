@@ -12,6 +12,7 @@ use axum::http::request::Parts;
 use meridian_object::BucketRow;
 
 use crate::admin::AdminState;
+use crate::admin::drivers::Driver;
 use crate::admin::handlers::Refusal;
 
 /// What follows `buckets/{bucket}/` in the routes that owners may use.
@@ -21,12 +22,22 @@ const OWNER_PATHS: &[&str] = &["activity", "diff", "fork", "history", "restore",
 #[derive(Clone)]
 pub(in crate::admin) enum Permit {
     Administrator,
-    User { access_key: String, account: String, head: Arc<Parts> },
+    User {
+        access_key: String,
+        account: String,
+        head: Arc<Parts>,
+    },
+    /// Only for the routes of `drivers`, which has checked the request.
+    Driver(Driver),
 }
 
 impl Permit {
     pub fn is_admin(&self) -> bool {
         matches!(self, Self::Administrator)
+    }
+
+    pub fn driver(&self) -> Option<&Driver> {
+        if let Self::Driver(driver) = self { Some(driver) } else { None }
     }
 
     /// The bucket `NAME` or `NAME~ID`, which may be deleted, if the signer may perform `action` on it.
@@ -46,7 +57,9 @@ impl Permit {
 
     /// Refuses a signer who may not perform `action` on `row`.
     pub async fn check(&self, state: &AdminState, row: &BucketRow, action: &'static str) -> Result<(), Refusal> {
-        let Self::User { access_key, head, .. } = self else { return Ok(()) };
+        let Self::User { access_key, head, .. } = self else {
+            return if self.is_admin() { Ok(()) } else { Err(forbidden(action)) };
+        };
         if state.view.allows_owner(access_key, head, row, action).await? { Ok(()) } else { Err(forbidden(action)) }
     }
 }
