@@ -205,7 +205,11 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
     };
     match signed {
         Err(Unverified::UsersUnavailable(reason)) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
-        Ok(Signed { access_key, secret, session }) => match Caller::take_place_as(&parts, &access_key, is_admin) {
+        Ok(Signed { access_key, secret, session }) => match Caller::take_place_as(
+            &parts,
+            &access_key,
+            session.as_ref().filter(|_| !is_admin).map(|it| it.account.as_str()),
+        ) {
             Ok(()) => {
                 let permit = match is_admin {
                     true => Permit::Administrator,

@@ -272,7 +272,7 @@ impl Upload<'_> {
         let (session, target) = (self.session, self.target);
         let call = |method: Method| Call::new(method, target.bucket(), target.name());
         let busy = || Failure::unavailable("too many uploads without Content-Length are running");
-        let _buffer = length.is_none().then(|| buffers.acquire(account, false).ok_or_else(busy)).transpose()?;
+        let _buffer = length.is_none().then(|| buffers.acquire(account, Some(account)).ok_or_else(busy)).transpose()?;
         let id = xml::element(session.call(begin, Bytes::new()).await?.body(), "UploadId");
         let id = id.ok_or_else(|| Failure::unavailable("the upload got no id"))?;
         let query = format!("uploadId={}", percent_encoded(&id, ""));

@@ -82,10 +82,10 @@ async fn respond(State(state): State<DavState>, request: Request) -> Response {
         Ok(signed_in) => signed_in,
         Err(failure) => return failure.response(),
     };
-    if let Err(too_many) = Caller::authenticated(&parts, false) {
+    if let Err(too_many) = Caller::authenticated(&parts, Some(&account)) {
         return too_many.response();
     }
-    let Some(permit) = state.requests.acquire(session.access_key(), false).map(Arc::new) else {
+    let Some(permit) = state.requests.acquire(session.access_key(), Some(&account)).map(Arc::new) else {
         return TooMany.response();
     };
     let running = Box::pin(run(session, (&state.buffers, &account), Arc::clone(&permit), parts, body));

@@ -56,18 +56,18 @@ impl Caller {
     /// # Errors
     /// `TooMany`.
     pub fn take_place(parts: &Parts, access_key: &str) -> Result<(), TooMany> {
-        Self::take_place_as(parts, access_key, true)
+        Self::take_place_as(parts, access_key, None)
     }
 
-    /// Like `take_place`, for any user.
+    /// Like `take_place`, for any user. An administrator has no `account`.
     ///
     /// # Errors
     /// `TooMany`.
-    pub fn take_place_as(parts: &Parts, access_key: &str, is_admin: bool) -> Result<(), TooMany> {
+    pub fn take_place_as(parts: &Parts, access_key: &str, account: Option<&str>) -> Result<(), TooMany> {
         // Only tests that run without a listener have no `Caller`.
         let Some(Self(known)) = parts.extensions.get::<Self>() else { return Ok(()) };
-        Self::authenticated(parts, is_admin)?;
-        let permit = known.limits.acquire(access_key, is_admin).ok_or(TooMany)?;
+        Self::authenticated(parts, account)?;
+        let permit = known.limits.acquire(access_key, account).ok_or(TooMany)?;
         let _ = known.place.set(Arc::new(permit));
         Ok(())
     }
@@ -77,8 +77,8 @@ impl Caller {
     ///
     /// # Errors
     /// `TooMany`.
-    pub fn authenticated(parts: &Parts, is_admin: bool) -> Result<(), TooMany> {
-        let has_room = |connection: &Connection| connection.authenticated(is_admin);
+    pub fn authenticated(parts: &Parts, account: Option<&str>) -> Result<(), TooMany> {
+        let has_room = |connection: &Connection| connection.authenticated(account);
         if parts.extensions.get::<Connection>().is_none_or(has_room) { Ok(()) } else { Err(TooMany) }
     }
 

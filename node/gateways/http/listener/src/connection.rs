@@ -25,9 +25,9 @@ impl Connection {
     /// connection to make room for other connections.
     ///
     /// A port keeps a limited number of authenticated connections, and reserves some of them for administrators.
-    /// Returns false if no such connection is left for this client.
+    /// Returns false if no such connection is left for this `account`. An administrator has none.
     #[must_use]
-    pub fn authenticated(&self, is_admin: bool) -> bool {
-        self.place.as_ref().is_none_or(|place| place.keep(is_admin))
+    pub fn authenticated(&self, account: Option<&str>) -> bool {
+        self.place.as_ref().is_none_or(|place| place.keep(account))
     }
 }

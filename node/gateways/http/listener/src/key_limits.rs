@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::shares::Shares;
+
 /// The maximum number of authenticated requests at both client ports together. A request counts from the verification
 /// of its signature to the end of the response's body. One HTTP/2 connection can carry many requests.
 pub const REQUESTS_MAX: usize = 16_384;
@@ -32,6 +34,7 @@ pub struct KeyLimits {
 struct AllRunning {
     count: usize,
     keys: HashMap<Arc<str>, Running>,
+    shares: Shares,
 }
 
 /// The running requests of one access key.
@@ -46,6 +49,7 @@ struct Running {
 pub struct KeyPermit {
     limits: Arc<KeyLimits>,
     access_key: Arc<str>,
+    account: Option<Arc<str>>,
 }
 
 impl Default for KeyLimits {
@@ -61,17 +65,19 @@ impl KeyLimits {
         Self { max: (max > 0).then_some(max), all_max, running, refused }
     }
 
-    /// Takes a slot for a request of this access key; `None` if all slots are taken.
-    pub fn acquire(self: &Arc<Self>, access_key: &str, is_admin: bool) -> Option<KeyPermit> {
+    /// Takes a slot for a request of this access key, or returns `None`. An administrator has no `account`.
+    pub fn acquire(self: &Arc<Self>, access_key: &str, account: Option<&str>) -> Option<KeyPermit> {
         let mut running = self.running.lock();
-        let AllRunning { count, keys } = &mut *running;
-        let reserved = if is_admin { 0 } else { self.all_max / RESERVED_PART };
-        let is_full = *count >= self.all_max - reserved;
-        let access_key = match keys.get_mut(access_key) {
-            of_key if is_full || of_key.as_ref().zip(self.max).is_some_and(|(of_key, max)| of_key.count >= max) => {
-                self.refused.fetch_add(1, Ordering::Relaxed);
-                return None;
-            }
+        let AllRunning { count, keys, shares } = &mut *running;
+        let reserved = if account.is_some() { self.all_max / RESERVED_PART } else { 0 };
+        let (free, of_key) = ((self.all_max - reserved).saturating_sub(*count), keys.get_mut(access_key));
+        let is_full = free == 0 || of_key.as_ref().zip(self.max).is_some_and(|(of_key, max)| of_key.count >= max);
+        let share = account.filter(|_| !is_full).and_then(|account| shares.take(account, free));
+        if is_full || share.is_some() != account.is_some() {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        let access_key = match of_key {
             Some(of_key) => {
                 of_key.count += 1;
                 Arc::clone(&of_key.access_key)
@@ -84,7 +90,7 @@ impl KeyLimits {
         };
         *count += 1;
         drop(running);
-        Some(KeyPermit { limits: Arc::clone(self), access_key })
+        Some(KeyPermit { limits: Arc::clone(self), access_key, account: share })
     }
 }
 
@@ -99,6 +105,7 @@ impl Drop for KeyPermit {
     fn drop(&mut self) {
         let mut running = self.limits.running.lock();
         running.count -= 1;
+        self.account.iter().for_each(|account| running.shares.give_back(account));
         match running.keys.get_mut(&self.access_key) {
             Some(of_key) if of_key.count > 1 => of_key.count -= 1,
             _ => drop(running.keys.remove(&self.access_key)),
@@ -113,7 +120,7 @@ mod tests {
     #[test]
     fn request_limits_apply_per_access_key() {
         let limits = Arc::new(KeyLimits::new(2, REQUESTS_MAX));
-        let acquire = |key| limits.acquire(key, false);
+        let acquire = |key| limits.acquire(key, Some(key));
         let (first, second) = (acquire("a"), acquire("a"));
         assert!(first.is_some() && second.is_some() && acquire("a").is_none());
         assert!(acquire("b").is_some());
@@ -123,18 +130,18 @@ mod tests {
         drop(second);
         assert!(limits.running.lock().keys.is_empty(), "an idle key still has an entry");
         let endless = Arc::new(KeyLimits::new(0, REQUESTS_MAX));
-        let many: Vec<_> = (0..10_000).filter_map(|_| endless.acquire("a", false)).collect();
+        let many: Vec<_> = (0..10_000).filter_map(|_| endless.acquire("a", Some("a"))).collect();
         assert_eq!(many.len(), 10_000);
     }
 
     #[test]
     fn the_last_request_slots_are_reserved_for_administrators() {
         let limits = Arc::new(KeyLimits::new(0, 2 * RESERVED_PART));
-        let all: Vec<_> = std::iter::from_fn(|| limits.acquire("a", false)).collect();
-        assert_eq!((all.len(), limits.acquire("b", false).is_none()), (2 * RESERVED_PART - 2, true));
-        let reserved: Vec<_> = std::iter::from_fn(|| limits.acquire("root", true)).collect();
+        let all: Vec<_> = (0..).map_while(|number| limits.acquire("a", Some(&number.to_string()))).collect();
+        assert_eq!((all.len(), limits.acquire("b", Some("b")).is_none()), (2 * RESERVED_PART - 2, true));
+        let reserved: Vec<_> = std::iter::from_fn(|| limits.acquire("root", None)).collect();
         assert_eq!(reserved.len(), 2);
         drop(all);
-        assert!(limits.acquire("b", false).is_some());
+        assert!(limits.acquire("b", Some("b")).is_some());
     }
 }

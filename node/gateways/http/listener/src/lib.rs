@@ -19,6 +19,7 @@ mod peer;
 mod places;
 mod proxies;
 mod requests;
+mod shares;
 mod tls;
 
 pub use access::{AccessCounts, AccessLog, redacted};

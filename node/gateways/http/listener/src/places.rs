@@ -45,6 +45,7 @@ pub struct Places {
 struct Taken {
     next: u64,
     kept: usize,
+    shares: crate::shares::Shares,
     bytes: usize,
     /// Ordered by age.
     open: BTreeMap<u64, Open>,
@@ -63,6 +64,8 @@ pub struct Place {
     places: Arc<Places>,
     number: u64,
     kept: AtomicBool,
+    /// The account of the first request that was authenticated, unless it was an administrator's.
+    account: std::sync::OnceLock<Arc<str>>,
 }
 
 /// Resolves when a place is evicted.
@@ -101,7 +104,10 @@ impl Places {
         taken.next += 1;
         taken.open.insert(number, Open { bytes: 0, evict });
         drop(taken);
-        Some((Place { places: Arc::clone(self), number, kept: AtomicBool::new(false) }, Eviction(evicted)))
+        Some((
+            Place { places: Arc::clone(self), number, kept: AtomicBool::new(false), account: Default::default() },
+            Eviction(evicted),
+        ))
     }
 
     /// The number of evicted places.
@@ -143,7 +149,7 @@ impl Place {
     /// Marks the place as kept, so that it can't be evicted. Call this when its holder has been authenticated.
     ///
     /// Returns false if the remaining places are reserved for administrators, or this place was evicted.
-    pub fn keep(&self, is_admin: bool) -> bool {
+    pub fn keep(&self, account: Option<&str>) -> bool {
         if self.kept.load(Ordering::Relaxed) {
             return true;
         }
@@ -152,8 +158,13 @@ impl Place {
         if self.kept.load(Ordering::Relaxed) {
             return true; // kept by another request of the connection
         }
-        if taken.kept >= max - if is_admin { 0 } else { reserved.min(max) } {
+        let free = (max - if account.is_some() { reserved.min(max) } else { 0 }).saturating_sub(taken.kept);
+        if free == 0 || !taken.open.contains_key(&self.number) {
             return false;
+        }
+        if let Some(account) = account {
+            let Some(share) = taken.shares.take(account, free) else { return false };
+            self.account.get_or_init(|| share);
         }
         let Some(open) = taken.open.remove(&self.number) else { return false };
         taken.bytes -= open.bytes;
@@ -174,7 +185,9 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         if *self.kept.get_mut() {
-            self.places.taken.lock().kept -= 1;
+            let mut taken = self.places.taken.lock();
+            taken.kept -= 1;
+            self.account.get().into_iter().for_each(|account| taken.shares.give_back(account));
         } else {
             self.leave();
         }
@@ -200,7 +213,7 @@ mod tests {
         let (first, first_lost) = places.enter().unwrap();
         let (second, second_lost) = places.enter().unwrap();
         let (_third, third_lost) = places.enter().unwrap();
-        assert!(is_evicted(first_lost) && !first.hold(0) && !first.keep(true));
+        assert!(is_evicted(first_lost) && !first.hold(0) && !first.keep(None));
         drop(second);
         let _fourth = places.enter().unwrap();
         assert!(!is_evicted(second_lost) && !is_evicted(third_lost));
@@ -211,10 +224,10 @@ mod tests {
     fn authenticated_connections_stay_and_administrators_have_reserved_slots() {
         let places = places(3, 0, 1);
         let all: Vec<_> = (0..3).map(|_| places.enter().unwrap()).collect();
-        assert!(all[0].0.keep(false) && all[0].0.keep(false) && all[1].0.keep(false));
-        assert!(!all[2].0.keep(false), "the last place is reserved for administrators");
+        assert!(all[0].0.keep(Some("a")) && all[0].0.keep(Some("a")) && all[1].0.keep(Some("a")));
+        assert!(!all[2].0.keep(Some("a")), "the last place is reserved for administrators");
         let (newer, newer_lost) = places.enter().unwrap();
-        assert!(newer.keep(true));
+        assert!(newer.keep(None));
         assert!(places.enter().is_none(), "no place can be free while all are kept");
         let lost: Vec<bool> = all.into_iter().map(|(_, lost)| is_evicted(lost)).collect();
         assert_eq!((lost, is_evicted(newer_lost)), (vec![false, false, true], false));

@@ -75,7 +75,7 @@ impl BlobState {
             if !self.objects.blobs().is_blob_token(address, &token)? {
                 return Err(NotAllowed::Unknown);
             }
-            Caller::authenticated(parts, false)?;
+            Caller::authenticated(parts, Some("holders of tokens"))?;
             return Ok(Authority::default());
         }
         self.signed(parts).await

@@ -154,11 +154,12 @@ impl RequestContext {
     /// Acquires a slot in the concurrency limit of an access key, after the request's signature was verified. Returns
     /// false if the access key has no free slot, or if the port's remaining connection slots are reserved for
     /// administrators.
-    pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, is_admin: bool) -> bool {
-        if !self.connection.authenticated(is_admin) {
+    pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, principal: &Principal) -> bool {
+        let account = (!principal.is_admin()).then(|| principal.owner());
+        if !self.connection.authenticated(account) {
             return false;
         }
-        let Some(permit) = limits.acquire(access_key, is_admin) else { return false };
+        let Some(permit) = limits.acquire(access_key, account) else { return false };
         let _ = self.slots.place.set(Arc::new(permit));
         if let Some(place) = self.slots.unauthenticated.get() {
             place.leave();
