@@ -256,6 +256,24 @@ def test_writes_of_two_mounts_are_merged_or_refused(cluster, bucket, disk, s3, t
         assert (disk / "log").read_bytes() == stored + b"last\n"
 
 
+@pytest.mark.parametrize("change", ["write", "append", "chmod", "truncate"])
+def test_a_change_never_reaches_another_file_of_the_same_name(cluster, bucket, disk, s3, tmp_path, change):
+    with Mount(cluster, bucket, tmp_path / "second", "--datacenter", "dc-a") as second:
+        (disk / "file").write_bytes(b"same")
+        file = os.open(disk / "file", os.O_WRONLY | (os.O_APPEND if change == "append" else 0))
+        (second / "file").rename(second / "old")
+        (second / "file").write_bytes(b"same")
+        before = s3.head_object(Bucket=bucket, Key="file")
+        steps = {"chmod": lambda: os.fchmod(file, 0o777), "truncate": lambda: os.ftruncate(file, 1)}
+        for step in [steps.get(change, lambda: os.write(file, b"other")), lambda: os.close(file)]:
+            try:
+                step()
+            except OSError as error:
+                assert error.errno in (errno.ESTALE, errno.ENOENT)
+        after = s3.head_object(Bucket=bucket, Key="file")
+        assert (after["ETag"], after["Metadata"]) == (before["ETag"], before["Metadata"])
+
+
 @pytest.mark.parametrize("size", [9, 9 * MIB])
 def test_a_rewrite_keeps_the_attributes_of_the_object(disk, s3, bucket, size):
     def attributes(key):

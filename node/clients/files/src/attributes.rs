@@ -242,6 +242,11 @@ fn nanoseconds(text: &str) -> Option<i128> {
     Some(i128::from(whole) * NS_PER_S + rest * scale)
 }
 
+/// The id of a file, if its metadata has one.
+pub(crate) fn stored_id(metadata: &[(String, String)]) -> Option<&str> {
+    metadata.iter().find(|(name, _)| name == ID_NAME)?.1.split('.').next()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{any, prop_assert_eq, proptest};

@@ -4,7 +4,7 @@
 //! several endpoints, the repeated request may go to another endpoint. All requests are repeated in this way, including
 //! writes.
 //!
-//! Six headers enable features of Meridian that S3 does not have. Other stores ignore them (docs/design/files.md):
+//! Seven headers enable features of Meridian that S3 does not have. Other stores ignore them (docs/design/files.md):
 //!
 //! ```text
 //! x-meridian-move: true       CopyObject also removes the source, without moving bytes if it can. The result then
@@ -12,6 +12,7 @@
 //! x-meridian-in-place: true   CopyObject of an object onto itself only replaces its user metadata
 //! x-meridian-keep: true       A write keeps the encryption, tags, ACL and headers of the object that it replaces
 //! x-meridian-edit: ...        A write sends only the changed bytes (the module `edits`)
+//! x-meridian-if-file: ID      A write fails if the object is a file with another id
 //! x-meridian-metadata: true   ListObjectsV2 also returns the POSIX attributes of each object
 //! x-meridian-usage: true      HeadBucket also returns the used bytes and the quota of the bucket
 //! ```
@@ -196,7 +197,7 @@ impl Client {
         (body, edit): (Bytes, Option<Edit<'_>>),
         base: Option<&str>,
     ) -> Result<String, FileError> {
-        let headers = attribute_header(key, base.is_some()).into_iter().chain([condition_header(base)]).collect();
+        let headers = attribute_header(key, base.is_some()).into_iter().chain(conditions(base, metadata)).collect();
         match self.put_with((bucket, key), metadata, (body, edit), headers).await {
             // An earlier attempt may have been stored, and then been extended by another client.
             (Err(FileError::Changed), true) if base.is_some() => Err(FileError::Failed(format!(
@@ -351,6 +352,7 @@ impl Client {
             ("x-meridian-in-place", "true".to_owned()),
             (KEEP_HEADER, "true".to_owned()), // applies if the store has to make a new version
         ]);
+        headers.extend(file_header(metadata));
         let response = self.call(Method::PUT, &path, &headers, Bytes::new()).await?;
         checked(&response)?;
         Ok(xml::text(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
@@ -503,7 +505,7 @@ impl Client {
         (bucket, key): (&str, &str),
         upload: &str,
         parts: impl Iterator<Item = (u32, String)>,
-        base: Option<&str>,
+        (base, metadata): (Option<&str>, &[(String, String)]),
     ) -> Result<String, FileError> {
         let mut document = "<CompleteMultipartUpload>".to_owned();
         for (number, etag) in parts {
@@ -512,7 +514,7 @@ impl Client {
         }
         document.push_str("</CompleteMultipartUpload>");
         let path = format!("{}?uploadId={}", path_of(bucket, key), percent_encoded(upload, ""));
-        let response = of_version(self.call(Method::POST, &path, &[condition_header(base)], document.into()).await)?;
+        let response = of_version(self.call(Method::POST, &path, &conditions(base, metadata), document.into()).await)?;
         Ok(xml::text(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
@@ -655,6 +657,16 @@ fn of_version(response: Result<Response<Bytes>, FileError>) -> Result<Response<B
     }
 }
 
+/// Like `condition_header`. The object must also be the file that `metadata` describes, because another file may have
+/// its name and its ETag.
+fn conditions(base: Option<&str>, metadata: &[(String, String)]) -> Vec<(&'static str, String)> {
+    [condition_header(base)].into_iter().chain(file_header(metadata).filter(|_| base.is_some())).collect()
+}
+
+fn file_header(metadata: &[(String, String)]) -> Option<(&'static str, String)> {
+    crate::attributes::stored_id(metadata).map(|id| ("x-meridian-if-file", id.to_owned()))
+}
+
 /// The condition that the object has the ETag `base`, or with `None` that it does not exist.
 fn condition_header(base: Option<&str>) -> (&'static str, String) {
     base.map_or_else(|| ("if-none-match", "*".to_owned()), |etag| ("if-match", format!("\"{etag}\"")))
@@ -752,45 +764,4 @@ fn unix_s(time: &str) -> Option<i64> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_of_listings_are_read() {
-        for (time, expected) in [
-            ("1970-01-01T00:00:00.000Z", 0),
-            ("2000-02-29T12:00:01.000Z", 951_825_601),
-            ("2026-12-24T05:28:40Z", 1_798_090_120),
-        ] {
-            assert_eq!(unix_s(time), Some(expected), "{time}");
-        }
-        assert_eq!(unix_s("yesterday"), None);
-    }
-
-    #[test]
-    fn a_listing_page_is_parsed_into_objects_and_common_prefixes() {
-        let xml = "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>\
-            <Contents><Key>a+b</Key><LastModified>1970-01-01T00:00:02.000Z</LastModified><ETag>&quot;e&quot;</ETag>\
-            <Size>5</Size><Metadata><Name>mode</Name><Value>33188</Value></Metadata></Contents>\
-            <CommonPrefixes><Prefix>d%C3%A9/</Prefix></CommonPrefixes></ListBucketResult>";
-        let page = page_of(xml).unwrap();
-        let metadata = vec![("mode".to_owned(), "33188".to_owned())];
-        let head = ObjectHead { etag: "e".to_owned(), size: 5, stored_ns: 2_000_000_000, metadata };
-        assert_eq!(page.objects, [("a b".to_owned(), head)]);
-        assert_eq!((page.prefixes, page.next.as_deref()), (vec!["dé/".to_owned()], Some("t")));
-    }
-
-    #[test]
-    fn no_error_looks_like_an_empty_directory_or_a_missing_file() {
-        assert_eq!((page_of(""), page_of("<html>Down for maintenance</html>")), (None, None));
-        let error = |status, body: &'static str| {
-            let response = Response::builder().status(status).body(Bytes::from(body)).unwrap();
-            outcome_of(&Method::GET, response).and_then(|response| checked(&response)).unwrap_err()
-        };
-        assert_eq!(error(StatusCode::NOT_FOUND, "<Error><Code>NoSuchKey</Code></Error>"), FileError::NotFound);
-        for body in ["<Error><Code>NoSuchUpload</Code></Error>", "<html>No such site</html>"] {
-            assert!(matches!(error(StatusCode::NOT_FOUND, body), FileError::Failed(_)), "{body}");
-        }
-        assert_eq!(error(StatusCode::OK, "<Error><Code>PreconditionFailed</Code></Error>"), FileError::Changed);
-    }
-}
+mod tests;

@@ -65,6 +65,7 @@ struct Record {
     authorized: Vec<AuthorizedRead>,
     requester: Option<Box<Requester>>,
     generation: Option<u64>,
+    file: Option<String>,
     sender: Option<Arc<dyn RequestSender>>,
 }
 
@@ -132,6 +133,15 @@ impl RequestTrace {
     /// Makes the proposals of the request depend on its credentials.
     pub fn note_sender(&self, sender: Arc<dyn RequestSender>) {
         self.record(|record| record.sender = Some(sender));
+    }
+
+    /// Makes the request fail on an object that has another file id.
+    pub fn note_file(&self, id: String) {
+        self.record(|record| record.file = Some(id));
+    }
+
+    pub(crate) fn file(&self) -> Option<String> {
+        self.0.as_ref()?.record.lock().file.clone()
     }
 
     /// Whether it is the request of a client who is anonymous or no administrator. That of a worker is not.

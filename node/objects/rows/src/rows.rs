@@ -1,5 +1,6 @@
 //! `Rows`, through which one request reads and changes the partitions and the catalog.
 
+mod file_ids;
 mod locks;
 pub(crate) mod propose;
 

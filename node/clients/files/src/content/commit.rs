@@ -1,8 +1,9 @@
 //! Stores the writes of a file as the next version of its object.
 //!
-//! The request that creates the version has the ETag of the previous version as its condition. So a commit never
-//! replaces bytes that this file has not seen. If the condition fails and the file was only appended to, the appended
-//! bytes are merged: they are added to the version that is stored now. Any other commit fails with `Changed`.
+//! The request that creates the version has the ETag of the previous version and the id of the file as its condition.
+//! So a commit never replaces bytes that this file has not seen. If the condition fails and the file was only appended
+//! to, the appended bytes are merged: they are added to the version of this file that is stored now. Any other commit
+//! fails with `Changed`.
 //!
 //! If the store offers it, the commit is an edit, which sends only the changed bytes.
 //!
@@ -153,10 +154,14 @@ impl FileContent {
             Err(FileError::NotFound) => return Err(FileError::Changed),
             head => head?,
         };
+        let FileAttributes { uid, gid, permissions, id, .. } = state.attributes;
+        let found = FileAttributes::of(&head.metadata, false, Owner { uid, gid, umask: !permissions }, head.stored_ns);
+        if state.stored.is_some() && id != 0 && found.id != 0 && found.id != id {
+            return Err(FileError::Changed); // another file has the name now
+        }
+        state.attributes.id = found.id;
         if !state.has_new_attributes {
-            let FileAttributes { uid, gid, permissions, .. } = state.attributes;
-            let owner = Owner { uid, gid, umask: !permissions };
-            state.attributes = FileAttributes::of(&head.metadata, false, owner, head.stored_ns);
+            state.attributes = found;
             state.attributes.note_write(self.config.client.now_ns());
         }
         state.appends.merged_size = Some(state.shown_size());
@@ -260,7 +265,7 @@ impl FileContent {
             return Ok(etag);
         }
         let named = parts.into_iter().map(|(index, part)| (index + 1, part.etag));
-        let etag = self.config.client.complete_upload(target, &id, named, state.etag()).await?;
+        let etag = self.config.client.complete_upload(target, &id, named, (state.etag(), &metadata)).await?;
         state.upload = None;
         let current = state.attributes.metadata()?;
         if current == metadata {

@@ -247,8 +247,9 @@ async fn a_file_stays_failed_when_its_upload_could_not_begin() {
 async fn opened_twice(store: &Arc<Store>, parts: u64, text: &'static str) -> [FileContent; 2] {
     let etag = store.client().put(("b", "k"), &[], text.into(), None).await.unwrap();
     [(); 2].map(|()| {
+        let attributes = FileAttributes { id: 0, ..attributes() }; // as for every object that no mount has written
         let config = store.config(PART, &WriteBuffer::new(parts * PART));
-        FileContent::open(config, "k".to_owned(), etag.clone(), text.len() as u64, attributes())
+        FileContent::open(config, "k".to_owned(), etag.clone(), text.len() as u64, attributes)
     })
 }
 

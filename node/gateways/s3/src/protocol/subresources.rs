@@ -47,8 +47,20 @@ const ORDINARY: [&str; 20] = [
 /// The beginnings of the parameters that stand for headers, or belong to a signature.
 const HEADER_PARAMETERS: [&str; 7] = ["cache-", "content-", "expires", "if-", "range", "response-", "x-"];
 /// The headers of requests that begin with `OWN_HEADERS`.
-const OWN_REQUEST_HEADERS: [&str; 11] =
-    ["ack", "after", "edit", "generation", "home", "in-place", "keep", "metadata", "move", "replication", "usage"];
+const OWN_REQUEST_HEADERS: [&str; 12] = [
+    "ack",
+    "after",
+    "edit",
+    "generation",
+    "home",
+    "if-file",
+    "in-place",
+    "keep",
+    "metadata",
+    "move",
+    "replication",
+    "usage",
+];
 const NAMESPACE_HEADER: &str = "x-amz-bucket-namespace";
 
 /// Whether a query names a sub-resource.

@@ -98,6 +98,9 @@ impl Admission {
         check_query(operation, parts.uri.query().unwrap_or_default())?;
         check_headers(&parts.headers)?;
         refuse_copy_source(parts, operation)?;
+        if let Some(id) = parts.headers.get("x-meridian-if-file") {
+            context.trace().note_file(String::from_utf8_lossy(id.as_bytes()).into_owned());
+        }
         let kind = BodyKind::of(&parts.method, operation);
         if kind == BodyKind::Xml && is_chunked(parts) {
             let text = "must be UNSIGNED-PAYLOAD or a valid sha256 value: only uploads come in signed chunks";

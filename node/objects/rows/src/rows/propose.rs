@@ -72,6 +72,25 @@ impl Rows {
                 }
             }
         }
+        if let Some(id) = self.trace.file() {
+            match Box::pin(self.bind_to_file(&mut draft.operation, &id)).await {
+                Ok(true) => {}
+                // Its caller would take the outcome for a race, and try again.
+                Ok(false)
+                    if matches!(
+                        draft.operation,
+                        Operation::Object(meridian_index::ObjectOperation::Annotate { .. })
+                    ) =>
+                {
+                    let outcome = Err(ObjectError::PreconditionFailed(crate::FailedCondition::State));
+                    return Proposed { outcome, certain: true };
+                }
+                refused => {
+                    let outcome = refused.map(|_| Outcome::Refused(Refusal::PreconditionFailed));
+                    return Proposed { outcome, certain: true };
+                }
+            }
+        }
         let deadline = Instant::now() + PROPOSE_WAIT;
         // A change of the catalog may create credentials, which must not outlive those of its sender.
         let age = if partition == PartitionId::CATALOG { Duration::ZERO } else { SENDER_AGE_MAX };
