@@ -109,6 +109,17 @@ impl FileCensus {
         self.shortfalls(&is_gone, |volume| self.length_bytes(volume))
     }
 
+    /// The volumes that `datacenter` can't read whole by itself, although they are sealed or it had their bytes. The
+    /// value tells whether it had them. `None` if it has not reported.
+    #[must_use]
+    pub fn missing_in(&self, datacenter: DatacenterId) -> Option<BTreeMap<VolumeId, bool>> {
+        let is_open = |volume| self.files(volume).any(|(_, file)| file.intact_bytes == u64::MAX);
+        let short = self.unreadable_without(|holder| holder.datacenter != datacenter).into_iter();
+        let missing =
+            short.filter(|it| it.has_lost_copy || !is_open(it.volume)).map(|it| (it.volume, it.has_lost_copy));
+        self.reporters.contains(&datacenter).then(|| missing.collect())
+    }
+
     /// The volumes that have segments, and that neither a decode nor a file can deliver without the holders that
     /// `is_gone` selects (forget-reads-layouts).
     #[must_use]

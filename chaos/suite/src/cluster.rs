@@ -423,8 +423,15 @@ impl Cluster {
     }
 
     /// Runs `status`. If it asks for a disk, and the nodes have fewer disks than a code may have segments, adds one.
+    /// If it asks for a failover datacenter, names all.
     async fn status_at(&self, node: &Node) -> Result<String, String> {
         let status = self.command(Some(node), "status").await;
+        let advice = status.as_ref().err().and_then(|text| text.split_once("have left; add another with `meridian "));
+        if let Some((command, _)) = advice.and_then(|(_, rest)| rest.split_once("...")) {
+            let all: Vec<String> = self.datacenters().iter().map(|datacenter| datacenter.name.clone()).collect();
+            let line = format!("{command}{}", all.join(","));
+            self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
+        }
         if status.as_ref().is_err_and(|text| text.contains("SEGMENTS SHARE DISKS")) {
             let listing = self.command_json(node, "disk list").await;
             let rows = |list: &serde_json::Value| list.as_array().cloned().unwrap_or_default();

@@ -123,6 +123,7 @@ function failOver(context, { id, name, datacenter }) {
   ];
   edit(context, `Fail over ${name}`, fields, "Fail over", async ({ name }) => {
     const made = await post(context, id, "failover", { name });
+    if (made.unreadable) throw new Error(`The new disk is missing bytes, such as ${made.unreadable}`);
     context.go("vdisks", made.disk.id, `${made.recovery_point_unix_ms}`);
   });
 }

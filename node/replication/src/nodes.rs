@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
 use meridian_topology::FileHolder;
-use meridian_types::{NodeId, NodeName, VolumeId};
+use meridian_types::{DatacenterId, NodeId, NodeName, VolumeId};
 use meridian_wire::call;
 use meridian_wire::replication::VolumesRequest;
 use serde::{Deserialize, Serialize};
@@ -206,6 +206,13 @@ impl Nodes {
             control.lose_node(node.id).await.map_err(ReplicationError::Nodes)?;
         }
         Ok(content)
+    }
+
+    /// `FileCensus::missing_in` for each datacenter that lists its files within `deadline`.
+    pub async fn missing_volumes(&self, deadline: Duration) -> BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>> {
+        let census = self.reporter.reachable_files(deadline).await.unwrap_or_default();
+        let all = self.peers.sources().ids().into_iter().chain([self.local.own()]);
+        all.filter_map(|id| Some((id, census.missing_in(id)?))).collect()
     }
 
     /// The id of the node with this name, if the cluster map has it in `state`.

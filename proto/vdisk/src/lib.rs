@@ -73,6 +73,9 @@ pub struct Vdisk {
     /// What it was cloned from: the `id` of a disk, or `ID@SNAPSHOT`.
     pub source: Option<String>,
     pub failover: Vec<RecoveryPoint>,
+    /// Why it could not fail over now, although it was created for that.
+    #[serde(default)]
+    pub unprotected: Option<String>,
     pub created_unix_ms: u64,
 }
 
@@ -140,4 +143,7 @@ pub struct FailedOver {
     pub disk: Vdisk,
     /// The new disk has every write that was acknowledged before this time.
     pub recovery_point_unix_ms: u64,
+    /// Set if bytes of the new disk are missing, so that the recovery point does not hold. It names the first object.
+    #[serde(default)]
+    pub unreadable: Option<String>,
 }

@@ -125,6 +125,14 @@ async fn failover(connection: &ConnectionArgs, sites: &Sites, name: &str, new: &
     let admin = sites.chosen().ok_or_else(|| UsageError(advice.to_owned()))?.admin;
     refuse_existing(&admin, new).await?;
     let done = spinning("failing over", admin.failover(name, new)).await?;
+    if let Some(object) = &done.unreadable {
+        show(connection, &done, || describe(&done.disk))?;
+        crate::output::remark(format!(
+            "error: {new} exists, but some of its bytes are missing, such as {object}\nIf a node or a datacenter is \
+             down, they return with it. Otherwise clone an earlier snapshot of {name}."
+        ));
+        return Ok(ExitCode::FAILURE);
+    }
     show(connection, &done, || {
         format!(
             "{}\n\n{new} has every write to {name} that was acknowledged before {}.\n\
@@ -198,6 +206,7 @@ fn describe(disk: &Vdisk) -> String {
         ("KMS key", disk.kms_key.clone()),
         ("cloned from", disk.source.clone()),
         ("recovery points", Some(recovery_points(disk))),
+        ("no failover", disk.unprotected.clone()),
         ("created", Some(time_of(disk.created_unix_ms))),
     ];
     lines.into_iter().filter_map(|(label, value)| Some(format!("{label:17}{}", value?))).collect::<Vec<_>>().join("\n")

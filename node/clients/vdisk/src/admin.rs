@@ -61,6 +61,11 @@ impl Admin {
         self.get(&path(disk, "")).await
     }
 
+    /// Like `show`, for a caller that polls. The recovery points are not checked against the files.
+    pub async fn show_quickly(&self, disk: &str) -> Result<Vdisk, AdminError> {
+        self.get(&path(disk, "?quick=true")).await
+    }
+
     /// Returns when the disk is gone. The time grows with the number of its objects.
     pub async fn delete(&self, disk: &str) -> Result<(), AdminError> {
         let mut has_begun = false;

@@ -112,7 +112,7 @@ impl Host {
             let (mut misses, mut point) = (0, Standstill { unix_ms: None, since: Instant::now() });
             while misses < MISSES_MAX {
                 sleep(WATCH_INTERVAL).await;
-                match admin.show(&described.id).await {
+                match admin.show_quickly(&described.id).await {
                     Ok(now) if has_ended(&described, &now) => break,
                     Ok(now) => {
                         misses = 0;

@@ -91,7 +91,9 @@ pub use rows::datacenter_rows::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt,
     merge_datacenter,
 };
-pub use rows::disk::{DESCRIPTOR_KEY, DiskBucket, DiskLabel, DiskPass, DiskWriter, RESCUE_PREFIX};
+pub use rows::disk::{
+    DESCRIPTOR_KEY, DiskBucket, DiskLabel, DiskPass, DiskWriter, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX,
+};
 pub use rows::drive::{DriveStep, RemoteCopy};
 pub use rows::encryption::{Encryption, EncryptionMethod, KeyPlace};
 pub use rows::fork::{Fork, ForkState, NameTurn};

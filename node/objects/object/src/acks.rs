@@ -4,7 +4,8 @@
 //! A request's `RequestTrace` records its writes and the location of their bytes. The S3 and REST gateways call
 //! `await_ack` with the trace before they respond with success. A write with bytes waits for every datacenter that
 //! mirrors a volume with some of these bytes. A write without bytes, such as a delete, waits for as many other
-//! datacenters as the bucket's replica code requires, but for at least one.
+//! datacenters as the bucket's replica code requires, but for at least one. A write to a virtual disk waits only for
+//! its failover datacenters.
 //!
 //! Invariants: the write is durable here before the wait begins, and is kept even if the wait fails. A write that would
 //! have no remote copy is refused before any of its bytes are accepted. Another datacenter counts as having the write
@@ -108,6 +109,11 @@ impl Acks {
                 datacenters: "any other datacenter".to_owned(),
                 reason: "some of its data has a replica code with no remote copy".to_owned(),
             });
+        }
+        let members = self.rows.others().members().into_iter().map(|(id, _)| id);
+        let sites: BTreeSet<_> = members.filter(|id| written.sites.contains(id)).collect();
+        if !sites.is_empty() {
+            return self.remote.await_copies(through, &sites, 0).await.map_err(|error| self.not_acknowledged(error));
         }
         let holders = self.holders(&written.volumes);
         let everywhere = written.everywhere || holders.is_none();

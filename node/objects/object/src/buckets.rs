@@ -264,13 +264,13 @@ impl Buckets {
         // be at least as recent as the value.
         let applied = self.rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?;
         if let Some(row) = self.node.cache.get(applied, name) {
-            self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
+            self.note_copies(&row);
             return Ok(row);
         }
         let view = self.rows.local_view(PartitionId::CATALOG)?;
         match self.if_active(queries::bucket(&view, name).map_err(index_error)?) {
             Some(row) => {
-                self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
+                self.note_copies(&row);
                 self.node.cache.remember(applied, &row);
                 Ok(row)
             }
@@ -292,8 +292,14 @@ impl Buckets {
 
     fn existing(&self, name: &BucketName, row: Option<BucketRow>) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.if_active(row).ok_or_else(|| past_names::missing(name))?;
-        self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
+        self.note_copies(&row);
         Ok(row)
+    }
+
+    /// Tells the request where its writes to this bucket have to arrive.
+    fn note_copies(&self, row: &BucketRow) {
+        self.rows.trace().note_copies(self.code_of(row).other_datacenters());
+        self.rows.trace().note_sites(row);
     }
 
     fn if_active(&self, row: Option<BucketRow>) -> Option<Arc<BucketRow>> {

@@ -135,6 +135,14 @@ impl RequestTrace {
         self.record(|record| record.sender = Some(sender));
     }
 
+    /// Notes the failover datacenters of a virtual disk.
+    pub fn note_sites(&self, bucket: &meridian_index::BucketRow) {
+        if bucket.id.is_disk() && self.ack() == Ack::Remote {
+            let sites = meridian_index::DiskLabel::of(bucket).map(|label| label.sites);
+            self.record(|record| record.written.sites = sites.unwrap_or_default());
+        }
+    }
+
     /// Makes the request fail on an object that has another file id.
     pub fn note_file(&self, id: String) {
         self.record(|record| record.file = Some(id));
@@ -290,6 +298,8 @@ pub struct Written {
     /// The loss budget of the bucket that was written to: the longest time span of writes that may be lost with a
     /// datacenter.
     pub budget: Option<BudgetOf>,
+    /// `DiskLabel::sites`, if the bucket is a virtual disk.
+    pub sites: BTreeSet<meridian_types::DatacenterId>,
 }
 
 /// The budget of a write's bucket.

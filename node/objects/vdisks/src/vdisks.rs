@@ -5,11 +5,13 @@ mod copies;
 mod creation;
 mod snapshots;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
 use meridian_object::{Buckets, DiskBucket, DiskBuckets, DiskDescriptor, ObjectError, Objects, Past, RefusalCode};
-use meridian_types::{DatacenterId, PartitionId, Timestamp};
+use meridian_types::{DatacenterId, PartitionId, Timestamp, VolumeId};
 use meridian_vdisk_api::{RecoveryPoint, Vdisk, VdiskState};
 
 use crate::descriptor::{Descriptor, Origin, Source, State, conflict, decode, encode};
@@ -27,7 +29,11 @@ pub struct Vdisks {
     objects: Objects,
     buckets: Buckets,
     disks: DiskBuckets,
+    missing: MissingVolumes,
 }
+
+/// For each datacenter, the volumes that it can't read by itself, each with whether it has lost their bytes.
+type MissingVolumes = BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>>;
 
 /// The present descriptor of a disk.
 struct Reading {
@@ -39,7 +45,44 @@ impl Vdisks {
     /// `is_by_admin` as for `Buckets::by_admin`.
     pub fn new(objects: &Objects, is_by_admin: bool) -> Self {
         let (buckets, disks) = (objects.buckets().by_admin(is_by_admin), objects.disks().by_admin(is_by_admin));
-        Self { objects: objects.clone(), buckets, disks }
+        Self { objects: objects.clone(), buckets, disks, missing: BTreeMap::new() }
+    }
+
+    /// Makes the recovery points depend on the files that exist, and not only on the watermarks (`count-what-exists`).
+    #[must_use]
+    pub fn with_missing(self, missing: MissingVolumes) -> Self {
+        Self { missing, ..self }
+    }
+
+    /// The members that can take over. When all that the disk names have left, those of its class replace them.
+    async fn sites_of(&self, disk: &DiskBucket, owner: DatacenterId) -> Result<Vec<DatacenterId>, ObjectError> {
+        let named = origin_of(disk)?.settings.sites;
+        let others = |sites: &BTreeSet<DatacenterId>| -> Vec<_> {
+            sites.iter().copied().filter(|site| *site != owner && self.is_member(*site)).collect()
+        };
+        match Buckets::default_class(&disk.row).filter(|_| !named.is_empty() && others(&named).is_empty()) {
+            Some(class) => Ok(self
+                .buckets
+                .classes()
+                .await?
+                .named(class)
+                .map(|it| others(&it.settings.datacenters))
+                .unwrap_or_default()),
+            None => Ok(others(&named)),
+        }
+    }
+
+    /// Whether `site` is known to miss bytes of the disk that its watermark covers. A site that was added later has a
+    /// watermark before it has the older volumes.
+    async fn misses_bytes(&self, disk: &DiskBucket, site: DatacenterId, is_named: bool) -> Result<bool, ObjectError> {
+        let rescue = self.disks.rescue(&disk.row).await?.and_then(|hold| hold.name());
+        if rescue.is_some_and(|name| name.ends_with(meridian_index::PARTIAL_RESCUE_SUFFIX)) {
+            return Ok(true);
+        }
+        let missing = self.missing.get(&site).into_iter().flatten();
+        let volumes: BTreeSet<_> =
+            missing.filter(|(_, is_lost)| **is_lost || !is_named).map(|(volume, _)| *volume).collect();
+        Ok(!volumes.is_empty() && self.disks.uses_any(&disk.row, &volumes).await?)
     }
 
     /// The disk with this name or id. It may be deleted.
@@ -77,26 +120,38 @@ impl Vdisks {
 
     /// All disks of the cluster. If this node knows of none, that needs no quorum.
     #[boxed]
-    pub async fn overview(&self) -> Result<Vec<Vdisk>, ObjectError> {
+    pub async fn all(&self) -> Result<Vec<DiskBucket>, ObjectError> {
         let known = self.objects.rows().meta().query_applied(PartitionId::CATALOG, query::Buckets {}).await;
         if known.is_ok_and(|rows| !rows.iter().any(|row| row.id.is_disk())) {
             return Ok(Vec::new());
         }
-        self.show_all(&self.disks.list().await?).await
+        self.disks.list().await
     }
 
     #[boxed]
     async fn shown(&self, disk: &DiskBucket, descriptor: Descriptor) -> Result<Vdisk, ObjectError> {
         let (rows, row, Origin { settings, source, first }) = (self.objects.rows(), &disk.row, origin_of(disk)?);
         let usages = rows.query_all(vec![query::BucketUsage { bucket: row.id }; rows.partitions().into()]).await?;
-        let mut failover = Vec::new();
-        for site in settings.sites.iter().filter(|site| **site != descriptor.owner && self.is_member(**site)) {
-            let point = self.recovery_point(disk, &descriptor, *site).await?;
-            let unix_ms = point.map(|time| self.acknowledged_ms(time));
-            failover.push(RecoveryPoint { datacenter: rows.name_of(*site), unix_ms });
+        let (mut failover, mut unprotected, sites) = (Vec::new(), None, self.sites_of(disk, descriptor.owner).await?);
+        for site in &sites {
+            let (mut point, datacenter) = (self.recovery_point(disk, &descriptor, *site).await?, rows.name_of(*site));
+            if self.misses_bytes(disk, *site, settings.sites.contains(site)).await? {
+                point = None;
+                unprotected =
+                    Some(format!("{datacenter} is missing some of its bytes; see `meridian replication status`"));
+            }
+            failover.push(RecoveryPoint { datacenter, unix_ms: point.map(|time| self.acknowledged_ms(time)) });
+        }
+        if sites.is_empty() && !settings.sites.is_empty() && rows.members().len() > 1 {
+            // A class that was set to its owner alone is meant to have no failover.
+            let (class, classes) = (Buckets::default_class(row).unwrap_or_default(), self.buckets.classes().await?);
+            if classes.named(class).is_some_and(|it| it.settings.datacenters.iter().any(|id| !self.is_member(*id))) {
+                let advice = format!("add another with `meridian class set {class} --datacenters ...`");
+                unprotected = Some(format!("its failover datacenters have left; {advice}"));
+            }
         }
         let mut remote_ack = settings.remote_ack;
-        if remote_ack && failover.is_empty() {
+        if remote_ack && !sites.iter().any(|site| settings.sites.contains(site)) {
             // Writes would wait for ever. The catalog decides, because this node may not know a new member yet.
             let all = rows.query(PartitionId::CATALOG, query::Datacenters {}).await?;
             let has_left = |id: DatacenterId| {
@@ -135,6 +190,7 @@ impl Vdisks {
                 Source::Clone { of } | Source::Failover { of, .. } => Some(of),
             },
             failover,
+            unprotected,
             created_unix_ms: row.created.timestamp.unix_ms(),
         })
     }

@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{
-    ClassRow, DESCRIPTOR_KEY, DatacenterState, DocumentKind, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation,
-    HoldRefusal, HoldRow, Moment, Operation, Outcome, RESCUE_PREFIX, Refusal, query,
+    BucketRow, ClassRow, DESCRIPTOR_KEY, DatacenterState, DocumentKind, HoldChange, HoldId, HoldKind, HoldLoss,
+    HoldOperation, HoldRefusal, HoldRow, Moment, Operation, Outcome, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, Refusal,
+    query,
 };
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp, partition_of};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,17 @@ pub struct LostHistory {
     pub objects: u64,
     /// It may include writes that no survivor knows, so all its reads fail.
     pub unknown_writes: bool,
+}
+
+/// What the snapshot `rescue-TIME` of a disk shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rescue {
+    /// The data watermark.
+    Whole,
+    /// The moment before the first write below that watermark whose bytes are lost.
+    BeforeHole,
+    /// The data watermark, although bytes below it are lost.
+    Partial,
 }
 
 /// The part of a disk's descriptor that says who has written the disk (docs/formats/disk-descriptor.md).
@@ -95,36 +107,77 @@ impl Datacenters {
         let both = (query::Buckets {}, query::Classes {});
         let (mut disks, classes) = self.local.query(PartitionId::CATALOG, READ, both).await?;
         disks.retain(|row| row.id.is_disk());
+        let reverted = if disks.is_empty() { BTreeMap::new() } else { self.first_reverted(lost).await? };
         for disk in disks {
             let class = disk.settings.document(DocumentKind::StorageClass).and_then(|name| classes.named(name));
             let time = self.recovery_point(lost, class);
-            let Some(moment) = self.rescue_moment(disk.id, lost, time).await? else { continue };
-            let (id, name) = (HoldId(meridian_env::entropy::secret()), format!("{RESCUE_PREFIX}{}", time.unix_ms()));
-            let kind = HoldKind::Snapshot { name: name.clone(), turn: None };
-            let add = HoldChange::Add { id, kind, moment, is_incomplete: false };
-            let mut outcome = self.change_hold(disk.id, add).await?;
-            if outcome == Outcome::Hold(Ok(())) {
-                let confirm = HoldChange::Confirm {
-                    id,
-                    watermark: time.max(self.stable.holds_arrived()),
-                    locked_until_unix_ms: 0,
-                };
-                outcome = self.change_hold(disk.id, confirm).await?;
+            // The watermark is too high if a mirror was lost after it had confirmed the bytes.
+            let hole = reverted.get(&disk.id).filter(|first| **first <= time);
+            if let Some(first) = hole
+                && self.rescue(&disk, lost, Timestamp::from_raw(first.raw() - 1), Rescue::BeforeHole).await?
+            {
+                continue;
             }
-            match outcome {
-                Outcome::Hold(Ok(())) => tracing::error!(disk = %disk.name, name, "restore the disk to this snapshot"),
-                Outcome::Hold(Err(HoldRefusal::NameTaken)) => {}
-                // The watermark is older than all history. A retry would block the recovery for ever.
-                Outcome::Hold(Err(HoldRefusal::Unprotected)) if time == self.recovery_point(lost, class) => {
-                    tracing::error!(disk = %disk.name, "the disk has lost writes, and has no recovery point");
-                }
-                other => {
-                    let reason = format!("the recovery point of the disk {} can't be kept now: {other:?}", disk.name);
-                    return Err(Self::conflict(&self.peers.name_of(lost), reason));
-                }
+            if self.rescue(&disk, lost, time, if hole.is_some() { Rescue::Partial } else { Rescue::Whole }).await? {
+                continue;
             }
+            if time != self.recovery_point(lost, class) {
+                let reason = format!("the recovery point of the disk {} has just moved", disk.name);
+                return Err(Self::conflict(&self.peers.name_of(lost), reason));
+            }
+            // The watermark is older than all history. A retry would block the recovery for ever.
+            tracing::error!(disk = %disk.name, "the disk has lost writes, and has no recovery point");
         }
         Ok(())
+    }
+
+    /// For each disk, the time of its first write whose bytes were lost with `lost`.
+    async fn first_reverted(&self, lost: DatacenterId) -> Result<BTreeMap<BucketId, Timestamp>, ReplicationError> {
+        let mut firsts = BTreeMap::new();
+        for partition in (0..self.local.meta.partition_count()).map(PartitionId) {
+            let mut after = None;
+            loop {
+                let page = query::RevertedWrites { lost_with: lost, after, limit: ROWS_IN_STEP };
+                let rows = self.local.query(partition, READ, page).await?;
+                for (_, write) in rows.iter().filter(|(_, write)| write.bucket.is_disk()) {
+                    let first = firsts.entry(write.bucket).or_insert(Timestamp::MAX);
+                    *first = write.stamp.timestamp.min(*first);
+                }
+                let Some((last, _)) = rows.last().filter(|_| rows.len() == ROWS_IN_STEP) else { break };
+                after = Some(last.clone());
+            }
+        }
+        Ok(firsts)
+    }
+
+    /// Gives the disk a snapshot at `time`, if it needs one. Returns false if history does not reach back so far.
+    async fn rescue(
+        &self,
+        disk: &BucketRow,
+        lost: DatacenterId,
+        time: Timestamp,
+        rescue: Rescue,
+    ) -> Result<bool, ReplicationError> {
+        let Some(moment) = self.rescue_moment(disk.id, lost, time, rescue).await? else { return Ok(true) };
+        let suffix = if rescue == Rescue::Partial { PARTIAL_RESCUE_SUFFIX } else { "" };
+        let (id, name) =
+            (HoldId(meridian_env::entropy::secret()), format!("{RESCUE_PREFIX}{}{suffix}", time.unix_ms()));
+        let kind = HoldKind::Snapshot { name: name.clone(), turn: None };
+        let mut outcome = self.change_hold(disk.id, HoldChange::Add { id, kind, moment, is_incomplete: false }).await?;
+        if outcome == Outcome::Hold(Ok(())) {
+            let watermark = time.max(self.stable.holds_arrived());
+            outcome = self.change_hold(disk.id, HoldChange::Confirm { id, watermark, locked_until_unix_ms: 0 }).await?;
+        }
+        match outcome {
+            Outcome::Hold(Ok(())) => tracing::error!(disk = %disk.name, name, "restore the disk to this snapshot"),
+            Outcome::Hold(Err(HoldRefusal::NameTaken)) => {}
+            Outcome::Hold(Err(HoldRefusal::Unprotected)) => return Ok(false),
+            other => {
+                let reason = format!("the recovery point of the disk {} can't be kept now: {other:?}", disk.name);
+                return Err(Self::conflict(&self.peers.name_of(lost), reason));
+            }
+        }
+        Ok(true)
     }
 
     /// The time up to which the survivors have all writes of `lost` in a class. A datacenter that the class names has
@@ -149,6 +202,7 @@ impl Datacenters {
         bucket: BucketId,
         lost: DatacenterId,
         time: Timestamp,
+        rescue: Rescue,
     ) -> Result<Option<Moment>, ReplicationError> {
         let key: ObjectKey = DESCRIPTOR_KEY.parse().expect("it is a valid key");
         let count = self.local.meta.partition_count();
@@ -163,7 +217,8 @@ impl Datacenters {
         }
         let moment = Moment { time: Timestamp::MAX, others: BTreeMap::from([(lost, time)]) };
         for partition in (0..count).map(PartitionId) {
-            if self.local.query(partition, READ, query::OmitsWrite { bucket, moment: moment.clone() }).await? {
+            let omits = query::OmitsWrite { bucket, moment: moment.clone() };
+            if rescue != Rescue::Whole || self.local.query(partition, READ, omits).await? {
                 return Ok(Some(owners.map_or(Moment::at(time), |it| it.moment(lost, time))));
             }
         }

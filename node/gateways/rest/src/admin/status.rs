@@ -160,7 +160,16 @@ async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>
     } else {
         status.histories = state.objects.buckets().histories().await.ok();
         let vdisks = Vdisks::new(&state.objects, true);
-        status.vdisks = tokio::time::timeout(VDISKS_WAIT, vdisks.overview()).await.ok().and_then(Result::ok);
+        let known = tokio::time::timeout(VDISKS_WAIT, vdisks.all()).await.ok().and_then(Result::ok);
+        if let Some(disks) = known {
+            let vdisks = super::vdisks::with_files(&state, vdisks, &disks).await;
+            status.vdisks = tokio::time::timeout(VDISKS_WAIT, vdisks.show_all(&disks)).await.ok().and_then(Result::ok);
+        }
+        for disk in status.vdisks.iter().flatten() {
+            status
+                .warnings
+                .extend(disk.unprotected.iter().map(|why| format!("NO FAILOVER: disk {}: {why}", disk.name)));
+        }
     }
     Ok(Json(status))
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every handler checks the `Permit`.
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use meridian_object::{BucketRow, BucketState, DiskBucket};
@@ -12,12 +12,12 @@ use meridian_vdisk_api::{
 };
 use meridian_vdisks::Vdisks;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::AdminState;
 use super::buckets::permit::Permit;
 use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
-use crate::openapi::{Described, Description, JSON};
+use crate::openapi::{Described, Description, JSON, QueryResult};
 
 const SHOW: &str = "s3:ListBucket";
 const CHANGE: &str = "meridian:ChangeVdisk";
@@ -26,6 +26,8 @@ const READ_HISTORY: &str = "meridian:ReadHistory";
 const LIST_SNAPSHOTS: &str = "meridian:ListSnapshots";
 /// In policies, it stands for the bucket of a disk that has no id yet.
 const NEW_BUCKET: &str = "d--new";
+/// How long a recovery point waits for the lists of files of the other datacenters.
+const FILES_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -55,6 +57,12 @@ struct NewVdiskName {
     name: String,
 }
 
+#[derive(Deserialize, IntoParams)]
+struct ShowQuery {
+    /// `true` takes the recovery points from the watermarks alone, and does not ask the datacenters for their files.
+    quick: Option<bool>,
+}
+
 type Deletion = (StatusCode, Json<Done>);
 
 impl Described for Deletion {
@@ -82,9 +90,18 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .get("vdisk-snapshots", all_snapshots, "listAllVdiskSnapshots", "List the snapshots of all disks")
 }
 
+/// Lets `vdisks` check the recovery points of `disks` against the files of the datacenters.
+pub(super) async fn with_files(state: &AdminState, vdisks: Vdisks, disks: &[DiskBucket]) -> Vdisks {
+    match disks.iter().any(|disk| !disk.label.sites.is_empty()) {
+        true => vdisks.with_missing(state.replication.nodes.missing_volumes(FILES_WAIT).await),
+        false => vdisks,
+    }
+}
+
 /// The names of the disks that belong to a datacenter.
 pub(super) async fn owned_by(state: &AdminState, datacenter: &str) -> Result<Vec<String>, Refusal> {
-    let all = Vdisks::new(&state.objects, true).overview().await?;
+    let vdisks = Vdisks::new(&state.objects, true);
+    let all = vdisks.show_all(&vdisks.all().await?).await?;
     Ok(all.into_iter().filter(|disk| disk.datacenter == datacenter).map(|disk| disk.name).collect())
 }
 
@@ -146,7 +163,7 @@ async fn list(State(state): State<AdminState>, Extension(permit): Extension<Perm
     let all = state.objects.disks().list().await?;
     let disks = permitted(&state, &permit, all, SHOW).await?;
     let vdisks = Vdisks::new(&state.objects, permit.is_admin());
-    Ok(Json(vdisks.show_all(&disks).await?))
+    Ok(Json(with_files(&state, vdisks, &disks).await.show_all(&disks).await?))
 }
 
 async fn create(
@@ -162,8 +179,13 @@ async fn show(
     State(state): State<AdminState>,
     Extension(permit): Extension<Permit>,
     Path(name): Path<String>,
+    query: QueryResult<ShowQuery>,
 ) -> Reply<Vdisk> {
-    let (vdisks, disk) = open(&state, &permit, &name, &[SHOW]).await?;
+    let (mut vdisks, disk) = open(&state, &permit, &name, &[SHOW]).await?;
+    let Query(ShowQuery { quick }) = query?;
+    if quick != Some(true) {
+        vdisks = with_files(&state, vdisks, std::slice::from_ref(&disk)).await;
+    }
     Ok(Json(vdisks.show(&disk).await?))
 }
 

@@ -12,6 +12,8 @@ use crate::rows::{Row, row};
 pub const DESCRIPTOR_KEY: &str = "disk";
 /// Begins the names of the snapshots that keep the recovery point of a disk whose datacenter was lost.
 pub const RESCUE_PREFIX: &str = "rescue-";
+/// Ends the name of such a snapshot if some of its bytes are lost.
+pub const PARTIAL_RESCUE_SUFFIX: &str = "-partial";
 
 /// A disk in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub struct DiskLabel {
     pub reserved_bytes: u64,
     /// The request that has created the disk. The catalog does not read it.
     pub request: String,
+    /// A remote acknowledgement waits for these datacenters, and for no other that stores the class.
+    pub sites: std::collections::BTreeSet<meridian_types::DatacenterId>,
     /// The number of earlier disks of this name. `apply` sets it.
     pub turn: u32,
 }

@@ -36,6 +36,10 @@ pub struct ShownRow {
 }
 
 impl Layer {
+    pub(crate) fn bucket(&self) -> BucketId {
+        self.bucket
+    }
+
     fn top(bucket: &BucketRow, at: Option<Past>) -> Self {
         let fork = Fork::of(bucket).filter(|fork| fork.inherits_at(at.as_ref().map(|past| &past.moment)));
         Self { bucket: bucket.id, at, fork, is_inherited: false }

@@ -3,6 +3,8 @@
 //!
 //! Invariant: every call may fail with `Unavailable`, and can then be repeated.
 
+use std::collections::BTreeSet;
+
 use futures::future::{join_all, try_join_all};
 use meridian_boxed::boxed;
 use meridian_env::entropy;
@@ -12,7 +14,7 @@ use meridian_index::{
     ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
 };
 use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
-use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
+use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VolumeId};
 
 use crate::{Objects, Past, RestoreReport, RestoreState};
 
@@ -22,6 +24,8 @@ const DESCRIPTOR_METADATA: &str = "descriptor";
 /// A purge deletes this many objects at once, and this many pages in one call.
 const PURGED_KEYS_MAX: usize = 256;
 const PURGED_PAGES_MAX: usize = 16;
+/// The objects whose bytes are looked for at once.
+const CHECKED_KEYS_MAX: usize = 128;
 
 /// The buckets of virtual disks. Cheap to clone.
 #[derive(Clone)]
@@ -240,6 +244,60 @@ impl DiskBuckets {
             }
         }
         Ok(report)
+    }
+
+    /// Whether the disk, its history or a disk that it inherits from has bytes in one of `volumes`.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[boxed]
+    pub async fn uses_any(&self, disk: &BucketRow, volumes: &BTreeSet<VolumeId>) -> Result<bool, ObjectError> {
+        let rows = self.objects.rows();
+        for layer in self.objects.buckets().layers(disk, None).await? {
+            for partition in (0..rows.partitions()).map(PartitionId) {
+                let mut from = None;
+                loop {
+                    let (used, next) =
+                        rows.query(partition, query::VolumesOfBucket { bucket: layer.bucket(), from }).await?;
+                    if !used.is_disjoint(volumes) {
+                        return Ok(true);
+                    }
+                    let Some(next) = next else { break };
+                    from = Some(next);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// The first object of the disk whose bytes no reachable node has, and why.
+    ///
+    /// # Errors
+    /// `Unavailable` if the objects can't be listed.
+    #[boxed]
+    pub async fn first_unreadable(&self, disk: &BucketRow) -> Result<Option<String>, ObjectError> {
+        let (buckets, mut after) = (self.objects.buckets(), None);
+        let layers = buckets.layers(disk, None).await?;
+        let check = async |key: &ObjectKey| {
+            let Some(shown) = buckets.shown_row(disk, key, None).await? else { return Ok(None) };
+            let chunks = shown.row.body().map_or(&[][..], |body| &body.chunks);
+            let present = self.objects.parts.chunks.check_present(chunks).await;
+            Ok::<_, ObjectError>(present.err().map(|error| format!("{key}: {error}")))
+        };
+        loop {
+            let page = buckets
+                .list_layers(&layers, ListQuery { after, limit: CHECKED_KEYS_MAX, ..ListQuery::default() }, 0)
+                .await?;
+            let mut checks = Vec::new();
+            for object in &page.entries {
+                checks.push(check(&object.key));
+            }
+            let unreadable = try_join_all(checks).await?.into_iter().flatten().next();
+            after = page.entries.last().filter(|_| page.truncated).map(|last| last.key.to_string());
+            if unreadable.is_some() || after.is_none() {
+                return Ok(unreadable);
+            }
+        }
     }
 
     /// The snapshot at the recovery point, if the present may be no prefix of the disk's writes.

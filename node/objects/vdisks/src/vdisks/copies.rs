@@ -56,7 +56,9 @@ impl Vdisks {
         let disk = self.or_winner(created, &name, &parent.row.owner).await?;
         match origin_of(&disk)?.source {
             Source::Failover { of, point_unix_ms } if of == parent.row.name.as_str() => {
-                Ok(FailedOver { disk: self.finish_creation(&disk).await?, recovery_point_unix_ms: point_unix_ms })
+                let (shown, unreadable) =
+                    (self.finish_creation(&disk).await?, self.disks.first_unreadable(&disk.row).await?);
+                Ok(FailedOver { disk: shown, recovery_point_unix_ms: point_unix_ms, unreadable })
             }
             _ => Err(taken(&name)),
         }
@@ -68,7 +70,7 @@ impl Vdisks {
         let mut watermarks = self.buckets.data_watermarks().await?;
         let (now, own) = (self.read(parent).await?.descriptor, self.objects.datacenter());
         self.check_membership_known(now.owner).await?;
-        self.check_failover(parent, &now)?;
+        self.check_failover(parent, &now).await?;
         let source =
             |point| Source::Failover { of: parent.row.name.to_string(), point_unix_ms: self.acknowledged_ms(point) };
         let early = || ObjectError::unavailable("the disk has not arrived here yet: see `meridian replication status`");
@@ -93,9 +95,10 @@ impl Vdisks {
         forked
     }
 
-    fn check_failover(&self, disk: &DiskBucket, now: &Descriptor) -> Result<(), ObjectError> {
+    async fn check_failover(&self, disk: &DiskBucket, now: &Descriptor) -> Result<(), ObjectError> {
         let (own, here) = (self.objects.datacenter(), self.objects.region());
         let has_bytes = origin_of(disk)?.settings.sites.contains(&own)
+            || self.sites_of(disk, now.owner).await?.contains(&own)
             || now.state == (State::Moving { from: own })
             || (!self.is_member(now.owner) && self.buckets.keeps_copies_elsewhere(&disk.row));
         match now.state {
@@ -149,6 +152,7 @@ impl Vdisks {
         let (then, past) = if matches!(source, Source::Failover { .. }) {
             // Each write would wait for the datacenter that has failed.
             settings.remote_ack = false;
+            settings.sites.extend((!settings.sites.is_empty()).then_some(own));
             self.read_for_failover(parent, hold).await?
         } else {
             self.read_whole(parent, hold).await?

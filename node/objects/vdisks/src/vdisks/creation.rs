@@ -189,7 +189,13 @@ pub(super) fn parse_name(text: &str) -> Result<BucketName, ObjectError> {
 
 pub(super) fn label(name: &BucketName, origin: &Origin) -> DiskLabel {
     let reserved_bytes = if origin.settings.thick { origin.first.size } else { 0 };
-    DiskLabel { name: name.clone(), reserved_bytes, request: encode(origin), turn: 0 }
+    DiskLabel {
+        name: name.clone(),
+        reserved_bytes,
+        request: encode(origin),
+        sites: origin.settings.sites.clone(),
+        turn: 0,
+    }
 }
 
 pub(super) fn taken(name: &BucketName) -> ObjectError {

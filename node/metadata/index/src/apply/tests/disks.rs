@@ -21,7 +21,13 @@ fn id() -> BucketId {
 }
 
 fn label() -> DiskLabel {
-    DiskLabel { name: "vm1".parse().unwrap(), reserved_bytes: 2, request: "r".into(), turn: 3 }
+    DiskLabel {
+        name: "vm1".parse().unwrap(),
+        reserved_bytes: 2,
+        request: "r".into(),
+        sites: Default::default(),
+        turn: 3,
+    }
 }
 
 fn create(number: u8) -> Operation {
@@ -123,7 +129,7 @@ fn ids_and_rows_have_these_bytes() {
     assert_eq!(own_name(255).as_str(), "d--7vvvvvvvvv");
     assert_eq!(id().to_string(), "ff766469736b00000000010101010101");
     assert!(id().is_disk() && !BucketId::derive(&own_name(1), 0).is_disk());
-    assert!(label().document().starts_with("ba0103766d3102017203"));
+    assert!(label().document().starts_with("ba0103766d310201720003"));
     let mut fence = DiskFence { generation: 5, writer: Node, incarnation: Incarnation(2) }.to_record();
     assert!(hex::encode(&fence).starts_with("bb01050102"));
     fence[2] ^= 1;
