@@ -12,6 +12,12 @@ use crate::arguments::parse_duration;
 pub enum SecretsCommand {
     /// List the versions of the secrets, the nodes that have each version, and the expiry dates of certificates.
     List,
+    /// Print the administrator's present keys from the files of a node, for example after a thief has rotated them.
+    ShowAdmin {
+        /// The node's node.toml.
+        #[arg(long, value_name = "FILE")]
+        config: std::path::PathBuf,
+    },
     /// Replace a secret on all nodes while they run. To continue an interrupted rotation, run the same command again.
     #[command(subcommand)]
     Rotate(RotateCommand),

@@ -48,8 +48,17 @@ pub(super) fn advise_rotation(name: &str) {
 }
 
 pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Result<ExitCode> {
+    if let SecretsCommand::ShowAdmin { config } = &command {
+        let (access_key, secret_key) =
+            meridian_server::secrets::admin_key_in_files(&meridian_server::config::NodeConfig::load(config)?)?;
+        let keys = serde_json::json!({ "access_key": access_key, "secret_key": secret_key });
+        return show(connection, &keys, || {
+            format!("MERIDIAN_ACCESS_KEY={access_key}\nMERIDIAN_SECRET_KEY={secret_key}")
+        });
+    }
     let mut rotation = Rotation { client: AdminClient::connect(connection)?, connection, args: None };
     match command {
+        SecretsCommand::ShowAdmin { .. } => unreachable!("it needs no connection"),
         SecretsCommand::List => {
             let listing = rotation.listing().await?;
             show(connection, &listing, || rows_of(&listing))?;

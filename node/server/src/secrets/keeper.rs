@@ -33,6 +33,18 @@ pub struct AdminKey {
     pub ends_unix_ms: Option<u64>,
 }
 
+/// The access key and the secret key of the administrator, from the files of a node. The node may be running.
+///
+/// # Errors
+/// A file can't be read.
+pub fn admin_key_in_files(config: &NodeConfig) -> Result<(String, String)> {
+    let versions = SecretKeeper::new(config, &Identity::load(&config.tls)?)?.versions();
+    let rotated =
+        versions.get(SecretKind::Admin, versions.in_use(SecretKind::Admin)).and_then(|it| it.value.split_once(':'));
+    let (access_key, secret_key) = rotated.unwrap_or((&config.secrets.access_key, &config.secrets.secret_key));
+    Ok((access_key.to_owned(), secret_key.to_owned()))
+}
+
 /// Stores the versions of secrets and passes them to the node's components. Clones share their state.
 #[derive(Clone)]
 pub struct SecretKeeper(Arc<Inner>);
