@@ -16,6 +16,7 @@
 mod mover;
 mod rules;
 mod targets;
+mod turns;
 mod walk;
 mod worker;
 

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::rules::LifecycleRule;
 use crate::targets::{Ages, due_class, mover_of};
+use crate::turns::{Turns, by_account};
 use crate::worker::{LifecycleConfig, LifecycleCounts, PAGE_PAUSE, PAGE_ROWS, common_prefix};
 
 /// The most versions that are moved at once. Most of them wait for mirrors; `ChunkStore` limits the copying.
@@ -26,6 +27,7 @@ const MOVES_IN_FLIGHT_MAX: usize = 16;
 const FAILURES_IN_VOLUME_MAX: u32 = 16;
 
 pub struct Mover {
+    turns: Turns,
     objects: Objects,
     config: LifecycleConfig,
     counts: Arc<LifecycleCounts>,
@@ -45,7 +47,7 @@ struct Pass<'m> {
 
 impl Mover {
     pub fn new(objects: Objects, config: LifecycleConfig, counts: Arc<LifecycleCounts>) -> Self {
-        Self { objects, config, counts }
+        Self { objects, config, counts, turns: Turns::default() }
     }
 
     /// Starts the worker. The first round begins after one interval.
@@ -64,13 +66,16 @@ impl Mover {
         if led.is_empty() || rows.check_writable().is_err() {
             return Ok(());
         }
+        let (led, mut passes) = (&led, Vec::new());
         for bucket in rows.query(PartitionId::CATALOG, query::Buckets {}).await? {
             // As for expiries, the source of an import decides.
             let text = bucket.settings.document(DocumentKind::Lifecycle).filter(|_| !is_importing(&bucket));
             let Some(rules) = text.map(|text| (self.config.parse)(text)) else { continue };
             let (targets, unreadable) = Default::default();
-            Pass { mover: self, bucket, rules, targets, unreadable, last_failure: &last_failure }.run(&led).await;
+            let pass = Pass { mover: self, bucket, rules, targets, unreadable, last_failure: &last_failure };
+            passes.push((pass.bucket.owner.clone(), Box::pin(async move { pass.run(led).await })));
         }
+        by_account(passes).await;
         last_failure.into_inner().map_or(Ok(()), |failure| Err(failure.into()))
     }
 }
@@ -102,6 +107,7 @@ impl Pass<'_> {
         let (rows, bucket) = (self.mover.objects.rows(), self.bucket.id);
         let (mut ages, mut after) = (Ages::default(), None);
         while !self.targets.lock().is_empty() && rows.meta().serving(partition) {
+            let _turn = self.mover.turns.take().await;
             let (view, prefix) = (rows.local_view(partition)?, common_prefix(&self.rules));
             let query = VersionListQuery { prefix, delimiter: None, after: after.take(), limit: PAGE_ROWS };
             let page =

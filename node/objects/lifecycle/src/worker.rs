@@ -26,6 +26,7 @@ use meridian_types::{BucketId, ObjectKey, PartitionId, Planted, Timestamp};
 use meridian_workers::Workers;
 
 use crate::rules::{LifecycleRule, due_unix_ms};
+use crate::turns::{Turns, by_account};
 use crate::walk::{Action, Clock, KeyWalk, Seen, is_expired};
 
 /// The number of rows read from a partition at a time.
@@ -98,6 +99,7 @@ pub struct LifecycleCounts {
 
 /// The worker that applies the lifecycle rules.
 pub struct Lifecycle {
+    turns: Turns,
     objects: Objects,
     rows: Rows,
     control: Control,
@@ -107,7 +109,7 @@ pub struct Lifecycle {
 
 impl Lifecycle {
     pub fn new(objects: Objects, control: Control, config: LifecycleConfig, counts: Arc<LifecycleCounts>) -> Self {
-        Self { rows: objects.rows().clone(), objects, control, config, counts }
+        Self { rows: objects.rows().clone(), objects, control, config, counts, turns: Turns::default() }
     }
 
     /// Starts the worker. The first round begins after one interval.
@@ -133,24 +135,30 @@ impl Lifecycle {
             return Ok(());
         }
         let buckets = self.buckets().await?;
-        let mut result = Ok(());
-        let began = self.rows.wall();
+        let (began, mut walks) = (self.rows.wall(), Vec::new());
         for (bucket, rules) in &buckets {
-            let backups = ExpiryCheck::new(&self.objects, bucket);
-            for &partition in &led {
-                if let Err(failure) = self.walk(partition, (bucket, &backups), rules, began).await {
-                    let bucket = bucket.name.as_str();
-                    tracing::warn!(
-                        %failure,
-                        bucket,
-                        %partition,
-                        "lifecycle: a walk ended early; the next round starts over"
-                    );
-                    result = Err(failure);
-                }
+            walks.push((bucket.owner.clone(), Box::pin(self.walk_all(&led, bucket, rules, began))));
+        }
+        let results = by_account(walks).await;
+        self.counts.rounds.fetch_add(1, Ordering::Relaxed);
+        results.into_iter().collect()
+    }
+
+    async fn walk_all(
+        &self,
+        partitions: &[PartitionId],
+        bucket: &BucketRow,
+        rules: &[LifecycleRule],
+        began: Timestamp,
+    ) -> Result<(), ObjectError> {
+        let (backups, mut result) = (ExpiryCheck::new(&self.objects, bucket), Ok(()));
+        for &partition in partitions {
+            if let Err(failure) = self.walk(partition, (bucket, &backups), rules, began).await {
+                let bucket = bucket.name.as_str();
+                tracing::warn!(%failure, bucket, %partition, "lifecycle: a walk ended early, and is repeated");
+                result = Err(failure);
             }
         }
-        self.counts.rounds.fetch_add(1, Ordering::Relaxed);
         result
     }
 
@@ -188,6 +196,7 @@ impl Lifecycle {
         }
         let mut walk = KeyWalk::default();
         loop {
+            let _turn = self.turns.take().await;
             let (page, clock) = self.page(partition, bucket, &query, began).await?;
             let mut actions = Vec::new();
             for listed in &page.versions {
@@ -376,6 +385,7 @@ impl Lifecycle {
     ) -> Result<(), ObjectError> {
         let mut after: Option<UploadRow> = None;
         loop {
+            let _turn = self.turns.take().await;
             let view = self.rows.local_view(partition)?;
             let (prefix, behind) = (prefix.to_owned(), after.take());
             let rows = on_blocking_thread(move || {
