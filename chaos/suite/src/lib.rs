@@ -4,6 +4,7 @@
 //!
 //! Invariant: the suite sees the cluster only as clients and operators do, through S3, REST and the commands.
 
+mod attackers;
 mod backups;
 mod campaign;
 mod cloud;

@@ -126,6 +126,7 @@ impl<'o> Operator<'o> {
             Operation::MoveHome => self.move_home(&node).await,
             Operation::TakeOverHome => self.take_over_home(pause).await,
             Operation::ChangeOwner => self.change_owner().await,
+            Operation::StopAnAttacker => crate::attackers::attack(cluster, &node, pause).await,
             Operation::FlipBit => self.flip_bit().await,
             Operation::ChangeBackups => {
                 crate::backups::operate(cluster, &node, &mut self.random).await;
@@ -169,7 +170,11 @@ impl<'o> Operator<'o> {
             Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::TakeOverHome => has_others && self.workloads.has(Workload::HomeRegisters),
-            Operation::ChangeOwner | Operation::Transition | Operation::ChangeRemote | Operation::ChangeBackups => true,
+            Operation::ChangeOwner
+            | Operation::Transition
+            | Operation::ChangeRemote
+            | Operation::ChangeBackups
+            | Operation::StopAnAttacker => true,
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }

@@ -26,6 +26,7 @@ const SMALL_CODED_VOLUMES: NodeOption = ("limits", "coded_kib_min", 1);
 /// A cache would hide a loss. So nodes have none unless their plan says so, and never during the final checks.
 pub const NO_CACHE: NodeOption = ("limits", "object_cache_mib", 0);
 pub const SMALL_CACHE: NodeOption = ("limits", "object_cache_mib", 2);
+const EARLY_PROTECTED_MOVES: NodeOption = ("timing", "protected_move_ms", 2000);
 const EARLY_REMOTE_DELETES: NodeOption = ("timing", "remote_delete_ms", 3000);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -109,6 +110,7 @@ pub enum Operation {
     Transition,
     TakeOverHome,
     ChangeOwner,
+    StopAnAttacker,
 }
 
 impl Operation {
@@ -122,6 +124,7 @@ impl Operation {
             Self::RotateSecret,
             Self::ChangeRemote,
             Self::ChangeOwner,
+            Self::StopAnAttacker,
         ],
         &[
             Self::RemoveDatacenter,
@@ -254,7 +257,11 @@ impl Settings {
             Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
             Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote | Operation::ChangeBackups => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
-            Operation::ChangeLayout | Operation::ChangeTier | Operation::ChangeOwner | Operation::Transition => true,
+            Operation::ChangeLayout
+            | Operation::ChangeTier
+            | Operation::ChangeOwner
+            | Operation::Transition
+            | Operation::StopAnAttacker => true,
             Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
@@ -291,7 +298,7 @@ impl Plan {
         let is_coded = random.chance(400);
         plan.settings.options.extend(is_coded.then_some(SMALL_CODED_VOLUMES));
         let is_tiered = random.chance(350);
-        plan.settings.options.extend(is_tiered.then_some(EARLY_REMOTE_DELETES));
+        plan.settings.options.extend([EARLY_REMOTE_DELETES, EARLY_PROTECTED_MOVES].into_iter().filter(|_| is_tiered));
         faults.extend(is_tiered.then_some(Fault::Cloud));
         for round in 0..random.between(2, 4) {
             plan.rounds.push(Vec::new());

@@ -25,6 +25,11 @@ fn tiered(datacenters: u64, nodes: u64) -> Settings {
 pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(tier_is_read_compacted_and_recalled, tiered(2, 3)),
+        scenario!(
+            tier_gets_a_window_only_after_the_wait,
+            tiered(2, 1).with("timing", "protected_move_ms", 200_000),
+            ProtectedBytesMoveAtOnce
+        ),
         scenario!(tier_between_codes, tiered(3, 1)),
         scenario!(tier_under_power_cuts, tiered(2, 3)),
         scenario!(tier_that_fails_is_named, tiered(2, 1)),
@@ -65,6 +70,18 @@ async fn begin_tiered(scene: Scene<'_>) -> Result<()> {
     convert(scene, TIER).await?;
     ensure!(segments(scene).len() == 1 && stored(scene, "dc-a,dc-b,dc-c").1 == 0, "the volume has not moved");
     Ok(())
+}
+
+async fn tier_gets_a_window_only_after_the_wait(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    scene.run("dc-a", "bucket set bucket --history 1h").await?;
+    scene.run("dc-a", &format!("class set STANDARD --layout {TIER}")).await?;
+    let _ = scene.command(None, "volume compact").await;
+    pass(60).await;
+    let warnings = scene.json("dc-b", "status").await["warnings"].to_string();
+    ensure!(segments(scene).is_empty() && warnings.contains("NEW TIER"), "it has moved, or is not shown: {warnings}");
+    pass(140).await;
+    expect_segments(scene, 1).await
 }
 
 async fn delete_all(scene: Scene<'_>, sizes: std::ops::Range<usize>) -> Result<()> {
