@@ -66,7 +66,7 @@ class Kubernetes:
         pod = deployment["spec"]["template"]["spec"]
         self.arguments = pod["containers"][0]["args"]
         self.sign_in("operator", self.run("kubectl", "-nmeridian", "create", "token", pod["serviceAccountName"]))
-        made = json.loads(nodes.cli("user", "create", "operator", "--admin", "--json"))
+        made = json.loads(nodes.cli("user", "create", "test", "--driver", "--json"))
         self.keys = {"MERIDIAN_ACCESS_KEY": made["access_key"], "MERIDIAN_SECRET_KEY": made["secret_key"]}
 
     def start_api_server(self):

@@ -1,0 +1,172 @@
+"""What the stolen keys of an administrator, an owner or a driver can't do (docs/design/stolen-keys.md)."""
+
+import datetime
+import json
+import re
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+import requests
+from botocore.exceptions import ClientError
+from nodes import Nodes, eventually
+
+DAY_MS = 86_400_000
+PAGE = Path(__file__).parents[2] / "docs/design/stolen-keys.md"
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Nodes(tmp_path_factory.mktemp("stolen"), "--datacenters", 1) as nodes:
+        nodes.start()
+        yield nodes
+
+
+def admin_calls(nodes):
+    paths = requests.get(nodes.nodes["dc-a-1"]["rest"] + "/openapi.json", timeout=60).json()["paths"]
+    for path, methods in paths.items():
+        if path.startswith("/admin/v1/"):
+            yield from ((it.upper(), path.removeprefix("/admin/v1/"), methods[it]["operationId"]) for it in methods)
+
+
+def test_each_call_that_changes_something_says_why_it_spares_protected_bytes(nodes):
+    changes = {name for method, _, name in admin_calls(nodes) if method != "GET"}
+    rows = "".join(line.split("|")[1] for line in PAGE.read_text().splitlines() if line.startswith("| `"))
+    assert set(re.findall(r"`(\w+)`", rows)) == changes
+
+
+def test_an_administrator_gives_up_no_datacenter_that_runs(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 2) as nodes:
+        nodes.start()
+        nodes.cli("class", "create", "THERE", "--datacenters", "dc-b")
+        nodes.settle()
+        for drilled in ["dc-b-1", "dc-a-1"]:
+            assert nodes.admin("POST", "drill/links", {"for_ms": 60_000}, node=drilled).ok
+            eventually(lambda: nodes.admin("GET", "status").json()["unreachable_datacenters"])
+            assert "it responds" in nodes.admin("POST", "datacenters/give-up", {"name": "dc-b"}).text
+            assert nodes.admin("POST", "drill/links", {"for_ms": 0}, node=drilled).ok
+        assert nodes.admin("POST", "datacenters/leave", {"name": "dc-b"}).ok
+        assert "has not left yet" in nodes.admin("POST", "datacenters/give-up", {"name": "dc-b"}).text
+
+
+def test_an_administrator_adds_neither_a_ca_nor_a_disk_in_memory(nodes, tmp_path):
+    subprocess.run([nodes.program, "init", "--dir", tmp_path / "own"], check=True, capture_output=True)
+    both = "".join((directory / "ca/ca.pem").read_text() for directory in [tmp_path / "own", nodes.directory])
+    node = [{"place": {"datacenter": "dc-a", "node": "dc-a-1"}, "certificate_pem": None}]
+    own = [(tmp_path / "own/dc-a/dc-a-1/tls" / name).read_text() for name in ["node.pem", "node.key"]]
+    for endorsement in [None, own]:
+        step = {"step": "install", "authorities_pem": both, "certificates": node, "endorsement": endorsement}
+        assert "needs the key of the present one" in nodes.admin("POST", "secrets", step).text
+    disk = {"node": "dc-a-1", "path": "/dev/shm", "action": "add"}
+    assert "may empty it" in nodes.admin("POST", "disks", disk).text
+
+
+def test_the_files_of_a_node_undo_a_lockout_and_a_lost_ca_key(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        nodes.cli("secrets", "rotate", "admin", "--overlap", "0s")
+        eventually(lambda: nodes.admin("GET", "users").status_code == 403)
+        found = json.loads(nodes.cli("secrets", "show-admin", "--config", nodes.home("dc-a-1") / "node.toml", "--json"))
+        assert nodes.admin("GET", "users", keys=(found["access_key"], found["secret_key"])).ok
+
+        (nodes.directory / "ca/ca.key").unlink()
+        rotate = ["secrets", "rotate", "certificates", "--new-ca", "--dir", nodes.directory]
+        assert "next-ca.pem" in nodes.cli(*rotate, codes=(1, 2))
+        shutil.copy(nodes.directory / "ca/next.pem", nodes.home("dc-a-1") / "data/next-ca.pem")
+        nodes.cli(*rotate)
+
+
+def test_an_owner_stays_between_the_floors_and_the_ceilings(nodes):
+    keys = nodes.user("office")[1]
+    s3, now_ms = nodes.client(keys=keys), int(time.time() * 1000)
+    s3.create_bucket(Bucket="books", ObjectLockEnabledForBucket=True)
+    nodes.cli("bucket", "set", "books", "--history", "7d")
+    nodes.cli("snapshot", "schedule", "books", "--every", "1d", "--keep", "3")
+    nodes.cli("snapshot", "create", "books", "theirs")
+    nodes.cli("bucket", "limits", "books", "--snapshots-max", "1")
+    call = lambda method, path, body=None: nodes.admin(method, f"buckets/books/{path}", body, keys)
+    assert call("PUT", "history", {"window_ms": 30 * DAY_MS}).ok and call("POST", "snapshots", {"name": "own"}).ok
+    for refused in [
+        ("PUT", "history", {"window_ms": 91 * DAY_MS}),
+        ("PUT", "history", {"window_ms": DAY_MS}),
+        ("PUT", "history", {"window_ms": None}),
+        ("DELETE", "schedule"),
+        ("DELETE", "snapshots/theirs"),
+        ("POST", "snapshots", {"name": "second"}),
+        ("PUT", "snapshots/own/lock", {"locked_until_unix_ms": now_ms + 91 * DAY_MS}),
+        ("PUT", "limits", {}),
+    ]:
+        assert 400 <= call(*refused).status_code < 500, refused
+    assert call("DELETE", "snapshots/own").ok
+
+    def locking(days, mode="COMPLIANCE"):
+        until = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=days)
+        lock = {"Bucket": "books", "Key": "k", "ObjectLockMode": mode, "ObjectLockRetainUntilDate": until}
+        default = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": mode, "Days": days}}}
+        return [
+            lambda: s3.put_object(**lock),
+            lambda: s3.create_multipart_upload(**lock),
+            lambda: s3.copy_object(CopySource="books/plain", **lock),
+            lambda: s3.put_object_retention(Bucket="books", Key="k", Retention={"Mode": mode, "RetainUntilDate": until}),
+            lambda: s3.put_object_lock_configuration(Bucket="books", ObjectLockConfiguration=default),
+        ]
+
+    s3.put_object(Bucket="books", Key="plain")
+    for way in locking(9999):
+        way()
+    nodes.cli("bucket", "limits", "books", "--retention-min", "10d", "--retention-max", "100d")
+    for way in locking(101) + locking(9) + locking(50, "GOVERNANCE"):
+        with pytest.raises(ClientError, match="bucket limits"):
+            way()
+    assert "COMPLIANCE for 9999 days" in call("GET", "diff?from=theirs").json()["locks"]
+
+
+def test_a_deleted_bucket_comes_back_with_its_settings(nodes):
+    s3 = nodes.client(keys=nodes.user("victim")[1])
+    s3.create_bucket(Bucket="gone")
+    rule = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}]}
+    s3.put_bucket_encryption(Bucket="gone", ServerSideEncryptionConfiguration=rule)
+    nodes.cli("bucket", "set", "gone", "--history", "7d")
+    s3.put_object(Bucket="gone", Key="may", Body=b"real")
+    nodes.cli("snapshot", "create", "gone", "good")
+    s3.delete_object(Bucket="gone", Key="may")
+    s3.delete_bucket(Bucket="gone")
+    s3.create_bucket(Bucket="gone")
+    old = re.search(r"gone~\w+", nodes.cli("bucket", "restore", "gone", "--to", "good", codes=(1, 2)))[0]
+    assert "--into" in nodes.cli("bucket", "restore", old, "--to", "good", codes=(1, 2))
+    s3.delete_bucket(Bucket="gone")
+    for name, more in [("again", ["--into", "again"]), ("gone", [])]:
+        nodes.cli("bucket", "restore", old, "--to", "good", *more)
+        assert s3.get_object(Bucket=name, Key="may")["Body"].read() == b"real"
+        assert s3.put_object(Bucket=name, Key="june")["ServerSideEncryption"] == "aws:kms"
+        assert nodes.admin("GET", f"buckets/{name}/history").json()["window_ms"] == 7 * DAY_MS
+        s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})  # a fork refuses it
+
+
+def test_a_driver_reaches_only_what_it_manages(nodes):
+    made = json.loads(nodes.cli("user", "create", "east", "--driver", "--json"))
+    call = lambda *request: nodes.admin(*request, keys=(made["access_key"], made["secret_key"]))
+    other = nodes.user("other")[0]
+    nodes.cli("user", "create", "east.chief", "--admin")
+    nodes.cli("user", "create", "east.guest", "--account", other)
+    nodes.cli("bucket", "create", "foreign", "--owner", "other")
+    shop = call("POST", "users", {"name": "east.shop"}).json()["id"]
+    assert call("POST", "users", {"name": "east.shop.app", "account": shop}).ok
+    assert call("POST", "buckets", {"name": "wares", "owner": "east.shop"}).ok
+    assert call("POST", "buckets", {"name": "volume"}).json()["is_own"]
+    assert call("PUT", "buckets/wares/quota", {"bytes": 5}).ok
+    assert [it["name"] for it in call("GET", "users").json()] == ["east.shop", "east.shop.app"]
+    assert [it["name"] for it in call("GET", "buckets").json()] == ["volume"]
+    assert call("GET", "buckets/foreign").json()["owner"] == ""
+    for user in [{"name": "west"}, *({"name": "east.x", **it} for it in [{"admin": True}, {"account": other}])]:
+        assert call("POST", "users", user).status_code == 403, user
+    for owner in ["admin", "other", "east.guest"]:
+        assert call("POST", "buckets", {"name": "new", "owner": owner}).status_code == 403, owner
+    filtered = {"listUsers", "createUser", "listBuckets", "createBucket", "showBucket"}
+    for user in ["other", "east", "east.chief", "east.guest"]:
+        for method, path, name in admin_calls(nodes):
+            if name not in filtered and not path.startswith("vdisk"):
+                path = re.sub(r"{\w+}", "x", path.replace("{user}", user).replace("{bucket}", "foreign"))
+                assert call(method, path, {"a": 1} if method in ("POST", "PUT") else None).status_code == 403, name
