@@ -1,11 +1,15 @@
 """What the stolen keys of an administrator, an owner or a driver can't do (docs/design/stolen-keys.md)."""
 
 import datetime
+import io
 import json
+import os
 import re
 import shutil
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -170,3 +174,40 @@ def test_a_driver_reaches_only_what_it_manages(nodes):
             if name not in filtered and not path.startswith("vdisk"):
                 path = re.sub(r"{\w+}", "x", path.replace("{user}", user).replace("{bucket}", "foreign"))
                 assert call(method, path, {"a": 1} if method in ("POST", "PUT") else None).status_code == 403, name
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("write", ["upload", "slow"])
+def test_bytes_on_their_way_into_a_locked_bucket_stay_out_of_a_new_tier(tmp_path, write):
+    from remotes import Minio
+
+    with Minio(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.set("limits", coded_kib_min=1)
+        nodes.start()
+        store.register(nodes.cli, "cloud", "cloud/tier")
+        nodes.cli("class", "set", "STANDARD", "--layout", "remote=cloud")
+        s3, place, has_ended = nodes.client(), {"Bucket": "records", "Key": "k"}, threading.Event()
+        s3.create_bucket(Bucket="records", ObjectLockEnabledForBucket=True)
+
+        class Slow(io.BytesIO):
+            def read(self, size=-1):
+                if self.tell() > 30 << 20:
+                    has_ended.wait(0.05)
+                return super().read(size if has_ended.is_set() or self.tell() <= 30 << 20 else 1024)
+
+        with ThreadPoolExecutor() as pool:
+            if write == "upload":
+                upload = s3.create_multipart_upload(**place)["UploadId"]
+                sent = pool.submit(s3.upload_part, **place, UploadId=upload, PartNumber=1, Body=os.urandom(9 << 20))
+                sent.result()
+            else:
+                url = s3.generate_presigned_url("put_object", place)
+                sent = pool.submit(requests.put, url, data=Slow(os.urandom(40 << 20)), timeout=120)
+            try:
+                volumes = nodes.home("dc-a-1") / "data/volumes"
+                eventually(lambda: sum(path.stat().st_blocks * 512 for path in volumes.iterdir()) > 8 << 20)
+                eventually(lambda: "their remote is new" in nodes.cli("volume", "compact", codes=(0, 1)))
+                assert not [name for name, size in store.objects().items() if size > 1 << 20]
+            finally:
+                has_ended.set()
+            sent.result()

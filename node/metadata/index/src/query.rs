@@ -32,7 +32,7 @@ pub use kinds::{
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};
 pub use kinds::{ChangedSince, Disk, Disks, Editable, LastRestore, OpenRestores};
 pub use kinds::{HeldBuckets, Holds, HoldsOf, LostHistory, OmitsWrite, Passed, Protections};
-pub use kinds::{ProtectedBuckets, VolumesOfBucket};
+pub use kinds::{NeedlesIn, ProtectedBuckets, VolumesOfBucket};
 
 const VERSION: u8 = 1;
 /// The number of the step that begins a vector.

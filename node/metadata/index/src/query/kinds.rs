@@ -320,6 +320,8 @@ queries! { kv;
     186 Range VolumesOfBucket { bucket: BucketId, from: Option<Vec<u8>> }
         -> (std::collections::BTreeSet<meridian_types::VolumeId>, Option<Vec<u8>>) =
         super::protected::volumes_of_bucket(kv, *bucket, from.as_deref());
+    187 Partition NeedlesIn { volumes: Vec<VolumeId> } -> BTreeMap<VolumeId, Vec<NeedleKey>> =
+        super::protected::needles_in(kv, volumes);
     182 Lookup Account { id: String } -> Option<UserRow> = queries::account(kv, id);
     183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = queries::members_of(kv, account, *kind);
 }
@@ -355,15 +357,8 @@ pub struct UsedNeedles {
 fn used_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<UsedNeedles, IndexError> {
     let (horizon, state) = (queries::horizon(kv)?, queries::state(kv)?);
     let is_incomplete = queries::copy_row(kv)?.is_some_and(|copy| copy.is_incomplete());
-    let mut needles = BTreeMap::new();
-    if horizon > Timestamp::ZERO && !is_incomplete {
-        needles.extend(volumes.iter().map(|volume| (*volume, Vec::new())));
-        queries::visit_chunks(kv, &mut |chunk| {
-            if let Some(keys) = needles.get_mut(&chunk.fid.volume) {
-                keys.extend(chunk.fids().map(|fid| fid.key));
-            }
-        })?;
-    }
+    let is_usable = horizon > Timestamp::ZERO && !is_incomplete;
+    let needles = if is_usable { super::protected::needles_in(kv, volumes)? } else { BTreeMap::new() };
     Ok(UsedNeedles { horizon, closed: state.closed, incarnation: state.incarnation, is_incomplete, needles })
 }
 

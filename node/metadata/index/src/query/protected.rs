@@ -1,8 +1,8 @@
 //! Finds the bytes that locks and windows protect (`protected-bytes-wait`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{BucketId, VolumeId};
+use meridian_types::{BucketId, NeedleKey, VolumeId};
 
 use crate::error::IndexError;
 use crate::holds::{BucketHolds, first_rows};
@@ -35,7 +35,18 @@ pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<Bucket
     Ok(found)
 }
 
-/// The volumes with bytes of the versions and of the history of a bucket, and the row at which to continue.
+/// The needles in `volumes` that any row refers to.
+pub fn needles_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<BTreeMap<VolumeId, Vec<NeedleKey>>, IndexError> {
+    let mut needles: BTreeMap<_, _> = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
+    queries::visit_chunks(kv, &mut |chunk| {
+        if let Some(keys) = needles.get_mut(&chunk.fid.volume) {
+            keys.extend(chunk.fids().map(|fid| fid.key));
+        }
+    })?;
+    Ok(needles)
+}
+
+/// The volumes with bytes of the uploads, the versions and the history of a bucket, and the row at which to continue.
 pub fn volumes_of_bucket(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -43,6 +54,15 @@ pub fn volumes_of_bucket(
 ) -> Result<(BTreeSet<VolumeId>, Option<Vec<u8>>), IndexError> {
     let objects = keys::objects_from(bucket, "");
     let (mut volumes, mut next, mut count) = (BTreeSet::new(), None, 0);
+    // The parts come first, because they may become a version meanwhile.
+    if from.is_none() {
+        let parts = [keys::PARTS, &bucket.0[..]].concat();
+        queries::collect(kv, &parts, &keys::successor(parts.clone()), usize::MAX, |row, value| {
+            volumes
+                .extend(queries::decode::<crate::rows::Part>(row, value)?.chunks.iter().map(|chunk| chunk.fid.volume));
+            Ok(None::<()>)
+        })?;
+    }
     for (start, end) in [(objects.clone(), keys::successor(objects.clone())), keys::history::changes(&objects)] {
         let start = match from {
             Some(from) if (start.as_slice()..end.as_slice()).contains(&from) => from,
