@@ -63,8 +63,10 @@ def test_an_administrator_adds_neither_a_ca_nor_a_disk_in_memory(nodes, tmp_path
     for endorsement in [None, own]:
         step = {"step": "install", "authorities_pem": both, "certificates": node, "endorsement": endorsement}
         assert "needs the key of the present one" in nodes.admin("POST", "secrets", step).text
-    disk = {"node": "dc-a-1", "path": "/dev/shm", "action": "add"}
-    assert "may empty it" in nodes.admin("POST", "disks", disk).text
+    (tmp_path / "shared").mkdir()
+    (tmp_path / "shared").chmod(0o1777)
+    for path in ["/dev/shm", str(tmp_path / "shared")]:
+        assert "may empty it" in nodes.admin("POST", "disks", {"node": "dc-a-1", "path": path, "action": "add"}).text
 
 
 def test_the_files_of_a_node_undo_a_lockout_and_a_lost_ca_key(tmp_path):

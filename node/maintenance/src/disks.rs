@@ -365,6 +365,7 @@ fn is_volatile(path: &Path) -> bool {
     let real = (!meridian_env::simulation::is_simulated()).then(|| path.canonicalize().ok()).flatten();
     real.is_some_and(|path| {
         ["/dev", "/proc", "/run", "/sys"].iter().any(|top| path.starts_with(top))
-            || ["/tmp", "/var/tmp"].iter().any(|shared| path == Path::new(shared))
+            // Directories for the temporary files of all users have the sticky bit.
+            || path.metadata().is_ok_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o1000 != 0)
     })
 }
