@@ -140,6 +140,7 @@ def test_a_deleted_bucket_comes_back_with_its_settings(nodes):
     s3.delete_object(Bucket="gone", Key="may")
     s3.delete_bucket(Bucket="gone")
     s3.create_bucket(Bucket="gone")
+    assert nodes.admin("GET", "buckets/gone/history").json()["window_ms"] == 7 * DAY_MS
     old = re.search(r"gone~\w+", nodes.cli("bucket", "restore", "gone", "--to", "good", codes=(1, 2)))[0]
     assert "--into" in nodes.cli("bucket", "restore", old, "--to", "good", codes=(1, 2))
     s3.delete_bucket(Bucket="gone")
@@ -149,6 +150,23 @@ def test_a_deleted_bucket_comes_back_with_its_settings(nodes):
         assert s3.put_object(Bucket=name, Key="june")["ServerSideEncryption"] == "aws:kms"
         assert nodes.admin("GET", f"buckets/{name}/history").json()["window_ms"] == 7 * DAY_MS
         s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})  # a fork refuses it
+
+
+def test_a_thief_leaves_no_lock_in_a_deleted_bucket_and_gets_no_long_window_from_it(nodes):
+    keys = nodes.user("robbed")[1]
+    s3, rule = nodes.client(keys=keys), {"DefaultRetention": {"Mode": "COMPLIANCE", "Years": 29}}
+    s3.create_bucket(Bucket="trap", ObjectLockEnabledForBucket=True)
+    nodes.cli("bucket", "set", "trap", "--history", "3000d")
+    version = s3.put_object(Bucket="trap", Key="may", Body=b"real")["VersionId"]
+    nodes.cli("snapshot", "create", "trap", "good")
+    s3.delete_object(Bucket="trap", Key="may", VersionId=version)
+    lock = {"ObjectLockEnabled": "Enabled", "Rule": rule}
+    s3.put_object_lock_configuration(Bucket="trap", ObjectLockConfiguration=lock)
+    s3.delete_bucket(Bucket="trap")
+    assert nodes.admin("POST", "buckets/trap/restore", {"to": "good", "into": "copy"}, keys).ok
+    assert nodes.admin("GET", "buckets/copy/history").json()["window_ms"] == 90 * DAY_MS
+    nodes.cli("bucket", "restore", "trap", "--to", "good")
+    assert "ObjectLockMode" not in s3.head_object(Bucket="trap", Key="may")
 
 
 def test_a_driver_reaches_only_what_it_manages(nodes):

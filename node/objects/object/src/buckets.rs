@@ -161,6 +161,9 @@ impl Buckets {
             outcome => return Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a creation", &outcome))),
         };
         let bucket = self.bucket_row_linearizable(name).await?;
+        if !existed && self.rows.trace().is_of_user() {
+            self.inherit_protection(&bucket).await?;
+        }
         owned(CreateBucketOutcome { bucket, existed }, name, owner)
     }
 

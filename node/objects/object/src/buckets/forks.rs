@@ -33,7 +33,9 @@ const INHERITED: [DocumentKind; 5] = [
 /// The settings that a deleted bucket gets back. An attacker may have set the others, to keep access or to delete.
 pub(super) fn restored_settings(deleted: &BucketSettings) -> BucketSettings {
     use DocumentKind::{Cors, LossBudget, Quota, Tagging};
-    let mut settings = BucketSettings { home: None, ..deleted.clone() };
+    // A default retention would put a lock on each restored object, before anybody could remove it.
+    let object_lock = deleted.object_lock.map(|_| meridian_index::ObjectLock::default());
+    let mut settings = BucketSettings { home: None, object_lock, ..deleted.clone() };
     settings.documents.retain(|kind, _| INHERITED.contains(kind) || [Cors, LossBudget, Quota, Tagging].contains(kind));
     settings
 }
@@ -52,7 +54,12 @@ impl Buckets {
     /// # Errors
     /// `Refused` if the name belongs to a bucket with objects or other settings; those of `create_bucket`.
     #[boxed]
-    pub(crate) async fn create_again(&self, old: &BucketRow, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+    pub(crate) async fn create_again(
+        &self,
+        old: &BucketRow,
+        name: &BucketName,
+        is_admin: bool,
+    ) -> Result<Arc<BucketRow>, ObjectError> {
         let settings = restored_settings(&old.settings);
         let taken = || refused(format!("the name {name} is in use again: delete that bucket, or add --into NEW-NAME"));
         let new = match self.create_bucket(name, settings.clone(), &old.owner).await {
@@ -67,9 +74,45 @@ impl Buckets {
         if let Some((row, window_ms)) =
             holds.windows(holds.closed).max_by_key(|(row, _)| (row.is_by_admin, row.created))
         {
-            self.by_admin(row.is_by_admin).set_window(&new.bucket, Some(window_ms)).await?;
+            // An owner can make any number of copies, so these get no more than the owner could set.
+            let is_copy = !is_admin && *name != old.name;
+            let most = self.owner_limits(&new.bucket).window_ms_max.filter(|_| is_copy).unwrap_or(u64::MAX);
+            let window_ms = Some(window_ms.min(most)).filter(|ms| *ms >= self.grace_ms());
+            self.by_admin(row.is_by_admin && !is_copy).set_window(&new.bucket, window_ms).await?;
         }
         Ok(new.bucket)
+    }
+
+    /// Gives a new bucket the window, the schedule and the limits that an administrator had set for the last bucket of
+    /// its name and owner. Otherwise the owner could end them by deleting the bucket and creating it again.
+    #[boxed]
+    pub(super) async fn inherit_protection(&self, new: &BucketRow) -> Result<(), ObjectError> {
+        let mut earlier = Vec::new();
+        for (name, id) in self.rows.query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
+            if name == new.name && id != new.id {
+                earlier.push(self.holds_of(id).await?);
+            }
+        }
+        earlier.retain(|holds| holds.latest().is_some_and(|row| row.owner == new.owner));
+        let Some(holds) = earlier.iter().max_by_key(|holds| holds.latest().map(|row| row.created)) else {
+            return Ok(());
+        };
+        let admin = self.by_admin(true);
+        if let Some(text) = holds.settings().and_then(|settings| settings.document(DocumentKind::OwnerLimits)) {
+            let limits = SettingChange::Document(DocumentKind::OwnerLimits, Some(text.to_owned()));
+            admin.change_bucket(&new.name, limits).await?;
+        }
+        let windows = holds.windows(holds.closed).filter(|(row, _)| row.is_by_admin);
+        if let Some((_, window_ms)) = windows.max_by_key(|(row, _)| row.created) {
+            admin.set_window(new, Some(window_ms)).await?;
+        }
+        let schedules = holds.rows.iter().filter(|row| row.is_by_admin && row.is_live());
+        for row in schedules {
+            if let HoldKind::Schedule(schedule) = row.kind {
+                admin.set_schedule(new, Some(schedule)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Creates the bucket `name` with the objects that `parent` has now, or had at the moment `at`. It belongs to the

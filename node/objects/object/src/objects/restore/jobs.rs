@@ -71,14 +71,19 @@ impl Restores {
                 return Err(ObjectError::InvalidArgument { argument: "into", reason });
             }
             true => (bucket.clone(), None),
-            false => (self.successor(bucket, &request).await?, Some(bucket.clone())),
+            false => (self.successor(bucket, &request, is_admin).await?, Some(bucket.clone())),
         };
         let locks = locks_in_words(&target);
         Ok(RestoreReport { locks, ..self.spawn((target, source), request, is_admin).await? })
     }
 
     /// The bucket that gets the objects of the deleted bucket `old`. It is created if it is missing.
-    async fn successor(&self, old: &BucketRow, request: &RestoreRequest) -> Result<BucketRow, ObjectError> {
+    async fn successor(
+        &self,
+        old: &BucketRow,
+        request: &RestoreRequest,
+        is_admin: bool,
+    ) -> Result<BucketRow, ObjectError> {
         let invalid = |error: _| ObjectError::InvalidArgument { argument: "into", reason: format!("{error}") };
         let name = request.into.as_deref().map_or(Ok(old.name.clone()), str::parse).map_err(invalid)?;
         let buckets = &self.objects.buckets;
@@ -90,7 +95,7 @@ impl Restores {
             return Ok(BucketRow::clone(&known));
         }
         self.target_of(old, request).await?; // a mistyped request creates nothing
-        Ok(BucketRow::clone(&*buckets.create_again(old, &name).await?))
+        Ok(BucketRow::clone(&*buckets.create_again(old, &name, is_admin).await?))
     }
 
     /// See `DiskBuckets::restore`.
@@ -384,7 +389,8 @@ pub(super) fn check_has_all_rows(bucket: &BucketRow) -> Result<(), ObjectError> 
 
 /// The locks that a restore puts on the objects that it writes. Those that they had do not come back.
 pub(super) fn locks_in_words(bucket: &BucketRow) -> Option<String> {
-    let meridian_index::DefaultRetention { mode, days, years } = bucket.settings.object_lock?.default?;
+    let meridian_index::DefaultRetention { mode, days, years } =
+        bucket.settings.object_lock.filter(|_| bucket.is_active())?.default?;
     let (mode, length) =
         (format!("{mode:?}").to_uppercase(), if years > 0 { format!("{years} years") } else { format!("{days} days") });
     Some(format!("Each restored object gets the bucket's default retention: {mode} for {length}."))
