@@ -194,6 +194,9 @@ def test_a_driver_reaches_only_what_it_manages(nodes):
             if name not in filtered and not path.startswith("vdisk"):
                 path = re.sub(r"{\w+}", "x", path.replace("{user}", user).replace("{bucket}", "foreign"))
                 assert call(method, path, {"a": 1} if method in ("POST", "PUT") else None).status_code == 403, name
+    nodes.cli("user", "disable", "east")
+    disabled = {it["name"] for it in nodes.admin("GET", "users").json() if it["disabled"]}
+    assert {"east", "east.shop"} <= disabled and not {"east.chief", "east.guest", "other"} & disabled
 
 
 @pytest.mark.integration

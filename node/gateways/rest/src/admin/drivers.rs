@@ -15,6 +15,9 @@ use super::buckets::{BucketRequest, bucket_named};
 use super::handlers::Refusal;
 use super::users::UserRequest;
 
+/// The most accounts that one driver may create.
+const ACCOUNTS_MAX: usize = 1000;
+
 /// What a route acts on.
 #[derive(Clone, Copy)]
 enum Target {
@@ -125,6 +128,10 @@ impl Driver {
                 match account {
                     _ if !is_plain || !self.owns_name(&name) => false,
                     Some(account) => self.manages(state, &account).await?,
+                    None if self.accounts_among(&accounts.list_users().await?).len() >= ACCOUNTS_MAX => {
+                        let reason = format!("a driver has at most {ACCOUNTS_MAX} accounts; delete one first");
+                        return Err(Refusal::new(StatusCode::FORBIDDEN, reason));
+                    }
                     None => true,
                 }
             }

@@ -258,7 +258,18 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Result<Vec<UserInf
 
 /// Returns when no request of the user can change anything any more, except in the datacenters that it names.
 async fn disable(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
-    let confirmed = change(&state, &user, UserChange::Disable).await?;
+    let mut confirmed = change(&state, &user, UserChange::Disable).await?;
+    let row = state.objects.accounts().existing_user(&user).await?;
+    if row.profile.driver {
+        // It may have given itself keys of its accounts. A request that has begun may still create one more account.
+        state.objects.rows().outlast_proposals().await?;
+        let users = state.objects.accounts().list_users().await?;
+        let prefix = format!("{}.", row.name);
+        let is_managed = |it: &&UserRow| it.name.starts_with(&prefix) && it.account() == it.profile.id;
+        for account in users.iter().filter(is_managed).filter(|it| !it.profile.admin && !it.profile.driver) {
+            confirmed = change(&state, &account.name, UserChange::Disable).await?;
+        }
+    }
     state.objects.rows().outlast_proposals().await.map_err(|error| {
         Refusal::unavailable(format!("{user} is disabled, but its earlier writes may still commit ({error}); repeat"))
     })?;
