@@ -186,6 +186,7 @@ def test_an_owner_replicates_only_to_a_destination_that_an_administrator_has_all
 
 
 ODD_KEYS = ["empty", "a", "a/b", "c/d", "c", "folder/", "full/", "x//y", " blanks ", "ä +%20#?", "/root", "../up"]
+ODD_KEYS += ["folder__XLDIR__"]
 
 
 def round_trip(tmp_path, url, keys, bucket):
@@ -221,6 +222,7 @@ def test_a_backup_in_minio_restores_every_key(tmp_path):
 
 def test_a_backup_in_seaweedfs_restores_every_key(tmp_path, seaweedfs):  # noqa: F811
     seaweedfs.client().create_bucket(Bucket="cloud")
+    seaweedfs.client().put_object(Bucket="cloud", Key="first", Body=os.urandom(1 << 20))  # waits for its volume server
     round_trip(tmp_path, seaweedfs.endpoint, seaweedfs.keys, "cloud")
 
 

@@ -92,7 +92,9 @@ impl Opened {
     /// The name under which the copy of `key` is, with that copy. Without a copy, it is the usual name.
     pub async fn find(&self, key: &str) -> Result<(String, Option<There>), Failure> {
         let (quirks, escaped) = (self.client.quirks, escaped_name(key));
-        let name = if quirks.drops_final_slash && key.ends_with('/') { escaped.clone() } else { name_of(key) };
+        // MinIO stores `a/` as `a__XLDIR__`.
+        let is_changed = (quirks.drops_final_slash && key.ends_with('/')) || key.contains("__XLDIR__");
+        let name = if is_changed { escaped.clone() } else { name_of(key) };
         let there = self.head(&name).await?;
         if there.is_none() && quirks.has_folders && name != escaped {
             match self.head(&escaped).await {

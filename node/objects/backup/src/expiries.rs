@@ -12,6 +12,9 @@ use meridian_types::ObjectKey;
 use crate::decision::{Decision, decide, reason_to_skip};
 use crate::destination::{Failure, Opened};
 
+/// A slower remote counts as down. The next round of all accounts waits for this one.
+const RESPONSE_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// The backups of one bucket, for one round of the lifecycle worker.
 pub struct ExpiryCheck {
     objects: Objects,
@@ -40,7 +43,11 @@ impl ExpiryCheck {
                 return true;
             }
             let Ok(remote) = Opened::open(&self.objects, &backup.to).await else { return true };
-            let there = match remote.find(key.as_str()).await {
+            let Ok(found) = tokio::time::timeout(RESPONSE_WAIT, remote.find(key.as_str())).await else {
+                is_down.store(true, Ordering::Relaxed);
+                return true;
+            };
+            let there = match found {
                 Ok((_, there)) => there,
                 Err(Failure::Name(_)) => continue,
                 Err(_) => {

@@ -96,6 +96,7 @@ impl ObjectHead {
             true => DefaultMethod::Kms { key_id: amz(KMS_KEY_ID).filter(|id| !id.is_empty()) },
             false => DefaultMethod::Managed,
         });
+        let has_parts = text(&ETAG).is_some_and(|etag| etag.contains('-'));
         Self {
             attributes,
             tag_count: number(amz("x-amz-tagging-count")).unwrap_or_default(),
@@ -103,7 +104,7 @@ impl ObjectHead {
             etag: text(&ETAG).map(|etag| unquoted(&etag)).unwrap_or_default(),
             modified_ms: modified.map_or(0, |since| since.as_millis() as u64),
             version_id: amz("x-amz-version-id").filter(|id| id != "null"),
-            checksum: CHECKSUMS.iter().find_map(|(name, algorithm)| checksum(*algorithm, &amz(name)?)),
+            checksum: CHECKSUMS.iter().find_map(|(name, algorithm)| checksum(*algorithm, &amz(name)?, has_parts)),
             parts: amz("x-amz-mp-parts-count").and_then(|text| text.parse().ok()),
             has_md5: encryption.is_none_or(|encryption| encryption == "AES256"),
             encryption: method,
@@ -137,10 +138,11 @@ pub fn unix_ms(date: &str) -> Option<u64> {
     u64::try_from(at.as_millisecond()).ok()
 }
 
-fn checksum(algorithm: ChecksumAlgorithm, text: &str) -> Option<Checksum> {
+fn checksum(algorithm: ChecksumAlgorithm, text: &str, has_parts: bool) -> Option<Checksum> {
     let (value, composite) = match text.split_once('-') {
         Some((value, _)) => (value, true),
-        None => (text, false),
+        // Garage omits the number of parts. A SHA of an upload in parts is always composite.
+        None => (text, has_parts && matches!(algorithm, ChecksumAlgorithm::Sha1 | ChecksumAlgorithm::Sha256)),
     };
     Some(Checksum { algorithm, value: BASE64.decode(value).ok()?, composite })
 }

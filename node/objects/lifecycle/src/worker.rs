@@ -196,7 +196,7 @@ impl Lifecycle {
         }
         let mut walk = KeyWalk::default();
         loop {
-            let _turn = self.turns.take().await;
+            let mut turn = self.turns.take().await;
             let (page, clock) = self.page(partition, bucket, &query, began).await?;
             let mut actions = Vec::new();
             for listed in &page.versions {
@@ -206,9 +206,18 @@ impl Lifecycle {
                 walk.end(&mut actions);
             }
             self.counts.scanned.fetch_add(page.versions.len() as u64, Ordering::Relaxed);
-            let actions = self.without_waiting((bucket, backups), rules, (&page, &clock), actions).await?;
+            let due = self.without_waiting((bucket, backups), rules, (&page, &clock), actions);
+            let actions = if backups.has_backups() {
+                drop(turn); // a remote may hang
+                let actions = due.await?;
+                turn = self.turns.take().await;
+                actions
+            } else {
+                due.await?
+            };
             self.act(partition, bucket, actions).await?;
             tokio::time::sleep(PAGE_PAUSE).await;
+            drop(turn);
             match page.versions.last().filter(|_| page.truncated) {
                 Some(last) => query.after = Some((last.key.as_str().to_owned(), Some(last.row.place()))),
                 None => break,

@@ -120,6 +120,7 @@ pub fn name_of(key: &str) -> String {
 /// The name of a key that a store can't keep as it is.
 pub fn escaped_name(key: &str) -> String {
     let escaped = form_urlencoded::byte_serialize(key.as_bytes()).collect::<String>().replace('.', "%2E");
+    let escaped = escaped.replace("XLDIR_", "XLDIR%5F"); // MinIO's mark of a folder
     let segments: Vec<_> = escaped.as_bytes().chunks(SEGMENT_LENGTH_MAX).map(String::from_utf8_lossy).collect();
     // With `~`, no folder has the name of an object.
     format!("{ESCAPED}{}", segments.join("~/"))

@@ -126,7 +126,8 @@ async fn restore(
     mut request: BackupRestoreRequest,
 ) -> Result<ExitCode> {
     let known: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
-    if known.iter().all(|it| it.name != bucket) {
+    let is_new = known.iter().all(|it| it.name != bucket);
+    if is_new {
         let new = BucketRequest { name: bucket.to_owned(), ..BucketRequest::default() };
         client.send::<BucketInfo>(Method::POST, "/admin/v1/buckets", Some(&new)).await?;
     }
@@ -144,8 +145,15 @@ async fn restore(
     }
     spinner.finish_and_clear();
     let (RestoredPage { restored, existing, foreign, failures, .. }, from) = (&all, &request.from);
+    let is_found = restored + existing > 0 || !failures.is_empty();
+    if is_new && is_found {
+        remark(format!("{bucket} is new: it belongs to the administrator, and has no encryption or other settings"));
+    } else if is_new {
+        let path = format!("/admin/v1/buckets/{bucket}");
+        client.send::<serde_json::Value>(Method::DELETE, &path, None::<&()>).await?;
+    }
     ensure!(
-        restored + existing > 0 || !failures.is_empty(),
+        is_found,
         "{from} has no such backup: give --from as --to of `backup add`, and --of if the bucket had another name"
     );
     failures.iter().for_each(|failure| remark(format!("error: {failure}")));
