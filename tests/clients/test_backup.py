@@ -222,7 +222,9 @@ def test_a_backup_in_minio_restores_every_key(tmp_path):
 
 def test_a_backup_in_seaweedfs_restores_every_key(tmp_path, seaweedfs):  # noqa: F811
     seaweedfs.client().create_bucket(Bucket="cloud")
-    seaweedfs.client().put_object(Bucket="cloud", Key="first", Body=os.urandom(1 << 20))  # waits for its volume server
+    # A new server stalls the writes of its first seconds, until it has made its volumes.
+    seaweedfs.client().put_object(Bucket="cloud", Key="first", Body=b"first")
+    eventually(lambda: "Created Volume 7" in (tmp_path / "store.log").read_text())
     round_trip(tmp_path, seaweedfs.endpoint, seaweedfs.keys, "cloud")
 
 

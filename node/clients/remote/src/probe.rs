@@ -104,7 +104,9 @@ pub async fn learn(remote: &str, store: &dyn ObjectStore, prefix: &str, known: Q
         if refuses_tags {
             store.put(&file, content.clone().into()).await?;
         }
-        let has_both = store.put(&inner, content.clone().into()).await.is_ok();
+        // SeaweedFS turns the file into a folder, and refuses only the next write of the file.
+        let has_both = store.put(&inner, content.clone().into()).await.is_ok()
+            && store.put(&file, content.clone().into()).await.is_ok();
         let listed: Vec<_> = store.list(Some(&folder)).try_collect().await?;
         let is_listed = |path: &Path| listed.iter().any(|it| it.location == *path && it.size > 0);
         let has_folders = !(has_both && is_listed(&file) && is_listed(&inner));
