@@ -199,11 +199,11 @@ def round_trip(tmp_path, url, keys, bucket):
         for key in ODD_KEYS:
             body = b"" if key in ("empty", "folder/") else key.encode()
             s3.put_object(Bucket="photos", Key=key, Body=body, Tagging="team=a", ContentType="text/x-note")
-        s3.upload_fileobj(io.BytesIO(os.urandom(9 << 20)), "photos", "parts")
+        s3.upload_fileobj(io.BytesIO(os.urandom(9 << 20)), "photos", "parts", {"ContentType": "image/x-raw"})
         nodes.cli("backup", "add", "photos", "--to", "cloud")
         wait(nodes, "photos")
         s3.delete_object(Bucket="photos", Key="empty")
-        s3.put_object(Bucket="photos", Key="empty/later", Body=b"its folder is a file there")
+        s3.put_object(Bucket="photos", Key="empty/later", Body=b"its folder is a file there", ContentType="text/x-note")
         wait(nodes, "photos")
         nodes.cli("backup", "restore", "back", "--from", "cloud", "--of", "photos")
         nodes.cli("import", "start", "it", "--from", url, *access, "--bucket", f"imported={bucket}/backups/photos")
