@@ -376,11 +376,20 @@ impl Apply<'_, '_> {
                 // queue, or was already reclaimed here. In that case, skip the row.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
+                self.mark_guarded(bucket, &row)?;
                 self.join_superseded((bucket, &key), &place, &row)?;
                 self.merge_copied_list((bucket, &key), &row)?;
-                if is_due && self.view.get(&place)?.is_none() {
-                    self.view.put(place, ReclaimRow::Version(*row).to_record());
+                if !is_due || self.view.get(&place)?.is_some() {
+                    return Ok(());
                 }
+                // The stored row may not have seen its lock, so it competes as its log entry would.
+                if row.version == VersionId::Null
+                    && row.has_guards()
+                    && let Some(live) = queries::version_row(self.view, bucket, &key, row.version)?
+                {
+                    return self.place(bucket, &key, *row, Some(live));
+                }
+                self.view.put(place, ReclaimRow::Version(*row).to_record());
                 Ok(())
             }
             Copied::History(row) => self.merge_copied_history(row),

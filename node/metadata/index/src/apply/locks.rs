@@ -7,8 +7,9 @@
 //! - The stored row is the newest row that no lock outlives. It depends only on which rows have arrived.
 //! - A row that may still win is in the reclaim queue, and can be found from the stored row through the stamps that
 //!   superseded it. Its bytes are kept until no concurrent lock can arrive (`StableTimes::reclaimable`).
+//! - A locked null version that has lost against an older one is not found in that way, but in the key's history.
 
-use meridian_types::{BucketId, ObjectKey, Stamp};
+use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -20,6 +21,7 @@ use crate::queries;
 use crate::queries::lost_versions::versions_superseded_by;
 use crate::queries::reclaim::Reclaimable;
 use crate::rows::attributes::Change;
+use crate::rows::history::ChangeRow;
 use crate::rows::locks::{Bypass, SHARES_CHUNKS};
 use crate::rows::merge::{Merge, merge, outranks};
 use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
@@ -125,9 +127,12 @@ impl Apply<'_, '_> {
         if incoming.stamp != existing.stamp {
             queued.extend(versions_superseded_by(self.view, bucket, key, id, incoming.stamp)?);
         }
-        let rivals = Rivals::of([existing, incoming].into_iter().chain(queued.iter().filter_map(version)));
+        let mut rivals = Rivals::of([existing, incoming].into_iter().chain(queued.iter().filter_map(version)));
         if !rivals.rows.iter().any(ObjectVersion::has_guards) {
             return Ok(false);
+        }
+        if id == VersionId::Null {
+            rivals.add_beaten(self.locks_after(place, queries::stable(self.view)?.settled)?);
         }
         let winner = rivals.winner();
         if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_loan(row, winner.stamp)) {
@@ -145,6 +150,14 @@ impl Apply<'_, '_> {
         }
         self.requeue((bucket, key), &rivals, &queued, [existing.stamp, incoming.stamp])?;
         Ok(true)
+    }
+
+    /// The locked versions among the later changes of the row `place`.
+    fn locks_after(&self, place: &[u8], time: Timestamp) -> Result<Vec<ObjectVersion>, MachineError> {
+        let end = keys::history::changes_through(place, time);
+        Ok(queries::collect(self.view, &keys::history::changes(place).0, &end, usize::MAX, |place, value| {
+            Ok(Some(queries::decode::<ChangeRow>(place, value)?.version).filter(ObjectVersion::has_guards))
+        })?)
     }
 
     /// Marks the bucket if `row` is a null version with guards.
@@ -235,6 +248,8 @@ impl Apply<'_, '_> {
 struct Rivals {
     /// Never empty.
     rows: Vec<ObjectVersion>,
+    /// Locked versions that have lost against an older one. They can't win, but their locks still count.
+    beaten: Vec<ObjectVersion>,
 }
 
 impl Rivals {
@@ -250,12 +265,17 @@ impl Rivals {
                 }
             }
         }
-        Self { rows }
+        Self { rows, beaten: Vec::new() }
+    }
+
+    fn add_beaten(&mut self, mut locked: Vec<ObjectVersion>) {
+        locked.retain(|it| self.rows.iter().any(|row| outranks(it, row)));
+        self.beaten = locked;
     }
 
     /// The version that `row` would replace although it had not seen that version's lock.
     fn outlived_by(&self, row: &ObjectVersion) -> Option<&ObjectVersion> {
-        self.rows.iter().find(|locked| locked.outlives(row) && outranks(row, locked))
+        self.rows.iter().chain(&self.beaten).find(|locked| locked.outlives(row) && outranks(row, locked))
     }
 
     fn winner(&self) -> &ObjectVersion {

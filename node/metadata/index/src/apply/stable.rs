@@ -21,10 +21,10 @@ use crate::apply::machine::MachineError;
 use crate::command::Mutation;
 use crate::error::IndexError;
 use crate::keys;
-use crate::kv::Step;
+use crate::kv::{KvRead, Step};
 use crate::queries::copy_rows::CopyPhase;
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::{Row, StableRow, VersionId, VersionKind, VersionMode};
+use crate::rows::{ObjectVersion, Row, StableRow, VersionId, VersionKind, VersionMode};
 
 /// The maximum number of log entries that one command processes.
 pub const RELEASES_IN_COMMAND_MAX: usize = 512;
@@ -152,11 +152,22 @@ impl Apply<'_, '_> {
         if version.kind == VersionKind::Tombstone {
             self.view.delete(place);
             self.state.tombstones = self.state.tombstones.saturating_sub(1);
-        } else if !version.cursors.is_empty() {
+        } else if !version.cursors.is_empty() && !self.may_meet_locks(&place, &version)? {
             version.cursors = Default::default();
             self.view.put(place, version.encode());
         }
         Ok(())
+    }
+
+    /// Whether the row may be compared with a locked version that it has replaced. Only its cursors show that it has
+    /// seen the lock.
+    fn may_meet_locks(&self, place: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
+        match keys::parse_bucket(place).filter(|_| version.version == VersionId::Null) {
+            Some(bucket) if self.state.versioned_buckets > 0 => {
+                Ok(self.view.get(&keys::guarded_nulls(bucket))?.is_some())
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Removes the cursors from a bucket's row. The row itself is never removed (bucket-id-from-name).

@@ -299,29 +299,48 @@ fn a_copied_version_is_recorded_although_its_tags_have_arrived_before() {
     }
 }
 
+fn run(has_versions: bool, actions: Vec<(u8, usize, [u8; 3])>) {
+    let mut world = World::new(has_versions);
+    actions.into_iter().for_each(|(what, at, choices)| world.act(what, at % 3, choices));
+    world.end_loans();
+    world.settle();
+    world.check_all([100, 150, 200]);
+    for round in 0..6 {
+        world.now += 1000 * TICK_MS;
+        world.settle();
+        world.protection.floor = ms(world.now);
+        (0..3).for_each(|at| world.reclaim(at));
+        world.check_all([0; 3]);
+        if round > 0 {
+            world.protection.holds.pop_last();
+        }
+    }
+    world.groups.iter().for_each(|group| assert_eq!(history_rows(group), 0));
+    let left: Needles = world.written.difference(&world.deleted).copied().collect();
+    assert!(left.is_subset(&needles_of(&world.groups[0].kv)), "needles have leaked");
+}
+
 proptest! {
     #[test]
     fn protected_moments_never_change_and_nothing_stays_without_them(
         has_versions in any::<bool>(),
         actions in prop::collection::vec((0..36_u8, 0..4_usize, any::<[u8; 3]>()), 0..120),
     ) {
-        let mut world = World::new(has_versions);
-        actions.into_iter().for_each(|(what, at, choices)| world.act(what, at % 3, choices));
-        world.end_loans();
-        world.settle();
-        world.check_all([100, 150, 200]);
-        for round in 0..6 {
-            world.now += 1000 * TICK_MS;
-            world.settle();
-            world.protection.floor = ms(world.now);
-            (0..3).for_each(|at| world.reclaim(at));
-            world.check_all([0; 3]);
-            if round > 0 {
-                world.protection.holds.pop_last();
-            }
-        }
-        world.groups.iter().for_each(|group| assert_eq!(history_rows(group), 0));
-        let left: Needles = world.written.difference(&world.deleted).copied().collect();
-        assert!(left.is_subset(&needles_of(&world.groups[0].kv)), "needles have leaked");
+        run(has_versions, actions);
+    }
+
+    /// Writes of the null version, legal holds and removals of one key, which the test above seldom brings together.
+    #[test]
+    fn neither_do_the_moments_of_a_locked_null_version(
+        actions in prop::collection::vec(
+            (0..36_u8, 0..4_usize, prop::sample::select(&[0_u8, 3, 3, 5, 15, 15]), any::<[u8; 2]>()),
+            0..30,
+        ),
+    ) {
+        let action = |(what, at, write, [other, choice]): (u8, usize, u8, [u8; 2])| match what {
+            0..=15 => (what, at, [write, 3, choice & !3]),
+            _ => (what, at, [other, choice, other ^ choice]),
+        };
+        run(true, actions.into_iter().map(action).collect());
     }
 }
