@@ -199,13 +199,15 @@ def round_trip(tmp_path, url, keys, bucket):
         for key in ODD_KEYS:
             body = b"" if key in ("empty", "folder/") else key.encode()
             s3.put_object(Bucket="photos", Key=key, Body=body, Tagging="team=a", ContentType="text/x-note")
-        s3.upload_fileobj(io.BytesIO(os.urandom(9 << 20)), "photos", "parts", {"ContentType": "image/x-raw"})
+        s3.upload_fileobj(io.BytesIO(os.urandom(9 << 20)), "photos", "parts")
         nodes.cli("backup", "add", "photos", "--to", "cloud")
         wait(nodes, "photos")
         s3.delete_object(Bucket="photos", Key="empty")
-        s3.put_object(Bucket="photos", Key="empty/later", Body=b"its folder is a file there", ContentType="text/x-note")
+        s3.put_object(Bucket="photos", Key="empty/later", Body=b"its folder is a file there")
         wait(nodes, "photos")
         nodes.cli("backup", "restore", "back", "--from", "cloud", "--of", "photos")
+        nodes.cli("backup", "restore", "parent", "--from", f"cloud/{bucket}/backups")
+        assert set(contents(s3, "parent")) == {f"photos/{key}" for key in contents(s3, "back")}
         nodes.cli("import", "start", "it", "--from", url, *access, "--bucket", f"imported={bucket}/backups/photos")
         nodes.cli("import", "cut-over", "it")
         summary = lambda name: {key: (it[0], it[1]["ContentType"], it[2]) for key, it in contents(s3, name).items()}
@@ -218,6 +220,27 @@ def round_trip(tmp_path, url, keys, bucket):
 def test_a_backup_in_minio_restores_every_key(tmp_path):
     with Minio(tmp_path) as store:
         round_trip(tmp_path, store.url, store.keys, "cloud")
+
+
+def test_a_cloud_drive_changes_no_object_of_a_backup(tmp_path):
+    with Minio(tmp_path) as store, Nodes(tmp_path, "--datacenters", 1) as nodes:
+        nodes.start()
+        s3 = nodes.client()
+        store.register(nodes.cli)
+        s3.create_bucket(Bucket="photos")
+        for key in ["deleted", "replaced"]:
+            s3.put_object(Bucket="photos", Key=key, Body=b"good")
+        nodes.cli("backup", "add", "photos", "--to", "cloud/cloud/vault")
+        wait(nodes, "photos")
+        nodes.cli("backup", "remove", "photos", "--to", "cloud")
+        nodes.cli("bucket", "create", "drive", "--remote", "cloud/cloud/vault")
+        s3.delete_object(Bucket="drive", Key="deleted")
+        s3.put_object(Bucket="drive", Key="replaced", Body=b"evil!")
+        eventually(lambda: "a backup has written" in nodes.cli("backup", "keys", "drive"))
+        s3.delete_object(Bucket="drive", Key="replaced")
+        eventually(lambda: s3.list_objects_v2(Bucket="drive")["KeyCount"] == 2, 150)
+        assert store.objects() == {"vault/deleted": 4, "vault/replaced": 4}
+        nodes.cli("bucket", "delete", "drive")
 
 
 def test_a_backup_in_seaweedfs_restores_every_key(tmp_path, seaweedfs):  # noqa: F811

@@ -2,16 +2,19 @@
 
 import base64
 import hashlib
+import itertools
 import json
+import signal
 import socket
 import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 from conftest import Signer, body
-from nodes import Nodes
+from nodes import Nodes, eventually
 
 ALL = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]})
 
@@ -120,3 +123,31 @@ def test_a_slow_write_of_a_disabled_administrator_to_the_file_api_is_refused(nod
     nodes.cli("user", "disable", "deputy")
     assert ends[1]() == 403
     assert [it["Key"] for it in nodes.client().list_objects_v2(Bucket="files")["Contents"]] == ["early"]
+
+
+def test_no_write_that_waited_in_a_frozen_node_commits_after_the_command(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes, ThreadPoolExecutor(12) as pool:
+        nodes.start()
+        keys, frozen = nodes.user("ann")[1], nodes.processes["dc-a-2"]
+        nodes.client(keys=keys).create_bucket(Bucket="books")
+        listed = lambda: [it["Key"] for page in pages.paginate(Bucket="books") for it in page.get("Contents", [])]
+        pages = nodes.client().get_paginator("list_objects_v2")
+
+        def write(s3, writer):
+            for number in itertools.count():
+                try:
+                    s3.put_object(Bucket="books", Key=f"{writer}-{number}")
+                except ClientError as error:
+                    if error.response["Error"]["Code"] == "InvalidAccessKeyId":
+                        return
+
+        writers = [pool.submit(write, nodes.client(node=f"dc-a-{it % 3 + 1}", keys=keys), it) for it in range(12)]
+        eventually(lambda: len(listed()) > 50)
+        frozen.send_signal(signal.SIGSTOP)
+        try:
+            eventually(lambda: nodes.admin("POST", "users/ann/disable", {}).ok)
+            before = listed()
+        finally:
+            frozen.send_signal(signal.SIGCONT)
+        [writer.result(60) for writer in writers]
+        assert listed() == before

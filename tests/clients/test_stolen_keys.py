@@ -199,6 +199,41 @@ def test_a_driver_reaches_only_what_it_manages(nodes):
     assert {"east", "east.shop"} <= disabled and not {"east.chief", "east.guest", "other"} & disabled
 
 
+def test_the_limits_of_a_driver_cover_its_accounts(nodes):
+    made = json.loads(nodes.cli("user", "create", "west", "--driver", "--json"))
+    call = lambda *request: nodes.admin(*request, keys=(made["access_key"], made["secret_key"]))
+    nodes.cli("user", "set", "west", "--quota", "100KiB")
+    clients = []
+    for name in ["one", "two"]:
+        account = call("POST", "users", {"name": f"west.{name}"}).json()
+        clients.append(nodes.client(keys=(account["access_key"], account["secret_key"])))
+        clients[-1].create_bucket(Bucket=name)
+    clients[0].put_object(Bucket="one", Key="k", Body=bytes(60_000))
+    with pytest.raises(ClientError, match="user west stores"):
+        clients[1].put_object(Bucket="two", Key="k", Body=bytes(60_000))
+    assert call("DELETE", "users/west.one").status_code == 409
+    clients[1].delete_bucket(Bucket="two")
+    assert call("DELETE", "users/west.two").ok
+    taken = {"access_key": nodes.keys[0], "secret_key": "x" * 30}
+    assert call("POST", "users", {"name": "west.root", **taken}).status_code == 409
+    assert call("POST", "users/west.one/keys", taken).status_code == 409
+
+
+@pytest.mark.slow
+def test_the_numbers_of_accounts_and_buckets_end_at_their_limits(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1) as nodes, ThreadPoolExecutor(8) as pool:
+        nodes.start()
+        made = json.loads(nodes.cli("user", "create", "west", "--driver", "--json"))
+        keys = made["access_key"], made["secret_key"]
+        s3, account = nodes.client(keys=keys), lambda it: nodes.admin("POST", "users", {"name": f"west.{it}"}, keys)
+        assert all(response.ok for response in pool.map(account, range(1000)))
+        assert "at most 1000 accounts" in account("more").text
+        list(pool.map(lambda number: s3.create_bucket(Bucket=f"bucket-{number}"), range(10_000)))
+        with pytest.raises(ClientError, match="10000 buckets"):
+            s3.create_bucket(Bucket="more")
+        nodes.client().create_bucket(Bucket="more")
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize("write", ["upload", "slow"])
 def test_bytes_on_their_way_into_a_locked_bucket_stay_out_of_a_new_tier(tmp_path, write):

@@ -76,6 +76,8 @@ pub trait AdminKeys: Send + Sync + 'static {
     async fn secret_of(&self, access_key: &str) -> Result<Option<SecretKey>, String>;
     /// Like `secret_of`, from what this node knew when it lost its quorum.
     fn last_known_secret_of(&self, access_key: &str) -> Option<SecretKey>;
+    /// Whether it is an access key of the administrator that was created with the cluster.
+    fn is_administrators(&self, access_key: &str) -> bool;
 }
 
 /// Whether a node is ready to serve, and if not, what is missing.

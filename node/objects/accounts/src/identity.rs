@@ -139,6 +139,8 @@ pub(crate) struct UserDirectory {
     pub(crate) id_by_email: HashMap<String, String>,
     /// The quotas of the accounts that have one, by canonical id.
     pub(crate) quotas: HashMap<String, Quota>,
+    /// The ids of the drivers that manage an account.
+    pub(crate) drivers: HashMap<String, Vec<String>>,
 }
 
 #[derive(Default)]

@@ -7,6 +7,7 @@
 //! Invariants: access keys are looked up linearizably, so a revoked key stops working on all nodes of the datacenter
 //! at once; at most `IDENTITIES_MAX` keys are cached.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
@@ -167,11 +168,19 @@ impl Accounts {
         Ok(Some(KeyHolder { identity, secret_key }))
     }
 
-    /// The name of an account and its quota, if it has one.
-    pub fn quota_of_account(&self, id: &str) -> Result<Option<(String, Quota)>, ObjectError> {
+    /// The quotas that cover an account: its own, and that of its driver. Each has the id and the name of its account.
+    pub fn quotas_of_account(&self, id: &str) -> Result<Vec<(String, String, Quota)>, ObjectError> {
         let people = self.people()?;
-        let Some(quota) = people.quotas.get(id) else { return Ok(None) };
-        Ok(people.by_id.get(id).map(|identity| (identity.name.clone(), *quota)))
+        let quota = |id: &str| Some((id.to_owned(), people.by_id.get(id)?.name.clone(), *people.quotas.get(id)?));
+        let drivers = people.drivers.get(id).into_iter().flatten().map(String::as_str);
+        Ok([id].into_iter().chain(drivers).filter_map(quota).collect())
+    }
+
+    /// The ids of the accounts that the quota of this one covers: itself, and for a driver those that it manages.
+    pub fn covered_accounts(&self, id: &str) -> Result<BTreeSet<String>, ObjectError> {
+        let people = self.people()?;
+        let managed = people.drivers.iter().filter(|(_, drivers)| drivers.iter().any(|driver| driver == id));
+        Ok(managed.map(|(account, _)| account.clone()).chain([id.to_owned()]).collect())
     }
 
     fn people(&self) -> Result<Arc<UserDirectory>, ObjectError> {
@@ -182,7 +191,13 @@ impl Accounts {
         }
         let mut people = UserDirectory::default();
         people.by_id.insert(self.administrator().id.clone(), Arc::clone(self.administrator()));
-        for user in queries::users_of_administrator(&view).map_err(index_error)? {
+        let users = queries::users_of_administrator(&view).map_err(index_error)?;
+        for driver in users.iter().filter(|user| user.profile.driver) {
+            for account in users.iter().filter(|user| user.is_account_of_driver(&driver.name)) {
+                people.drivers.entry(account.profile.id.clone()).or_default().push(driver.profile.id.clone());
+            }
+        }
+        for user in users {
             let quota = Quota::of_user(&user);
             if quota != Quota::default() {
                 people.quotas.insert(user.profile.id.clone(), quota);

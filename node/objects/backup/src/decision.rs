@@ -2,7 +2,7 @@
 //!
 //! Invariants: a remote object is replaced only by a newer one, and only if this bucket wrote it or the operator has
 //! allowed it. It is deleted only if this bucket wrote it, a client has deleted the key since, and deletes are passed
-//! on.
+//! on. A cloud drive changes any object but those of a backup.
 
 use meridian_index::{BackupRemoval, EncryptionMethod, ObjectBody, ObjectVersion};
 use meridian_object::Backup;
@@ -35,6 +35,7 @@ pub(crate) enum Decision {
 
 const NEWER: &str = "the remote keeps a newer object of this name; write the key again to replace it";
 const FOREIGN: &str = "the remote has another object of this name: remove it, or add the backup with --overwrite";
+const OF_BACKUP: &str = "a backup has written the remote object, and a drive never replaces it; delete this write";
 const RETURNED: &str = "it is a copy that another backup has made of an object of this remote";
 
 impl There {
@@ -60,10 +61,14 @@ pub(crate) fn decide(
     there: Option<&There>,
 ) -> Decision {
     let mark = there.and_then(|there| there.own_mark(source));
+    let theirs = there.and_then(|there| Mark::of(&there.attributes));
+    let is_of_backup = theirs.as_ref().is_some_and(|mark| !mark.is_of_drive);
     let Some((row, body)) = row.and_then(|row| Some((row, row.body()?))) else {
         let written = mark.map(|mark| mark.stamp);
         return match removal {
-            _ if backup.is_write_back => there.map_or(Decision::Nothing, |_| Decision::Delete),
+            _ if backup.is_write_back => {
+                there.filter(|_| !is_of_backup).map_or(Decision::Nothing, |_| Decision::Delete)
+            }
             Some(it @ BackupRemoval::Deleted(_)) if backup.deletes && written.is_some_and(|at| it.follows(at)) => {
                 Decision::Delete
             }
@@ -72,8 +77,8 @@ pub(crate) fn decide(
         };
     };
     let Some(there) = there else { return Decision::Upload };
-    let theirs = Mark::of(&there.attributes);
     match mark {
+        _ if backup.is_write_back && is_of_backup => Decision::Skip(OF_BACKUP),
         Some(_) if holds(&there.attributes, row) && there.size == body.size => Decision::Nothing,
         _ if backup.is_write_back => Decision::Upload,
         Some(mark) if mark.is_newer_than(row) && !Planted::BackupDropsLostWrite.is_enabled() => Decision::Skip(NEWER),

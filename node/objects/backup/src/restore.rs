@@ -4,7 +4,7 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_index::{Condition, query};
-use meridian_object::backup_format::{Mark, attributes_of, key_of, part_sizes};
+use meridian_object::backup_format::{LOST, Mark, attributes_of, key_of, part_sizes};
 use meridian_object::{
     BucketRow, ByteStream, ChosenPart, CompleteRequest, CreateUploadRequest, Destination, ObjectError, Objects,
     PutPartRequest, PutRequest, StreamError,
@@ -108,9 +108,14 @@ impl Restoring<'_> {
     }
 
     async fn object(&self, name: &str, there: &There, page: &mut RestoredPage) -> Result<(), Failure> {
-        let Some(key) = key_of(name).filter(|_| Mark::of(&there.attributes).is_some()) else {
+        if Mark::of(&there.attributes).is_none() || format!("/{name}").contains(&format!("/{LOST}")) {
             page.foreign += u64::from(there.size > 0);
             return Ok(());
+        }
+        let Some(key) = key_of(name) else {
+            return Err(Failure::Other(
+                "it has no valid key below this folder; name the folder of its backup".to_owned(),
+            ));
         };
         let current = self.objects.rows().row(self.bucket.id, &key, query::Which::Current).await?;
         if current.is_some_and(|row| row.kind.is_visible()) {

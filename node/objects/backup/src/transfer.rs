@@ -236,7 +236,8 @@ impl Transfers {
             info.attributes.user_metadata.clear();
         }
         let position = if info.stamp == row.stamp { row.order() } else { info.stamp };
-        let mark = Mark::new(&source_of(&self.bucket), position, &info.etag, &info.attributes);
+        let mut mark = Mark::new(&source_of(&self.bucket), position, &info.etag, &info.attributes);
+        mark.is_of_drive = self.backup.is_write_back;
         let (attributes, tags) = headers(&info.attributes, &mark, remote.is_azure());
         let tags = if extras == Extras::All { tags } else { TagSet::default() };
         let (sizes, mut reader) = (part_sizes(info.size, &info.parts), Reader { body, rest: Bytes::new() });

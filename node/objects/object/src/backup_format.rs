@@ -12,10 +12,13 @@ use meridian_types::{ObjectKey, Stamp};
 /// The user metadata that a backup adds (docs/formats/backup.md).
 const BACKUP_MARK: &str = "meridianbackup";
 const BACKUP_HEADERS: &str = "meridianheaders";
+/// What S3 shows for an object without a type. It is sent, because some stores would guess another.
+pub const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
 const TAGS: &str = "x-amz-tagging";
 /// Names below this folder belong to the backup itself.
 const RESERVED: &str = ".meridian/";
-pub(crate) const LOST: &str = ".meridian/lost/";
+/// The folder of the writes that a cloud drive has copied aside.
+pub const LOST: &str = ".meridian/lost/";
 /// The folder of the keys that are not stored under their own names.
 pub const ESCAPED: &str = ".meridian/escaped/";
 /// Stores that keep objects in files limit a name between two slashes to 255 bytes.
@@ -35,19 +38,21 @@ pub struct Mark {
     pub stamp: Stamp,
     /// Covers what can change without a new stamp.
     digest: String,
+    /// The write-back of a cloud drive has made it, not a backup.
+    pub is_of_drive: bool,
 }
 
 impl Mark {
     pub fn new(source: &str, stamp: Stamp, etag: &str, attributes: &Attributes) -> Self {
         let text = format!("{etag} {} {}", encoded(&attributes.user_metadata), encoded(&attributes.tags));
-        Self { source: source.to_owned(), stamp, digest: short_hash(text.as_bytes()) }
+        Self { source: source.to_owned(), stamp, digest: short_hash(text.as_bytes()), is_of_drive: false }
     }
 
     pub fn of(remote: &object_store::Attributes) -> Option<Self> {
         let parts: Vec<&str> = remote.get(&Attribute::Metadata(BACKUP_MARK.into()))?.split('-').collect();
-        let ["1", source, stamp, digest] = parts[..] else { return None };
+        let (["1", source, stamp, digest] | ["1", source, stamp, digest, "drive"]) = parts[..] else { return None };
         let stamp = Stamp::from_bytes(hex::decode(stamp).ok()?.try_into().ok()?).ok()?;
-        Some(Self { source: source.to_owned(), stamp, digest: digest.to_owned() })
+        Some(Self { source: source.to_owned(), stamp, digest: digest.to_owned(), is_of_drive: parts.len() > 4 })
     }
 
     /// Whether a row with this stamp is older than the marked write, or may be its fall-back.
@@ -62,14 +67,16 @@ impl Mark {
     }
 
     fn text(&self) -> String {
-        format!("1-{}-{}-{}", self.source, hex::encode(self.stamp.to_bytes()), self.digest)
+        let writer = if self.is_of_drive { "-drive" } else { "" };
+        format!("1-{}-{}-{}{writer}", self.source, hex::encode(self.stamp.to_bytes()), self.digest)
     }
 }
 
 /// Whether a remote object with these attributes is the upload of `row`, with its present tags and metadata.
 pub fn holds(remote: &object_store::Attributes, row: &ObjectVersion) -> bool {
     let (Some(mark), Some(body)) = (Mark::of(remote), row.body()) else { return false };
-    mark == Mark::new(&mark.source, row.order(), &body.etag, &body.attributes_now())
+    let expected = Mark::new(&mark.source, row.order(), &body.etag, &body.attributes_now());
+    (mark.stamp, mark.digest) == (expected.stamp, expected.digest)
 }
 
 /// Whether an object was written by a backup, of this or another cluster.
@@ -111,7 +118,7 @@ pub fn request_path(store: &dyn object_store::ObjectStore, path: Path) -> Path {
 
 /// The name of a key below the prefix of its backup.
 pub fn name_of(key: &str) -> String {
-    if plain_path("", key).is_some() && !key.starts_with(RESERVED) {
+    if plain_path("", key).is_some() && !format!("/{key}").contains(&format!("/{RESERVED}")) {
         return key.to_owned();
     }
     escaped_name(key)
@@ -126,13 +133,13 @@ pub fn escaped_name(key: &str) -> String {
     format!("{ESCAPED}{}", segments.join("~/"))
 }
 
-/// Reverses `name_of` and `escaped_name`.
+/// Reverses `name_of` and `escaped_name`. If the name begins with the folder of its backup, so does the key.
 pub fn key_of(name: &str) -> Option<ObjectKey> {
-    let key = match name.strip_prefix(ESCAPED) {
-        Some(escaped) => form_urlencoded::parse(escaped.replace("~/", "").as_bytes()).next()?.0.into_owned(),
-        None => name.to_owned(),
+    let Some((folder, escaped)) = name.split_once(ESCAPED).filter(|(it, _)| it.is_empty() || it.ends_with('/')) else {
+        return name.parse().ok().filter(|_| name_of(name) == name);
     };
-    key.parse().ok().filter(|_| name_of(&key) == name || escaped_name(&key) == name)
+    let key = form_urlencoded::parse(escaped.replace("~/", "").as_bytes()).next()?.0.into_owned();
+    format!("{folder}{key}").parse().ok().filter(|_| escaped_name(&key) == name[folder.len()..])
 }
 
 /// Where a cloud drive keeps a write that the cluster has lost.
@@ -150,7 +157,8 @@ pub fn headers(of: &Attributes, mark: &Mark, is_azure: bool) -> (object_store::A
         }
         (_, value) => packed.extend(value.map(|value| (name.to_owned(), value.clone()))),
     };
-    add("content-type", Some(Attribute::ContentType), of.content_type.as_ref());
+    let content_type = of.content_type.clone().unwrap_or_else(|| CONTENT_TYPE_DEFAULT.to_owned());
+    add("content-type", Some(Attribute::ContentType), Some(&content_type));
     add("cache-control", Some(Attribute::CacheControl), of.cache_control.as_ref());
     add("content-disposition", Some(Attribute::ContentDisposition), of.content_disposition.as_ref());
     add("content-encoding", Some(Attribute::ContentEncoding), of.content_encoding.as_ref());
@@ -284,6 +292,9 @@ mod tests {
         {
             assert!(plain_path("p", &name_of(key)).unwrap().as_ref().starts_with("p/.meridian/escaped/"), "{key}");
             assert_eq!(key_of(&name_of(key)).unwrap().as_str(), key);
+        }
+        for key in ["a", "a//b", "a/.meridian/escaped/%2F", "a.meridian/escaped/%2F"] {
+            assert_eq!(key_of(&format!("p/{}", name_of(key))).unwrap().as_str(), format!("p/{key}"));
         }
         assert_eq!((name_of("../a").as_str(), key_of(".meridian/lost/1/a")), (".meridian/escaped/%2E%2E%2Fa", None));
     }

@@ -15,7 +15,7 @@
 //! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Nor is the
 //! delete of an object.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ impl Addition {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Subject {
     Bucket(BucketId),
-    /// All buckets that this canonical id owns.
+    /// All buckets that this canonical id owns. For a driver, also those of the accounts that it manages.
     Account(String),
 }
 
@@ -253,7 +253,7 @@ impl Quotas {
     #[boxed]
     pub async fn check_new_bucket(&self, owner: &str) -> Result<(), ObjectError> {
         self.check_bucket_count(owner).await?;
-        self.check_all(Vec::from_iter(self.limit_of_account(owner)?), Stored { count: 1, bytes: 1 }).await
+        self.check_all(self.limits_of_account(owner)?, Stored { count: 1, bytes: 1 }).await
     }
 
     async fn check_all(&self, limits: Vec<Limit>, added: Stored) -> Result<(), ObjectError> {
@@ -290,27 +290,41 @@ impl Quotas {
         if quota != Quota::default() {
             limits.push(Limit::new(Subject::Bucket(bucket.id), format!("bucket {}", bucket.name), quota));
         }
-        limits.extend(self.limit_of_account(&bucket.owner)?);
+        limits.extend(self.limits_of_account(&bucket.owner)?);
         Ok(limits)
     }
 
-    fn limit_of_account(&self, owner: &str) -> Result<Option<Limit>, ObjectError> {
+    fn limits_of_account(&self, owner: &str) -> Result<Vec<Limit>, ObjectError> {
         if owner == self.accounts.administrator().id {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let limit = |(user, quota)| Limit::new(Subject::Account(owner.to_owned()), format!("user {user}"), quota);
-        Ok(self.accounts.quota_of_account(owner)?.map(limit))
+        let limit = |(id, user, quota)| Limit::new(Subject::Account(id), format!("user {user}"), quota);
+        Ok(self.accounts.quotas_of_account(owner)?.into_iter().map(limit).collect())
+    }
+
+    /// Whether an account has a bucket, or the history of a deleted one.
+    ///
+    /// # Errors
+    /// `Storage`, `Unavailable`.
+    #[boxed]
+    pub async fn owns_storage(&self, owner: &str) -> Result<bool, ObjectError> {
+        let count = self.rows.query(PartitionId::CATALOG, query::BucketCount { owner: owner.to_owned() }).await?;
+        Ok(count > 0 || !self.buckets.held_buckets(&[], &[owner.to_owned()].into()).await?.is_empty())
     }
 
     /// Checks that the disks of an account can reserve `bytes` more.
     #[boxed]
     pub(crate) async fn check_reservation(&self, owner: &str, bytes: u64) -> Result<(), ObjectError> {
-        let Some(limit) = self.limit_of_account(owner)?.filter(|_| bytes > 0) else { return Ok(()) };
-        let (added, known) = (Stored { count: 0, bytes }, self.known_usage.of(&limit.subject));
-        // Another node may just have reserved a whole disk.
-        self.rows.query(PartitionId::CATALOG, query::FullCopy {}).await?;
-        self.read_usage(&limit.subject, &mut *known.lock().await, true).await;
-        self.exceeds(&limit, added, None).await.map_or(Ok(()), |used| Err(limit.exceeded(used, added)))
+        for limit in self.limits_of_account(owner)?.into_iter().filter(|_| bytes > 0) {
+            let (added, known) = (Stored { count: 0, bytes }, self.known_usage.of(&limit.subject));
+            // Another node may just have reserved a whole disk.
+            self.rows.query(PartitionId::CATALOG, query::FullCopy {}).await?;
+            self.read_usage(&limit.subject, &mut *known.lock().await, true).await;
+            if let Some(used) = self.exceeds(&limit, added, None).await {
+                return Err(limit.exceeded(used, added));
+            }
+        }
+        Ok(())
     }
 
     /// Like `check_limits`, with the disk's reservation and the margin for compaction.
@@ -410,9 +424,13 @@ impl Quotas {
 
     /// The usage of a subject in all partitions.
     async fn used(&self, subject: &Subject, is_exact: bool) -> Result<Stored, ObjectError> {
+        let owners = match subject {
+            Subject::Bucket(_) => BTreeSet::new(),
+            Subject::Account(owner) => self.accounts.covered_accounts(owner)?,
+        };
         let (buckets, mut unused): (Vec<BucketId>, Vec<u64>) = match subject {
             Subject::Bucket(bucket) => (vec![*bucket], vec![0]),
-            Subject::Account(owner) => {
+            Subject::Account(_) => {
                 let rows = self
                     .rows
                     .meta()
@@ -420,11 +438,10 @@ impl Quotas {
                     .await
                     .map_err(meta_error)?;
                 let reserved = |row| DiskLabel::of(row).map_or(0, |label| label.reserved_bytes);
-                rows.iter().filter(|row| row.owner == *owner).map(|row| (row.id, reserved(row))).unzip()
+                rows.iter().filter(|row| owners.contains(&row.owner)).map(|row| (row.id, reserved(row))).unzip()
             }
         };
-        let owner = if let Subject::Account(owner) = subject { Some(owner.as_str()) } else { None };
-        let held = Stored { count: 0, bytes: self.buckets.held_bytes(&buckets, owner, is_exact).await? };
+        let held = Stored { count: 0, bytes: self.buckets.held_bytes(&buckets, &owners, is_exact).await? };
         let usages: &Vec<_> = &buckets.into_iter().map(|bucket| query::BucketUsage { bucket }).collect();
         let replies = (0..self.rows.partitions()).map(PartitionId).map(|partition| async move {
             match self.rows.meta().is_here(partition) && !is_exact {

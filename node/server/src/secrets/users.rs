@@ -55,6 +55,10 @@ impl AdminKeys for Users {
         let principal = Principal { secret_key: holder.secret_key, identity: holder.identity, session: None };
         principal.is_admin().then_some(principal.secret_key)
     }
+
+    fn is_administrators(&self, access_key: &str) -> bool {
+        self.administrator(access_key).is_some()
+    }
 }
 
 #[async_trait]

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use axum::extract::{FromRequestParts, MatchedPath, RawPathParams};
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
 use meridian_object::{Identity, ObjectError, UserRow};
 
 use super::AdminState;
@@ -74,18 +74,14 @@ impl Driver {
         name.strip_prefix(&self.name).is_some_and(|rest| rest.starts_with('.'))
     }
 
-    fn may_manage(&self, row: &UserRow) -> bool {
-        self.owns_name(&row.name) && !row.profile.admin && !row.profile.driver
-    }
-
     /// The ids of the accounts that it manages, without its own.
     pub fn accounts_among(&self, users: &[UserRow]) -> BTreeSet<String> {
-        let accounts = users.iter().filter(|row| row.account() == row.profile.id && self.may_manage(row));
+        let accounts = users.iter().filter(|row| row.is_account_of_driver(&self.name));
         accounts.map(|row| row.profile.id.clone()).collect()
     }
 
     async fn manages(&self, state: &AdminState, account: &str) -> Result<bool, ObjectError> {
-        Ok(state.objects.accounts().account(account).await?.is_some_and(|row| self.may_manage(&row)))
+        Ok(state.objects.accounts().account(account).await?.is_some_and(|row| row.is_account_of_driver(&self.name)))
     }
 
     /// Whether the buckets of this account are its business.
@@ -105,7 +101,16 @@ impl Driver {
             Some(Target::User) if !self.owns_name(first) => false,
             Some(Target::User) => {
                 let user = accounts.existing_user(first).await?;
-                self.may_manage(&user) && self.manages(state, user.account()).await?
+                // The buckets of a deleted account stay, and would no longer count for the driver's quota.
+                let deletes_account = parts.method == Method::DELETE && parameters.iter().count() == 1;
+                if deletes_account
+                    && user.is_account_of_driver(&self.name)
+                    && state.objects.quotas().owns_storage(user.account()).await?
+                {
+                    let reason = format!("{first} still has buckets or their history; delete them first");
+                    return Err(Refusal::new(StatusCode::CONFLICT, reason));
+                }
+                user.is_named_after_driver(&self.name) && self.manages(state, user.account()).await?
             }
             Some(Target::Bucket) => {
                 let bucket = state.objects.buckets().head_bucket(&bucket_named(first)?).await?;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use axum::{Extension, Json};
 use meridian_http_api::{AccessExplanation, AccessQuestion};
 use meridian_object::{
@@ -205,7 +206,7 @@ async fn create_user(
         account,
         admin,
         driver,
-        key: new_key(access_key, secret_key)?,
+        key: unused_key(&state, access_key, secret_key)?,
     };
     let (user, key) = state.objects.accounts().create_user(new).await?;
     if let Some(key) = &key {
@@ -264,9 +265,7 @@ async fn disable(State(state): State<AdminState>, Path(user): Path<String>) -> R
         // It may have given itself keys of its accounts. A request that has begun may still create one more account.
         state.objects.rows().outlast_proposals().await?;
         let users = state.objects.accounts().list_users().await?;
-        let prefix = format!("{}.", row.name);
-        let is_managed = |it: &&UserRow| it.name.starts_with(&prefix) && it.account() == it.profile.id;
-        for account in users.iter().filter(is_managed).filter(|it| !it.profile.admin && !it.profile.driver) {
+        for account in users.iter().filter(|it| it.is_account_of_driver(&row.name)) {
             confirmed = change(&state, &account.name, UserChange::Disable).await?;
         }
     }
@@ -304,7 +303,7 @@ async fn create_key(
     let KeyRequest { access_key, secret_key } = request.read_as("request")?;
     let accounts = state.objects.accounts();
     let standings = accounts.standings(&accounts.existing_user(&user).await?).await?;
-    let key = accounts.create_access_key(&user, new_key(access_key, secret_key)?).await?;
+    let key = accounts.create_access_key(&user, unused_key(&state, access_key, secret_key)?).await?;
     audited.note("access_key", &key.access_key);
     Ok(Json(created(None, Some(key), &standings)))
 }
@@ -426,6 +425,14 @@ fn new_key(access_key: Option<String>, secret_key: Option<String>) -> Result<New
         (Some(access_key), Some(secret_key)) => Ok(NewKey::Given(PlainKey { access_key, secret_key })),
         _ => Err(Refusal::bad_request("give an access key and its secret key, or neither")),
     }
+}
+
+/// Like `new_key`, but refuses the keys of the first administrator, which the catalog does not know.
+fn unused_key(state: &AdminState, access_key: Option<String>, secret_key: Option<String>) -> Result<NewKey, Refusal> {
+    if access_key.as_ref().is_some_and(|access_key| state.keys.is_administrators(access_key)) {
+        return Err(Refusal::new(StatusCode::CONFLICT, "this access key is in use; choose another".to_owned()));
+    }
+    new_key(access_key, secret_key)
 }
 
 /// Refuses an invalid policy. If it were stored, it would grant no access, and no error would show why.

@@ -16,8 +16,6 @@ use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, error_with_status, invalid_value};
 use crate::protocol::wire_values::{format_timestamp, header_text, single};
 
-/// The content type that S3 reports for an object that was stored without one.
-pub(crate) const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
 /// The maximum number of tags on an object (S3).
 const TAGS_MAX: usize = 10;
 /// Longest tag name and value, in characters (S3).

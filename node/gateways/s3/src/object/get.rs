@@ -9,6 +9,7 @@ use http::header::{EXPIRES, IF_MODIFIED_SINCE, IF_RANGE, IF_UNMODIFIED_SINCE, RA
 use http::{HeaderMap, HeaderValue, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use meridian_object::backup_format::CONTENT_TYPE_DEFAULT;
 use meridian_object::{ByteStream, Checksum, CustomerKey, GetOutcome, GetRequest, ObjectError, ObjectInfo};
 use meridian_sigv4::form_decoded;
 use s3s::dto;
@@ -18,7 +19,7 @@ use crate::auth::authorized::checked_bucket;
 use crate::auth::authorized::{failed, principal_of};
 use crate::auth::kept::EDIT_HEADER;
 use crate::object::ObjectGateway;
-use crate::object::attributes::{CONTENT_TYPE_DEFAULT, expires, metadata};
+use crate::object::attributes::{expires, metadata};
 use crate::object::lifecycle_rules::expiration_header;
 use crate::object::locks::{legal_hold_status, mode_name};
 use crate::object::put::checksum_type;

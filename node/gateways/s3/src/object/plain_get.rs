@@ -14,12 +14,12 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
+use meridian_object::backup_format::CONTENT_TYPE_DEFAULT;
 use meridian_object::{Attributes, BucketRow, ByteStream, DocumentKind, ObjectInfo};
 use s3s::{Body, S3Result, dto};
 
 use crate::auth::guard::Authorized;
 use crate::object::ObjectGateway;
-use crate::object::attributes::CONTENT_TYPE_DEFAULT;
 use crate::object::get::requested_checksums;
 use crate::object::plain::is_plain;
 use crate::protocol::checksums::{add_headers, type_name};

@@ -195,6 +195,17 @@ pub struct UserRow {
 }
 
 impl UserRow {
+    /// Whether the driver of this name may manage the row, if it also manages its account.
+    pub fn is_named_after_driver(&self, driver: &str) -> bool {
+        let has_prefix = self.name.strip_prefix(driver).is_some_and(|rest| rest.starts_with('.'));
+        has_prefix && !self.profile.admin && !self.profile.driver
+    }
+
+    /// Whether this is an account that the driver of this name manages.
+    pub fn is_account_of_driver(&self, driver: &str) -> bool {
+        self.account() == self.profile.id && self.is_named_after_driver(driver)
+    }
+
     pub fn is_active(&self) -> bool {
         self.profile.state == UserState::Active
     }

@@ -99,8 +99,19 @@ impl Backup {
     pub fn scope(&self, bucket: &BucketRow, own: DatacenterId) -> BackupScope {
         let Self { id, prefix, is_write_back, requests, acknowledged_ms, datacenter, .. } = self.clone();
         let (is_inherited, has_versions) = (datacenter != own, bucket.settings.version_mode() != VersionMode::Null);
-        let bucket = bucket.id;
-        BackupScope { id, own, bucket, prefix, has_versions, is_write_back, is_inherited, requests, acknowledged_ms }
+        let (has_rules, bucket) = (bucket.settings.document(DocumentKind::Lifecycle).is_some(), bucket.id);
+        BackupScope {
+            id,
+            own,
+            bucket,
+            prefix,
+            has_versions,
+            has_rules,
+            is_write_back,
+            is_inherited,
+            requests,
+            acknowledged_ms,
+        }
     }
 }
 

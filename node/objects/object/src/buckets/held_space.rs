@@ -1,9 +1,9 @@
 //! Reports the history of buckets: their holds, the space that these keep (`held-space-is-shown`), and their activity.
 //!
 //! Space and activity are found by reading a bucket's history in all partitions. Invariant: a node runs one such scan
-//! at a time, and only for a report or a quota.
+//! at a time, only for a report or a quota, and for the accounts in turn.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use meridian_boxed::boxed;
@@ -26,6 +26,7 @@ const REUSE_FACTOR: u32 = 20;
 const MEASURE_WAIT: Duration = Duration::from_secs(1);
 /// The same for a write that is not about to be refused.
 const QUOTA_WAIT: Duration = Duration::from_millis(20);
+/// For each account.
 const SCANS_WAITING_MAX: usize = 1024;
 const MEASUREMENTS_MAX: usize = 4096;
 const STEPS_MAX: u32 = 1000;
@@ -108,7 +109,8 @@ pub struct ActivityStep {
 
 #[derive(Default)]
 pub(super) struct Scans {
-    waiting: Mutex<VecDeque<Scan>>,
+    /// The scans of each account. The first account is served next.
+    waiting: Mutex<VecDeque<(String, VecDeque<Scan>)>>,
     wanted: Notify,
     measured: Mutex<BTreeMap<BucketId, Measurement>>,
 }
@@ -126,13 +128,23 @@ struct Measurement {
 }
 
 impl Scans {
-    /// If the queue is full, the scan is dropped, which its receiver notices.
-    fn request(&self, scan: Scan) {
+    /// If the queue of the account is full, the scan is dropped, which its receiver notices.
+    fn request(&self, owner: &str, scan: Scan) {
         let mut waiting = self.waiting.lock();
-        if waiting.len() < SCANS_WAITING_MAX {
-            waiting.push_back(scan);
-            self.wanted.notify_one();
+        match waiting.iter_mut().find(|(account, _)| account == owner) {
+            Some((_, scans)) if scans.len() >= SCANS_WAITING_MAX => return,
+            Some((_, scans)) => scans.push_back(scan),
+            None => waiting.push_back((owner.to_owned(), [scan].into())),
         }
+        self.wanted.notify_one();
+    }
+
+    fn next(&self) -> Option<Scan> {
+        let mut waiting = self.waiting.lock();
+        let (owner, mut scans) = waiting.pop_front()?;
+        let scan = scans.pop_front();
+        waiting.extend((!scans.is_empty()).then_some((owner, scans)));
+        scan
     }
 
     fn is_fresh(&self, bucket: BucketId) -> bool {
@@ -140,13 +152,14 @@ impl Scans {
     }
 
     /// Measures these buckets unless that was done recently, and waits at most `wait` for it.
-    async fn refresh(&self, buckets: Vec<BucketId>, wait: Duration) {
+    async fn refresh(&self, buckets: Vec<(BucketId, String)>, wait: Duration) {
         let mut ends = Vec::new();
-        for bucket in buckets {
-            let is_waiting = self.waiting.lock().iter().any(|scan| matches!(scan, Scan::Space(id, _) if *id == bucket));
+        for (bucket, owner) in buckets {
+            let is_it = |scan: &Scan| matches!(scan, Scan::Space(id, _) if *id == bucket);
+            let is_waiting = self.waiting.lock().iter().flat_map(|(_, scans)| scans).any(is_it);
             if !is_waiting && !self.is_fresh(bucket) {
                 let (done, end) = oneshot::channel();
-                self.request(Scan::Space(bucket, done));
+                self.request(&owner, Scan::Space(bucket, done));
                 ends.push(end);
             }
         }
@@ -161,7 +174,7 @@ impl Buckets {
     pub async fn history_of(&self, bucket: &BucketRow) -> Result<BucketHistory, ObjectError> {
         let holds = self.holds_of(bucket.id).await?;
         if keeps_history(&holds) {
-            self.node.scans.refresh(vec![bucket.id], MEASURE_WAIT).await;
+            self.node.scans.refresh(vec![(bucket.id, bucket.owner.clone())], MEASURE_WAIT).await;
         }
         let earlier = self.predecessors(bucket).await?;
         Ok(BucketHistory { earlier, ..self.history_report((&bucket.name, bucket.id), Some(bucket), &holds) })
@@ -197,7 +210,7 @@ impl Buckets {
                 found.push((name, id, row, holds));
             }
         }
-        let ids: Vec<BucketId> = found.iter().map(|(_, id, ..)| *id).collect();
+        let ids = found.iter().map(|(_, id, _, holds)| (*id, owner_of(holds))).collect();
         self.node.scans.refresh(ids, MEASURE_WAIT).await;
         let reports = found.iter().map(|(name, id, row, holds)| self.history_report((name, *id), row.as_ref(), holds));
         let mut reports: Vec<_> = reports.collect();
@@ -205,33 +218,46 @@ impl Buckets {
         Ok(reports)
     }
 
-    /// The bytes that only holds and configured windows keep in `buckets`, and in the deleted buckets of `owner`. They
-    /// are from the last measurements, which this renews.
+    /// Those of `buckets` that keep a history, and the deleted buckets of `owners` that do. Each has its owner.
     #[boxed]
-    pub(crate) async fn held_bytes(
+    pub(crate) async fn held_buckets(
         &self,
         buckets: &[BucketId],
-        owner: Option<&str>,
-        is_exact: bool,
-    ) -> Result<u64, ObjectError> {
-        let (meta, mut ids) = (self.rows.meta(), Vec::new());
+        owners: &BTreeSet<String>,
+    ) -> Result<Vec<(BucketId, String)>, ObjectError> {
+        let (meta, mut found) = (self.rows.meta(), Vec::new());
         for (_, id) in meta.query_applied(PartitionId::CATALOG, query::HeldBuckets {}).await.map_err(meta_error)? {
             let is_named = buckets.contains(&id);
             if !is_named {
-                let Some(owner) = owner else { continue };
+                if owners.is_empty() {
+                    continue;
+                }
                 let row = meta.query_applied(PartitionId::CATALOG, query::BucketById { id }).await;
-                if row.map_err(meta_error)?.is_some_and(|row| row.owner != owner) {
+                if row.map_err(meta_error)?.is_some_and(|row| !owners.contains(&row.owner)) {
                     continue;
                 }
             }
             let holds = self.holds_of(id).await?;
-            if keeps_history(&holds) && (is_named || holds.latest().map(|row| row.owner.as_str()) == owner) {
-                ids.push(id);
+            if keeps_history(&holds) && (is_named || owners.contains(&owner_of(&holds))) {
+                found.push((id, owner_of(&holds)));
             }
         }
-        self.node.scans.refresh(ids.clone(), if is_exact { MEASURE_WAIT } else { QUOTA_WAIT }).await;
+        Ok(found)
+    }
+
+    /// The bytes that only holds and configured windows keep in `held_buckets`. They are from the last measurements,
+    /// which this renews.
+    #[boxed]
+    pub(crate) async fn held_bytes(
+        &self,
+        buckets: &[BucketId],
+        owners: &BTreeSet<String>,
+        is_exact: bool,
+    ) -> Result<u64, ObjectError> {
+        let held = self.held_buckets(buckets, owners).await?;
+        self.node.scans.refresh(held.clone(), if is_exact { MEASURE_WAIT } else { QUOTA_WAIT }).await;
         let measured = self.node.scans.measured.lock();
-        Ok(ids.iter().filter_map(|id| measured.get(id)).map(|it| it.space.total_bytes).sum())
+        Ok(held.iter().filter_map(|(id, _)| measured.get(id)).map(|it| it.space.total_bytes).sum())
     }
 
     /// Whether a hold or a configured window would keep bytes of this version if it were replaced.
@@ -315,7 +341,8 @@ impl Buckets {
             return Err(ObjectError::InvalidArgument { argument: "steps", reason });
         }
         let (from, (reply, result)) = (Timestamp::from_unix_ms(from_unix_ms), oneshot::channel());
-        self.node.scans.request(Scan::Activity(query::Activity { bucket: bucket.id, from, step_ms, steps }, reply));
+        let wanted = query::Activity { bucket: bucket.id, from, step_ms, steps };
+        self.node.scans.request(&bucket.owner, Scan::Activity(wanted, reply));
         result.await.map_err(|_| ObjectError::Busy("too many reports on histories are waiting"))?
     }
 
@@ -357,6 +384,10 @@ impl Buckets {
     }
 }
 
+fn owner_of(holds: &BucketHolds) -> String {
+    holds.latest().map(|row| row.owner.clone()).unwrap_or_default()
+}
+
 pub(super) fn keeps_history(holds: &BucketHolds) -> bool {
     holds.moments().next().is_some() || holds.windows(holds.closed).next().is_some()
 }
@@ -371,8 +402,7 @@ impl Worker for HistoryScans {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let scans = &self.0.node.scans;
-        let next = scans.waiting.lock().pop_front();
-        match next {
+        match scans.next() {
             None => return Ok(Next::Idle),
             Some(Scan::Space(bucket, _done)) if !scans.is_fresh(bucket) => self.0.scan_space(bucket).await?,
             Some(Scan::Activity(wanted, reply)) if !reply.is_closed() => {
@@ -385,5 +415,20 @@ impl Worker for HistoryScans {
 
     async fn wait_for_work(&mut self) {
         self.0.node.scans.wanted.notified().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_account_with_a_full_queue_delays_another_by_one_scan() {
+        let (scans, scan) = (Scans::default(), |number| Scan::Space(BucketId([number; 16]), oneshot::channel().0));
+        (0..2 * SCANS_WAITING_MAX).for_each(|_| scans.request("greedy", scan(1)));
+        scans.request("other", scan(2));
+        let is_others = |scan| matches!(scan, Scan::Space(id, _) if id.0[0] == 2);
+        let served: Vec<bool> = std::iter::from_fn(|| scans.next()).map(is_others).collect();
+        assert!(served[1] && served.len() == SCANS_WAITING_MAX + 1);
     }
 }

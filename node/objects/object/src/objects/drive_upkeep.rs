@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::drive::blocks::{Check, SUMMED_BYTES_MAX};
 use super::drive::store::{DriveStore, REQUESTS_MAX};
+use crate::backup_format::Mark;
 use crate::objects::Objects;
 use crate::objects::read_row::read_row;
 
@@ -208,10 +209,12 @@ impl Objects {
         let Some(row) = self.rows.query(self.rows.partition(bucket.id, &key), sent).await? else { return Ok(false) };
         let step = match (store.find(&key, None).await?, read_row(key.clone(), row.clone())) {
             (None, None) => DriveStep::Forget,
+            // A backup has written the key, so the delete was not sent.
+            (Some(found), None) if Mark::of(&found.headers).is_some_and(|mark| !mark.is_of_drive) => DriveStep::Forget,
             // Another program has written the key again.
             (Some(found), None)
                 if found.modified_ms + CLOCK_ERROR_MS_MAX >= row.modified_ms()
-                    && crate::backup_format::Mark::of(&found.headers).is_none() =>
+                    && Mark::of(&found.headers).is_none() =>
             {
                 DriveStep::Forget
             }

@@ -19,6 +19,7 @@ use crate::rows::{ObjectVersion, VersionKind};
 const BACKLOG_MAX: u64 = 1 << 20;
 /// A request that was given up is assumed to take effect within this time, or never.
 const LATE_MS_MAX: u64 = 60_000;
+const UNKNOWN_KEYS: &str = ".meridian/unknown";
 const RETRY_MS_MAX: u64 = 600_000;
 const COMPARISON_INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
 
@@ -32,6 +33,8 @@ pub struct BackupScope {
     pub prefix: String,
     /// The delete of a key leaves a marker, so a tombstone stands for the removal of a version.
     pub has_versions: bool,
+    /// The bucket has lifecycle rules.
+    pub has_rules: bool,
     pub is_write_back: bool,
     /// Another datacenter has run the backup before.
     pub is_inherited: bool,
@@ -218,12 +221,22 @@ impl Plan<'_> {
         let log = unread(self.kv, self.scope.own, self.scope.bucket, &self.progress.cursors)?;
         if log.has_gap && !Planted::BackupIgnoresGap.is_enabled() {
             self.compare(false, true); // the gap may hide fall-backs
+            self.list_unknown_misses();
         }
         for change in log.changes.into_iter().filter(|change| self.scope.covers(&change.key, &change.row)) {
             self.enqueue((change.key, &change.row), change.at_ms, change.cause, change.follows_loss)?;
         }
         self.progress.cursors = log.through;
         Ok(log.more_from_ms.is_some())
+    }
+
+    /// A comparison can't find the objects that have expired, so one entry stands for all of them.
+    fn list_unknown_misses(&mut self) {
+        let Some(key) = UNKNOWN_KEYS.parse().ok().filter(|_| self.scope.has_rules) else { return };
+        let reason = "the backup has lost its place in the log, so objects may have expired before they were copied";
+        let at_ms = self.news.now_ms.max(self.scope.acknowledged_ms + 1);
+        let entry = BackupEntry { state: BackupState::Missed, at_ms, reason: reason.to_owned(), ..Default::default() };
+        self.entries.insert(key, Some(entry));
     }
 
     fn compare(&mut self, is_routine: bool, follows_loss: bool) {
@@ -252,6 +265,9 @@ impl Plan<'_> {
             let pause_ms = if has_predecessor { LATE_MS_MAX } else { COMPARISON_INTERVAL_MS };
             self.progress.next_comparison_ms = self.news.now_ms + pause_ms;
             self.compare(false, has_predecessor);
+            if !is_first || self.scope.is_inherited {
+                self.list_unknown_misses();
+            }
         } else if self.progress.requests != self.scope.requests {
             self.compare(false, false);
         } else if is_routine_due && !self.scope.is_write_back {

@@ -13,6 +13,7 @@ fn scope() -> BackupScope {
         bucket: BUCKET,
         prefix: String::new(),
         has_versions,
+        has_rules: false,
         acknowledged_ms: 0,
         is_write_back,
         is_inherited,
@@ -88,6 +89,19 @@ fn a_gap_is_compared_page_by_page_and_a_dropped_backup_confirms_nothing() {
         assert!(!is_confirmed(&group, "k0"));
     }
     assert!(progress(&group.kv, 7).unwrap().is_none() && scope().due(&group.kv, 0, 9).unwrap().is_empty());
+}
+
+#[test]
+fn a_gap_is_listed_as_a_miss_if_objects_may_have_expired_in_it() {
+    for has_rules in [false, true] {
+        let mut group = Group::new(1);
+        run(&mut group, 0, Vec::new());
+        (0..3).for_each(|number| drop(group.propose(put("a", number))));
+        group.apply(&Command::CutLog { origin: dc(1), through: place(2) });
+        let step = BackupScope { has_rules, ..scope() }.plan(&group.kv, BackupNews::default()).unwrap().map(Box::new);
+        group.apply(&Command::StepBackup { backup: 7, step });
+        assert_eq!(backlog(&group.kv, &scope()).unwrap().counts[BackupState::Missed as usize], u64::from(has_rules));
+    }
 }
 
 #[test]
