@@ -37,6 +37,24 @@ tests:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 10m, exp_samples: [{labels: '{}', value: 0}]}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 6h, exp_samples: [{labels: '{}', value: 0}]}
 
+  - name: an error fires before a warning, and once for all nodes
+    interval: 1m
+    input_series:
+      - {series: 'meridian_health_check{datacenter="dc-a",instance="a1",id="kms-fails",severity="error"}', values: 1x9}
+      - {series: 'meridian_health_check{datacenter="dc-a",instance="a2",id="kms-fails",severity="error"}', values: 1x9}
+      - series: 'meridian_health_check{datacenter="dc-a",instance="a1",id="disk-full",severity="warning"}'
+        values: 1x9
+    promql_expr_test:
+      - expr: count by (alertname, id) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="MeridianHealthError",id="kms-fails"}', value: 1}
+      - expr: count by (alertname, id) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="MeridianHealthError",id="kms-fails"}', value: 1}
+          - {labels: '{alertname="MeridianHealthWarning",id="disk-full"}', value: 1}
+
   - name: a node stops, and its datacenter goes on
     interval: 1m
     input_series:

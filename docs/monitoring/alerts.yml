@@ -4,6 +4,23 @@
 # A `critical` alert needs attention immediately. A `warning` needs attention within a working day.
 # `runbook` names a section of the documentation.
 groups:
+  - name: meridian-health
+    rules:
+      - alert: MeridianHealthError
+        expr: max by (datacenter, id) (meridian_health_check{severity="error"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.id }} in {{ $labels.datacenter }}: see `meridian status`"
+          runbook: docs/troubleshooting.md#health-checks
+      - alert: MeridianHealthWarning
+        expr: max by (datacenter, id) (meridian_health_check{severity="warning"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.id }} in {{ $labels.datacenter }}: see `meridian status`"
+          runbook: docs/troubleshooting.md#health-checks
+
   - name: meridian-nodes
     rules:
       - alert: MeridianNodeDown
@@ -173,8 +190,9 @@ groups:
     rules:
       - alert: MeridianRequestsFail
         expr: |
-          sum by (datacenter) (rate(meridian_requests_total{status=~"5.."}[5m]))
-            / sum by (datacenter) (rate(meridian_requests_total[5m])) > 0.01
+          sum by (datacenter) (rate(meridian_requests_total{status=~"5..",operation!~"readyz|writez|Health"}[5m]))
+            / sum by (datacenter) (rate(meridian_requests_total{operation!~"readyz|writez|healthz|Health"}[5m]))
+            > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:

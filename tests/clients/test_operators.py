@@ -35,7 +35,11 @@ def run(cluster, *words, **more):
 @pytest.mark.parametrize("words", LISTS, ids=" ".join)
 def test_a_list_is_a_table_or_json(cluster, words):
     table, as_json = run(cluster, *words), run(cluster, *words, "--json")
-    assert table.returncode == as_json.returncode == 0, table.stderr + as_json.stderr
+    if words == ["status"]:  # Other tests share the cluster, and some leave a health check behind.
+        assert as_json.returncode == bool(json.loads(as_json.stdout)["checks"])
+        assert table.returncode == ("No health check" not in table.stdout)
+    else:
+        assert table.returncode == as_json.returncode == 0, table.stderr + as_json.stderr
     assert all(line == line.rstrip() for line in table.stdout.splitlines())
     assert "\x1b" not in table.stdout
     json.loads(as_json.stdout)

@@ -489,7 +489,7 @@ impl Cluster {
         process.wait()
     }
 
-    /// Waits until `/readyz` succeeds on every running node. With `Shape::Dev`, only the first node of each datacenter
+    /// Waits until `/writez` succeeds on every running node. With `Shape::Dev`, only the first node of each datacenter
     /// is checked.
     pub async fn wait_ready(&self) -> Result<()> {
         let running: Vec<String> = match self.options.shape {
@@ -503,7 +503,7 @@ impl Cluster {
             let what = format!("{datacenter} being ready");
             let (mut is_ready, mut last) = (false, None);
             let waited = wait_until(&what, READY_DEADLINE, async || {
-                let response = self.anonymous(&format!("{url}/readyz")).await;
+                let response = self.anonymous(&format!("{url}/writez")).await;
                 is_ready = response.as_ref().is_ok_and(|(status, _)| *status == 200);
                 last = Some(response);
                 is_ready || process.has_ended()
@@ -516,7 +516,7 @@ impl Cluster {
                 let log = self.log(name);
                 let tail: Vec<&str> = log.lines().rev().take(30).collect();
                 bail!(
-                    "{error}; /readyz: {last:?}; its log ends with:\n{}",
+                    "{error}; /writez: {last:?}; its log ends with:\n{}",
                     tail.into_iter().rev().collect::<Vec<_>>().join("\n")
                 );
             }

@@ -55,6 +55,8 @@ pub struct SegmentNode {
     pub node: RepairNode,
     /// The number of its devices that get new files.
     pub disks: usize,
+    /// How many of these have room for a segment.
+    pub roomy_disks: usize,
     /// The bytes of the segments that are assigned to it.
     pub held_bytes: u64,
 }
@@ -179,6 +181,7 @@ impl Tolerance {
         let healthy = |it: &SegmentNode| SegmentNode {
             node: RepairNode { standing: Standing::Live, free_bytes: u64::MAX, ..it.node.clone() },
             disks: it.disks.max(1),
+            roomy_disks: it.disks.max(1),
             held_bytes: 0,
         };
         let nodes = nodes.iter().map(|(id, node)| (*id, healthy(node))).collect();
@@ -197,6 +200,8 @@ pub struct RepairLayout {
     pub places: Vec<SegmentPlace>,
     /// Only repair and draining may interrupt a conversion (one-step-per-volume).
     pub is_converting: bool,
+    /// A datacenter that responds has all of the volume, so the loss of these segments would not lose it.
+    pub has_copy_elsewhere: bool,
 }
 
 /// Assigns a segment to another node, which copies or rebuilds it.
@@ -232,7 +237,7 @@ pub fn plan_segment_moves(nodes: &SegmentNodes, layouts: &[RepairLayout], balanc
             let holder = nodes.get(&place.node);
             let must_move = holder.is_none_or(|it| match it.node.standing {
                 Standing::Gone => true,
-                Standing::Silent => spare <= 0 || !it.is_member(),
+                Standing::Silent => (spare <= 0 && !layout.has_copy_elsewhere) || !it.is_member(),
                 Standing::Missed | Standing::Live => {
                     !it.is_member() || (!place.is_complete && it.node.standing == Standing::Live && !it.takes(1))
                 }

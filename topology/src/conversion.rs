@@ -35,6 +35,8 @@ pub struct ConvertedVolume<'a> {
     pub is_forced: bool,
     /// Its owner is forgotten, and the file here is complete.
     pub is_inherited: bool,
+    /// A node of this datacenter is being added or replaced (passing-states-change-nothing).
+    pub are_members_changing: bool,
 }
 
 /// What happens to a volume next.
@@ -74,6 +76,7 @@ pub fn plan_conversion(volume: &ConvertedVolume<'_>, nodes: &SegmentNodes) -> Co
     };
     let present = coded.map(|(layout, coding)| match is_across {
         true => Conversion::Across(coding.ratio, coding.segments.iter().map(|it| it.datacenter).collect()),
+        false if volume.are_members_changing => Conversion::Inside(coding.ratio),
         false if volume.tolerance(coding.ratio).fits(nodes, layout.segments_in(volume.own).count()) => {
             Conversion::Inside(coding.ratio)
         }
@@ -160,12 +163,13 @@ impl ConvertedVolume<'_> {
         let default = default_ratio(&disks, has_copy_elsewhere);
         let ratio = match (rule.ratio, present) {
             (Some(ratio), _) => ratio,
-            // A failed disk changes the default, and must not cause a conversion.
+            // A failed disk or node changes the default, and must not cause a conversion.
             (None, Some(Conversion::Inside(present)))
-                if default.is_none_or(|it| it.overhead() >= present.overhead()) =>
+                if self.are_members_changing || default.is_none_or(|it| !is_better(it, *present)) =>
             {
                 *present
             }
+            (None, _) if self.are_members_changing => return Conversion::None,
             (None, _) => match default {
                 Some(ratio) => ratio,
                 None => return Conversion::Held("there are too few nodes or disks for an erasure code".to_owned()),
@@ -181,6 +185,11 @@ impl ConvertedVolume<'_> {
     }
 }
 
+/// Whether a code survives more than another one, or as much in less space.
+fn is_better(one: Ratio, other: Ratio) -> bool {
+    one.parity() > other.parity() || (one.parity() == other.parity() && one.overhead() < other.overhead())
+}
+
 /// The nodes for all segments of a new layout inside a datacenter. See `Tolerance::place`.
 ///
 /// # Errors
@@ -192,7 +201,9 @@ pub fn place_inside(
     (size_bytes, turn): (u64, u32),
 ) -> Result<Vec<meridian_types::NodeId>, String> {
     let count = ratio.segments();
-    match tolerance.place(nodes, count, size_bytes, turn) {
+    let mut roomy = nodes.clone();
+    roomy.values_mut().for_each(|node| node.disks = node.roomy_disks);
+    match tolerance.place(&roomy, count, size_bytes, turn) {
         None | Some((_, true)) => Err(format!("{ratio} needs {count} working disks with room")),
         Some((places, false)) => match tolerance.weakness(nodes, &places) {
             Some(reason) => Err(format!("{ratio} is not used, because {reason}")),

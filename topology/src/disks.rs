@@ -2,6 +2,8 @@
 //!
 //! Invariants: a file moves only to a disk that has room for it. Without new data, repeated planning terminates.
 
+use std::cmp::Reverse;
+
 use meridian_types::{DiskId, VolumeId};
 
 /// A file that still grows counts as this many bytes more, so that new files, and their writes, spread over the disks.
@@ -10,6 +12,9 @@ const EXPECTED_GROWTH_BYTES: u64 = 1 << 30;
 const UNEVEN_SHARE: f64 = 0.1;
 /// Balancing ignores smaller files, because moving them gains nothing.
 const BALANCED_BYTES_MIN: u64 = 256 << 10;
+
+/// A disk with less room may refuse a batch of appends, so its growing files leave it (room-is-per-disk).
+pub const APPEND_ROOM_BYTES: u64 = 32 << 20;
 
 /// A working disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +34,8 @@ pub struct PlannedFile {
     pub volume: VolumeId,
     pub occupied_bytes: u64,
     pub is_growing: bool,
+    /// No seal here can end its growth.
+    pub is_mirror: bool,
     /// False while a failed move waits for its next attempt.
     pub may_move: bool,
     /// The type of disks that its storage class names.
@@ -39,6 +46,11 @@ impl PlannedDisk {
     fn occupied(&self) -> f64 {
         // An empty sum of floats is negative zero, whose bits would sort last.
         self.files.iter().map(|file| file.occupied_bytes).sum::<u64>() as f64
+    }
+
+    /// Whether it can take `file`, and is then far from having to give up a mirror.
+    fn stays_roomy(&self, file: &PlannedFile) -> bool {
+        self.free_bytes > file.occupied_bytes + 2 * APPEND_ROOM_BYTES
     }
 
     fn capacity(&self) -> f64 {
@@ -58,20 +70,26 @@ impl PlannedDisk {
 /// The disk for a new file. A disk that is draining, full or of another type is chosen only if there is no better one.
 pub fn choose_disk(disks: &[PlannedDisk], disk_type: Option<&str>) -> Option<DiskId> {
     let rank = |disk: &&PlannedDisk| {
-        (disk.is_draining, disk.free_bytes == 0, disk_type != Some(&disk.disk_type), disk.expected_fill().to_bits())
+        (
+            disk.is_draining,
+            Reverse(disk.free_bytes.min(APPEND_ROOM_BYTES)),
+            disk_type != Some(&disk.disk_type),
+            disk.expected_fill().to_bits(),
+        )
     };
     disks.iter().min_by_key(rank).map(|disk| disk.id)
 }
 
-/// The next file to move, and its new disk. Draining comes first, and prefers a disk of the same type. Next, files
-/// move to the type of their class. Then the disks of each type are balanced by occupied bytes, in proportion
-/// to their capacities.
+/// The next file to move, and its new disk. Draining comes first, and prefers a disk of the same type. Next, mirrors
+/// leave a full disk, and files move to the type of their class. Then the disks of each type are balanced by occupied
+/// bytes, in proportion to their capacities.
 pub fn plan_disk_move(disks: &[PlannedDisk]) -> Option<(VolumeId, DiskId)> {
     let mut targets: Vec<&PlannedDisk> = disks.iter().filter(|disk| !disk.is_draining).collect();
     // The bits of non-negative numbers have the same order as the numbers.
     targets.sort_by_cached_key(|disk| disk.fill().to_bits());
     let drained = disks.iter().filter(|disk| disk.is_draining).find_map(|from| draining_move(from, &targets));
-    drained.or_else(|| targets.iter().find_map(|from| class_move(from, &targets))).or_else(|| {
+    let urgent = drained.or_else(|| targets.iter().find_map(|from| move_from_full(from, &targets)));
+    urgent.or_else(|| targets.iter().find_map(|from| class_move(from, &targets))).or_else(|| {
         targets.iter().rev().find_map(|from| {
             let to = targets.iter().find(|to| to.disk_type == from.disk_type)?;
             Some((balancing_move(from, to)?, to.id))
@@ -120,10 +138,15 @@ fn draining_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<
     moves.min_by_key(|(file, _)| !file.is_growing).map(|(file, to)| (file.volume, to.id))
 }
 
+fn move_from_full(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+    let mut mirrors = from.files.iter().filter(|it| it.may_move && it.is_mirror && from.free_bytes < APPEND_ROOM_BYTES);
+    mirrors.find_map(|file| Some((file.volume, emptiest_first.iter().find(|to| to.stays_roomy(file))?.id)))
+}
+
 fn class_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
     from.files.iter().filter(|file| file.may_move).find_map(|file| {
         let wanted = file.disk_type.as_ref().filter(|wanted| **wanted != from.disk_type)?;
-        let to = emptiest_first.iter().find(|to| to.disk_type == *wanted && to.free_bytes > file.occupied_bytes)?;
+        let to = emptiest_first.iter().find(|to| to.disk_type == *wanted && to.stays_roomy(file))?;
         Some((file.volume, to.id))
     })
 }
@@ -142,6 +165,7 @@ fn balancing_sizes(from: &PlannedDisk, to: &PlannedDisk) -> (std::ops::Range<u64
 fn balancing_move(from: &PlannedDisk, to: &PlannedDisk) -> Option<VolumeId> {
     let (sizes, even) = balancing_sizes(from, to);
     let files = from.files.iter().filter(|file| file.may_move && sizes.contains(&file.occupied_bytes));
+    let files = files.filter(|file| !file.is_mirror || to.stays_roomy(file));
     files.min_by_key(|file| (file.is_growing, file.occupied_bytes.abs_diff(even))).map(|file| file.volume)
 }
 
@@ -157,6 +181,7 @@ mod tests {
             volume: VolumeId::new(id * 1000 + number, DatacenterId::new(1).unwrap()).unwrap(),
             occupied_bytes: size << 20,
             is_growing: false,
+            is_mirror: false,
             may_move: true,
             disk_type: None,
         };

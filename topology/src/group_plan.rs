@@ -4,8 +4,8 @@
 //! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
 //! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, followed by nodes
 //! that are leaving. Next, each group is grown or shrunk to the right size for the number of nodes. Finally, replicas
-//! and preferred leaders are balanced over the nodes. If there are enough racks, the replicas of a partition are in
-//! different racks even if that unbalances the nodes, because a rack with two replicas holds the partition's majority.
+//! and preferred leaders are balanced over the nodes. If there are enough racks, the replicas of a partition are spread
+//! evenly over them even if that unbalances the nodes, because no rack may hold the partition's majority.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; one call removes at
 //! most half of a group's existing replicas; as long as at least three nodes stay in the datacenter, no group shrinks
@@ -18,7 +18,9 @@ use std::ops::RangeInclusive;
 
 use meridian_types::NodeId;
 
-use crate::groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups};
+use crate::groups::{
+    Group, Member, PARTITION_REPLICAS, control_voters, control_voters_count, partition_groups, partition_replicas_count,
+};
 
 /// Maximum number of partitions that one call changes. It is limited, because each change copies a partition to a new
 /// node.
@@ -63,6 +65,9 @@ pub enum GroupStanding {
     Member,
     /// The node is running, and its replicas move to other nodes.
     Leaving,
+    /// The node has been silent for so long that others take its replicas and votes, if there are others. It may
+    /// return, so it stays a learner, and no group shrinks because of its absence.
+    Away,
     /// The node does not run and will never return. A node also counts as lost if it is missing from the `nodes`
     /// argument of `plan_groups`.
     Lost,
@@ -76,15 +81,15 @@ pub struct GroupNode {
     pub standing: GroupStanding,
 }
 
-/// The next plan, or `None` if nothing is to change.
+/// The next plan, or `None` if nothing is to change. `survives_two` is as in `partition_replicas_count`.
 #[must_use]
-pub fn plan_groups(current: &GroupPlan, nodes: &[GroupNode]) -> Option<GroupPlan> {
+pub fn plan_groups(current: &GroupPlan, nodes: &[GroupNode], survives_two: bool) -> Option<GroupPlan> {
     let mut planner = Planner::new(current.clone(), nodes);
     if !planner.members.is_empty() {
         planner.change_control();
-        planner.change_partitions();
+        planner.change_partitions(survives_two);
     }
-    planner.name_learners();
+    planner.name_learners(nodes);
     (planner.plan != *current).then_some(planner.plan)
 }
 
@@ -94,9 +99,9 @@ struct Planner<'n> {
     running: BTreeMap<NodeId, &'n str>,
     /// The nodes with the standing `Member`: they are running, and are neither joining nor leaving.
     members: BTreeSet<NodeId>,
-    /// The number of members once the joining nodes have joined.
+    /// The number of members once the joining nodes have joined, and those that are away have returned.
     members_expected: usize,
-    /// Whether the members are in so many racks that each replica of a partition can have its own.
+    /// Whether the members are in so many racks that none needs a majority of a partition.
     has_enough_racks: bool,
     /// The number of partition replicas on each running node.
     held: BTreeMap<NodeId, usize>,
@@ -104,11 +109,12 @@ struct Planner<'n> {
 
 impl<'n> Planner<'n> {
     fn new(plan: GroupPlan, nodes: &'n [GroupNode]) -> Self {
-        let running = nodes.iter().filter(|node| node.standing != GroupStanding::Lost);
+        let running = nodes.iter().filter(|node| node.standing < GroupStanding::Away);
         let running: BTreeMap<NodeId, &str> = running.map(|node| (node.node, node.rack.as_str())).collect();
         let members = nodes.iter().filter(|node| node.standing == GroupStanding::Member).map(|node| node.node);
         let members: BTreeSet<NodeId> = members.collect();
-        let joining = nodes.iter().filter(|node| node.standing == GroupStanding::Joining).count();
+        let awaited =
+            nodes.iter().filter(|it| matches!(it.standing, GroupStanding::Joining | GroupStanding::Away)).count();
         let mut held: BTreeMap<NodeId, usize> = running.keys().map(|node| (*node, 0)).collect();
         for node in plan.partitions.iter().flat_map(|group| &group.replicas) {
             if let Some(count) = held.get_mut(node) {
@@ -116,8 +122,8 @@ impl<'n> Planner<'n> {
             }
         }
         let racks: BTreeSet<&str> = members.iter().map(|node| running[node]).collect();
-        let has_enough_racks = racks.len() >= PARTITION_REPLICAS_MAX;
-        Self { plan, members_expected: members.len() + joining, members, running, has_enough_racks, held }
+        let has_enough_racks = racks.len() >= PARTITION_REPLICAS;
+        Self { plan, members_expected: members.len() + awaited, members, running, has_enough_racks, held }
     }
 
     fn change_control(&mut self) {
@@ -136,27 +142,33 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The member nodes in those racks where the group has no replica. The result is empty if the replicas are already
-    /// in different racks, or if any replica is on a node that is not a member.
+    /// The members in whose racks the group has at least two replicas fewer than in another rack. The result is empty
+    /// if any replica is on a node that is not a member.
     fn uncovered(&self, replicas: &[NodeId]) -> Vec<NodeId> {
-        if !self.is_whole(replicas) {
+        let in_rack = |node: &NodeId| self.in_rack_of(*node, replicas, None);
+        let most = if self.is_whole(replicas) { replicas.iter().map(in_rack).max().unwrap_or(0) } else { 0 };
+        if most < 2 {
             return Vec::new();
         }
-        let racks: BTreeSet<&str> = replicas.iter().map(|node| self.running[node]).collect();
-        if racks.len() == replicas.len() {
-            return Vec::new();
-        }
-        self.members.iter().copied().filter(|node| !racks.contains(self.running[node])).collect()
+        self.members.iter().copied().filter(|node| !replicas.contains(node) && in_rack(node) + 2 <= most).collect()
     }
 
-    fn name_learners(&mut self) {
-        let voters = &self.plan.control;
-        self.plan.learners = self.running.keys().copied().filter(|node| !voters.contains(node)).collect();
+    /// How many of `replicas`, without `left_out`, run in the rack of `node`.
+    fn in_rack_of(&self, node: NodeId, replicas: &[NodeId], left_out: Option<NodeId>) -> usize {
+        let others = replicas.iter().filter(|other| Some(**other) != left_out);
+        others.filter(|other| self.running.get(other) == self.running.get(&node)).count()
     }
 
-    fn change_partitions(&mut self) {
-        let [present, expected] = [self.members.len(), self.members_expected];
-        let wanted = present.min(PARTITION_REPLICAS_MAX)..=expected.min(PARTITION_REPLICAS_MAX);
+    fn name_learners(&mut self, nodes: &[GroupNode]) {
+        let present = nodes.iter().filter(|node| node.standing != GroupStanding::Lost).map(|node| node.node);
+        let learners: BTreeSet<NodeId> = present.filter(|node| !self.plan.control.contains(node)).collect();
+        self.plan.learners = learners.into_iter().collect();
+    }
+
+    fn change_partitions(&mut self, survives_two: bool) {
+        let [present, expected] =
+            [self.members.len(), self.members_expected].map(|nodes| partition_replicas_count(nodes, survives_two));
+        let wanted = present..=expected;
         let mut changed = 0;
         // The groups that are closest to losing data come first.
         for urgency in [Urgency::Lost, Urgency::Leaving, Urgency::Count] {
@@ -212,18 +224,13 @@ impl<'n> Planner<'n> {
             // Raft can't change the members of a group that has lost its majority.
             return None;
         }
-        // `candidate` picks the node with the fewest replicas. It prefers a rack that the group does not use yet:
-        // always if there are enough racks, and otherwise on a tie.
-        let racks_without = |left_out: Option<NodeId>| -> BTreeSet<&str> {
-            let others = replicas.iter().filter(|node| Some(**node) != left_out);
-            others.filter_map(|node| self.running.get(node).copied()).collect()
-        };
+        // `candidate` picks the node with the fewest replicas. It prefers the rack that the group uses least: always if
+        // there are enough racks, and otherwise on a tie.
         let candidate = |left_out: Option<NodeId>| {
-            let racks = racks_without(left_out);
             let others = self.members.iter().copied().filter(|node| !replicas.contains(node));
             others.min_by_key(|node| {
-                let is_used = racks.contains(self.running[node]);
-                (is_used && self.has_enough_racks, load(*node), is_used, *node)
+                let in_rack = self.in_rack_of(*node, replicas, left_out);
+                (if self.has_enough_racks { in_rack } else { 0 }, load(*node), in_rack, *node)
             })
         };
         let is_surplus = replicas.len() > *wanted.end();
@@ -253,9 +260,8 @@ impl<'n> Planner<'n> {
             // replica on the node with the highest load. On a tie, remove the replica that is later in the list. This
             // keeps the first voter, which leads the control group.
             let others = replicas.iter().copied().enumerate();
-            let surplus = others.max_by_key(|(place, node)| {
-                (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)
-            });
+            let surplus =
+                others.max_by_key(|(place, node)| (self.in_rack_of(*node, replicas, None), load(*node), *place));
             return surplus.map(|(_, node)| Change { remove: Some(node), add: None, urgency });
         }
         None
@@ -320,15 +326,10 @@ impl<'n> Planner<'n> {
         replicas.iter().all(|node| self.members.contains(node))
     }
 
-    /// Returns how a move from `from` to `to` changes the number of replicas that share a rack. A negative result means
-    /// that the group would span more racks.
+    /// Returns how a move from `from` to `to` changes the number of pairs of replicas that share a rack.
     fn repeated_racks_change(&self, replicas: &[NodeId], from: NodeId, to: NodeId) -> isize {
-        let repeated = |moved: bool| {
-            let nodes = replicas.iter().map(|node| if moved && *node == from { to } else { *node });
-            let racks: BTreeSet<&str> = nodes.map(|node| self.running[&node]).collect();
-            (replicas.len() - racks.len()).cast_signed()
-        };
-        repeated(true) - repeated(false)
+        let pairs = |node| self.in_rack_of(node, replicas, Some(from)).cast_signed();
+        pairs(to) - pairs(from)
     }
 
     /// For one partition whose replicas share a rack, moves a replica to another rack. If that would unbalance the

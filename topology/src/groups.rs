@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 
 use meridian_types::NodeId;
 
-/// Maximum number of replicas of a partition.
-pub const PARTITION_REPLICAS_MAX: usize = 3;
+/// The replicas of a partition that must survive the loss of one node, and of two.
+pub const PARTITION_REPLICAS: usize = 3;
+pub const PARTITION_REPLICAS_MAX: usize = 5;
 
 /// A node and its rack.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +44,13 @@ pub const fn control_voters_count(nodes: usize) -> usize {
     }
 }
 
+/// How many replicas a partition has in a datacenter with this many nodes. `survives_two` means that a volume must
+/// survive the loss of two nodes.
+#[must_use]
+pub fn partition_replicas_count(nodes: usize, survives_two: bool) -> usize {
+    if survives_two && nodes >= PARTITION_REPLICAS_MAX { PARTITION_REPLICAS_MAX } else { nodes.min(PARTITION_REPLICAS) }
+}
+
 /// The voters of the control group and of the catalog (the raft group for buckets and users), spread over the racks.
 /// The first voter is the initial leader.
 #[must_use]
@@ -60,7 +68,7 @@ pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
     if nodes.is_empty() {
         return Vec::new();
     }
-    let replicas = nodes.len().min(PARTITION_REPLICAS_MAX);
+    let replicas = nodes.len().min(PARTITION_REPLICAS);
     let mut led: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
     (0..usize::from(partitions))
         .map(|partition| {

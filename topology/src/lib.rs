@@ -30,11 +30,15 @@ pub use coding::{
 pub use confirmation::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
 pub use conversion::{Conversion, ConvertedVolume, place_inside, plan_conversion, rule_at};
 pub use disks::{
-    PlannedDisk, PlannedFile, PlannedSegment, choose_disk, choose_segment_disk, next_segment_disk, plan_disk_move,
+    APPEND_ROOM_BYTES, PlannedDisk, PlannedFile, PlannedSegment, choose_disk, choose_segment_disk, next_segment_disk,
+    plan_disk_move,
 };
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};
-pub use groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups};
+pub use groups::{
+    Group, Member, PARTITION_REPLICAS, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups,
+    partition_replicas_count,
+};
 pub use policy::{LocalSet, Policy};
 pub use repair::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,

@@ -332,6 +332,11 @@ impl Cluster {
         self.journal.note(self.now(), "", text);
     }
 
+    /// No result of `new_number` is greater.
+    pub fn last_number(&self) -> usize {
+        self.counter.get()
+    }
+
     /// A number that this run has not used yet.
     pub fn new_number(&self) -> usize {
         self.counter.replace(self.counter.get() + 1)
@@ -446,7 +451,17 @@ impl Cluster {
                 self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
             }
         }
-        status
+        // The plans ask for codes that their clusters are too small for, and remove datacenters that classes need.
+        let is_expected = |line: &str| {
+            let shortages = ["warning mirrors-missing", "warning loss-budget-exceeded", "Too few datacenters of class"];
+            let is_short = shortages.iter().any(|text| line.contains(text));
+            line.starts_with("warning conversion-held") || (is_short && self.has_shrunk.get())
+        };
+        status.or_else(|text| {
+            let shown: Vec<_> =
+                text.lines().filter(|it| it.starts_with("warning ") || it.starts_with("error ")).collect();
+            if !shown.is_empty() && shown.into_iter().all(is_expected) { Ok(text) } else { Err(text) }
+        })
     }
 }
 

@@ -16,6 +16,7 @@ mod journal;
 mod operators;
 mod order;
 mod plan;
+mod protection;
 mod requests;
 mod run;
 mod scenarios;

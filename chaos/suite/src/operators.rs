@@ -127,6 +127,13 @@ impl<'o> Operator<'o> {
             Operation::TakeOverHome => self.take_over_home(pause).await,
             Operation::ChangeOwner => self.change_owner().await,
             Operation::StopAnAttacker => crate::attackers::attack(cluster, &node, pause).await,
+            Operation::FillDisks => crate::protection::convert_beside_full_disks(cluster, &node, pause).await,
+            Operation::LoseTwoNodes => {
+                let (mut others, objects) = (self.inside(), self.workloads.archive.certain(cluster, cluster.now()));
+                others.retain(|other| !Rc::ptr_eq(other, &node));
+                let lost = [Rc::clone(&node), Rc::clone(pick(&mut self.random, &others))];
+                crate::protection::lose_two_nodes(cluster, &lost, &objects).await
+            }
             Operation::FlipBit => self.flip_bit().await,
             Operation::ChangeBackups => {
                 crate::backups::operate(cluster, &node, &mut self.random).await;
@@ -165,6 +172,8 @@ impl<'o> Operator<'o> {
             Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
+            Operation::FillDisks => has_disks,
+            Operation::LoseTwoNodes => self.inside().len() >= 5 && survives_lost_disk,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
             Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout | Operation::ChangeTier => true,
             Operation::LoseDisk => has_disks && survives_lost_disk,

@@ -111,12 +111,21 @@ pub enum Operation {
     TakeOverHome,
     ChangeOwner,
     StopAnAttacker,
+    FillDisks,
+    LoseTwoNodes,
 }
 
 impl Operation {
     /// Operations that affect each other. A seed takes its operations from one group, or from all.
     const GROUPS: [&[Self]; 6] = [
-        &[Self::AddNode, Self::RemoveNode, Self::DrainNode, Self::ReplaceLostNode, Self::RestoreOldDisk],
+        &[
+            Self::AddNode,
+            Self::RemoveNode,
+            Self::DrainNode,
+            Self::ReplaceLostNode,
+            Self::RestoreOldDisk,
+            Self::LoseTwoNodes,
+        ],
         &[
             Self::AddDatacenter,
             Self::RebuildDatacenter,
@@ -134,13 +143,13 @@ impl Operation {
             Self::NameDatacenters,
         ],
         &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome, Self::TakeOverHome],
-        &[Self::TrustStatus, Self::FlipBit, Self::DrainNode],
-        &[Self::AddDisks, Self::ReplaceDisks, Self::UnplugDisk, Self::LoseDisk, Self::UseClass],
+        &[Self::TrustStatus, Self::FlipBit, Self::DrainNode, Self::LoseTwoNodes],
+        &[Self::AddDisks, Self::ReplaceDisks, Self::UnplugDisk, Self::LoseDisk, Self::UseClass, Self::FillDisks],
     ];
 
     /// Whether the operation checks something that holds only without other faults.
     fn needs_calm(self) -> bool {
-        matches!(self, Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit)
+        matches!(self, Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit | Self::LoseTwoNodes)
     }
 }
 
@@ -212,6 +221,7 @@ impl Settings {
         let (datacenters, nodes) = shape.unwrap_or(drawn);
         let remote = (datacenters - 1).min(*pick(random, &[0, 1, 1, 1, 1, 2, 2, 3]));
         let (racks, same_rack) = if nodes == 1 { (0, 0) } else { *pick(random, &[(0, 0), (0, 1), (0, 1), (1, 0)]) };
+        let same_rack = if nodes >= 5 && racks == 0 && random.chance(500) { 2 } else { same_rack };
         let mut options = Self::SHORT_WAITS.to_vec();
         for (section, key, values) in [
             ("limits", "volume_size_mib", &[8, 64][..]),
@@ -239,6 +249,11 @@ impl Settings {
         1 + self.code[1] + self.code[2]
     }
 
+    /// `timing.repair_after_ms`, if it is short enough for a run.
+    pub fn repair_after(&self) -> Option<Duration> {
+        self.options.iter().find(|option| option.1 == "repair_after_ms").map(|option| Duration::from_millis(option.2))
+    }
+
     pub fn code_text(&self) -> String {
         self.code.map(|digit| digit.to_string()).concat()
     }
@@ -262,6 +277,8 @@ impl Settings {
             | Operation::ChangeOwner
             | Operation::Transition
             | Operation::StopAnAttacker => true,
+            Operation::FillDisks => true,
+            Operation::LoseTwoNodes => self.nodes >= 5 && self.local_copies() > 1 && self.repair_after().is_some(),
             Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1

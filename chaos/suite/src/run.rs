@@ -81,6 +81,7 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
             crate::transitions::end_round(cluster).await?;
         }
         cluster.settle().await?;
+        crate::protection::segments_are_apart(cluster).await?;
         for datacenter in cluster.datacenters() {
             datacenter.site.update(|site| site.or_else(|| Some(cluster.new_number())));
             // An operation may have removed copies, so what the status showed before it no longer counts.

@@ -16,6 +16,7 @@ mod leases;
 mod links;
 mod nodes;
 mod objects;
+mod protection;
 mod reclaim;
 mod remotes;
 mod renames;
@@ -66,6 +67,7 @@ pub fn all() -> Vec<Scenario> {
         imports::all,
         layouts::all,
         objects::all,
+        protection::all,
         reclaim::all,
         remotes::all,
         renames::all,

@@ -99,10 +99,16 @@ pub enum Command {
     Repair(RepairCommand),
     /// Run a whole cluster in one process, for evaluation and development.
     Dev(DevArgs),
-    /// Show the nodes, partitions and volumes of a datacenter. The exit code is 1 if the datacenter is not ready, is
-    /// being rebuilt after losing its disks, has volumes with too few copies, has damaged data, or has a disk that has
-    /// failed or is failing. Otherwise it is 0.
-    Status,
+    /// Show what is wrong in the cluster, and the nodes of a datacenter. The exit code is 0 only if no health check
+    /// shows a warning or an error, except muted ones. Otherwise it is 1.
+    Status {
+        /// Also show the partitions, and the volumes of the responding node.
+        #[arg(long)]
+        details: bool,
+    },
+    /// Mute health checks, and list their changes.
+    #[command(subcommand)]
+    Health(HealthCommand),
     /// List the background workers of a node, with their states and their last errors. The exit code is 1 if a worker
     /// keeps failing. Otherwise it is 0.
     Workers {
@@ -224,6 +230,10 @@ pub struct InitArgs {
     /// The host name or IP address that other datacenters connect to, if it differs from --address.
     #[arg(long, value_name = "HOST")]
     pub wan_address: Option<String>,
+    /// A data disk of each node, as PATH or PATH=TYPE. May be repeated. `{node}` is replaced by the name of the node.
+    /// The data directory then gets no objects.
+    #[arg(long = "disk", value_name = "PATH")]
+    pub disks: Vec<meridian_server::config::DeclaredDisk>,
     /// The host name or IP address that clients connect to, if it differs from --address. It is written to ready.json
     /// and the certificates. `{node}` and `{datacenter}` are replaced by their names.
     #[arg(long, value_name = "HOST")]
@@ -391,6 +401,20 @@ pub struct VerifyArgs {
 
 /// The default number of partitions for `meridian dev`. Partitions run in parallel. Having more partitions than
 /// processors adds no parallelism, and only means that fewer writes are batched into each log entry.
+#[derive(Debug, Subcommand)]
+pub enum HealthCommand {
+    /// List when the checks of a datacenter have appeared and ended, for the last 30 days.
+    Events,
+    /// Keep a check of a datacenter out of the exit code of `meridian status`, and out of the alerts.
+    Mute {
+        /// The id that `meridian status` shows, such as node-down.
+        id: String,
+        /// How long, at most 30 days. 0s ends the mute.
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+        lasts: Duration,
+    },
+}
+
 fn dev_partitions() -> u16 {
     const PARTITIONS_MAX: usize = 16;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);

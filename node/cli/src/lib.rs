@@ -104,7 +104,8 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Dev(args) => running::dev(&args, cli.connection.ready_file.as_deref()).await,
         Command::Ready => commands::ready(&cli.connection).await,
         Command::Workers { node } => commands::workers(&cli.connection, node.as_deref()).await,
-        Command::Status => commands::status(&cli.connection).await,
+        Command::Status { details } => commands::status(&cli.connection, details).await,
+        Command::Health(command) => commands::health(&cli.connection, &command).await,
         Command::Replication(ReplicationCommand::Status { watch }) => {
             commands::replication_status(&cli.connection, watch).await
         }

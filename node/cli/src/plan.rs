@@ -34,11 +34,13 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// What `parity` covers of `segments` that are spread over `nodes`. The metadata survives the loss of only one node.
+/// What `parity` covers of `segments` that are spread over `nodes`. The metadata survives the loss of at most two
+/// nodes, and that needs five.
 fn covered(parity: usize, segments: usize, nodes: usize) -> String {
     match parity {
         _ if segments.div_ceil(nodes) > parity => counted(parity, "disk"),
         1 => "1 node".to_owned(),
+        _ if nodes >= 5 && 2 * segments.div_ceil(nodes) <= parity => format!("2 nodes or {parity} disks"),
         _ => format!("1 node or {parity} disks"),
     }
 }
@@ -108,7 +110,8 @@ pub fn plan(args: &PlanArgs, json: bool) -> Result<ExitCode> {
         ]);
     }
     say(rows)?;
-    say("\nThe disks leave 10 % free. Add one for the metadata, and room for the replicas of unconverted volumes.")?;
+    say("\nUntil its volume is coded, an object survives only what the line with its code and without a layout says.")?;
+    say("The disks leave 10 % free. Add one for the metadata, and room for the replicas of unconverted volumes.")?;
     say("Choose with `meridian init --replication CODE` and `meridian class set STANDARD --layout LAYOUT`.")?;
     Ok(ExitCode::SUCCESS)
 }
@@ -144,6 +147,6 @@ mod tests {
 
     #[test]
     fn no_code_promises_more_nodes_than_the_metadata_survives() {
-        assert!(lines(1, 14)[2].ends_with("10+4,scope=each 1.4 1 1 node or 4 disks"), "{:?}", lines(1, 14));
+        assert!(lines(1, 14)[2].ends_with("10+4,scope=each 1.4 1 2 nodes or 4 disks"), "{:?}", lines(1, 14));
     }
 }

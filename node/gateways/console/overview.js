@@ -94,13 +94,34 @@ function map(status, available) {
   return h("svg.map", { width, height: bottom, role: "img", "aria-label": label }, links, boxes);
 }
 
+/** The health checks, the errors first. @param {any} status @param {any[]} checks */
+function banner(status, checks) {
+  const open = checks.filter((check) => !check.muted_until_unix_ms);
+  const links = headline(status);
+  const worst = open[0]?.severity === "error" || links.severity === "bad" ? "bad" : "warn";
+  const severity = open.length ? worst : links.severity;
+  const title = links.severity === "ok" && open.length ? `${counted(open.length, "problem")} found.` : links.title;
+  const line = (/** @type {any} */ check) =>
+    h(
+      "p.help",
+      {},
+      h("strong", {}, `${check.id} in ${check.datacenter}${check.muted_until_unix_ms ? " (muted)" : ""}`),
+      `: ${check.text}. Next: ${check.next_step}.`,
+    );
+  return h(`div.headline.${severity}`, { role: "status" }, h("h1", {}, badge(severity, title)), checks.map(line));
+}
+
 /** @type {import("./app.js").Page} */
 export const overview = {
   title: "Overview",
   interval: 5000,
   forAdmins: true,
   async show({ api, width }) {
-    const [status, metrics] = await Promise.all([api.get("replication/status"), api.metrics()]);
+    const [status, metrics, { checks }] = await Promise.all([
+      api.get("replication/status"),
+      api.metrics(),
+      api.get("status?volumes=false"),
+    ]);
     sample(metrics);
     const [sites, buckets, histories] = await Promise.all([
       disksOf(api, status.datacenters),
@@ -118,9 +139,8 @@ export const overview = {
       const note = silent.length ? badge("warn", `without ${silent.join(", ")}`) : null;
       return figure(name, `${size(free)} free`, meter(used, used + free, `${size(used)} used`), note);
     });
-    const { severity, title } = headline(status);
     return [
-      h(`div.headline.${severity}`, { role: "status" }, h("h1", {}, badge(severity, title))),
+      banner(status, checks),
       section(
         "Capacity",
         null,

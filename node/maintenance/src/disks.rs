@@ -122,6 +122,14 @@ pub struct Disks {
     problem: Mutex<Option<String>>,
 }
 
+impl DiskInfo {
+    /// Whether it should get new volumes, and has no room for one.
+    pub fn is_full(&self) -> bool {
+        let is_short = self.free_bytes.is_some_and(|free| free < meridian_control::PLACEMENT_FREE_BYTES_MIN);
+        self.state == DiskCondition::Active && is_short
+    }
+}
+
 impl Disks {
     /// `smart_reports` is the directory with the output of `smartctl`.
     pub(crate) fn start(
@@ -321,10 +329,7 @@ impl Disks {
             if request.action != DiskAction::Add {
                 return Err("only `add` takes a type or a device".to_owned());
             }
-            let is_plain = tag.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
-            if !is_plain || !(1..=TAG_LENGTH_MAX).contains(&tag.len()) {
-                return Err(format!("{tag:?} is not 1 to {TAG_LENGTH_MAX} lowercase letters, digits, `-` or `_`"));
-            }
+            check_disk_tag(tag)?;
         }
         Ok(())
     }
@@ -360,12 +365,29 @@ fn shown(path: &Path) -> PathBuf {
     absolute.unwrap_or_else(|| path.to_owned())
 }
 
+/// Checks the type of a disk, or the name of its device.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn check_disk_tag(tag: &str) -> Result<(), String> {
+    let is_plain = tag.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
+    if !is_plain || !(1..=TAG_LENGTH_MAX).contains(&tag.len()) {
+        return Err(format!("{tag:?} is not 1 to {TAG_LENGTH_MAX} lowercase letters, digits, `-` or `_`"));
+    }
+    Ok(())
+}
+
 /// Whether any machine has this directory, and keeps nothing in it. A thief could drain all other disks into it.
 fn is_volatile(path: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
     let real = (!meridian_env::simulation::is_simulated()).then(|| path.canonicalize().ok()).flatten();
     real.is_some_and(|path| {
+        let (own, parent) = (path.metadata().ok(), path.parent().and_then(|parent| parent.metadata().ok()));
+        // Directories for the temporary files of all users have the sticky bit. So has a tmpfs that was mounted for
+        // this purpose, which a key can't do.
+        let is_mounted = own.as_ref().map(MetadataExt::dev) != parent.as_ref().map(MetadataExt::dev);
         ["/dev", "/proc", "/run", "/sys"].iter().any(|top| path.starts_with(top))
-            // Directories for the temporary files of all users have the sticky bit.
-            || path.metadata().is_ok_and(|it| std::os::unix::fs::MetadataExt::mode(&it) & 0o1000 != 0)
+            || ["/tmp", "/var/tmp"].iter().any(|shared| path == Path::new(shared))
+            || (own.is_some_and(|it| it.mode() & 0o1000 != 0) && !is_mounted)
     })
 }

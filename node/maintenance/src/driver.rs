@@ -10,6 +10,7 @@ use meridian_workers::Workers;
 
 use crate::comparison::{CompareConfig, ComparisonService, ComparisonState, ComparisonWorker, Comparisons};
 use crate::disks::Disks;
+use crate::health::HealthLog;
 use crate::layouts::Conversions;
 use crate::needle_objects::NeedleObjects;
 use crate::reclaim::{Reclaim, ReclaimFigures};
@@ -26,6 +27,7 @@ pub struct Maintenance {
     pub repair: Arc<Repair>,
     pub disks: Arc<Disks>,
     pub conversions: Arc<Conversions>,
+    pub health: Arc<HealthLog>,
 }
 
 /// The settings of the periodic work.
@@ -84,7 +86,7 @@ impl Maintenance {
             (config.coded_bytes_min, config.remote_delete_ms, config.protected_move_ms),
             workers,
         );
-        Self { reclaim, scrub, comparisons, repair, disks, conversions }
+        Self { reclaim, scrub, comparisons, repair, disks, conversions, health: Arc::new(HealthLog(Arc::clone(local))) }
     }
 }
 

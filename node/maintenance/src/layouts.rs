@@ -25,7 +25,7 @@ use meridian_env::Backoff;
 use meridian_index::STANDARD_CLASS;
 use meridian_replicas::Layouts;
 use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, TierStatus, tier_status};
-use meridian_types::{ClassId, NodeId, PlacedLayout, VolumeId};
+use meridian_types::{ClassId, LayoutId, NodeId, SegmentPlace, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
@@ -68,7 +68,8 @@ pub struct LayoutSummary {
     pub segment_bytes: u64,
     /// Segments that are damaged, are not rebuilt yet, or are on a node that is down.
     pub missing_segments: u64,
-    /// Volumes with more segments on a node than it has disks. They survive fewer failures than their code.
+    /// Volumes with two segments on one disk, counted for each node that reports so. They survive fewer failures than
+    /// their code.
     pub crowded_volumes: u64,
     /// Volumes whose new layout is not released yet.
     pub converting_volumes: u64,
@@ -88,6 +89,8 @@ pub struct NodeLayouts {
     pub held: BTreeMap<String, u64>,
     /// Work that has failed, and will be tried again.
     pub failures: Vec<String>,
+    /// The volumes with two segments on one of its disks.
+    pub crowded_volumes: u64,
     pub classes: BTreeMap<String, ClassBytes>,
     /// The volumes with live bytes whose primary it is, by class and remote.
     pub volumes: Vec<ClassVolumes>,
@@ -235,21 +238,10 @@ impl Conversions {
 
     pub fn summary(&self) -> LayoutSummary {
         let (control, mut summary) = (&self.local.control, LayoutSummary::default());
-        let (records, nodes) = (control.all_layouts(), control.segment_nodes());
-        for record in records.values() {
+        for record in control.all_layouts().values() {
             summary.coded_volumes += u64::from(record.coded().any(|(_, coding)| coding.remote.is_none()));
             summary.damaged_remote_segments += record.objects.damage.len() as u64;
             summary.converting_volumes += u64::from(!record.is_settled());
-            let is_crowded = |placed: &PlacedLayout| {
-                let on = |node: NodeId| placed.places.iter().filter(|place| place.node == node).count();
-                placed
-                    .places
-                    .iter()
-                    .any(|place| on(place.node) > nodes.get(&place.node).map_or(1, |it| it.disks.max(1)))
-            };
-            // A code across datacenters promises nothing about the disks of a single node.
-            let counts = |placed: &PlacedLayout| !placed.layout.id.is_shared() || !self.peers.siblings().is_empty();
-            summary.crowded_volumes += u64::from(record.coded().any(|(it, _)| counts(it) && is_crowded(it)));
             for (placed, coding) in record.coded() {
                 for place in &placed.places {
                     summary.segments += 1;
@@ -284,9 +276,22 @@ impl Conversions {
             waiting_bytes: waiting.values().sum(),
             held: survey.held,
             failures: self.failures.lock().iter().take(FAILURES_LISTED_MAX).map(failure).collect(),
+            crowded_volumes: self.crowded_volumes(),
             classes: self.class_bytes(),
             volumes: self.class_volumes(),
         }
+    }
+
+    fn crowded_volumes(&self) -> u64 {
+        let counts = |(volume, id): &(VolumeId, LayoutId)| {
+            let record = self.local.control.layouts(*volume);
+            let is_own = |place: &&SegmentPlace| place.node == self.local.node();
+            let placed = record.iter().flat_map(|record| record.coded()).find(|(it, _)| it.layout.id == *id);
+            // A code across datacenters promises nothing about the disks of a single node.
+            (!id.is_shared() || !self.peers.siblings().is_empty())
+                && placed.is_some_and(|(placed, _)| placed.places.iter().filter(is_own).count() > 1)
+        };
+        self.volumes.crowded_layouts().into_iter().filter(counts).count() as u64
     }
 
     fn class_bytes(&self) -> BTreeMap<String, ClassBytes> {
@@ -343,7 +348,11 @@ impl Conversions {
     pub async fn listing_here(&self) -> DatacenterLayouts {
         let mut listing = LayoutListing::default();
         listing.add(self.local.config.datacenter_name.to_string(), self.shared.reports_here().await);
-        DatacenterLayouts { summary: self.summary(), ..listing.datacenters.remove(0) }
+        let here = listing.datacenters.remove(0);
+        DatacenterLayouts {
+            summary: LayoutSummary { crowded_volumes: here.summary.crowded_volumes, ..self.summary() },
+            ..here
+        }
     }
 
     /// What the nodes of all datacenters do, and what is left.
@@ -380,6 +389,7 @@ impl LayoutListing {
                 Err(reason) => _ = self.silent.insert(node, reason),
             }
         }
+        added.summary.crowded_volumes = added.nodes.iter().map(|node| node.crowded_volumes).sum();
         self.datacenters.push(added);
     }
 }

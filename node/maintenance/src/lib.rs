@@ -14,6 +14,7 @@
 mod comparison;
 mod disks;
 mod driver;
+mod health;
 mod layouts;
 mod needle_objects;
 mod reclaim;
@@ -27,9 +28,10 @@ pub use comparison::{
 };
 pub use disks::{
     DISK_COMMAND_DEADLINE, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRefusal, DiskRequest, Disks,
-    NodeDisks, SmartReport,
+    NodeDisks, SmartReport, check_disk_tag,
 };
 pub use driver::{Maintenance, MaintenanceConfig};
+pub use health::{Check, CheckKind, HealthEvent, HealthLog, Severity};
 pub use layouts::{
     ClassBytes, ClassVolumes, Conversions, DatacenterLayouts, LayoutListing, LayoutSummary, LayoutWork, NodeLayouts,
     TierEstimate,

@@ -96,6 +96,9 @@ pub struct RemovedNode {
     /// For a lost node: an upper bound for the bytes of its volumes that no other reachable node has. `None` if that is
     /// not known, because a datacenter has not listed its files.
     pub unreadable_bytes: Option<u64>,
+    /// For a lost node: the raft groups that have no majority without it and the other nodes that are down.
+    #[serde(default)]
+    pub stopped_groups: Vec<String>,
 }
 
 /// The operator's commands for the nodes of this datacenter.
@@ -189,6 +192,7 @@ impl Nodes {
             return Err(ReplicationError::NodeRuns { name: node.info.name.to_string() });
         }
         let mut content = self.content(node.id, node.info.name.to_string());
+        content.stopped_groups = control.groups_without_majority(|other| other == node.id || !control.is_live(other));
         let lost = FileHolder { datacenter: self.local.own(), node: node.id };
         content.unreadable_bytes = self.reporter.reachable_files(LOSS_REPORT_WAIT).await.map(|census| {
             let is_held = |volume: VolumeId| {
@@ -253,6 +257,16 @@ impl Nodes {
         let bytes = bytes + segment_bytes.get(&node).map_or(0, |it| it.held_bytes);
         let seconds = (bytes + mirror_bytes) / COPY_SPEED_ASSUMED;
         let datacenter = self.local.config.datacenter_name.to_string();
-        RemovedNode { name, datacenter, replicas, bytes, mirrors, mirror_bytes, seconds, unreadable_bytes: None }
+        RemovedNode {
+            name,
+            datacenter,
+            replicas,
+            bytes,
+            mirrors,
+            mirror_bytes,
+            seconds,
+            unreadable_bytes: None,
+            stopped_groups: Vec::new(),
+        }
     }
 }

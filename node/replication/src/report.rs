@@ -231,6 +231,7 @@ fn node_report(reporter: &Reporter) -> StatusReply {
     let maintenance = reporter.maintenance.get().map(|report| report()).unwrap_or_default();
     StatusReply {
         backups: String::new(),
+        health: reporter.local.control.health().present.clone(),
         datacenter: u32::from(reporter.local.own().get()),
         datacenter_name: reporter.local.config.datacenter_name.to_string(),
         reported_at: reporter.local.clock.wall().raw(),
@@ -481,6 +482,8 @@ impl Reporter {
             }
         }
         if with_files {
+            // Gossip takes seconds to miss a node whose files are missing here already.
+            report.nodes_live = report.nodes_live.min(listed.len() as u32);
             report.files.extend(self.node_files());
             self.add_unlisted_files(&mut report.files, &listed);
             report.lists_files = true;

@@ -137,6 +137,9 @@ pub struct DatacenterStatus {
     pub unreachable: bool,
     /// `joining`, `member` or `leaving`.
     pub state: String,
+    /// The health checks that it has reported, as `meridian-maintenance` has written them.
+    #[serde(skip)]
+    pub health: String,
 }
 
 /// How far one destination is behind one source.
@@ -440,6 +443,7 @@ impl Inspection {
             stale: reported.is_stale(),
             unreachable: reported.reachability == Reachability::Unreachable,
             state: self.local.state_of(id).to_string(),
+            health: known.health.clone(),
         }
     }
 

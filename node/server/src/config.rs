@@ -5,6 +5,7 @@
 //! the field and what to change, and the process exits with status 2.
 
 pub mod address;
+mod disks;
 mod exposure;
 mod feature_level;
 mod node_limits;
@@ -21,6 +22,7 @@ use meridian_events::WebhookConfig;
 use meridian_types::{ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, ReplicaCode, limits};
 use serde::{Deserialize, Serialize};
 
+pub use self::disks::DeclaredDisk;
 use crate::config::address::Address;
 
 pub use exposure::{AuditSection, Exposure, MonitoringSection, ProxiesSection, WebsiteSection};
@@ -156,6 +158,10 @@ pub struct NodeSection {
     /// The directory with the output of `smartctl --json`, as `DEVICE.json`. Default: `/run/meridian-smart`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub smart_reports: Option<PathBuf>,
+    /// The data disks that the node takes at its first start. The data directory then gets no objects, unless it is
+    /// one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DeclaredDisk>,
     /// The node was added to a running datacenter (`meridian node add`). It never creates the raft groups of a new
     /// datacenter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -483,6 +489,8 @@ pub struct NodeConfig {
     /// See `FOUNDING_MARK`.
     pub founding_mark: PathBuf,
     pub smart_reports: PathBuf,
+    /// With absolute paths.
+    pub disks: Vec<DeclaredDisk>,
     pub tls: PathBuf,
     pub feature_level: FeatureLevel,
     pub joins: bool,
@@ -644,6 +652,7 @@ impl NodeConfig {
             others,
             data: base.join(&file.node.data),
             founding_mark: base.join(FOUNDING_MARK),
+            disks: file.node.disks.iter().map(|disk| disk.resolved(base, &file.node.name)).collect(),
             smart_reports: base.join(file.node.smart_reports.as_deref().unwrap_or(Path::new("/run/meridian-smart"))),
             tls: base.join(&file.node.tls),
             feature_level,

@@ -9,6 +9,7 @@ mod boot;
 mod clients;
 mod consensus;
 mod damaged_store;
+mod findings;
 mod forwarding;
 mod group_plans;
 mod group_restart;
@@ -101,7 +102,7 @@ impl RunningNode {
         let identity = Arc::clone(&parts.identity);
         let (replication, maintenance) = parts.start(&storage, &consensus, &workers)?;
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
-        group_plans::plan(serving, &consensus.control, &consensus.meta);
+        serving.spawn(group_plans::GroupPlanner::new(&consensus.control, &consensus.meta));
         joining::begin(&replication).await?;
         serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
         let view =
@@ -123,7 +124,7 @@ impl RunningNode {
 
     /// Why the node is not ready for requests; `None` if it is ready.
     pub fn not_ready(&self) -> Option<String> {
-        let Readiness { ready, missing } = self.view.readiness();
+        let Readiness { ready, missing, .. } = self.view.readiness();
         (!ready).then(|| format!("{} is not ready: {}", self.view.config.member.name, missing.join("; ")))
     }
 

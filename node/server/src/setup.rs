@@ -58,6 +58,8 @@ pub struct ClusterPlan {
     pub rest: RestSection,
     /// Clients use TLS.
     pub tls: bool,
+    /// The data disks of each node.
+    pub disks: Vec<crate::config::DeclaredDisk>,
 }
 
 /// `ready.json`: where a cluster's endpoints are. Field names are part of the API.
@@ -294,6 +296,7 @@ impl ClusterPlan {
                 feature_level_max: None,
                 test_only_feature_level: None,
                 smart_reports: None,
+                disks: self.disks.clone(),
                 joins: false,
                 datacenter_joins: false,
             },

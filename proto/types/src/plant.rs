@@ -128,6 +128,10 @@ pub enum Planted {
     BackupPassesExpiry,
     /// expiry-waits-for-backup: an object expires although its backup does not have it.
     ExpiryIgnoresBackup,
+    /// Partitions have three replicas whatever their data survives, and those of a silent node are never replaced.
+    MetadataStaysAsItIs,
+    /// Segments are put on one disk when the other disks are full, and nothing reports that (facts-name-disks).
+    SegmentsShareDisk,
     /// protected-bytes-wait: a new remote gets the bytes of a window at once.
     ProtectedBytesMoveAtOnce,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
@@ -350,6 +354,8 @@ impl Planted {
         Planted::BackupDropsLostWrite,
         Planted::BackupPassesExpiry,
         Planted::ExpiryIgnoresBackup,
+        Planted::MetadataStaysAsItIs,
+        Planted::SegmentsShareDisk,
         Planted::ProtectedBytesMoveAtOnce,
         Planted::ImportOverwritesWrites,
         Planted::LateMoveAccepted,

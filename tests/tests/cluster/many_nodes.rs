@@ -30,8 +30,9 @@ async fn serve_and_rest(nodes: u16) -> Result<f64> {
             ensure!(s3.get(BUCKET, key).await? == Some(body(key)), "{reader} has wrong content for {key}");
         }
     }
-    let status = cluster.cli(&["status"])?;
-    ensure!(status.status.success(), "{}", String::from_utf8_lossy(&status.stdout));
+    // The health checks of the start take some seconds to clear.
+    let is_well = async || cluster.cli(&["status"]).is_ok_and(|it| it.status.success());
+    meridian_tests::wait_until("a status without checks", Duration::from_secs(90), is_well).await?;
 
     tokio::time::sleep(CALMING).await;
     let times = || names.iter().map(|name| cluster.processor_time(name)).collect::<Result<Vec<_>>>();

@@ -202,7 +202,10 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     // Rotate to a new CA. Its first certificates last only 20 days, so the status must warn about their expiry.
     run(&cluster, &["secrets", "rotate", "certificates", "--new-ca", "--retire", "--days", "20"])?;
     clients.go_on().await?;
-    let warns = async || run(&cluster, &["status"]).is_ok_and(|text| text.contains("CERTIFICATES EXPIRE in"));
+    let warns = async || {
+        let status = cluster.cli_at("dc-a-1", &["status"]);
+        status.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("CERTIFICATES EXPIRE in"))
+    };
     wait_until("a warning before certificates expire", SETTLED, warns).await?;
     run(&cluster, &["secrets", "rotate", "certificates"])?;
     wait_until("no such warning", SETTLED, async || {

@@ -42,10 +42,10 @@ fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Waits until `/readyz` of a node returns 503, with a reason that contains `text`.
+/// Waits until `/writez` of a node returns 503, with a reason that contains `text`.
 async fn reports(cluster: &Cluster, node: &str, text: &str) -> Result<()> {
     let is_reported = async || {
-        let response = cluster.get(node, "/readyz").await;
+        let response = cluster.get(node, "/writez").await;
         response.is_ok_and(|(code, reasons)| code == 503 && reasons.contains(text))
     };
     wait_until(&format!("{node} reporting {text:?}"), NOTICE_DEADLINE, is_reported).await

@@ -465,7 +465,7 @@ async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()
     sever(linked.around("dc-c"));
     let is_named = async || {
         let status = cluster.cli_at("dc-a", &["status"]);
-        status.is_ok_and(|status| String::from_utf8_lossy(&status.stdout).contains("READY; can't reach dc-c"))
+        status.is_ok_and(|status| String::from_utf8_lossy(&status.stdout).contains("can't reach dc-c"))
     };
     wait_until("status to name the datacenter that is cut off", HEALED, is_named).await?;
     let lost = describing_body("report", 1, 300_000);

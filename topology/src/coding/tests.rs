@@ -19,6 +19,7 @@ pub(crate) fn nodes(shape: &[(u8, usize)]) -> SegmentNodes {
     let node = |(rack, disks): &(u8, usize)| SegmentNode {
         node: RepairNode { rack: rack.to_string(), free_bytes: 1 << 40, ..RepairNode::default() },
         disks: *disks,
+        roomy_disks: *disks,
         held_bytes: 0,
     };
     (1..).map(NodeId).zip(shape.iter().map(node)).collect()
@@ -27,7 +28,15 @@ pub(crate) fn nodes(shape: &[(u8, usize)]) -> SegmentNodes {
 fn layout(counter: u32, tolerance: Tolerance, holders: &[NodeId]) -> RepairLayout {
     let place = |(index, node): (u8, &NodeId)| SegmentPlace { index, node: *node, former: None, is_complete: true };
     let (volume, places) = (VolumeId::new(counter, datacenter(1)).unwrap(), (0..).zip(holders).map(place).collect());
-    RepairLayout { volume, id: LayoutId::default(), tolerance, size_bytes: 1000, places, is_converting: false }
+    RepairLayout {
+        volume,
+        id: LayoutId::default(),
+        tolerance,
+        size_bytes: 1000,
+        places,
+        is_converting: false,
+        has_copy_elsewhere: false,
+    }
 }
 
 /// Carries out moves until none is planned, and returns their number.
@@ -139,4 +148,14 @@ fn an_old_file_is_needed_until_the_segments_are_spread_again() {
     assert!(!is_needed(&nodes, &places));
     nodes.entry(NodeId(1)).and_modify(|it| it.node.standing = Standing::Missed);
     assert!(is_needed(&nodes, &places));
+}
+
+#[test]
+fn the_last_segments_of_a_datacenter_wait_for_a_silent_node_if_another_datacenter_has_the_volume() {
+    let (mut nodes, tolerance) = (nodes(&[(1, 2); 3]), Tolerance::new(Ratio::new(4, 2).unwrap(), ReplicaCode::NONE));
+    nodes.get_mut(&NodeId(3)).unwrap().node.standing = Standing::Silent;
+    for (has_copy_elsewhere, moves) in [(false, 2), (true, 0)] {
+        let layout = RepairLayout { has_copy_elsewhere, ..layout(1, tolerance, &[1, 1, 2, 2, 3, 3].map(NodeId)) };
+        assert_eq!(plan_segment_moves(&nodes, &[layout], false).len(), moves);
+    }
 }

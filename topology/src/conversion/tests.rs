@@ -23,6 +23,7 @@ fn volume<'a>(rules: &'a [LayoutRule], layout: Option<&'a Layout>) -> ConvertedV
         is_broken: false,
         is_forced: false,
         is_inherited: false,
+        are_members_changing: false,
     }
 }
 

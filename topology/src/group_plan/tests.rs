@@ -38,8 +38,8 @@ fn settle(mut plan: GroupPlan, nodes: &[GroupNode]) -> (GroupPlan, usize) {
     let steps_max = 8 * (plan.partitions.len() + 5);
     let mut copied = 0;
     for _ in 0..steps_max {
-        let Some(next) = plan_groups(&plan, nodes) else { return (plan, copied) };
-        assert_eq!(Some(&next), plan_groups(&plan, nodes).as_ref());
+        let Some(next) = plan_groups(&plan, nodes, false) else { return (plan, copied) };
+        assert_eq!(Some(&next), plan_groups(&plan, nodes, false).as_ref());
         let mut changed = 0;
         for (before, after) in groups(&plan).into_iter().zip(groups(&next)) {
             let added = after.iter().filter(|node| !before.contains(node)).count();
@@ -71,7 +71,7 @@ fn check_settled(plan: &GroupPlan, nodes: &[GroupNode]) {
         assert!(replicas.iter().all(|node| members.contains(node)), "{replicas:?}");
     }
     for group in &plan.partitions {
-        assert!(is_stuck(&group.replicas) || group.replicas.len() == members.len().min(PARTITION_REPLICAS_MAX));
+        assert!(is_stuck(&group.replicas) || group.replicas.len() == members.len().min(PARTITION_REPLICAS));
         assert!(group.replicas.contains(&group.leader));
     }
     if plan.partitions.iter().any(|group| is_stuck(&group.replicas)) {
@@ -89,12 +89,12 @@ fn check_settled(plan: &GroupPlan, nodes: &[GroupNode]) {
     for node in nodes.iter().filter(|node| members.contains(&node.node)) {
         racks.entry(&node.rack).or_default().push(node.node);
     }
-    if racks.len() < PARTITION_REPLICAS_MAX {
+    if racks.len() < PARTITION_REPLICAS {
         assert!(spread(&all, &held) <= 1, "{plan:?}");
         return;
     }
     for group in &plan.partitions {
-        assert_eq!(racks_of(&group.replicas, nodes), PARTITION_REPLICAS_MAX, "{plan:?}");
+        assert_eq!(racks_of(&group.replicas, nodes), PARTITION_REPLICAS, "{plan:?}");
     }
     // A rack may hold less than its share only if it has a replica of every partition.
     let is_full = |rack: &&Vec<NodeId>| rack.iter().map(|node| held(*node)).sum::<usize>() == plan.partitions.len();
@@ -251,5 +251,43 @@ proptest! {
             plan = settle(plan, &nodes).0;
             check_settled(&plan, &nodes);
         }
+    }
+}
+
+/// Plans until nothing changes, for volumes that survive two losses.
+fn settle_for_two(mut plan: GroupPlan, nodes: &[GroupNode]) -> GroupPlan {
+    for _ in 0..1000 {
+        match plan_groups(&plan, nodes, true) {
+            Some(next) => plan = next,
+            None => return plan,
+        }
+    }
+    panic!("planning does not end: {plan:?}");
+}
+
+#[test]
+fn five_replicas_survive_two_nodes_and_any_rack() {
+    for (count, racks) in (4..=9).flat_map(|count| (1..=count).map(move |racks| (count, racks))) {
+        let nodes = named(&(1..=count).map(|node| (node, node % racks, Stays)).collect::<Vec<_>>());
+        let plan = settle_for_two(GroupPlan::first(&members(&nodes), 16), &nodes);
+        for replicas in groups(&plan) {
+            assert_eq!(replicas.len(), if count < 5 { 3 } else { 5 });
+            let in_rack = |rack| replicas.iter().filter(|node| node.0 % racks == rack).count();
+            assert!(racks < 3 || (0..racks).all(|rack| in_rack(rack) * 2 < replicas.len()), "{replicas:?} in {racks}");
+        }
+        let (shrunk, _) = settle(plan, &nodes);
+        assert!(shrunk.partitions.iter().all(|group| group.replicas.len() == 3));
+    }
+}
+
+#[test]
+fn a_node_that_is_away_gives_up_its_votes_only_if_another_can_take_them() {
+    for count in 3..=7 {
+        let mut nodes = named(&(1..=count).map(|node| (node, 1, Stays)).collect::<Vec<_>>());
+        let before = settle_for_two(GroupPlan::first(&members(&nodes), 16), &nodes);
+        nodes[0].standing = GroupStanding::Away;
+        let (after, has_spare) = (settle_for_two(before.clone(), &nodes), ![3, 5].contains(&count));
+        assert_eq!((after.has_vote(NodeId(1)), after.learners.contains(&NodeId(1))), (!has_spare, has_spare));
+        assert!(groups(&before).iter().zip(groups(&after)).all(|(before, after)| before.len() == after.len()));
     }
 }

@@ -22,7 +22,7 @@ fn replicas_and_leaders_are_spread_evenly() {
                 assert_eq!(groups.len(), usize::from(partitions));
                 for group in &groups {
                     let distinct: BTreeSet<_> = group.replicas.iter().collect();
-                    assert_eq!(distinct.len(), (nodes as usize).min(PARTITION_REPLICAS_MAX));
+                    assert_eq!(distinct.len(), (nodes as usize).min(PARTITION_REPLICAS));
                     assert!(group.replicas.contains(&group.leader));
                 }
                 let held = |node| groups.iter().filter(|group| group.replicas.contains(&NodeId(node))).count();

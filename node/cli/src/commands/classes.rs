@@ -73,6 +73,9 @@ fn consequences(class: &ClassInfo) -> String {
         );
         text.extend(it.silent.iter().map(|name| format!("\nThat omits the data of {name}, which has not responded.")));
     }
+    if !class.layouts.is_empty() {
+        text += "\nUntil its volume is sealed and converted, an object survives only what the replica code does.";
+    }
     let is_local = class.replication.as_ref().is_some_and(|code| code.starts_with('0'));
     if is_local || class.datacenters.as_ref().is_some_and(|names| names.len() < 2) {
         text += "\nIts objects do not survive the loss of the datacenter that has written them.";

@@ -1,12 +1,14 @@
 //! `meridian init`, `meridian ready`, `meridian status`.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) mod health;
+
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use meridian_env::{Clock, SystemClock};
-use meridian_maintenance::{NodeVerification, VerificationListing};
-use meridian_rest::{NodeSummary, Readiness, ShortVolume, Status};
+use meridian_maintenance::{Check, VerificationListing};
+use meridian_rest::{NodeSummary, Readiness, Status};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
 use meridian_server::setup::sites::{EqualSites, Site};
@@ -15,14 +17,10 @@ use meridian_vdisk_api::Vdisk;
 use serde::Deserialize;
 
 use super::leaving_datacenters::lost_writes::time;
-use super::{disks, layouts, short_bytes, verify, workers};
+use super::{layouts, short_bytes, verify};
 use crate::arguments::{ConnectionArgs, InitArgs};
 use crate::client::{AdminClient, find_ready, get_ready, read_ca};
 use crate::output::{say, say_json, table};
-
-/// `status` warns this many days before certificates expire.
-const EXPIRY_WARNING_DAYS: u64 = 30;
-const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// Writes a cluster's configuration and prints how to run it.
 pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
@@ -38,6 +36,7 @@ pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
         limits: LimitsSection::default(),
         rest: RestSection::default(),
         tls: args.tls,
+        disks: args.disks.clone(),
     };
     let ready = plan.write()?;
     if json {
@@ -87,7 +86,8 @@ pub async fn ready(connection: &ConnectionArgs) -> Result<ExitCode> {
     if connection.json {
         say_json(&response)?;
     } else if serves {
-        say(format!("{endpoint} serves"))?;
+        let full = response["full"].as_str().map(|reason| format!(" reads and deletes, but {reason}"));
+        say(format!("{endpoint} serves{}", full.unwrap_or_default()))?;
     } else if let Ok(Readiness { missing, .. }) = serde_json::from_value(response) {
         say(format!("{endpoint} is not ready: {}", missing.join("; ")))?;
     } else {
@@ -96,33 +96,44 @@ pub async fn ready(connection: &ConnectionArgs) -> Result<ExitCode> {
     Ok(if serves { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
-/// Prints the nodes, partitions and volumes of the datacenter.
-pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
+/// Prints the health checks of the cluster, and the nodes of the datacenter.
+pub async fn status(connection: &ConnectionArgs, details: bool) -> Result<ExitCode> {
     // `--json` also shows the fields that a newer node has added.
     let response: serde_json::Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
     let status = Status::deserialize(&response).context("read the status of the node")?;
-    let Readiness { ready, missing } = &status.readiness;
-    let damaged_stores = damaged_stores(&status.nodes);
-    let is_intact = !status.verification.nodes.iter().any(NodeVerification::has_damage) && damaged_stores.is_none();
-    let is_well = *ready && status.short_volumes.is_empty() && is_intact && status.rebuilds.is_empty();
-    let disk_warnings =
-        [disks::warnings(&status.disks), layouts::warnings(&status.layouts), status.warnings.clone()].concat();
-    let code = if is_well && disk_warnings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) };
+    let is_well = status.readiness.ready && status.checks.iter().all(Check::is_muted);
+    let code = if is_well { ExitCode::SUCCESS } else { ExitCode::from(1) };
     if connection.json {
         say_json(&response)?;
         return Ok(code);
     }
-    let mut state = if *ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
-    let unreachable = &status.unreachable_datacenters;
-    if !unreachable.is_empty() {
-        state += &format!("; can't reach {}: see `meridian replication status`", unreachable.join(" and "));
-    }
+    let Readiness { ready, missing, .. } = &status.readiness;
+    let state = if *ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
     say(format!("cluster {}   datacenter {}   {state}\n", status.cluster, status.datacenter))?;
+    let now_ms = SystemClock::new().wall().unix_ms();
+    let checks: Vec<String> = status.checks.iter().map(|check| health::lines(check, now_ms)).collect();
+    say(if checks.is_empty() { "No health check shows a problem.\n".to_owned() } else { checks.join("\n") + "\n" })?;
     print_rows(&status.nodes, &["NODE", "RACK", "S3", "REST", "BOOTS", "GOSSIP", "FREE"], |node| {
         let NodeSummary { name, rack, s3, rest, boot_counter, gossip, free_bytes, .. } = node.clone();
         let free = free_bytes.map_or_else(|| "?".to_owned(), short_bytes);
         vec![name, rack, s3, rest, boot_counter.to_string(), gossip, free]
     })?;
+    if details {
+        print_details(&status)?;
+    }
+    super::bucket::snapshots::say_held_space(status.histories.as_deref().unwrap_or_default())?;
+    match &status.vdisks {
+        Some(vdisks) => print_recovery_points(vdisks)?,
+        None => _ = say("The virtual disks can't be read now: try `meridian vdisk list`")?,
+    }
+    for line in layouts::summary(&status.layouts) {
+        say(line)?;
+    }
+    verify::say_damage(&VerificationListing { silent: BTreeMap::new(), ..status.verification })?;
+    Ok(code)
+}
+
+fn print_details(status: &Status) -> Result<()> {
     print_rows(&status.partitions, &["PARTITION", "LEADER", "TERM", "SERVED HERE"], |row| {
         let leader = status.nodes.iter().find(|node| Some(node.id) == row.leader);
         vec![
@@ -148,30 +159,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
             row.needles.to_string(),
             row.damaged_ranges.to_string(),
         ]
-    })?;
-    super::bucket::snapshots::say_held_space(status.histories.as_deref().unwrap_or_default())?;
-    match &status.vdisks {
-        Some(vdisks) => print_recovery_points(vdisks)?,
-        None => _ = say("The virtual disks can't be read now: try `meridian vdisk list`")?,
-    }
-    for line in layouts::summary(&status.layouts).into_iter().chain(disk_warnings) {
-        say(line)?;
-    }
-    for rebuild in &status.rebuilds {
-        say(format!("DISKS LOST: {}", rebuild.text))?;
-    }
-    if let Some(line) = short_of_copies(&status.short_volumes) {
-        say(line)?;
-    }
-    if let Some(line) = damaged_stores {
-        say(line)?;
-    }
-    if let Some(line) = expiring(&status.nodes, SystemClock::new().wall().unix_ms()) {
-        say(line)?;
-    }
-    workers::say_failing(&status.failing_workers)?;
-    verify::say_damage(&VerificationListing { silent: BTreeMap::new(), ..status.verification })?;
-    Ok(code)
+    })
 }
 
 fn print_recovery_points(vdisks: &[Vdisk]) -> Result<()> {
@@ -189,41 +177,6 @@ fn print_recovery_points(vdisks: &[Vdisk]) -> Result<()> {
         let points = if points.is_empty() { "no failover datacenter".to_owned() } else { points.join(", ") };
         vec![disk.name.clone(), disk.datacenter.clone(), disk.host.clone().unwrap_or_default(), points]
     })
-}
-
-/// Returns a warning that names the nodes whose metadata store is damaged.
-fn damaged_stores(nodes: &[NodeSummary]) -> Option<String> {
-    let damaged = nodes.iter().filter(|node| node.metadata_damaged);
-    let names = damaged.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
-    let advice = "`meridian ready` on such a node shows the state of its repair";
-    (!names.is_empty()).then(|| format!("DAMAGED METADATA on {names}; {advice}"))
-}
-
-/// Returns a warning if any certificates expire soon or have expired. The warning lists the affected nodes.
-fn expiring(nodes: &[NodeSummary], now_unix_ms: u64) -> Option<String> {
-    let days = nodes.iter().filter_map(|node| {
-        let left_ms = node.certificate_expires_ms?.saturating_sub(now_unix_ms);
-        Some((left_ms / DAY_MS, node.name.as_str()))
-    });
-    let soon: Vec<(u64, &str)> = days.filter(|(days, _)| *days < EXPIRY_WARNING_DAYS).collect();
-    let (first, _) = soon.iter().min()?;
-    let names: Vec<&str> = soon.iter().map(|(_, name)| *name).collect();
-    let advice = "renew them with `meridian secrets rotate certificates`";
-    Some(format!("CERTIFICATES EXPIRE in {first} days: {}; {advice}", names.join(", ")))
-}
-
-/// Returns a warning if volumes have fewer copies than their replica code requires. It names the nodes whose copies are
-/// missing.
-fn short_of_copies(volumes: &[ShortVolume]) -> Option<String> {
-    if volumes.is_empty() {
-        return None;
-    }
-    let without: BTreeSet<&str> = volumes.iter().flat_map(|volume| &volume.without).map(String::as_str).collect();
-    let nodes = without.into_iter().collect::<Vec<_>>().join(", ");
-    Some(format!(
-        "SHORT OF COPIES: {} volumes are missing their copies on {nodes} (`meridian volume list` shows them)",
-        volumes.len()
-    ))
 }
 
 fn print_rows<Row>(rows: &[Row], header: &[&str], cells: impl Fn(&Row) -> Vec<String>) -> Result<()> {

@@ -113,18 +113,8 @@ async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
     Ok(code)
 }
 
-/// A line for each disk that has failed or predicts its failure.
-pub(super) fn warnings(listing: &DiskListing) -> Vec<String> {
-    let line = |NodeDisks { node, missing_volumes, .. }: &NodeDisks, disk: &DiskInfo| {
-        let (path, reason) = (&disk.path, disk.reason.as_deref().unwrap_or_default());
-        if disk.state == DiskCondition::Failed {
-            return Some(format!(
-                "DISK FAILED: {path} on {node}: {reason}. Volumes left to rebuild: {missing_volumes}. If it works \
-                 again, run `meridian disk add {node} {path}`; if not, `meridian disk remove {node} {path} --lost`"
-            ));
-        }
-        let device = &disk.smart.as_ref().filter(|smart| smart.predicts_failure)?.device;
-        Some(format!("DISK IS FAILING: {path} on {node}: SMART predicts the failure of {device}; replace it"))
-    };
-    listing.nodes.iter().flat_map(|node| node.disks.iter().filter_map(move |disk| line(node, disk))).collect()
+fn warnings(listing: &DiskListing) -> Vec<String> {
+    let checks = meridian_rest::disk_checks(&listing.nodes).into_iter();
+    let faults = checks.filter(|check| check.id != meridian_maintenance::CheckKind::DiskFull.id());
+    faults.map(|check| format!("{}; {}", check.text, check.next_step)).collect()
 }

@@ -170,7 +170,7 @@ fn progress(datacenter: &DatacenterLayouts) -> Vec<String> {
 }
 
 /// A line for each way in which coded volumes survive less than they should.
-pub(super) fn warnings(datacenter: &DatacenterLayouts) -> Vec<String> {
+fn warnings(datacenter: &DatacenterLayouts) -> Vec<String> {
     let (name, missing, crowded) =
         (&datacenter.datacenter, datacenter.summary.missing_segments, datacenter.summary.crowded_volumes);
     let missing = (missing > 0).then(|| format!("SEGMENTS MISSING: {missing} in {name}; see `meridian volume status`"));

@@ -160,7 +160,14 @@ fn amount(node: &RemovedNode) -> String {
     let lost = node.unreadable_bytes.filter(|bytes| *bytes > 0).map_or_else(String::new, |bytes| {
         format!("; up to {} of them are on no other node that can be reached, and may be LOST", short_bytes(bytes))
     });
-    format!("{} replicas and {} mirrors ({bytes}) need to be copied: about {time}{lost}", node.replicas, node.mirrors)
+    let stopped = match &node.stopped_groups[..] {
+        [] => String::new(),
+        groups => format!(". These groups have no majority until another node returns: {}", groups.join(", ")),
+    };
+    format!(
+        "{} replicas and {} mirrors ({bytes}) need to be copied: about {time}{lost}{stopped}",
+        node.replicas, node.mirrors
+    )
 }
 
 /// Removes a node. A lost node is removed immediately. Any other node is removed when its data has moved to other

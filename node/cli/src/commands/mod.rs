@@ -30,7 +30,7 @@ pub use bucket::backup::backup;
 pub use bucket::bucket;
 pub use bucket::snapshots::snapshot;
 pub use classes::class;
-pub use cluster::{init, ready, status};
+pub use cluster::{health::health, init, ready, status};
 pub use comparison::{replication_backlog, replication_verify};
 pub use datacenters::datacenter;
 pub use disks::disk;

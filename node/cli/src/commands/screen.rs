@@ -414,6 +414,7 @@ mod tests {
 
     fn unremarkable() -> DatacenterStatus {
         DatacenterStatus {
+            health: String::new(),
             name: "dc-c".to_owned(),
             id: 3,
             control_leader: Some(1),

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_rest::{FailingWorker, WorkerListing};
+use meridian_rest::WorkerListing;
 use meridian_server::UsageError;
 use meridian_workers::{WorkerReport, WorkerState};
 
@@ -46,12 +46,4 @@ fn cells(worker: &WorkerReport) -> Vec<String> {
         worker.status.clone().unwrap_or_default(),
         error.map(|(error, age_ms)| format!("{} s ago: {error}", age_ms / 1000)).unwrap_or_default(),
     ]
-}
-
-/// Prints a line for each worker.
-pub(super) fn say_failing(failing: &[FailingWorker]) -> Result<()> {
-    for FailingWorker { node, name, error } in failing {
-        say(format!("WORKER FAILS on {node}: {name}: {error}"))?;
-    }
-    Ok(())
 }

@@ -112,6 +112,7 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
     }
     let sites = EqualSites::numbered(args.datacenters, args.nodes, args.racks, "127.0.0.1").and_then(|it| it.sites());
     let plan = ClusterPlan {
+        disks: Vec::new(),
         directory: directory.to_owned(),
         name: "dev".into(),
         sites: sites.map_err(|error| UsageError(error.to_string()))?,

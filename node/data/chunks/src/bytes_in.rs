@@ -296,7 +296,9 @@ pub(crate) async fn append_chunk(
                 let (length, compressed) = if is_compressed { (plain_length, Some(length)) } else { (length, None) };
                 return Ok(ChunkRef { fid, whole_before: 0, length, compressed, end_offset, stamp });
             }
-            Ok(Err(error)) if error.take_another() => {
+            Ok(Err(error))
+                if error.take_another() || (error.is_disk_full() && store.control.report_full(volume, code)) =>
+            {
                 tracing::warn!(%volume, %error, "an append failed; taking another volume");
             }
             // Log the full error. The client gets only its cause, without file and disk names.

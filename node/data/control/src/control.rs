@@ -5,6 +5,7 @@
 //! counter (the number of starts) must exceed all earlier ones. This check reveals a disk that was restored from an
 //! older copy (rollback-detected). The background tasks end at `shutdown`, or when the last handle is dropped.
 
+mod health;
 mod layouts;
 pub(crate) mod membership;
 mod mirrors;

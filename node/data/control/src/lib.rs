@@ -24,7 +24,7 @@ mod writable;
 
 pub use config::{ControlConfig, WAIT_MS_MAX_DEFAULT};
 pub use control::Control;
-pub use control::membership::GroupWork;
+pub use control::membership::{GroupInput, GroupWork};
 pub use control::recovery::{RepairView, SpaceView};
 pub use control::volumes::KEYS_IN_ROW_MAX;
 pub use placement::PLACEMENT_FREE_BYTES_MIN;
@@ -45,8 +45,8 @@ pub use state::layout_rows::{LayoutChange, NodeDisks};
 pub use state::machine::ControlMachine;
 pub use state::rebuild::{RebuildRecord, RebuildStage, Renewal, rebuild_record};
 pub use state::records::{
-    ControlState, HELD_REASON_LENGTH_MAX, MirrorRecord, NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord,
-    VolumeState, WatermarkReport,
+    ControlState, HELD_REASON_LENGTH_MAX, HealthRecord, MirrorRecord, NodeInfo, NodeRecord, NodeReport, PeerRecord,
+    VolumeRecord, VolumeState, WatermarkReport,
 };
 pub use state::registry::VolumeRegistry;
 pub use state::renewal::{RememberedBoot, feature_level, remembered_boot, remembered_incarnation};

@@ -53,6 +53,8 @@ pub(crate) struct PlacementView {
     suspects: Mutex<BTreeMap<NodeId, Instant>>,
     datacenters: RwLock<Arc<KnownDatacenters>>,
     classes: OnceLock<ClassSource>,
+    /// The nodes that have been silent for `MissingLimits::repair_after`.
+    away: Mutex<BTreeSet<NodeId>>,
 }
 
 impl PlacementView {
@@ -65,7 +67,8 @@ impl PlacementView {
     ) -> Self {
         let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
         let datacenters = RwLock::new(Arc::new(known));
-        Self { datacenter, node, liveness, replicas, suspects: Mutex::default(), datacenters, classes: OnceLock::new() }
+        let (suspects, classes, away) = Default::default();
+        Self { datacenter, node, liveness, replicas, suspects, datacenters, classes, away }
     }
 
     pub(crate) fn datacenter(&self) -> DatacenterId {
@@ -79,6 +82,21 @@ impl PlacementView {
     /// Like `Liveness::is_live`, but this node is always live.
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
         node == self.node || self.liveness.is_live(node)
+    }
+
+    pub(crate) fn is_away(&self, node: NodeId) -> bool {
+        !self.is_live(node)
+            && self.away.lock().contains(&node)
+            && !meridian_types::Planted::MetadataStaysAsItIs.is_enabled()
+    }
+
+    pub(crate) fn set_away(&self, nodes: BTreeSet<NodeId>) {
+        *self.away.lock() = nodes;
+    }
+
+    /// `None` while the node starts.
+    pub(crate) fn classes(&self) -> Option<Arc<ClassList>> {
+        self.classes.get().map(|read| read())
     }
 
     pub(crate) fn datacenters(&self) -> Arc<KnownDatacenters> {
@@ -106,7 +124,7 @@ impl PlacementView {
         if code.class().is_none() {
             return Some(known);
         }
-        let classes = self.classes.get()?();
+        let classes = self.classes()?;
         let named = &classes.of(code)?.settings.datacenters;
         Some(if named.is_empty() { known } else { Arc::new(known.only(named, self.datacenter())) })
     }
@@ -149,6 +167,11 @@ impl PlacementView {
         !self.replicas.volumes().has_room()
     }
 
+    /// Whether this node's disks may refuse a large append.
+    pub(crate) fn is_nearly_full_here(&self) -> bool {
+        self.replicas.volumes().room_bytes() < meridian_topology::APPEND_ROOM_BYTES
+    }
+
     /// Whether an append to the volume can be acknowledged, as far as is known. The check takes no lock if this node
     /// holds the only replica.
     pub(crate) fn can_append(&self, record: &VolumeRecord) -> bool {
@@ -165,6 +188,13 @@ impl PlacementView {
         // Try without slow nodes first, but use a slow node if the code can't be met otherwise.
         let with_quick = self.select_of(registry, code, |node| is_usable(node) && !self.replicas.is_slow(node));
         with_quick.or_else(|_| self.select_of(registry, code, is_usable))
+    }
+
+    /// Whether `select` fails, and would succeed if the nodes had room.
+    pub(crate) fn is_too_full(&self, registry: &Registry, code: ReplicaCode) -> bool {
+        self.select(registry, code).is_err()
+            && self.select_of(registry, code, |node| self.is_live(node)).is_ok()
+            && registry.nodes.iter().any(|node| !self.has_room(node.id))
     }
 
     fn select_of(

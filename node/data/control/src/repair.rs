@@ -88,7 +88,9 @@ impl RepairPlanner {
     pub(crate) fn listen(&mut self) {
         let registry = self.proposing.registry();
         let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.proposing.node());
-        self.missing.listen(others, self.place.liveness(), Instant::now());
+        let now = Instant::now();
+        self.missing.listen(others.clone(), self.place.liveness(), now);
+        self.place.set_away(others.filter(|node| self.missing.lasts(*node, self.limits.repair_after, now)).collect());
     }
 
     pub(crate) async fn repair(&mut self) -> Result<(), ControlError> {
@@ -111,7 +113,7 @@ impl RepairPlanner {
         }
         let mut dropped: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
         let mut copies = Vec::new();
-        let mut layouts = segments::plan(&registry, self.place.datacenter(), &state.nodes, state.balances);
+        let mut layouts = segments::plan(&registry, self.place.datacenter(), &state);
         let is_paused = registry.repair.paused;
         for step in plan_repair(&state, BUDGET) {
             match step {

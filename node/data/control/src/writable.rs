@@ -58,6 +58,8 @@ const UNKNOWN_VOLUME_WAIT: Duration = Duration::from_secs(3);
 const VOLUME_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pause before a waiting write tries again.
 const VOLUME_WAIT_PAUSE: Duration = Duration::from_millis(50);
+/// How often work on a volume looks whether its disk hangs.
+const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of volumes that a node seals at the same time.
 const SEALS_AT_ONCE_MAX: usize = 8;
 
@@ -220,7 +222,7 @@ impl Writable {
     /// writes go to the other nodes. A volume with another primary is retired when an append fails on this node's full
     /// disk.
     pub(crate) fn leave_full_disk(&self) {
-        if !self.place.is_full_here() {
+        if !self.place.is_nearly_full_here() {
             return;
         }
         let (registry, own) = (self.proposing.registry(), self.proposing.node());
@@ -260,14 +262,14 @@ impl Writable {
         self.leased.lock().open.retain(|class, volumes| class.ttl_ms.is_none() || !volumes.is_empty());
     }
 
-    /// Retires an open volume if its file on this node is missing or has failed, or if its disk is full while another
-    /// one has room. Missing data is then copied from the other replicas (`repair::local`).
+    /// Retires an open volume if its file on this node is missing or has failed, or if its disk is full or hangs while
+    /// another one works. Missing data is then copied from the other replicas (`repair::local`).
     pub(crate) fn retire_unusable(&self) {
         let registry = self.proposing.registry();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
         for volume in open.filter(|record| record.is_on(self.proposing.node())).map(|record| record.id) {
-            let is_cramped = !self.files.has_room_for(volume) && self.files.has_room();
-            if is_cramped || self.files.state(volume).is_none_or(|file| file.failed.is_some()) {
+            let has_better_disk = self.files.is_cramped(volume) || self.files.is_on_late_disk(volume);
+            if has_better_disk || self.files.state(volume).is_none_or(|file| file.failed.is_some()) {
                 tracing::warn!(%volume, "the file of an open volume takes no appends here; sealing the volume");
                 self.retire_orphans(vec![volume]);
             }
@@ -284,14 +286,36 @@ impl Writable {
     #[boxed]
     pub(crate) async fn seal_retired(&self) {
         self.retire_expiring();
-        let retiring: Vec<_> = self.leased.lock().retiring.iter().copied().collect();
-        let seal = async |volume| match self.seal(volume).await {
+        let mut retiring: Vec<_> = self.leased.lock().retiring.iter().copied().collect();
+        // A volume that was never opened is given up without its files.
+        let is_opened =
+            |volume| self.proposing.registry().volume(volume).is_some_and(|it| it.state != VolumeState::Creating);
+        retiring.retain(|volume| !(self.files.is_on_late_disk(*volume) && is_opened(*volume)));
+        let seal = async |volume| match self.unless_disk_hangs(volume, self.seal(volume)).await {
             Ok(()) => {
                 self.leased.lock().retiring.remove(&volume);
             }
             Err(error) => tracing::warn!(%volume, %error, "a volume is not sealed yet"),
         };
         stream::iter(retiring).for_each_concurrent(SEALS_AT_ONCE_MAX, seal).await;
+    }
+
+    /// Gives up waiting for `work` if the disk of a volume hangs, so that it holds up no other volume.
+    async fn unless_disk_hangs(
+        &self,
+        volume: VolumeId,
+        work: impl Future<Output = Result<(), ControlError>>,
+    ) -> Result<(), ControlError> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match tokio::time::timeout(DISK_LOOK_INTERVAL, &mut work).await {
+                Ok(outcome) => return outcome,
+                Err(_) if self.files.is_on_late_disk(volume) => {
+                    return Err(ControlError::Unavailable { reason: format!("the disk of volume {volume} hangs") });
+                }
+                Err(_) => {}
+            }
+        }
     }
 
     /// Retires the volumes whose replica codes can no longer be met, because a datacenter is gone. Other volumes are
@@ -474,7 +498,11 @@ impl Writable {
         let volume = record.id;
         // closed-before-watermark: the clock must pass the creation time before the first needle is stamped.
         self.proposing.clock().observe(record.created);
-        let made = join_all(record.replicas().map(|node| self.make_on(record, node))).await;
+        let make = |node| self.unless_disk_hangs(volume, self.make_on(record, node));
+        let made = join_all(record.replicas().map(make)).await;
+        if made.iter().any(Result::is_err) && self.files.is_on_late_disk(volume) {
+            self.leased.lock().retiring.insert(volume);
+        }
         made.into_iter().collect::<Result<Vec<()>, ControlError>>()?;
         stop_point("volume-made").await; // all replicas have files, and no node may append yet
         let record = self.proposing.propose_volume(Command::OpenVolume { volume }).await?;
@@ -562,6 +590,10 @@ impl Writable {
                 self.mirrored(record.id).await
             }
             Err(ControlError::Volume(VolumeError::Lost(_))) => self.mirrored(record.id).await,
+            // The rest is fetched from a mirror after the seal (files-are-checked).
+            Err(ControlError::Volume(VolumeError::Incomplete { committed, .. })) if !record.mirrors.is_empty() => {
+                Ok(self.mirrored(record.id).await?.max(committed))
+            }
             fenced => fenced,
         }
     }

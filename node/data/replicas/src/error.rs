@@ -53,6 +53,10 @@ impl ReplicaError {
         }
     }
 
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Volume(VolumeError::DiskFull(_)))
+    }
+
     /// Whether a file here lists the needle, but its bytes can't be read.
     pub fn is_of_existing_needle(&self) -> bool {
         matches!(self, Self::Volume(VolumeError::Undecodable { .. } | VolumeError::CorruptNeedle { .. }))

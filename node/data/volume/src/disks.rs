@@ -7,7 +7,7 @@ pub(crate) mod volume_disk;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use meridian_env::{Disk, DiskError};
@@ -36,6 +36,8 @@ pub(crate) struct DataDisk {
     device_error: OnceLock<String>,
     reads: Arc<Semaphore>,
     running_changes: AtomicUsize,
+    /// Its probe is overdue, while other disks respond.
+    pub(crate) is_late: AtomicBool,
     /// The segments that are being written, with the bytes that each may still take.
     pub(crate) drafts: Mutex<BTreeMap<SegmentName, u64>>,
     /// The size of the largest segment, in bytes.
@@ -44,9 +46,20 @@ pub(crate) struct DataDisk {
 
 impl DataDisk {
     pub(crate) fn new(id: DiskId, directory: PathBuf, device: Arc<dyn Disk>) -> Arc<Self> {
-        let (failure, device_error, running_changes, drafts, largest_segment) = Default::default();
+        let (failure, device_error, running_changes, is_late, drafts, largest_segment) = Default::default();
         let reads = Arc::new(Semaphore::new(READS_AT_ONCE_MAX));
-        Arc::new(Self { id, directory, device, failure, device_error, reads, running_changes, drafts, largest_segment })
+        Arc::new(Self {
+            id,
+            directory,
+            device,
+            failure,
+            device_error,
+            reads,
+            running_changes,
+            is_late,
+            drafts,
+            largest_segment,
+        })
     }
 
     /// The free space that no draft has reserved. `None` if it is not known.
@@ -74,6 +87,10 @@ impl DataDisk {
 
     pub(crate) fn works(&self) -> bool {
         self.failure.borrow().is_none()
+    }
+
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late.load(Ordering::Relaxed)
     }
 
     pub(crate) fn fail(&self, reason: String) {

@@ -10,8 +10,10 @@
 //! `Sole`). A volume is in the set only when its files are durable.
 
 pub(crate) mod check;
+mod creating;
 pub(crate) mod data_disks;
 pub(crate) mod delete_sets;
+mod lengths;
 pub(crate) mod live_needles;
 mod loading;
 pub(crate) mod missing_file;
@@ -72,7 +74,7 @@ pub struct VolumeSet {
     size_max: u64,
     slots: RwLock<BTreeMap<VolumeId, Arc<Slot>>>,
     /// Held while a volume is created, reopened or removed.
-    creating: Mutex<()>,
+    creating: creating::Creating,
     /// The disk, the stem of the files, and the reason.
     unopened: Mutex<Vec<(DiskId, String, String)>>,
     pub(crate) changes: Arc<Changes>,
@@ -137,7 +139,7 @@ impl VolumeSet {
             clock,
             size_max: options.size_max.min(VOLUME_SIZE_MAX),
             slots: RwLock::default(),
-            creating: Mutex::default(),
+            creating: creating::Creating::default(),
             unopened: Mutex::default(),
             changes: Arc::new(Changes::new()),
         };
@@ -167,7 +169,7 @@ impl VolumeSet {
 
     /// Reopens a volume whose files were replaced.
     pub(crate) fn reopen(&self, disk: &Arc<VolumeDisk>, volume: VolumeId) -> Result<(), VolumeError> {
-        let _creating = self.creating.lock();
+        let _creating = self.creating.lock(volume);
         self.close(volume);
         self.load_one(disk, true, false)
     }
@@ -246,7 +248,7 @@ impl VolumeSet {
     }
 
     fn create_as(&self, header: VolumeHeader, role: ReplicaRole, phase: Phase) -> Result<(), VolumeError> {
-        let _creating = self.creating.lock();
+        let _creating = self.creating.lock(header.volume);
         if let Ok(slot) = self.slot(header.volume) {
             let volume = &slot.volume;
             let same = (volume.identity.generation, volume.code, volume.role) == (header.generation, header.code, role);
@@ -580,7 +582,7 @@ impl VolumeSet {
         let set = Arc::clone(self);
         blocking(move || {
             // A creation or a seal goes on although its caller was cancelled.
-            let _creating = set.creating.lock();
+            let _creating = set.creating.lock(volume);
             let mut disks: BTreeMap<_, _> = set.table().working().map(|(_, it)| (it.id, Arc::clone(it))).collect();
             if let Ok(slot) = set.slot(volume) {
                 set.close(volume);
@@ -596,6 +598,7 @@ impl VolumeSet {
             disks.values().try_for_each(|disk| disk.remove_files(&prefix))?;
             set.stubs.remove_files(&prefix).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
             set.unopened.lock().retain(|(_, stem, _)| !stem.starts_with(&prefix));
+            set.forget_length(volume)?;
             Ok(set.note_obsolete(std::iter::once((volume, None)))?)
         })
         .await
@@ -616,8 +619,11 @@ impl VolumeSet {
     /// # Errors
     /// As `fence`; `Incomplete` when acknowledged bytes are missing from the replica; `Filling`; `Lost`.
     pub async fn fence_report(&self, volume: VolumeId, epoch: Epoch) -> Result<FenceReport, VolumeError> {
-        let slot =
-            self.slot(volume).map_err(|error| if self.is_lost(volume) { VolumeError::Lost(volume) } else { error })?;
+        let slot = self.slot(volume).map_err(|error| match self.missing_length(volume) {
+            _ if self.is_lost(volume) => VolumeError::Lost(volume),
+            Some(sealed) => VolumeError::Incomplete { volume, committed: 0, sealed },
+            None => error,
+        })?;
         blocking(move || {
             slot.volume.fence(epoch)?;
             if let Some(appender) = &slot.appender {
@@ -666,6 +672,9 @@ impl VolumeSet {
             if let Err(error) = settled.await {
                 tracing::warn!(%error, "could not record the committed length at shutdown; recovery will scan more");
             }
+        }
+        if let Err(error) = self.note_lengths() {
+            tracing::warn!(%error, "could not record the lengths of the open volumes at shutdown");
         }
     }
 }

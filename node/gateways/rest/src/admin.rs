@@ -85,6 +85,9 @@ pub trait AdminKeys: Send + Sync + 'static {
 pub struct Readiness {
     pub ready: bool,
     pub missing: Vec<String>,
+    /// Why it refuses new objects for lack of room. It still serves reads and deletes (full-is-ready).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full: Option<String>,
 }
 
 /// Gives the REST gateway access to the state and the operations of the node. `meridian-server` implements it.
@@ -93,7 +96,7 @@ pub trait NodeView: Send + Sync + 'static {
     fn readiness(&self) -> Readiness;
     /// The node's wall clock, in milliseconds since the Unix epoch.
     fn now_unix_ms(&self) -> u64;
-    /// The response of `/admin/v1/status`.
+    /// The response of `/admin/v1/status`. Its checks are only those that the nodes have found for themselves.
     async fn status(&self) -> Status;
     /// The background workers of this node.
     fn workers(&self) -> WorkerListing;

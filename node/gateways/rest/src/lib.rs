@@ -45,7 +45,8 @@ pub use admin::secrets::{
 };
 pub use admin::sso::{ProviderInfo, ProviderRequest};
 pub use admin::status::{
-    FailingWorker, LocalVolume, NodeSummary, PartitionSummary, ShortVolume, Status, WorkerListing,
+    FailingWorker, LocalVolume, MuteRequest, NodeSummary, PartitionSummary, ShortVolume, Status, WorkerListing,
+    disk_checks,
 };
 pub use admin::usage::{QuotaInfo, UsageInfo};
 pub use admin::users::{

@@ -204,10 +204,14 @@ fn open_routes() -> Routes<OpenState> {
     let readiness = Description::new("readyz", "Whether the node serves")
         .response::<Readiness>(200, JSON, "It serves")
         .response::<Readiness>(503, JSON, "What is missing");
+    let writes = Description::new("writez", "Whether the node serves, and has room for new objects")
+        .response::<Readiness>(200, JSON, "It accepts them")
+        .response::<Readiness>(503, JSON, "What is missing");
     let itself = Description::new("openapi", "This document").response::<Value>(200, JSON, "OpenAPI 3");
     Routes::new("node")
         .add(Method::GET, "/healthz", || async { "ok\n" }, text("healthz", "Whether the process responds", "ok"))
         .add(Method::GET, "/readyz", ready, readiness)
+        .add(Method::GET, "/writez", writable, writes)
         .add(Method::GET, "/metrics", metrics, text("metrics", "The metrics of the node", "Prometheus text"))
         .add(Method::GET, "/openapi.json", openapi, itself)
 }
@@ -225,6 +229,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         imports: Arc::clone(&config.imports),
         audit: config.audit.clone(),
     };
+    config.workers.spawn(admin::status::HealthWatch::new(admin_state.clone(), Arc::clone(&config.metrics)));
     let Apis { open: open_routes, admin, console, blob, files, document } = Apis::new();
     let open = OpenState {
         view: Arc::clone(&config.view),
@@ -257,6 +262,12 @@ async fn ready(State(state): State<OpenState>) -> Response {
     (status, Json(readiness)).into_response()
 }
 
+async fn writable(State(state): State<OpenState>) -> Response {
+    let readiness = state.view.readiness();
+    let accepts = readiness.ready && readiness.full.is_none();
+    (if accepts { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(readiness)).into_response()
+}
+
 async fn openapi(State(state): State<OpenState>) -> Response {
     ([(header::CONTENT_TYPE, JSON)], state.document).into_response()
 }
@@ -274,6 +285,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
     let operation = match path.as_deref() {
         Some("/healthz") => "healthz",
         Some("/readyz") => "readyz",
+        Some("/writez") => "writez",
         Some("/metrics") => "metrics",
         Some("/admin/v1/status") => "status",
         Some("/admin/v1/workers") => "workers",

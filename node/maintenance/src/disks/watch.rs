@@ -1,4 +1,5 @@
-//! Takes a disk out of use when a write has failed on it, when its identity can't be read, or when it hangs.
+//! Takes a disk out of use when a write has failed on it, when its identity can't be read, or when it hangs. It also
+//! records the lengths of the open volumes.
 //!
 //! Invariant: a disk counts as hanging only while other disks respond, so a frozen machine loses none.
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 use meridian_env::{DiskError, spawn_blocking};
 use meridian_replication::in_words;
 use meridian_types::DiskId;
-use meridian_volume::VolumeSet;
+use meridian_volume::{VolumeError, VolumeSet};
 use meridian_workers::Health;
 use tokio::task::JoinHandle;
 
@@ -17,7 +18,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A disk has failed after this many consecutive errors.
 const ERRORS_MAX: u32 = 3;
 /// A disk hangs if its probe has not returned in this many rounds in which another probe has.
-const LATE_ROUNDS_MAX: u32 = 30;
+const LATE_ROUNDS_MAX: u32 = 20;
+/// After this many such rounds, it gets no new files.
+const LATE_ROUNDS_FOR_FILES_MAX: u32 = 5;
+/// The probes write in one of this many rounds, and the lengths are recorded in it.
+const WRITING_ROUNDS: u64 = 3;
 
 #[derive(Default)]
 struct Probe {
@@ -41,7 +46,8 @@ impl Probe {
 
 pub(super) async fn run(volumes: Arc<VolumeSet>, health: Health) {
     let mut probes = BTreeMap::<DiskId, Probe>::new();
-    loop {
+    for round in 0_u64.. {
+        let writes = round.is_multiple_of(WRITING_ROUNDS);
         tokio::time::sleep(INTERVAL).await;
         let disks = volumes.probed_disks();
         probes.retain(|disk, _| disks.contains(disk));
@@ -52,12 +58,18 @@ pub(super) async fn run(volumes: Arc<VolumeSet>, health: Health) {
                 volumes.fail_disk(disk, reason);
                 probes.remove(&disk);
             } else {
-                probe.running.get_or_insert_with(|| spawn_blocking(move || probed.probe_disk(disk)));
+                volumes.set_late(disk, probe.late_rounds >= LATE_ROUNDS_FOR_FILES_MAX);
+                let run = move || if writes { probed.probe_writes(disk) } else { probed.probe_disk(disk) };
+                probe.running.get_or_insert_with(|| spawn_blocking(run));
             }
         }
         if !disks.is_empty() || volumes.has_failed_disk() {
             let volumes = Arc::clone(&volumes);
-            let Ok(closed) = spawn_blocking(move || volumes.close_failed_disks()).await else { return };
+            let close = move || {
+                volumes.close_failed_disks()?;
+                Ok::<_, VolumeError>(if writes { volumes.note_lengths() } else { Ok(()) }?)
+            };
+            let Ok(closed) = spawn_blocking(close).await else { return };
             health.note(&closed);
         }
     }

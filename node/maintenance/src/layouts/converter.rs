@@ -32,6 +32,8 @@ const SEALED_AFTER_MS_MAX: u64 = 7 * 24 * HOUR_MS;
 const CONFIRMED_AFTER_MS_MAX: u64 = 3 * 24 * HOUR_MS;
 /// The bytes of needles in a remote segment. The rest of 1 GiB is for its index, and for an uneven division.
 pub(super) const REMOTE_SEGMENT_SIZE: u64 = 960 << 20;
+/// A return to whole files leaves at least so much room on a disk.
+const CLIENT_ROOM_BYTES_MIN: u64 = 128 << 20;
 /// A volume is not uploaded again while so many of its earlier uploads wait for their deletion.
 const RETIRED_MAX: usize = 32;
 
@@ -127,10 +129,17 @@ impl Conversions {
             && !self.shared.is_departing(self.local.own());
         let rules_of = |code| classes.of(code).filter(|_| is_steady).map(|class| &class.settings.layouts[..]);
         let (nodes, now_ms, mut mirrors) = (control.segment_nodes(), self.local.clock.confirmed().unix_ms(), None);
-        let is_short_of_space = control.is_short_of_space();
+        let (is_short_of_space, are_members_changing) = (control.is_short_of_space(), control.are_members_changing());
         let files: BTreeMap<VolumeId, VolumeStatus> =
             self.volumes.states().into_iter().map(|it| (it.header.volume, it)).collect();
         let mut due = Vec::new();
+        // One at a time, so that each finds the room that is really left, and a new rule ends the series.
+        let is_decoding = records.values().any(|record| {
+            let is_to_files = record.newest().is_some_and(|it| it.layout.coding.is_none() && !it.is_confirmed);
+            is_to_files
+                && self.holders(record.volume).first() == Some(&control.node())
+                && self.may_try(Task::Decode, record.volume)
+        });
         for volume in files.keys().chain(records.keys()).copied().collect::<BTreeSet<_>>() {
             let (file, record) = (files.get(&volume), records.get(&volume).map(Arc::as_ref));
             let newest = record.and_then(LayoutRecord::newest).map(|placed| &placed.layout);
@@ -170,6 +179,7 @@ impl Conversions {
                 live_bytes,
                 coded_bytes_min: self.coded_bytes_min,
                 layout: newest,
+                are_members_changing,
                 is_settled: record.is_none_or(LayoutRecord::is_settled),
                 is_broken: record.is_some_and(|record| self.is_broken(record, own.as_ref(), &nodes, now_ms)),
                 is_inherited: is_tiered && file.is_some() && self.peers.is_forgotten(volume.datacenter()),
@@ -193,6 +203,19 @@ impl Conversions {
                 Conversion::None if planned.is_settled => {}
                 Conversion::None => survey.unsettled.push((volume, 0)),
                 Conversion::Held(reason) => *survey.held.entry(reason).or_default() += 1,
+                // A layout that is broken or not released must give way to whole files, whatever the room.
+                Conversion::Decode if !planned.is_broken && planned.is_settled && live_bytes > 0 => {
+                    if !self.has_room_for_files(volume, live_bytes, &nodes) {
+                        *survey
+                            .held
+                            .entry("their whole files would leave no room for clients".to_owned())
+                            .or_default() += 1;
+                    } else if is_decoding {
+                        survey.unsettled.push((volume, live_bytes));
+                    } else {
+                        due.push((Reverse(u64::MAX), volume, Conversion::Decode, 0));
+                    }
+                }
                 Conversion::Decode => due.push((Reverse(u64::MAX), volume, Conversion::Decode, 0)),
                 Conversion::Remote(_) if let Some(reason) = self.upload_hindrance(record) => {
                     *survey.held.entry(reason).or_default() += 1
@@ -207,6 +230,15 @@ impl Conversions {
         due.sort_by_key(|(urgency, volume, it, _)| (matches!(it, Conversion::Remote(_)), *urgency, *volume));
         survey.due = due.into_iter().map(|(_, volume, conversion, bytes)| (volume, conversion, bytes)).collect();
         survey
+    }
+
+    /// Whether each holder here can store a whole file of this size, and leave room for clients (room-is-per-disk).
+    fn has_room_for_files(&self, volume: VolumeId, bytes: u64, nodes: &SegmentNodes) -> bool {
+        let room = |node: NodeId| match node == self.local.node() {
+            true => self.volumes.room_bytes(),
+            false => nodes.get(&node).map_or(u64::MAX, |it| it.node.free_bytes),
+        };
+        self.holders(volume).into_iter().all(|node| room(node) >= bytes + bytes.max(CLIENT_ROOM_BYTES_MIN))
     }
 
     fn is_due_for_seal(&self, record: &VolumeRecord, file: &VolumeStatus, rules: &[LayoutRule], now_ms: u64) -> bool {

@@ -60,7 +60,7 @@ impl Worker for SegmentKeeper {
         let volumes = Arc::clone(&conversions.volumes);
         // A node without a list of disks has one, and need not look.
         if !volumes.probed_disks().is_empty() || volumes.has_failed_disk() {
-            control.report_disks(meridian_env::spawn_blocking(move || volumes.device_count() as u32).await?).await?;
+            control.report_disks(meridian_env::spawn_blocking(move || volumes.device_counts()).await?).await?;
         }
         let SegmentWork { reports, missing, obsolete } = conversions.segment_work();
         control.change_layouts(reports).await?;

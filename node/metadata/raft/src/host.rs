@@ -362,6 +362,9 @@ impl RaftHost {
         let HostConfig { log_bytes_max: bytes, log_entries_max: entries, log_entries_kept: entries_kept, .. } =
             self.config;
         let lease = Lease::new(self.node(), self.leases.clone());
+        if ![GroupId::CONTROL, GroupId::CATALOG].contains(&group) {
+            lease.update(|state, _| state.holders_max = crate::lease::state::PARTITION_HOLDERS_MAX);
+        }
         let (progress, size) =
             (Progress::new(lease.clone()), LogSize::new(TrimLimits { bytes, entries, entries_kept }));
         let copies = Arc::new(Copies::default());

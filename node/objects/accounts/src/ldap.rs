@@ -26,6 +26,8 @@ const USERS_MAX: usize = 4096;
 const LOGIN_LENGTH_MAX: usize = 256;
 /// After a failed look-up, the requests of that user fail at once for this long.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// It need not exist.
+const PROBED_LOGIN: &str = "meridian-probe";
 /// The result codes of a bind that concern the server: busy, unavailable.
 const SERVER_FAULTS: [u32; 2] = [51, 52];
 
@@ -98,6 +100,11 @@ impl Directory {
         let until = if found.is_ok() { asked + self.config.refresh } else { Instant::now() + FAILURE_PAUSE };
         *known = Some((until, found.clone()));
         found
+    }
+
+    /// Binds and searches as for a user, without the cache.
+    pub async fn probe(&self) -> Result<(), String> {
+        self.look_up(PROBED_LOGIN, None).await.map(drop)
     }
 
     fn entry(&self, login: &str) -> Arc<Known> {

@@ -152,6 +152,11 @@ impl Issuers {
         endpoint(&published.discovery, name).map_err(|reason| unreachable(settings, &reason))
     }
 
+    /// Fetches the provider's documents. The cache would hide a failure for `KEYS_AGE_MAX`.
+    pub async fn probe(&self, settings: &ProviderSettings) -> Result<(), SignOnError> {
+        self.issuer(settings).await.fetch(settings).await.map(drop).map_err(|reason| unreachable(settings, &reason))
+    }
+
     /// Returns the ID token, which is not verified yet.
     pub async fn exchange(
         &self,

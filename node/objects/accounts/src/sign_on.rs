@@ -46,6 +46,22 @@ impl Accounts {
         Ok(self.current_members().await?.rows.iter().filter_map(Provider::of).collect())
     }
 
+    /// Why users can't sign in at this node; `None` if they can. Only the directory and the providers with a mapping of
+    /// claims are asked: the administrator has set those up, and no other account may raise a health check.
+    #[boxed]
+    pub async fn sign_on_problem(&self) -> Option<String> {
+        let mut problems = Vec::new();
+        if let Some(directory) = &self.outside.ldap {
+            problems.extend(directory.probe().await.err());
+        }
+        for provider in self.providers().await.unwrap_or_default() {
+            if provider.settings.mapping.is_some() {
+                problems.extend(self.outside.oidc.probe(&provider.settings).await.err().map(|it| it.to_string()));
+            }
+        }
+        Some(problems.join("; ")).filter(|text| !text.is_empty())
+    }
+
     /// Registers a provider for an account. With `replaces`, an existing one with this URL gets the new settings.
     ///
     /// # Errors

@@ -146,6 +146,10 @@ impl Sealer {
 }
 
 impl DataKeys {
+    pub(crate) async fn probe_kms(&self) -> Result<(), ObjectError> {
+        if let Some(transit) = &self.transit { transit.probe().await } else { Ok(()) }
+    }
+
     pub(crate) fn new(kms: Kms, cluster_keys: ClusterKeys, transit: Option<TransitConfig>) -> Self {
         Self { kms, cluster_keys, transit: transit.map(Transit::new) }
     }

@@ -205,6 +205,14 @@ impl Objects {
         self.parts.kms.traced(self.rows.trace())
     }
 
+    /// Checks that the external KMS can be used, if there is one.
+    ///
+    /// # Errors
+    /// `Unavailable` says why not.
+    pub async fn probe_kms(&self) -> Result<(), ObjectError> {
+        self.parts.data_keys.probe_kms().await
+    }
+
     pub fn quotas(&self) -> &Quotas {
         &self.parts.quotas
     }

@@ -72,7 +72,7 @@ impl Peers {
         let (mut census, cached) = (FileCensus::default(), self.reports());
         for source in responding {
             let files = cached.get(&source.id()).into_iter().flat_map(|report| &report.files).filter_map(reported);
-            census.add_report(source.id(), files.filter(|file| file.volume.datacenter() == self.local.own()));
+            census.add_report(source.id(), files);
         }
         census
     }

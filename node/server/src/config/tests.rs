@@ -34,6 +34,7 @@ fn file() -> NodeFile {
             feature_level_max: None,
             test_only_feature_level: None,
             smart_reports: None,
+            disks: Vec::new(),
             joins: false,
             datacenter_joins: false,
         },

@@ -16,7 +16,7 @@ pub(super) fn show(metrics: &NodeMetrics, conversions: &Conversions) {
     for (name, value) in [
         ("meridian_coded_volumes", summary.coded_volumes),
         ("meridian_segments_missing", summary.missing_segments),
-        ("meridian_coded_volumes_crowded", summary.crowded_volumes),
+        ("meridian_coded_volumes_crowded", work.crowded_volumes),
         ("meridian_conversions_waiting", work.waiting),
         ("meridian_conversions_waiting_bytes", work.waiting_bytes),
         ("meridian_conversions_held", work.held.values().sum()),

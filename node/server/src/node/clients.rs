@@ -87,6 +87,8 @@ pub(super) fn serve(
         access: AccessCheck::new(objects.clone()),
         stopping: AtomicBool::new(false),
     });
+    serving.spawn(super::findings::Announcer::new(&view));
+    serving.spawn(super::findings::ServiceProbes::new(&view, &objects));
     let (readiness, exposure) = (Arc::downgrade(&view), &view.config.exposure);
     let is_ready = Arc::new(move || readiness.upgrade().is_some_and(|view| view.readiness().ready));
     let s3 = S3Config { is_ready: Some(is_ready), ..s3 };

@@ -1,5 +1,6 @@
 //! First phase of a node's start. It opens the node's clock, store and volumes, and repairs them after a crash.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -9,11 +10,15 @@ use meridian_store::Store;
 use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, VolumeOptions, VolumeSet};
 use rustix::process::{Resource, getrlimit};
 
-use crate::config::NodeConfig;
+use crate::UsageError;
+use crate::config::{DeclaredDisk, NodeConfig};
 use crate::feature_level;
 use crate::identity::METADATA;
 use crate::node::{ProcessMemory, damaged_store};
+use crate::private_files::write_atomically;
 
+/// This empty file shows that the disks of `node.toml` were taken.
+const DISKS_TAKEN: &str = "disks.taken";
 /// Maximum number of idle volume files that stay open.
 const VOLUME_FILES_OPEN_MAX: u64 = 16_384;
 
@@ -88,6 +93,36 @@ async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Ar
     let owner =
         format!("node {} in datacenter {} of cluster {}", config.member.id, config.datacenter.id, config.cluster);
     let setup = DiskSetup { directory, owner, new_handle: Box::new(move || disk.beside(local_disk())) };
-    let open = move || VolumeSet::open_disks(setup, clock, options);
-    Ok(meridian_env::spawn_blocking(open).await??)
+    let config = config.clone();
+    let open = move || {
+        let volumes = VolumeSet::open_disks(setup, clock, options)?;
+        take_declared_disks(&config, &volumes).map(|()| volumes)
+    };
+    meridian_env::spawn_blocking(open).await?
+}
+
+/// Takes the disks of `node.toml` once. Later, an empty directory may be the mount point of a disk that was removed.
+fn take_declared_disks(config: &NodeConfig, volumes: &VolumeSet) -> Result<()> {
+    let (mark, data) = (config.data.join(DISKS_TAKEN), std::path::absolute(&config.data)?);
+    let path_of = |disk: &DeclaredDisk| {
+        if Path::new(&disk.path) == data { config.data.clone() } else { disk.path.clone().into() }
+    };
+    if mark.exists() || config.disks.is_empty() {
+        let used = volumes.disks();
+        for disk in config.disks.iter().filter(|disk| used.iter().all(|it| it.path != path_of(disk))) {
+            tracing::warn!(disk.path, "a disk of node.toml is not in use: use `meridian disk add`, or remove it there");
+        }
+        return Ok(());
+    }
+    for disk in &config.disks {
+        let checked = disk.disk_type.iter().try_for_each(|tag| meridian_maintenance::check_disk_tag(tag));
+        let added = checked
+            .and_then(|()| volumes.add_disk(&path_of(disk), disk.disk_type.clone(), None).map_err(|it| it.to_string()));
+        added.map_err(|reason| UsageError(format!("node.disks: {}: {reason}", disk.path)))?;
+    }
+    let is_declared = config.disks.iter().any(|disk| path_of(disk) == config.data);
+    if let Some(own) = volumes.disks().into_iter().find(|disk| disk.path == config.data && !is_declared) {
+        volumes.drain_disk(own.id, Some("node.toml declares other disks".to_owned()))?;
+    }
+    write_atomically(&mark, b"")
 }

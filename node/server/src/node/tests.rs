@@ -19,6 +19,7 @@ async fn serve_and_stop() {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let address = format!("127.{}.{middle}.{low}", high + 128);
     let plan = ClusterPlan {
+        disks: Vec::new(),
         directory: directory.path().to_owned(),
         name: "test".into(),
         sites: EqualSites::numbered(1, 1, 1, &address).unwrap().sites().unwrap(),

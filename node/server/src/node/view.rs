@@ -9,7 +9,7 @@ use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_M
 use meridian_env::Room;
 use meridian_events::{Events, RuleReport};
 use meridian_gossip::{ChitchatMembership, Membership};
-use meridian_maintenance::Maintenance;
+use meridian_maintenance::{CheckKind, Maintenance};
 use meridian_object::{BucketRow, ObjectError};
 use meridian_partitions::Meta;
 use meridian_replication::{FullCopyProgress, Replication};
@@ -26,9 +26,9 @@ use meridian_workers::Workers;
 use crate::config::NodeConfig;
 use crate::figures::{self, Figures, events};
 use crate::free_space;
-use crate::node::damaged_store;
 use crate::node::storage::Storage;
 use crate::node::workers;
+use crate::node::{damaged_store, findings};
 use crate::secrets::{self, SecretExchange};
 
 /// What the REST port reports of this node.
@@ -102,7 +102,7 @@ const HANGING_SYNC_S_MIN: u64 = 10;
 impl NodeView for View {
     fn readiness(&self) -> Readiness {
         if self.stopping.load(Ordering::Relaxed) {
-            return Readiness { ready: false, missing: vec!["it is stopping".to_owned()] };
+            return Readiness { ready: false, missing: vec!["it is stopping".to_owned()], full: None };
         }
         let mut missing = Vec::new();
         if matches!(self.control.node_state(self.config.member.id), Some(NodeState::Leaving | NodeState::Removed)) {
@@ -120,32 +120,35 @@ impl NodeView for View {
         if let Some(reason) = self.storage.clock.refusal() {
             missing.push(format!("its clock can't be trusted: {reason}"));
         }
-        let full_disk = match self.storage.stopped_by_full_disk() {
-            Some(_) => Some("its disk was full; it starts again by itself when there is room"),
-            None => free_space::missing_for_metadata(self.storage.room.room()),
-        };
-        missing.extend(full_disk.map(str::to_owned));
+        let is_stopped = self.storage.stopped_by_full_disk().is_some();
+        missing
+            .extend(is_stopped.then(|| "its disk was full; it starts again by itself when there is room".to_owned()));
+        let mut full = free_space::missing_for_metadata(self.storage.room.room()).map(str::to_owned);
+        let has_full_disk = is_stopped || full.is_some();
         missing.extend(self.storage.damage());
         let sync_s = self.storage.store.sync_delay().as_secs();
-        if sync_s >= HANGING_SYNC_S_MIN && full_disk.is_none() {
+        if sync_s >= HANGING_SYNC_S_MIN && !has_full_disk {
             missing.push(format!("its disk has not completed a sync for {sync_s} s"));
         }
         if !self.meta.ready() {
             missing.push("a partition or the catalog has no leader yet".to_owned());
         }
-        if !self.control.ready() && full_disk.is_none() {
-            missing.push(match self.too_little_free() {
+        if !self.control.ready() && !has_full_disk {
+            match self.too_little_free() {
                 Some(_) if self.storage.volumes.has_failed_disk() => {
-                    "a disk has failed, and no other has room".to_owned()
+                    missing.push("a disk has failed, and no other has room".to_owned())
                 }
-                Some(free) => free_space::too_little(free),
-                None => "the control group has no leader yet, or no volume is writable".to_owned(),
-            });
+                Some(free) if self.control.is_led() => full = Some(free_space::too_little(free)),
+                None if self.control.is_led() && self.control.is_too_full_for_volumes() => {
+                    full = Some("too few nodes have room for the copies of new objects".to_owned())
+                }
+                _ => missing.push("the control group has no leader yet, or no volume is writable".to_owned()),
+            }
         }
         // The leader checks above do not detect that a group has lost its quorum, because a follower continues to
         // report the last leader.
         missing.extend(self.lost_majority());
-        Readiness { ready: missing.is_empty(), missing }
+        Readiness { ready: missing.is_empty(), missing, full }
     }
 
     fn now_unix_ms(&self) -> u64 {
@@ -170,6 +173,7 @@ impl NodeView for View {
                 free_bytes: free_space::of(&self.gossip, node.id),
                 metadata_damaged: damaged_store::is_announced(&self.gossip, node.id),
                 certificate_expires_ms: secrets::expiry_of(&self.gossip, node.id),
+                version: findings::version_of(&self.gossip, node.id).filter(|_| live.contains(node.info.name.as_str())),
             })
             .collect();
         let map = self.control.map();
@@ -224,7 +228,12 @@ impl NodeView for View {
         let (verification, disks, layouts) =
             tokio::join!(scrub.verification(), disks.list(), conversions.listing_here());
         let readiness = self.readiness();
-        let own = (self.config.member.id, self.config.member.name.as_str());
+        let (mut checks, (short, wanted)) = (findings::of_all_nodes(self), self.control.short_partitions());
+        if short > 0 {
+            let text =
+                format!("{short} partitions have fewer than {wanted} replicas, so they survive less than the data");
+            checks.push(CheckKind::MetadataReplicasMissing.of("", text, "they get more while all nodes run"));
+        }
         Status {
             cluster: self.config.cluster_name.clone(),
             cluster_id: self.config.cluster.to_string(),
@@ -232,6 +241,7 @@ impl NodeView for View {
             datacenter_id: datacenter.id.get(),
             node: self.config.member.name.to_string(),
             readiness,
+            checks,
             control_leader: self.control.leader().map(|(node, _)| node.0),
             nodes,
             partitions,
@@ -245,7 +255,7 @@ impl NodeView for View {
             warnings: Vec::new(),
             rebuilds: self.replication.reporter.rebuilds(),
             unreachable_datacenters: self.replication.peers.unreachable_datacenters(),
-            failing_workers: workers::failing(own, &self.workers, &self.gossip),
+            failing_workers: workers::failing(&self.gossip),
             stable: self.replication.progress.stable.status(),
             feature_level: self.control.feature_level().0,
             log_feature_level: self.replication.progress.stable.log_feature_level().0,
@@ -306,6 +316,10 @@ impl NodeView for View {
         let sizes = directories.iter().filter_map(|directory| meridian_env::size_bytes(directory).ok());
         metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free.iter().sum::<u64>() as f64);
         metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(sizes.sum::<u64>() as f64);
+        if let Some((free, size)) = findings::metadata_disk(&self.config.data) {
+            metrics.gauge("meridian_metadata_disk_free_bytes", Vec::new()).set(free as f64);
+            metrics.gauge("meridian_metadata_disk_size_bytes", Vec::new()).set(size as f64);
+        }
         metrics.gauge("meridian_disk_full", Vec::new()).set(self.disk_full());
         self.figures.show_usage(&self.meta, self.config.rest.bucket_metrics);
         figures::show(metrics, self.storage.clock.wall(), &self.replication, &self.maintenance, &self.storage.volumes);

@@ -1,12 +1,13 @@
 //! The supervisor of a node, and the announcement of its failing workers to the other nodes of the datacenter.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_gossip::{ChitchatMembership, Membership, VALUE_LENGTH_MAX};
 use meridian_rest::FailingWorker;
-use meridian_types::NodeId;
 use meridian_workers::{WorkerReport, Workers, end_process};
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 /// How long the servers may take to complete their requests.
@@ -14,6 +15,8 @@ const SERVERS_GRACE: Duration = Duration::from_secs(6);
 /// The gossip key. Its value is a JSON array of pairs: the name of a worker and its error.
 const KEY: &str = "failing_workers";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter failures are usual while another node restarts.
+const FAILING_MIN: Duration = Duration::from_secs(20);
 /// An announced error is cut to this many bytes, so that several fit into one gossip value.
 const ERROR_LENGTH_MAX: usize = 300;
 
@@ -40,26 +43,28 @@ impl NodeWorkers {
     }
 }
 
-/// Starts the worker that announces which workers of this node keep failing.
+/// Starts the worker that announces which workers of this node have kept failing for `FAILING_MIN`.
 pub(super) fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>) {
-    let (listed, gossip) = (workers.clone(), Arc::clone(gossip));
+    let (listed, gossip, mut since) = (workers.clone(), Arc::clone(gossip), BTreeMap::new());
     workers.every("announce failing workers", ANNOUNCE_INTERVAL, move || {
-        std::future::ready(gossip.set(KEY, &announcement(listed.list())).map_err(Into::into))
+        let mut reports = listed.list();
+        reports.retain(WorkerReport::keeps_failing);
+        since.retain(|name, _| reports.iter().any(|report| report.name == *name));
+        reports.retain(|report| since.entry(report.name.clone()).or_insert_with(Instant::now).elapsed() >= FAILING_MIN);
+        std::future::ready(gossip.set(KEY, &announcement(reports)).map_err(Into::into))
     });
 }
 
-/// The workers that keep failing on the live nodes of the datacenter. The list is complete for the node `own`. Other
-/// nodes announce as many as fit into a gossip value.
-pub(super) fn failing(own: (NodeId, &str), workers: &Workers, gossip: &ChitchatMembership) -> Vec<FailingWorker> {
-    let mut nodes = vec![(own.1.to_owned(), errors(workers.list()))];
-    for member in gossip.live().iter().filter(|member| member.node != own.0) {
-        let announced = member.values.get(KEY).and_then(|value| serde_json::from_str(value).ok());
-        nodes.push((member.name.to_string(), announced.unwrap_or_default()));
+/// The failing workers that the live nodes of the datacenter have announced: as many as fit into a gossip value.
+pub(super) fn failing(gossip: &ChitchatMembership) -> Vec<FailingWorker> {
+    let mut found = Vec::new();
+    for member in gossip.live().iter() {
+        let announced: Option<Vec<(String, String)>> =
+            member.values.get(KEY).and_then(|it| serde_json::from_str(it).ok());
+        let worker = |(name, error)| FailingWorker { node: member.name.to_string(), name, error };
+        found.extend(announced.into_iter().flatten().map(worker));
     }
-    let of_node = |(node, errors): (String, Vec<(String, String)>)| {
-        errors.into_iter().map(move |(name, error)| FailingWorker { node: node.clone(), name, error })
-    };
-    nodes.into_iter().flat_map(of_node).collect()
+    found
 }
 
 fn errors(reports: Vec<WorkerReport>) -> Vec<(String, String)> {

@@ -153,6 +153,7 @@ impl ClusterFiles {
                 feature_level_max: None,
                 test_only_feature_level: None,
                 smart_reports: None,
+                disks: model.node.disks.clone(),
                 joins: false,
                 datacenter_joins: true,
             };
@@ -228,6 +229,7 @@ mod tests {
 
     fn cluster(directory: &Path, address: &str) -> ClusterFiles {
         let plan = ClusterPlan {
+            disks: Vec::new(),
             directory: directory.to_owned(),
             name: "test".into(),
             sites: EqualSites::numbered(3, 2, 1, address).unwrap().sites().unwrap(),

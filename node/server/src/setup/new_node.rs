@@ -239,6 +239,7 @@ impl ClusterDirectory {
             feature_level_max: None,
             test_only_feature_level: None,
             smart_reports: None,
+            disks: self.model.node.disks.clone(),
             joins: true,
             // The new node gets the catalog (buckets and users) from the existing nodes of its datacenter, not from
             // other datacenters.

@@ -10,6 +10,7 @@ fn equal(datacenters: u16, nodes: u16, racks: u16) -> EqualSites {
 
 fn plan(directory: &Path) -> ClusterPlan {
     ClusterPlan {
+        disks: Vec::new(),
         directory: directory.to_owned(),
         name: "test".into(),
         sites: equal(3, 1, 1).sites().unwrap(),

@@ -70,6 +70,8 @@ struct Plan {
     stall: Mutex<Stall>,
     moved: Condvar,
     free_bytes: Arc<Mutex<Option<u64>>>,
+    /// Directories that have no room for objects, whatever `free_bytes` says.
+    full: Arc<Mutex<Vec<PathBuf>>>,
 }
 
 #[derive(Debug, Default)]
@@ -123,7 +125,7 @@ impl FaultDisk {
     /// Another handle with the same planned faults and free space, but with a failure state of its own.
     pub fn new_handle(&self) -> Arc<Self> {
         let (planned, free_bytes) = (Arc::clone(&self.plan.planned), Arc::clone(&self.plan.free_bytes));
-        let plan = Arc::new(Plan { planned, free_bytes, ..Plan::default() });
+        let plan = Arc::new(Plan { planned, free_bytes, full: Arc::clone(&self.plan.full), ..Plan::default() });
         Arc::new(Self { inner: Arc::clone(&self.inner), plan })
     }
 
@@ -160,6 +162,11 @@ impl FaultDisk {
     /// underlying disk is returned.
     pub fn set_free(&self, bytes: Option<u64>) {
         *self.plan.free_bytes.lock() = bytes;
+    }
+
+    /// Makes `free_bytes` return 0 below these directories, as for the disks of a machine that are full.
+    pub fn set_full(&self, directories: Vec<PathBuf>) {
+        *self.plan.full.lock() = directories;
     }
 
     fn file(&self, inner: Arc<dyn DiskFile>, path: &Path) -> Arc<dyn DiskFile> {
@@ -205,6 +212,9 @@ impl Disk for FaultDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> Option<u64> {
+        if self.plan.full.lock().iter().any(|directory| path.starts_with(directory)) {
+            return Some(0);
+        }
         self.plan.free_bytes.lock().or_else(|| self.inner.free_bytes(path))
     }
 

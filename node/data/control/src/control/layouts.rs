@@ -46,17 +46,18 @@ impl Control {
         Ok(())
     }
 
-    /// Commits how many devices of this node get new files, unless that is known.
+    /// Commits how many devices of this node get new files, and how many of these have room, unless that is known.
     ///
     /// # Errors
     /// As `change_layouts`.
-    pub async fn report_disks(&self, count: u32) -> Result<(), ControlError> {
+    pub async fn report_disks(&self, (count, roomy): (u32, u32)) -> Result<(), ControlError> {
         let node: NodeId = self.inner.config.node;
         // A node without a row counts as one disk.
-        if self.inner.proposing.registry().disks.get(&node).copied().unwrap_or(1) == count {
+        if self.inner.proposing.registry().disks.get(&node).map_or((1, 1), |it| (it.count, it.roomy)) == (count, roomy)
+        {
             return Ok(());
         }
-        self.inner.proposing.commit_repair(Command::ReportDisks(NodeDisks { node, count })).await
+        self.inner.proposing.commit_repair(Command::ReportDisks(NodeDisks { node, count, roomy })).await
     }
 
     /// Asks all nodes of this datacenter to free the deleted bytes of coded volumes, whatever its share.

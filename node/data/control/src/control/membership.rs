@@ -10,15 +10,17 @@
 use meridian_boxed::boxed;
 use meridian_raft::{GroupMembers, MemberChange};
 use meridian_store::GroupId;
-use meridian_topology::{GroupNode, GroupPlan, GroupStanding, Node, Policy, Tree};
-use meridian_types::{DatacenterId, NodeId};
+use meridian_topology::{
+    GroupNode, GroupPlan, GroupStanding, Node, PARTITION_REPLICAS_MAX, Policy, Tree, partition_replicas_count,
+};
+use meridian_types::{DatacenterId, LayoutRecord, LayoutRule, NodeId, Planted, ReplicaCode, Scope};
 
 use super::Control;
 use crate::placement::datacenters::KnownDatacenters;
 use crate::state::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState};
 use crate::state::command::{Command, Refusal, Response};
 use crate::state::error::{ControlError, unexpected_response};
-use crate::state::records::{NodeRecord, PeerRecord};
+use crate::state::records::{NodeRecord, PeerRecord, VolumeState};
 use crate::state::registry::Registry;
 
 impl Control {
@@ -202,28 +204,78 @@ impl Control {
         Err(ControlError::Unavailable { reason: reason.to_owned() })
     }
 
-    /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is a map
-    /// version for which an earlier call planned no change. If the map still has that version, planning is skipped.
-    pub fn group_work(&self, settled: u64) -> Option<GroupWork> {
+    /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is what an
+    /// earlier call has planned no change for. If that is still the input, planning is skipped.
+    pub fn group_work(&self, settled: Option<&GroupInput>) -> Option<GroupWork> {
         let registry = self.inner.proposing.registry();
         let map = registry.maps.get(&self.inner.config.datacenter).filter(|_| self.is_leader())?;
         let node = |node: &MapNode| GroupNode {
             node: node.id,
             rack: node.addresses.info.rack.clone(),
-            standing: standing(node.state),
+            standing: match standing(node.state) {
+                GroupStanding::Member | GroupStanding::Leaving if self.inner.place.is_away(node.id) => {
+                    GroupStanding::Away
+                }
+                other => other,
+            },
         };
         let nodes: Vec<GroupNode> = map.nodes.iter().map(node).collect();
+        let input = GroupInput { version: map.version, nodes, survives_two: self.survives_two(&registry) };
         let current = GroupPlan::from(&map.groups);
-        let is_lost = |node: &GroupNode| node.standing == GroupStanding::Lost && current.has_vote(node.node);
-        let names_lost = nodes.iter().any(is_lost);
-        let next = if map.version == settled { None } else { meridian_topology::plan_groups(&current, &nodes) };
+        let is_lost = |node: &GroupNode| node.standing >= GroupStanding::Away && current.has_vote(node.node);
+        let next = || meridian_topology::plan_groups(&current, &input.nodes, input.survives_two);
         Some(GroupWork {
-            version: map.version,
-            next,
-            names_lost,
+            next: if settled == Some(&input) { None } else { next() },
+            names_lost: input.nodes.iter().any(is_lost),
             has_done: map.nodes.iter().any(|node| is_done(&registry, map, node)),
+            input,
             current,
         })
+    }
+
+    /// Whether a volume here must survive the loss of two nodes, now or after its conversion.
+    fn survives_two(&self, registry: &Registry) -> bool {
+        let is_strong_code = |code: ReplicaCode| code.other_racks() + code.same_rack() >= 2;
+        // With five nodes or more, the default ratio has two parity segments or more.
+        let is_strong_rule = |rule: &LayoutRule| {
+            rule.remote.is_none() && rule.scope != Scope::Across && rule.ratio.is_none_or(|it| it.parity() >= 2)
+        };
+        let is_strong_layout = |record: &LayoutRecord| {
+            record.coded().any(|(it, coding)| !it.layout.id.is_shared() && coding.ratio.parity() >= 2)
+        };
+        let classes = self.inner.place.classes().unwrap_or_default();
+        registry.nodes.len() >= PARTITION_REPLICAS_MAX
+            && !Planted::MetadataStaysAsItIs.is_enabled()
+            && (is_strong_code(self.inner.config.code)
+                || classes.0.iter().flat_map(|class| &class.settings.layouts).any(is_strong_rule)
+                || registry.layouts.values().any(|record| is_strong_layout(record))
+                || registry.volumes.iter().any(|it| it.state != VolumeState::Dropped && is_strong_code(it.code)))
+    }
+
+    /// The number of partitions with fewer replicas than their data needs, and that need.
+    pub fn short_partitions(&self) -> (usize, usize) {
+        let registry = self.inner.proposing.registry();
+        let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return (0, 0) };
+        let members = map.nodes.iter().filter(|node| node.state == NodeState::Member).count();
+        let wanted = partition_replicas_count(members, self.survives_two(&registry));
+        (map.groups.partitions.iter().filter(|group| group.replicas.len() < wanted).count(), wanted)
+    }
+
+    /// The groups in which the nodes that `is_gone` selects leave no majority: `control`, and `partition N`.
+    pub fn groups_without_majority(&self, is_gone: impl Fn(NodeId) -> bool) -> Vec<String> {
+        let Some(DatacenterMap { groups, .. }) = self.map() else { return Vec::new() };
+        let is_stuck = |voters: &[NodeId]| voters.iter().filter(|node| is_gone(**node)).count() * 2 >= voters.len();
+        let partitions = groups.partitions.iter().enumerate().filter(|(_, group)| is_stuck(&group.replicas));
+        let control = is_stuck(&groups.control).then(|| "control".to_owned());
+        control.into_iter().chain(partitions.map(|(number, _)| format!("partition {number}"))).collect()
+    }
+
+    /// Whether a node is being added or replaced.
+    pub fn are_members_changing(&self) -> bool {
+        let registry = self.inner.proposing.registry();
+        let mut mapped = registry.maps.get(&self.inner.config.datacenter).into_iter().flat_map(|map| &map.nodes);
+        mapped.any(|node| node.state == NodeState::Joining)
+            || registry.nodes.iter().any(|node| registry.lost_nodes.contains(&node.id))
     }
 
     /// Commits the next plan, unless the map has changed since `version`.
@@ -254,15 +306,23 @@ impl Control {
     }
 }
 
+/// What a plan of the raft groups depends on.
+#[derive(Debug, PartialEq, Eq)]
+pub struct GroupInput {
+    /// The version of the cluster map.
+    pub version: u64,
+    nodes: Vec<GroupNode>,
+    survives_two: bool,
+}
+
 /// What the leader of the control group has to do for the raft groups.
 #[derive(Debug)]
 pub struct GroupWork {
-    /// The version of the cluster map that `next` was planned on.
-    pub version: u64,
+    pub input: GroupInput,
     pub current: GroupPlan,
     /// The next plan to commit; `None` if no change is needed.
     pub next: Option<GroupPlan>,
-    /// The current plan has a lost node as a voter, so the groups may never complete that plan.
+    /// The current plan has a voter that is lost or away, so the groups may never complete that plan.
     pub names_lost: bool,
     /// At least one leaving or lost node can be removed once the groups have their planned members.
     pub has_done: bool,

@@ -29,6 +29,11 @@ impl Control {
         Ok(self.inner.place.check(&self.inner.proposing.registry(), code)?)
     }
 
+    /// Whether only full disks prevent a new volume with the default replica code.
+    pub fn is_too_full_for_volumes(&self) -> bool {
+        self.inner.place.is_too_full(&self.inner.proposing.registry(), self.inner.config.code)
+    }
+
     /// Sets where the storage classes are looked up. Until then, volumes with a class get no new mirrors.
     pub fn attach_classes(&self, classes: impl Fn() -> Arc<meridian_index::ClassList> + Send + Sync + 'static) {
         self.inner.place.attach_classes(Box::new(classes));
@@ -70,6 +75,13 @@ impl Control {
     /// sealed (closed for appends) in the background. A volume that is not in use here is left as it is.
     pub async fn report_failed(&self, volume: VolumeId) {
         self.inner.writable.report_failed(volume);
+    }
+
+    /// Reports that the disk of a volume has refused an append. Returns whether another disk or node takes the writes.
+    pub fn report_full(&self, volume: VolumeId, code: ReplicaCode) -> bool {
+        self.inner.writable.leave_full_disk();
+        self.inner.writable.retire_unusable();
+        self.inner.writable.first(code) != Some(volume)
     }
 
     /// Registers `known` as an additional source of committed lengths, which is queried whenever a volume is sealed

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use meridian_topology::{
-    RepairLayout, RepairNode, SegmentMove, SegmentNode, SegmentNodes, Standing, Tolerance, plan_segment_moves,
+    RepairLayout, RepairNode, RepairState, SegmentMove, SegmentNode, SegmentNodes, Standing, Tolerance,
+    plan_segment_moves,
 };
 use meridian_types::{DatacenterId, NodeId, ReplicaCode, VolumeId};
 
@@ -15,8 +16,8 @@ const STUBS_MAX: usize = 8;
 
 pub(crate) fn segment_nodes(registry: &Registry, nodes: &BTreeMap<NodeId, RepairNode>) -> SegmentNodes {
     let node = |(id, node): (&NodeId, &RepairNode)| {
-        let disks = registry.disks.get(id).map_or(1, |count| *count as usize);
-        (*id, SegmentNode { node: node.clone(), disks, held_bytes: 0 })
+        let (disks, roomy_disks) = registry.disks.get(id).map_or((1, 1), |it| (it.count as usize, it.roomy as usize));
+        (*id, SegmentNode { node: node.clone(), disks, roomy_disks, held_bytes: 0 })
     };
     let mut nodes: SegmentNodes = nodes.iter().map(node).collect();
     for record in registry.layouts.values() {
@@ -43,8 +44,7 @@ pub(crate) fn wanted_stubs(registry: &Registry, volume: VolumeId, code: ReplicaC
 pub(crate) fn plan(
     registry: &Registry,
     own: DatacenterId,
-    nodes: &BTreeMap<NodeId, RepairNode>,
-    balances: bool,
+    RepairState { nodes, elsewhere, balances, .. }: &RepairState,
 ) -> Vec<(VolumeId, LayoutChange)> {
     let (mut changes, mut layouts) = (Vec::new(), Vec::new());
     for (volume, record) in &registry.layouts {
@@ -65,13 +65,14 @@ pub(crate) fn plan(
                 size_bytes: coding.segments.iter().map(|segment| segment.length).max().unwrap_or(0),
                 places: placed.places.clone(),
                 is_converting: !record.is_settled(),
+                has_copy_elsewhere: elsewhere.complete_copies(*volume, coding.length) > 0,
             });
         }
     }
     if !layouts.is_empty() && !registry.repair.paused {
         let nodes = segment_nodes(registry, nodes);
         let is_up = |node: &NodeId| nodes.get(node).is_some_and(SegmentNode::is_up);
-        for step in plan_segment_moves(&nodes, &layouts, balances) {
+        for step in plan_segment_moves(&nodes, &layouts, *balances) {
             let SegmentMove { volume, id, index, from, to } = step;
             tracing::info!(%volume, index, %from, %to, "a segment moves to another node");
             changes.push((volume, LayoutChange::Move { id, index, from, to }));

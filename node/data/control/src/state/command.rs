@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster_map::{DatacenterMap, GroupMap, NodeAddresses, NodeState};
 use super::layout_rows::{LayoutChange, NodeDisks};
 use super::rebuild::RebuildStage;
+use super::records::HealthRecord;
 use super::records::{NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord, VolumeState};
 use super::repair_rows::{CopyRecord, RepairSettings};
 
@@ -141,6 +142,8 @@ pub enum Command {
     ReportDisks(NodeDisks),
     /// An operator wants the space of all data back that was deleted before `at`.
     Compact { at: Timestamp },
+    /// Replaces the record of health checks, if the stored one has the previous revision.
+    SetHealth(HealthRecord),
 }
 
 /// The result of applying a command.

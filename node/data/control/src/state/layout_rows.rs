@@ -124,6 +124,8 @@ pub enum LayoutChange {
 pub struct NodeDisks {
     pub node: NodeId,
     pub count: u32,
+    /// How many of them have room for a segment.
+    pub roomy: u32,
 }
 
 pub(crate) fn change_layouts(

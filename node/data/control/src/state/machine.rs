@@ -254,6 +254,16 @@ impl ControlMachine {
                 put(view, Row::Disks(disks));
                 Ok(repair_rows::committed(view, state))
             }
+            Command::SetHealth(record) => {
+                let stored = match Row::read(view, super::records::HEALTH_KEY)? {
+                    Some(Row::Health(stored)) => stored.revision,
+                    _ => 0,
+                };
+                if stored.checked_add(1) == Some(record.revision) {
+                    put(view, Row::Health(record));
+                }
+                Ok(repair_rows::committed(view, state))
+            }
             Command::Compact { at } => layout_rows::compact(view, state, at),
         }
     }

@@ -273,6 +273,16 @@ pub(crate) enum Row {
     Layouts(LayoutRecord),
     Disks(NodeDisks),
     Compaction(Timestamp),
+    Health(HealthRecord),
+}
+
+/// The health checks of the datacenter, as texts that `meridian-maintenance` writes and reads.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthRecord {
+    pub revision: u64,
+    /// What is wrong now, and what is muted. Other datacenters get it too.
+    pub present: String,
+    pub events: String,
 }
 
 /// Why a row can't be read: the store failed, or the row is damaged.
@@ -304,6 +314,7 @@ pub(crate) const EXPIRIES: u8 = b'x';
 pub(crate) const REBUILD_KEY: &[u8] = b"u";
 pub(crate) const LAYOUTS: u8 = b'y';
 pub(crate) const DISKS: u8 = b'k';
+pub(crate) const HEALTH_KEY: &[u8] = b"h";
 pub(crate) const COMPACTION_KEY: &[u8] = b"z";
 
 pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
@@ -399,6 +410,7 @@ impl Row {
             Row::Layouts(record) => layouts_key(record.volume),
             Row::Disks(disks) => [&[DISKS], disks.node.0.to_be_bytes().as_slice()].concat(),
             Row::Compaction(_) => COMPACTION_KEY.to_vec(),
+            Row::Health(_) => HEALTH_KEY.to_vec(),
         }
     }
 

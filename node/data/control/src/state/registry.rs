@@ -17,9 +17,10 @@ use super::cluster_map::{DatacenterMap, NodeState};
 use super::expiring_volumes::VolumeExpiry;
 use super::rebuild::RebuildRecord;
 use super::records::{
-    COMPACTION_KEY, COPIES, ControlState, DISKS, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY, LAYOUTS, LOST_NODES, MAPS,
-    MIRRORS, NODES, NodeProgress, NodeRecord, PEERS, PROGRESS, PeerRecord, REBUILD_KEY, REPAIR_KEY, REPLACED_FILES,
-    Row, RowError, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, WATERMARKS, WatermarkReport,
+    COMPACTION_KEY, COPIES, ControlState, DISKS, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY, HEALTH_KEY, HealthRecord,
+    LAYOUTS, LOST_NODES, MAPS, MIRRORS, NODES, NodeProgress, NodeRecord, PEERS, PROGRESS, PeerRecord, REBUILD_KEY,
+    REPAIR_KEY, REPLACED_FILES, Row, RowError, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, WATERMARKS,
+    WatermarkReport,
 };
 use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
 
@@ -53,9 +54,10 @@ pub(crate) struct Registry {
     pub(crate) rebuild: Option<RebuildRecord>,
     pub(crate) layouts: BTreeMap<VolumeId, Arc<LayoutRecord>>,
     /// The number of disks of each node that has reported one.
-    pub(crate) disks: BTreeMap<NodeId, u32>,
+    pub(crate) disks: BTreeMap<NodeId, super::layout_rows::NodeDisks>,
     /// The time of the last request for compaction.
     pub(crate) compaction: Timestamp,
+    pub(crate) health: Arc<HealthRecord>,
 }
 
 impl Registry {
@@ -77,7 +79,7 @@ impl Registry {
     /// Reads the rows whose prefixes are wanted.
     fn load_some(kv: &dyn KvRead, is_wanted: impl Fn(u8) -> bool) -> Result<Self, RowError> {
         let mut registry = Self::default();
-        for key in [STATE_KEY, FEATURE_LEVEL_KEY, REPAIR_KEY, REBUILD_KEY, COMPACTION_KEY] {
+        for key in [STATE_KEY, FEATURE_LEVEL_KEY, REPAIR_KEY, REBUILD_KEY, COMPACTION_KEY, HEALTH_KEY] {
             Row::read(kv, key)?.into_iter().for_each(|row| registry.take(row));
         }
         let prefixes = [
@@ -182,7 +184,8 @@ impl Registry {
             }
             Row::Rebuild(record) => self.rebuild = Some(record),
             Row::Layouts(record) => _ = self.layouts.insert(record.volume, Arc::new(record)),
-            Row::Disks(disks) => _ = self.disks.insert(disks.node, disks.count),
+            Row::Disks(disks) => _ = self.disks.insert(disks.node, disks),
+            Row::Health(record) => self.health = Arc::new(record),
             Row::Compaction(at) => self.compaction = at,
             Row::Applied(_) => {} // only the state machine reads these rows
         }

@@ -201,7 +201,7 @@ impl Layouts {
         let coding = coding_of(&current()?).clone();
         let (name, segment) = (SegmentName { volume, layout: id, index }, coding.segments[usize::from(index)]);
         let disk_type = self.disk_type(&coding);
-        let mut draft = self.volumes.begin_segment(name, segment.length, disk_type).await.map_err(text)?;
+        let mut draft = self.volumes.begin_segment(name, segment.length, disk_type, false).await.map_err(text)?;
         while draft.length() < segment.length {
             let (began, range) =
                 (Instant::now(), draft.length()..segment.length.min(draft.length() + 2 * PIECE_SIZE_MAX));

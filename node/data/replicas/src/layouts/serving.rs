@@ -228,7 +228,10 @@ impl Layouts {
         let written = match (call, slot.take()) {
             (SegmentCall::Begin, None) => {
                 let disk_type = self.context.get().and_then(|context| context.disk_type(coding));
-                self.volumes.begin_segment(name, coding.segments[usize::from(name.index)].length, disk_type).await
+                let length = coding.segments[usize::from(name.index)].length;
+                // Compaction may be what frees room, so it keeps the places of a layout that is crowded already.
+                let is_crowded = self.volumes.crowded_layouts().iter().any(|(volume, _)| *volume == name.volume);
+                self.volumes.begin_segment(name, length, disk_type, !name.layout.is_shared() && !is_crowded).await
             }
             (_, None) => return Err(failed(format!("the draft of segment {name} is gone"))),
             (SegmentCall::Write { position }, Some(draft)) if position == draft.length() => draft.append(data).await,

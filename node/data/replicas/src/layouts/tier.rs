@@ -277,8 +277,11 @@ impl Layouts {
         let (coding, mut hasher) = (coding_of(placed), blake3::Hasher::new());
         let segment = coding.segments[usize::from(index)];
         let length = segment.length - segment.index_position;
-        let mut draft =
-            self.volumes.begin_segment(name_of(placed, index), length, self.disk_type(coding)).await.map_err(text)?;
+        let mut draft = self
+            .volumes
+            .begin_segment(name_of(placed, index), length, self.disk_type(coding), false)
+            .await
+            .map_err(text)?;
         for start in (segment.index_position..segment.length).step_by(PIECE_SIZE_MAX as usize) {
             let bytes = self.remote_content(placed, index, start..segment.length.min(start + PIECE_SIZE_MAX)).await?;
             hasher.update(&bytes);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the list is stored twice, and the first copy is written first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use meridian_env::disk::{read_file, replace_file};
@@ -22,6 +22,8 @@ pub(crate) struct DiskList {
     pub(crate) disks: Vec<DiskRecord>,
     /// An operator has given up a disk with its files.
     pub(crate) has_lost: bool,
+    /// The committed lengths that the open volumes had some seconds ago, in bytes.
+    pub(crate) lengths: BTreeMap<VolumeId, u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +110,7 @@ mod tests {
             drain: Some("x".to_owned()),
             obsolete: [VolumeId::from_raw(257).unwrap()].into(),
         };
-        DiskList { disks: vec![record], has_lost: true }
+        DiskList { disks: vec![record], has_lost: true, lengths: [(VolumeId::from_raw(513).unwrap(), 64)].into() }
     }
 
     #[test]
@@ -117,7 +119,10 @@ mod tests {
         list().write(&*disk, root).unwrap();
         DiskIdentity { id: DiskId(7), owner: "n".to_owned() }.write(&*disk, root).unwrap();
         let unchecked = |name| disk.content(&root.join(name)).unwrap().split_last_chunk::<4>().unwrap().0.to_vec();
-        assert_eq!(unchecked(COPIES[0]), b"\x96\x01\x01\x07\x01\x02/d\x03hdd\x00\x01\x01x\x01\x81\x02\x01");
+        assert_eq!(
+            unchecked(COPIES[0]),
+            b"\x96\x01\x01\x07\x01\x02/d\x03hdd\x00\x01\x01x\x01\x81\x02\x01\x01\x81\x04\x40"
+        );
         assert_eq!(unchecked(IDENTITY), b"\x97\x01\x07\x01n");
     }
 

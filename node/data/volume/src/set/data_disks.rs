@@ -5,11 +5,13 @@
 //! in this sense.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::IoSlice;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meridian_env::{Disk, DiskError, entropy, says_no_space};
+use meridian_topology::APPEND_ROOM_BYTES;
 use meridian_types::{DiskId, Planted, VolumeId};
 
 use crate::disks::DataDisk;
@@ -87,7 +89,11 @@ impl DiskTable {
         if !is_stored {
             handle.create_directory(&setup.directory)?;
         }
-        let list = stored.unwrap_or_else(|| DiskList { disks: vec![new_record(DiskId(0), None)], has_lost: false });
+        let list = stored.unwrap_or_else(|| DiskList {
+            disks: vec![new_record(DiskId(0), None)],
+            has_lost: false,
+            lengths: BTreeMap::new(),
+        });
         let disks = list.disks.iter().map(|record| (record.id, setup.disk(record.id, record.path.as_deref())));
         Ok(Self { disks: disks.collect(), list, is_stored })
     }
@@ -130,7 +136,7 @@ impl VolumeSet {
     }
 
     /// Changes the table. Its list is durable before the change takes effect.
-    fn change_table(&self, change: impl FnOnce(&mut DiskTable)) -> Result<(), DiskError> {
+    pub(super) fn change_table(&self, change: impl FnOnce(&mut DiskTable)) -> Result<(), DiskError> {
         let _storing = self.storing.lock();
         let before = self.table();
         let mut table = DiskTable::clone(&before);
@@ -197,6 +203,57 @@ impl VolumeSet {
     /// Whether a disk that gets new files has more free space than its reserve, which needles may not use.
     pub fn has_room(&self) -> bool {
         self.table().active().any(|disk| disk.free_bytes().is_none_or(|free| free >= DISK_RESERVE_BYTES))
+    }
+
+    /// The bytes that needles may still take on the emptiest disk that gets new files.
+    pub fn room_bytes(&self) -> u64 {
+        let table = self.table();
+        let free = table.active().map(|disk| disk.free_bytes().unwrap_or(u64::MAX));
+        free.max().unwrap_or(0).saturating_sub(DISK_RESERVE_BYTES)
+    }
+
+    /// Whether the disk of a volume may refuse its next appends, while another disk has room for many.
+    pub fn is_cramped(&self, volume: VolumeId) -> bool {
+        let Ok(volume) = self.opened(volume) else { return false };
+        (volume.check_room(APPEND_ROOM_BYTES).is_err() && self.room_bytes() >= 2 * APPEND_ROOM_BYTES)
+            || (volume.check_room(0).is_err() && self.has_room())
+    }
+
+    /// Whether the disk of a volume seems to hang. While its files are being created, any disk may be the one.
+    pub fn is_on_late_disk(&self, volume: VolumeId) -> bool {
+        match self.opened(volume) {
+            Ok(volume) => volume.disk.current().is_late(),
+            Err(_) => self.creating.is_locked(volume) && self.table().all().any(|(_, disk)| disk.is_late()),
+        }
+    }
+
+    /// Records whether the probe of a disk is overdue. Such a disk gets no new files if there is another one.
+    pub fn set_late(&self, id: DiskId, is_late: bool) {
+        if let Ok((_, disk)) = self.table().get(id) {
+            disk.is_late.store(is_late, Ordering::Relaxed);
+        }
+    }
+
+    /// Like `probe_disk`, but also writes and syncs a byte, unless the disk is full.
+    ///
+    /// # Errors
+    /// As `probe_disk`; the error of the write.
+    pub fn probe_writes(&self, id: DiskId) -> Result<(), DiskError> {
+        self.probe_disk(id)?;
+        let table = self.table();
+        let Ok((_, disk)) = table.get(id) else { return Ok(()) };
+        if disk.device.free_bytes(&disk.directory).is_some_and(|free| free < DISK_RESERVE_BYTES) {
+            return Ok(());
+        }
+        let path = disk.directory.join(format!("{IDENTITY}-probe"));
+        disk.change(|| {
+            let file = match disk.device.open(&path) {
+                Err(error) if error.is_not_found() => disk.device.create(&path),
+                opened => opened,
+            }?;
+            file.write_at(&[IoSlice::new(&[1])], 0)?;
+            file.sync_data()
+        })
     }
 
     /// Whether the disk of a volume has room for more needles. True if the volume is not here.
@@ -297,8 +354,14 @@ impl VolumeSet {
 
     /// Whether the file of a volume that should be here will never return.
     pub(super) fn is_lost(&self, volume: VolumeId) -> bool {
-        let is_unopened = self.unopened().iter().any(|(stem, _)| stem.starts_with(&format!("{volume}-")));
-        self.table().list.has_lost && !self.has_failed_disk() && !is_unopened && self.role(volume).is_none()
+        self.table().list.has_lost
+            && !self.has_failed_disk()
+            && !self.is_unopened(volume)
+            && self.role(volume).is_none()
+    }
+
+    pub(super) fn is_unopened(&self, volume: VolumeId) -> bool {
+        self.unopened().iter().any(|(stem, _)| stem.starts_with(&format!("{volume}-")))
     }
 
     /// Initialises an empty directory as a disk, or takes a failed disk into use again, which may be at a new path. For
@@ -419,7 +482,8 @@ impl VolumeSet {
     pub fn remove_disk(&self, id: DiskId, is_lost: bool) -> Result<(), VolumeError> {
         let (_command, table) = (self.commanding.lock(), self.table());
         let (record, disk) = table.get(id)?;
-        let _creating = disk.works().then(|| self.creating.lock());
+        let busy = || refused("a file is being created or removed; try again");
+        let _creating = disk.works().then(|| self.creating.lock_all().ok_or_else(busy)).transpose()?;
         match (disk.works(), is_lost) {
             (false, true) => self.close_failed_disks()?,
             (false, false) => return Err(refused("it has failed; add it again, or give up its files with --lost")),

@@ -24,7 +24,7 @@ impl VolumeSet {
         }
         self.unopened.lock().retain(|(other, ..)| *other != disk.id);
         for (stem, has_state) in stems(&disk.device.list(&disk.directory)?) {
-            let (_creating, table) = (self.creating.lock(), self.table());
+            let (_creating, table) = (volume_of(&stem).map(|volume| self.creating.lock(volume)), self.table());
             let listed = table.get(disk.id).ok();
             if listed.is_none() && disk.id != STUBS {
                 break;
@@ -37,6 +37,7 @@ impl VolumeSet {
                 self.unopened.lock().push((disk.id, stem, error.to_string()));
             }
         }
+        self.check_lengths(disk);
         self.load_segments(disk)
     }
 

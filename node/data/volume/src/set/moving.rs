@@ -67,13 +67,28 @@ impl VolumeSet {
             let (id, occupied_bytes) = (volume.disk.current().id, volume.space().occupied_bytes);
             let (may_move, disk_type) = (may_move(volume.id()), self.disk_type(volume.code));
             if let Some(disk) = disks.iter_mut().find(|disk| disk.id == id) {
-                disk.files.push(PlannedFile { volume: volume.id(), occupied_bytes, is_growing, may_move, disk_type });
+                let is_mirror = volume.role == ReplicaRole::Mirror;
+                disk.files.push(PlannedFile {
+                    volume: volume.id(),
+                    occupied_bytes,
+                    is_growing,
+                    is_mirror,
+                    may_move,
+                    disk_type,
+                });
             }
         }
         for SegmentStatus { name, disk, occupied_bytes, .. } in self.segments() {
             let (volume, is_growing, may_move, disk_type) = (name.volume, false, false, None);
             if let Some(disk) = disks.iter_mut().find(|it| it.id == disk) {
-                disk.files.push(PlannedFile { volume, occupied_bytes, is_growing, may_move, disk_type });
+                disk.files.push(PlannedFile {
+                    volume,
+                    occupied_bytes,
+                    is_growing,
+                    is_mirror: false,
+                    may_move,
+                    disk_type,
+                });
             }
         }
         disks
@@ -86,6 +101,11 @@ impl VolumeSet {
     ) -> Result<Arc<DataDisk>, VolumeError> {
         let mut disks = self.planned_disks(|_| false, DataDisk::free_bytes);
         disks.retain(|disk| *self.moving.lock() != Some((volume, disk.id)));
+        let (table, all) = (self.table(), disks.clone());
+        disks.retain(|disk| table.get(disk.id).is_ok_and(|(_, disk)| !disk.is_late()));
+        if disks.iter().all(|disk| disk.is_draining) {
+            disks = all;
+        }
         while let Some(id) = choose_disk(&disks, self.disk_type(code).as_deref()) {
             if self.probe_disk(id).is_ok() {
                 return Ok(Arc::clone(self.table().get(id)?.1));
@@ -112,7 +132,7 @@ impl VolumeSet {
     pub async fn move_to(self: &Arc<Self>, volume: VolumeId, to: DiskId) -> Result<DiskMove, VolumeError> {
         let set = Arc::clone(self);
         blocking(move || {
-            let _creating = set.creating.lock();
+            let _creating = set.creating.lock(volume);
             let (volume, to) = (set.opened(volume)?, Arc::clone(set.table().get(to)?.1));
             if set.moving.lock().is_some() || volume.disk.current().id == to.id || volume.disk.is_stub {
                 return Err(refused("another volume is moving, or this one has moved"));
@@ -144,7 +164,7 @@ impl DiskMove {
                 return Err(VolumeError::DiskFull(self.volume.id()));
             }
             if self.has_caught_up {
-                let _creating = self.set.creating.lock();
+                let _creating = self.set.creating.lock(self.volume.id());
                 self.set.opened(self.volume.id())?;
                 if files.switch(&self.to)? {
                     from.remove_marked(&files.stem)?;

@@ -1,9 +1,10 @@
 //! The segments on the disks of a `VolumeSet`. Higher layers decide which segments this node stores.
 //!
-//! Invariants: two segments of one layout share a device only if no other has room. A draft reserves its space, and
-//! needles leave room for the largest segment of each disk, so that a full disk can be compacted
-//! (room-before-conversion).
+//! Invariants: two segments of one layout share a device only if the caller allows it, and no other has room. A draft
+//! reserves its space, and needles leave room for the largest segment of each disk, so that a full disk can be
+//! compacted (room-before-conversion).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,13 +12,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use meridian_env::DiskError;
 use meridian_topology::{PlannedDisk, PlannedSegment, choose_segment_disk, next_segment_disk};
-use meridian_types::{DiskId, FileGeneration, NeedleKey, Planted, Segment, VolumeId};
+use meridian_types::{DiskId, FileGeneration, LayoutId, NeedleKey, Planted, Segment, VolumeId};
 
 use crate::disks::{DataDisk, blocking};
 use crate::format::segment::NeedleHead;
 use crate::segment_file::{DRAFT_ENDING, SEGMENT_ENDING, SegmentDraft, SegmentFile};
 use crate::status::SegmentName;
-use crate::{CheckedPart, VolumeError, VolumeSet};
+use crate::{CheckedPart, DISK_RESERVE_BYTES, VolumeError, VolumeSet};
+
+/// A disk with less room counts as full, also before it has a segment.
+const SEGMENT_ROOM_BYTES_MIN: u64 = 1 << 20;
 
 /// A segment on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,9 +146,32 @@ impl VolumeSet {
         Ok(None)
     }
 
-    /// The number of devices that get new files.
-    pub fn device_count(&self) -> usize {
-        self.table().devices().count()
+    /// The number of devices that get new files, and of those among them that have room for a segment like the largest.
+    pub fn device_counts(&self) -> (u32, u32) {
+        let table = self.table();
+        let largest = table.working().map(|(_, disk)| disk.largest_segment.load(Ordering::Relaxed)).max().unwrap_or(0);
+        let has_room = |disk: &&Arc<DataDisk>| {
+            let needed = DISK_RESERVE_BYTES + largest.max(SEGMENT_ROOM_BYTES_MIN);
+            disk.device.free_bytes(&disk.directory).is_none_or(|free| free >= needed)
+                || Planted::SegmentsShareDisk.is_enabled()
+        };
+        (table.devices().count() as u32, table.devices().filter(has_room).count() as u32)
+    }
+
+    /// The layouts of which two segments are on one device here (facts-name-disks).
+    pub fn crowded_layouts(&self) -> Vec<(VolumeId, LayoutId)> {
+        let table = self.table();
+        let device = |disk: &DataDisk| disk.device.device_number(&disk.directory).ok_or(disk.id);
+        let devices: BTreeMap<DiskId, _> = table.working().map(|(record, disk)| (record.id, device(disk))).collect();
+        let (mut seen, mut crowded) = (BTreeSet::new(), Vec::new());
+        for SegmentStatus { name, disk, .. } in self.segments() {
+            if !seen.insert((name.volume, name.layout, devices.get(&disk))) && !Planted::SegmentsShareDisk.is_enabled()
+            {
+                crowded.push((name.volume, name.layout));
+            }
+        }
+        crowded.dedup();
+        crowded
     }
 
     /// Segments may use the room that needles leave for them.
@@ -174,20 +201,24 @@ impl VolumeSet {
     /// file will replace it.
     ///
     /// # Errors
-    /// `DiskFull` if no disk has room; `Disk`.
+    /// `DiskFull` if no disk has room; `DiskRefused` if it `needs_own_disk`, and none is left; `Disk`.
     pub async fn begin_segment(
         self: &Arc<Self>,
         name: SegmentName,
         length_max: u64,
         disk_type: Option<String>,
+        needs_own_disk: bool,
     ) -> Result<SegmentDraft, VolumeError> {
         let set = Arc::clone(self);
         blocking(move || {
-            let _creating = set.creating.lock();
+            let _creating = set.creating.lock(name.volume);
             let mut disks = set.disks_for_segments();
             let segment = set.planned_segment(name, length_max, disk_type);
             while let Some(id) = choose_segment_disk(&disks, &segment).map(|disk| disk.id) {
-                if set.probe_disk(id).is_ok() {
+                if needs_own_disk && segment.taken.contains(&id) && !Planted::SegmentsShareDisk.is_enabled() {
+                    return Err(super::data_disks::refused("every disk with room has another segment of the volume"));
+                }
+                if !set.table().get(id)?.1.is_late() && set.probe_disk(id).is_ok() {
                     return SegmentDraft::create(set.table().get(id)?.1, name, length_max);
                 }
                 disks.retain(|disk| disk.id != id);

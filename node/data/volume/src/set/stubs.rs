@@ -59,7 +59,7 @@ impl VolumeSet {
     /// # Errors
     /// `Disk`.
     pub fn create_stub(&self, header: VolumeHeader, is_mirror: bool) -> Result<(), VolumeError> {
-        let _creating = self.creating.lock();
+        let _creating = self.creating.lock(header.volume);
         if self.role(header.volume).is_some() {
             return Ok(());
         }
@@ -157,7 +157,7 @@ impl VolumeSet {
         let stub = Some(self.opened(volume)?).filter(|it| it.disk.is_stub).ok_or(VolumeError::Exists(volume))?;
         let set = Arc::clone(self);
         blocking(move || {
-            let (header, creating) = (stub.status().header, set.creating.lock());
+            let (header, creating) = (stub.status().header, set.creating.lock(volume));
             let disk = VolumeDisk::new(&set.disk_for(header)?, &stub.disk.stem);
             let file = Arc::new(set.create_empty(&disk, &header, copy_role(&stub))?);
             drop(creating);
@@ -191,7 +191,7 @@ impl VolumeSet {
         if !status.mirror {
             new.seal_at(status.header.epoch, status.committed)?;
         }
-        let _creating = self.creating.lock();
+        let _creating = self.creating.lock(old.id());
         if !self.opened(old.id()).is_ok_and(|used| Arc::ptr_eq(&used, old)) || old.disk.is_moving() {
             return Err(VolumeError::Moving(old.id()));
         }

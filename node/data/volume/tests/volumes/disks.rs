@@ -216,7 +216,7 @@ async fn no_volume_is_balanced_while_a_segment_is_written() {
     }
     add(&set, "/new").await.unwrap();
     let name = SegmentName { volume: volume(3), layout: LayoutId::default(), index: 0 };
-    let draft = set.begin_segment(name, 1000, None).await.unwrap();
+    let draft = set.begin_segment(name, 1000, None, false).await.unwrap();
     assert_eq!(set.next_move(|_| true), None);
     drop(draft);
     assert!(set.next_move(|_| true).is_some());

@@ -1,10 +1,17 @@
 //! The state of the responding node and of its datacenter, for `meridian status`.
 
+mod checks;
+mod watch;
+
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
-use meridian_maintenance::{DatacenterLayouts, DiskListing, VerificationListing};
+use meridian_boxed::boxed;
+use meridian_maintenance::{
+    Check, CheckKind, DatacenterLayouts, DiskListing, HealthEvent, HealthLog, VerificationListing,
+};
 use meridian_object::BucketHistory;
 use meridian_replication::{RebuildListing, StableStatus};
 use meridian_vdisk_api::Vdisk;
@@ -13,7 +20,10 @@ use meridian_workers::WorkerReport;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::handlers::{AdminRoutes, Reply};
+use self::checks::Facts;
+pub use self::checks::disk_checks;
+pub(crate) use self::watch::HealthWatch;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::{AdminState, Readiness};
 use crate::openapi::QueryResult;
 
@@ -32,6 +42,9 @@ pub struct Status {
     pub node: String,
     #[serde(flatten)]
     pub readiness: Readiness,
+    /// What is wrong in the whole cluster, the errors first.
+    #[serde(default)]
+    pub checks: Vec<Check>,
     /// The id of the node that leads the control group.
     pub control_leader: Option<u32>,
     pub nodes: Vec<NodeSummary>,
@@ -52,7 +65,7 @@ pub struct Status {
     /// The virtual disks with their recovery points. Omitted with the volumes, and if they can't be read in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vdisks: Option<Vec<Vdisk>>,
-    /// A line for each further thing that an operator should look at.
+    /// The texts of the checks `new-tier` and `no-failover`.
     #[serde(default)]
     pub warnings: Vec<String>,
     pub rebuilds: Vec<RebuildListing>,
@@ -81,6 +94,9 @@ pub struct NodeSummary {
     pub metadata_damaged: bool,
     /// In milliseconds since the Unix epoch.
     pub certificate_expires_ms: Option<u64>,
+    /// The version of its program, while it is live.
+    #[serde(default)]
+    pub version: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -141,7 +157,9 @@ pub struct WorkerListing {
 }
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    let routes = routes.get("status", status, "status", "Show nodes, partitions and volumes");
+    let routes = routes.get("status", status, "status", "Show the health checks, nodes, partitions and volumes");
+    let routes = routes.get("health/events", events, "healthEvents", "List the changes of this datacenter's checks");
+    let routes = routes.post("health/mute", mute, "muteCheck", "Mute a health check in this datacenter for a time");
     routes.get("workers", workers, "workers", "List the background workers of this node")
 }
 
@@ -151,27 +169,67 @@ struct StatusQuery {
     volumes: Option<bool>,
 }
 
+/// Field names are part of the API.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MuteRequest {
+    pub id: String,
+    /// At most 30 days. 0 ends the mute.
+    pub for_ms: u64,
+}
+
 async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>) -> Reply<Status> {
     let Query(StatusQuery { volumes }) = query?;
-    let mut status = state.view.status().await;
-    status.warnings = state.maintenance.conversions.tier_warnings().await;
-    if volumes == Some(false) {
-        status.volumes = None;
-    } else {
+    let is_whole = volumes != Some(false);
+    let mut status = examined(&state, is_whole).await;
+    if is_whole {
         status.histories = state.objects.buckets().histories().await.ok();
-        let vdisks = Vdisks::new(&state.objects, true);
-        let known = tokio::time::timeout(VDISKS_WAIT, vdisks.all()).await.ok().and_then(Result::ok);
-        if let Some(disks) = known {
-            let vdisks = super::vdisks::with_files(&state, vdisks, &disks).await;
-            status.vdisks = tokio::time::timeout(VDISKS_WAIT, vdisks.show_all(&disks)).await.ok().and_then(Result::ok);
-        }
-        for disk in status.vdisks.iter().flatten() {
-            status
-                .warnings
-                .extend(disk.unprotected.iter().map(|why| format!("NO FAILOVER: disk {}: {why}", disk.name)));
-        }
+    } else {
+        status.volumes = None;
     }
     Ok(Json(status))
+}
+
+/// The status with the checks of all datacenters, but without the histories.
+#[boxed]
+async fn examined(state: &AdminState, with_vdisks: bool) -> Status {
+    let vdisks = async {
+        let vdisks = Some(Vdisks::new(&state.objects, true)).filter(|_| with_vdisks)?;
+        let disks = tokio::time::timeout(VDISKS_WAIT, vdisks.all()).await.ok()?.ok()?;
+        let vdisks = super::vdisks::with_files(state, vdisks, &disks).await;
+        tokio::time::timeout(VDISKS_WAIT, vdisks.show_all(&disks)).await.ok()?.ok()
+    };
+    let events = tokio::time::timeout(VDISKS_WAIT, state.view.events());
+    let (mut status, replication, vdisks, events) =
+        tokio::join!(state.view.status(), state.replication.inspection.status(), vdisks, events);
+    (status.warnings, status.vdisks) = (state.maintenance.conversions.tier_warnings().await, vdisks);
+    let (log, event_rules) = (&state.maintenance.health, events.ok().and_then(Result::ok).unwrap_or_default());
+    let mut checks =
+        log.annotated(Facts { status: &status, replication: &replication, event_rules: &event_rules }.checks());
+    let is_of_vdisk = |check: &Check| check.id == CheckKind::NoFailover.id();
+    if status.vdisks.is_none() {
+        checks.extend(log.recorded().into_iter().filter(is_of_vdisk));
+    }
+    status.warnings.extend(checks.iter().filter(|check| is_of_vdisk(check)).map(|check| check.text.clone()));
+    let others = replication.datacenters.iter().filter(|other| other.name != status.datacenter);
+    for check in others.flat_map(|other| log.reported_by(other)) {
+        // Every datacenter finds these, and this one has just looked.
+        let is_of_cluster = CheckKind::with_id(&check.id).is_some_and(CheckKind::is_of_cluster);
+        checks.extend((!is_of_cluster).then_some(check));
+    }
+    checks.sort_by_key(|check| (check.is_muted(), Reverse(check.severity)));
+    Status { checks, ..status }
+}
+
+async fn events(State(state): State<AdminState>) -> Json<Vec<HealthEvent>> {
+    Json(state.maintenance.health.events())
+}
+
+async fn mute(State(state): State<AdminState>, request: Sent<MuteRequest>) -> Reply<MuteRequest> {
+    let request = request.read()?;
+    let kind = HealthLog::mutable(&request.id, request.for_ms).map_err(Refusal::bad_request)?;
+    state.maintenance.health.mute(kind, request.for_ms).await.map_err(Refusal::unavailable)?;
+    Ok(Json(request))
 }
 
 async fn workers(State(state): State<AdminState>) -> Json<WorkerListing> {

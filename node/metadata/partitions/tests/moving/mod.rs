@@ -144,7 +144,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
     let node = |node: u32, standing| GroupNode { node: NodeId(node), rack: format!("rack-{node}"), standing };
     let standings = [GroupStanding::Member, GroupStanding::Leaving, GroupStanding::Member, GroupStanding::Member];
     let listed: Vec<_> = (1..).zip(standings).map(|(id, standing)| node(id, standing)).collect();
-    while let Some(next) = plan_groups(&plan, &listed) {
+    while let Some(next) = plan_groups(&plan, &listed, false) {
         plan = next;
         nodes.iter().for_each(|node| node.meta.apply_plan(&plan));
         let reached = async {
@@ -201,7 +201,7 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
         standing: standing(index),
     };
     let listed: Vec<_> = (0..4).map(node).collect();
-    while let Some(next) = plan_groups(&plan, &listed) {
+    while let Some(next) = plan_groups(&plan, &listed, false) {
         plan = next;
     }
     (0..4).filter(|index| *index != removed).for_each(|index| nodes[index].meta.apply_plan(&plan));

@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) const LEASE_MS: u64 = 1000;
 /// Added to a wait for the lease of another node. It covers clocks whose rates differ by up to 9 %.
 pub(crate) const MARGIN_MS: u64 = 100;
+/// With five replicas, a write to a partition then waits for no more nodes than with three.
+pub(crate) const PARTITION_HOLDERS_MAX: usize = 2;
 /// A member whose reply takes longer gets no lease, because every write would wait for it.
 const ROUND_TRIP_MS_MAX: u64 = 200;
 /// A learner wants a lease for `WANTED_MS` after this many reads within `LEASE_MS`. For fewer reads, their read indexes
@@ -84,6 +86,8 @@ pub(crate) struct LeaseState {
     term: Term,
     promised_until: u64,
     demand: Demand,
+    /// The most followers that have a lease from this replica at once. Every write waits for them.
+    pub holders_max: usize,
 }
 
 /// How much this replica is read.
@@ -135,7 +139,18 @@ impl LeaseState {
         let term = Term { earlier_until: promised_until, ..Term::default() };
         let (session, roster) = (Some(session), Roster::default());
         let demand = Demand::default();
-        Self { own, session, roster, applied: 0, applied_term: 0, released: 0, term, promised_until, demand }
+        Self {
+            own,
+            session,
+            roster,
+            applied: 0,
+            applied_term: 0,
+            released: 0,
+            term,
+            promised_until,
+            demand,
+            holders_max: usize::MAX,
+        }
     }
 
     /// A vote in `term` is durable. Call this before any other node learns of the vote.
@@ -233,6 +248,10 @@ impl LeaseState {
 
     fn grant(&mut self, node: NodeId, now: u64) -> Option<Grant> {
         let leader_until = self.leader_until();
+        let others = self.term.followers.iter().filter(|(other, it)| **other != node && now < it.holds_until);
+        if others.count() >= self.holders_max {
+            return None;
+        }
         let follower = self.term.followers.get_mut(&node)?;
         let Reply { promise, appended, sent, received } = follower.reply?;
         let (session, until) = (promise.session?, leader_until.min(sent + LEASE_MS));

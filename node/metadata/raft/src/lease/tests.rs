@@ -1,9 +1,11 @@
 //! Tests of the rules of leases. The replicas 1 to 3 vote, and their clocks have different origins.
 
+use std::collections::BTreeSet;
+
 use meridian_types::NodeId;
 use proptest::prelude::*;
 
-use crate::lease::state::{LEASE_MS, LeaseState, MARGIN_MS, Roster};
+use crate::lease::state::{LEASE_MS, LeaseState, MARGIN_MS, Promise, Roster};
 
 struct Group {
     replicas: Vec<LeaseState>,
@@ -213,4 +215,25 @@ fn only_a_leader_with_a_lease_gives_a_read_index_and_it_covers_what_is_released(
     assert_eq!((group.release(1), index(&mut group, 1)), (0, Some(2)));
     group.time += LEASE_MS;
     assert_eq!(index(&mut group, 1), None);
+}
+
+#[test]
+fn a_leader_of_five_gives_two_leases_and_a_third_only_when_one_has_ended() {
+    let (mut leader, members) = (LeaseState::new(NodeId(1), 7, 0), (1..=5).map(NodeId).collect::<BTreeSet<_>>());
+    leader.holders_max = 2;
+    leader.voted(1, true, 0);
+    leader.applied((1, 0), Some(Roster { index: 0, voters: vec![members.clone()], members }));
+    let mut holders = |now: u64, responding: &[u32]| {
+        let mut granted = Vec::new();
+        for node in (2..=5).filter(|node| responding.contains(node)) {
+            let renewal = leader.renewal(NodeId(node), now);
+            granted.extend(renewal.grant.map(|_| node));
+            leader.promised(NodeId(node), (renewal, now), Promise { session: Some(1), clock: now, earlier_ms: 0 }, now);
+        }
+        granted
+    };
+    holders(0, &[2, 3, 4, 5]);
+    assert_eq!(holders(500, &[2, 3, 4, 5]), [2, 3]);
+    assert_eq!(holders(1000, &[3, 4, 5]), [3]);
+    assert_eq!(holders(1500, &[3, 4, 5]), [3, 4]);
 }

@@ -183,6 +183,24 @@ impl Buckets {
         probe(name, &*client.store).await.map_err(|error| ObjectError::unavailable(error.to_string()))
     }
 
+    /// Why remotes can't be read now, if there are such. It costs one HEAD for each.
+    #[boxed]
+    pub async fn failing_remotes(&self) -> Option<String> {
+        use meridian_remote::object_store::{Error, ObjectStoreExt};
+        let mut problems = Vec::new();
+        for row in self.remote_rows().await.ok()? {
+            let problem = match self.node.remotes.client(&row, None) {
+                Ok(client) => match client.store.head(&"probe".into()).await {
+                    Ok(_) | Err(Error::NotFound { .. }) => continue,
+                    Err(error) => meridian_remote::RemoteError::new(&row.name, &error).to_string(),
+                },
+                Err(reason) => reason,
+            };
+            problems.push(problem);
+        }
+        Some(problems.join("; ")).filter(|text| !text.is_empty())
+    }
+
     /// Marks a remote as removed. Its objects stay. Repeating the call succeeds.
     ///
     /// # Errors

@@ -26,6 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
+const PROBED_KEY: &str = "probe";
 /// How long a request may wait for the KMS, including the wait for a slot.
 const DEADLINE: Duration = Duration::from_secs(5);
 const REQUESTS_MAX: usize = 32;
@@ -129,6 +130,16 @@ impl Transit {
     }
 
     /// Returns the text of `field` in the response.
+    /// Checks that the KMS responds, and accepts the token. It sends a ciphertext that no key can open.
+    pub async fn probe(&self) -> Result<(), ObjectError> {
+        // A narrow policy may allow only the keys that are in use.
+        let name = self.current.lock().keys().next().cloned().unwrap_or_else(|| PROBED_KEY.to_owned());
+        match self.call("decrypt", &name, serde_json::json!({ "ciphertext": "vault:v1:" }), "plaintext").await {
+            Ok(_) | Err(ObjectError::Refused { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn call(&self, verb: &str, name: &str, body: Value, field: &str) -> Result<Zeroizing<String>, ObjectError> {
         let name = name_in_kms(&self.config.key_prefix, name);
         let exchange = async {

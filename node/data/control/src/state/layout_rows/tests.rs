@@ -76,7 +76,7 @@ fn a_former_holder_keeps_its_file_until_it_withdraws() {
 
 #[test]
 fn golden_bytes() {
-    let (id, node, disks) = (layout(1).id, NODES[0], NodeDisks { node: NODES[1], count: 4 });
+    let (id, node, disks) = (layout(1).id, NODES[0], NodeDisks { node: NODES[1], count: 4, roomy: 3 });
     let files = || Layout { coding: None, ..layout(2) };
     let changes = [
         LayoutChange::Begin { layout: files(), nodes: vec![node], converter: Some(node) },
@@ -93,19 +93,26 @@ fn golden_bytes() {
     ];
     let at = Timestamp::ZERO;
     let commands = [Command::Layouts(changes.map(|it| (volume(), it)).into()), Command::ReportDisks(disks)];
-    let commands = commands.into_iter().chain([Command::Compact { at }]).map(|command| command.encode().to_vec());
-    let rows = [Row::Layouts(after(Vec::new())), Row::Disks(disks), Row::Compaction(at)].map(|row| row.encode());
+    let health = crate::HealthRecord { revision: 2, present: "p".to_owned(), events: "e".to_owned() };
+    let commands = commands
+        .into_iter()
+        .chain([Command::Compact { at }, Command::SetHealth(health.clone())])
+        .map(|command| command.encode().to_vec());
+    let rows = [Row::Layouts(after(Vec::new())), Row::Disks(disks), Row::Compaction(at), Row::Health(health)]
+        .map(|row| row.encode());
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let found: Vec<String> = commands.chain(rows).map(|it| hex(it).replace(&"07".repeat(32), "HASH")).collect();
     let expected = [
         "0d01220b810600810600020901010001010101810601000109810602810600020901010081060381060002090101000101810604\
          0001090201018106050001090181060681060700010981060800010902010281060903010203010281060afed1b6d3",
-        "0d01230204969ab16e",
+        "0d0123020403c00a4af5",
         "0d012400caa3048c",
+        "0d012502017001659f4371aa",
         "0e011281060181060001090101010201010330303080200000030105014063HASH0105014063HASH0105014063HASH0003000100\
          010102000102030001000000010900000000000000db10054e",
-        "0e01130204fcac64b7",
+        "0e0113020403ac64b7ff",
         "0e011400703868ae",
+        "0e0115020170016545e2cd34",
     ];
     assert_eq!(found, expected);
 }

@@ -1,0 +1,54 @@
+//! `meridian health`, and the checks in `meridian status`.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use meridian_maintenance::{Check, HealthEvent, Severity};
+use meridian_replication::short_duration;
+use meridian_rest::MuteRequest;
+
+use crate::arguments::{ConnectionArgs, HealthCommand};
+use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::commands::leaving_datacenters::lost_writes::time;
+use crate::output::{say, say_json, table};
+
+pub async fn health(connection: &ConnectionArgs, command: &HealthCommand) -> Result<ExitCode> {
+    let client = AdminClient::connect(connection)?;
+    match command {
+        HealthCommand::Events => {
+            let events: Vec<HealthEvent> = client.get("/admin/v1/health/events").await?;
+            if connection.json {
+                return say_json(&events).map(|_| ExitCode::SUCCESS);
+            }
+            let mut rows = table(&["TIME", "CHANGE", "CHECK", "TEXT"]);
+            for HealthEvent { unix_ms, change, id, text, .. } in events {
+                rows.add_row(vec![time(unix_ms), change, id, text]);
+            }
+            say(rows)?;
+        }
+        HealthCommand::Mute { id, lasts } => {
+            let request = MuteRequest { id: id.clone(), for_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX) };
+            let muted: MuteRequest = client.post("/admin/v1/health/mute", &request, CALL_DEADLINE).await?;
+            match muted.for_ms {
+                _ if connection.json => say_json(&muted)?,
+                0 => say(format!("{id} is not muted in this datacenter"))?,
+                ms => say(format!("{id} is muted in this datacenter for {}", short_duration(ms)))?,
+            };
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A check in two lines: what is wrong, and the next step.
+pub(super) fn lines(check: &Check, now_unix_ms: u64) -> String {
+    let Check { id, datacenter, text, next_step, .. } = check;
+    let severity = match check.severity {
+        _ if check.is_muted() => "muted",
+        Severity::Error => "error",
+        Severity::Warning => "warning",
+    };
+    let since = check.since_unix_ms.map(|ms| format!(", for {}", short_duration(now_unix_ms.saturating_sub(ms))));
+    let age = check.age_ms.map(|ms| format!(", as reported {} ago", short_duration(ms)));
+    let times = since.unwrap_or_default() + &age.unwrap_or_default();
+    format!("{severity:<8}{id} ({datacenter}{times}): {text}\n        next: {next_step}")
+}

@@ -1,0 +1,260 @@
+//! Turns what is known about this datacenter into its health checks (docs/design/health.md). No I/O.
+//!
+//! Invariants: a link belongs to the datacenter that it leads to, so no two datacenters report one thing. What is
+//! missing only because a node is down appears under that node (passing-states-change-nothing).
+
+use std::collections::BTreeSet;
+
+use meridian_events::RuleReport;
+use meridian_maintenance::{Check, CheckKind, DiskCondition, NodeDisks};
+use meridian_replication::{BudgetState, LagState, ReplicationStatus, short_bytes, short_duration};
+
+use super::Status;
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// Certificates are announced this many days before they expire.
+const EXPIRY_WARNING_DAYS: u64 = 30;
+
+/// A link moves to another node when its own restarts. It is down meanwhile, which is no problem below this lag.
+const RECONNECT_MS: u64 = 10_000;
+
+pub(super) struct Facts<'f> {
+    pub status: &'f Status,
+    pub replication: &'f ReplicationStatus,
+    pub event_rules: &'f [RuleReport],
+}
+
+impl Facts<'_> {
+    pub fn checks(&self) -> Vec<Check> {
+        let mut found = self.status.checks.clone();
+        self.nodes(&mut found);
+        self.status.disks.nodes.iter().for_each(|node| disks(node, &mut found));
+        self.protection(&mut found);
+        self.links(&mut found);
+        self.jobs(&mut found);
+        found
+    }
+
+    fn down(&self) -> BTreeSet<&str> {
+        self.status.nodes.iter().filter(|node| node.gossip != "live").map(|node| node.name.as_str()).collect()
+    }
+
+    /// The bytes of this datacenter, and of the others, whose copy is missing in a datacenter.
+    fn lost_copy_bytes(&self) -> u64 {
+        let own = self.replication.exposure.iter().filter(|row| row.datacenter == self.status.datacenter);
+        own.map(|row| row.lost_copy_bytes).sum()
+    }
+
+    fn nodes(&self, found: &mut Vec<Check>) {
+        let (Status { nodes, short_volumes, layouts, .. }, down) = (self.status, self.down());
+        for name in &down {
+            let short = short_volumes.iter().filter(|volume| volume.without.iter().any(|it| it == name)).count();
+            let segments = layouts.summary.missing_segments;
+            let text = format!("{name} is down: {short} volumes miss its copy, and {segments} segments are missing");
+            let step = format!("start it; if it is lost, use `meridian node replace {name} NEW`");
+            found.push(CheckKind::NodeDown.of(*name, text, step));
+        }
+        // A node that gossip finds may still not respond, and its disks are then unknown.
+        for (name, reason) in self.status.disks.silent.iter().filter(|(name, _)| !down.contains(name.as_str())) {
+            let text = format!("{name} has not reported on its disks: {reason}");
+            found.push(CheckKind::NodeDown.of(name, text, "read its log"));
+        }
+        let versions: BTreeSet<&str> = nodes.iter().filter_map(|node| node.version.as_deref()).collect();
+        if versions.len() > 1 {
+            let text = format!("the nodes run different versions: {}", Vec::from_iter(versions).join(", "));
+            found.push(CheckKind::VersionsDiffer.of("", text, "finish the upgrade"));
+        }
+        // The workers that follow other nodes are named after them, and fail while these are down.
+        let short =
+            self.replication.datacenters.iter().filter(|it| it.unreachable || it.nodes_live < it.nodes_registered);
+        let mut absent: Vec<&str> = short.map(|it| it.name.as_str()).chain(down.iter().copied()).collect();
+        absent.extend(self.status.unreachable_datacenters.iter().map(String::as_str));
+        absent.extend((!down.is_empty()).then_some("siblings"));
+        let is_explained = |name: &str| name.split(' ').any(|word| absent.contains(&word));
+        for worker in self.status.failing_workers.iter().filter(|worker| !is_explained(&worker.name)) {
+            let text = format!("WORKER FAILS on {}: {}: {}", worker.node, worker.name, worker.error);
+            let step = "see `meridian workers` at that node";
+            found.push(CheckKind::WorkerFails.of(format!("{}: {}", worker.node, worker.name), text, step));
+        }
+        for node in nodes {
+            let (name, now_ms) = (&node.name, self.replication.now_ms);
+            if node.metadata_damaged {
+                let step = "`meridian ready` at that node shows the state of its repair";
+                found.push(CheckKind::MetadataDamaged.of(name, format!("DAMAGED METADATA on {name}"), step));
+            }
+            let days = node.certificate_expires_ms.map(|ms| ms.saturating_sub(now_ms) / DAY_MS);
+            if let Some(days) = days.filter(|days| *days < EXPIRY_WARNING_DAYS) {
+                let (text, step) =
+                    (format!("CERTIFICATES EXPIRE in {days} days: {name}"), "meridian secrets rotate certificates");
+                found.push(CheckKind::CertificateExpires.of(name, text, format!("run `{step}`")));
+            }
+        }
+        let stuck: Vec<&str> =
+            self.status.partitions.iter().filter(|it| !it.writable).map(|it| &*it.partition).collect();
+        if !stuck.is_empty() {
+            let text = format!("these partitions have no leader, so their keys fail: {}", stuck.join(", "));
+            found.push(CheckKind::GroupUnavailable.of("", text, "start the nodes that are down"));
+        }
+    }
+
+    fn protection(&self, found: &mut Vec<Check>) {
+        let (Status { layouts, verification, short_volumes, .. }, down) = (self.status, self.down());
+        let (repair, status) = ("see `meridian repair status`", "see `meridian volume status`");
+        let short =
+            short_volumes.iter().filter(|it| it.without.iter().any(|node| !down.contains(node.as_str()))).count();
+        if short > 0 {
+            found.push(CheckKind::CopiesMissing.of("", format!("SHORT OF COPIES: {short} volumes"), repair));
+        }
+        let is_any_down =
+            self.replication.datacenters.iter().any(|it| it.unreachable || it.nodes_live < it.nodes_registered);
+        if self.lost_copy_bytes() > 0 && !is_any_down {
+            let (bytes, name) = (short_bytes(self.lost_copy_bytes()), &self.status.datacenter);
+            let text = format!("{bytes} are only in {name}, because their other copy is missing");
+            found.push(CheckKind::MirrorsMissing.of("", text, "see `meridian replication status`"));
+        }
+        if self.replication.unreadable_bytes > 0 {
+            let text =
+                format!("up to {} can't be read from any running node", short_bytes(self.replication.unreadable_bytes));
+            let step = "start what is down; `meridian replication verify --now` lists the objects";
+            found.push(CheckKind::DataUnreadable.of("", text, step));
+        }
+        let summary = layouts.summary;
+        if summary.missing_segments > 0 && down.is_empty() {
+            found.push(CheckKind::SegmentsMissing.of(
+                "",
+                format!("SEGMENTS MISSING: {}", summary.missing_segments),
+                status,
+            ));
+        }
+        if summary.crowded_volumes > 0 {
+            let text =
+                format!("SEGMENTS SHARE DISKS: {} volumes survive less than their code", summary.crowded_volumes);
+            found.push(CheckKind::SegmentsShareDisks.of("", text, "add a node or a disk, or make room on a full one"));
+        }
+        if summary.damaged_remote_segments > 0 {
+            let text = format!("TIER DAMAGED: {} remote segments can't be read", summary.damaged_remote_segments);
+            found.push(CheckKind::TierDamaged.of("", text, "see `meridian replication verify --now`"));
+        }
+        for node in layouts.nodes.iter().filter(|_| !is_any_down) {
+            let name = &node.node;
+            if let Some((reason, count)) = node.held.first_key_value() {
+                let text = format!("{count} volumes of {name} keep their layout: {reason}");
+                found.push(CheckKind::ConversionHeld.of(name, text, status));
+            }
+            let failed = |reason| CheckKind::ConversionFails.of(name, format!("{name} can't {reason}"), status);
+            found.extend(node.failures.first().map(failed));
+        }
+        for node in verification.nodes.iter().filter(|node| node.has_damage()) {
+            let (name, files) = (&node.node, node.missing_volumes.len() + node.unopened.len());
+            let text = format!("DAMAGED on {name}: {} ranges, and {files} files that are missing", node.damaged_ranges);
+            found.push(CheckKind::DataDamaged.of(name, text, repair));
+        }
+        for line in &self.status.warnings {
+            found.push(CheckKind::NewTier.of(
+                line.split(", ").nth(1).unwrap_or_default(),
+                line,
+                "see docs/ransomware.md",
+            ));
+        }
+        for disk in self.status.vdisks.iter().flatten() {
+            let text = |why| format!("NO FAILOVER: disk {}: {why}", disk.name);
+            let step = format!("see `meridian vdisk show {}`", disk.name);
+            found.extend(disk.unprotected.iter().map(|why| CheckKind::NoFailover.of(&disk.name, text(why), &step)));
+        }
+    }
+
+    fn links(&self, found: &mut Vec<Check>) {
+        let (own, step) = (&self.status.datacenter, "see `meridian replication status`");
+        for rebuild in &self.status.rebuilds {
+            found.push(CheckKind::DatacenterRebuilds.of("", format!("DISKS LOST: {}", rebuild.text), step));
+        }
+        let is_unreachable = |name: &String| {
+            self.status.unreachable_datacenters.contains(name)
+                || self.replication.datacenters.iter().any(|it| it.name == *name && it.unreachable)
+        };
+        for row in &self.replication.datacenters {
+            let name = &row.name;
+            if is_unreachable(name) {
+                let left = row.log_lasts_ms.map(|ms| format!("; its logs last for {}", short_duration(ms)));
+                let text =
+                    format!("can't reach {name}, and deletes free no space meanwhile{}", left.unwrap_or_default());
+                found.push(CheckKind::DatacenterUnreachable.of(name, text, step));
+            } else if row.clock_state == LagState::Clock {
+                let text = format!("the clock of {name} differs by {} ms", row.clock_offset_ms.unwrap_or(0));
+                found.push(CheckKind::ClockWrong.of(name, text, "check NTP in both datacenters"));
+            }
+            if name == own && row.differences > 0 {
+                let text = format!("the last comparison has left {} differences", row.differences);
+                found.push(CheckKind::DatacentersDiffer.of("", text, "run `meridian replication verify --now`"));
+            }
+        }
+        for link in self.replication.links.iter().filter(|link| link.to == *own && !is_unreachable(&link.from)) {
+            let kind = match link.state {
+                _ if link.parked > 0 => CheckKind::ReplicationStopped,
+                LagState::Ok => continue,
+                LagState::Down if link.durable_ms.is_some_and(|ms| ms < RECONNECT_MS) => continue,
+                LagState::Relayed | LagState::Warn | LagState::Unknown => CheckKind::ReplicationBehind,
+                LagState::Critical | LagState::Down | LagState::Clock | LagState::Held | LagState::FullSync => {
+                    CheckKind::ReplicationStopped
+                }
+            };
+            let behind = link.durable_ms.map_or_else(|| "an unknown time".to_owned(), short_duration);
+            let (pair, reason) = (format!("{}→{own}", link.from), &link.reason);
+            let text = format!("{pair} is {behind} behind{}{reason}", if reason.is_empty() { "" } else { ": " });
+            found.push(kind.of(pair, text, step));
+        }
+        for budget in
+            self.replication.budgets.iter().filter(|it| it.datacenter == *own && it.state != BudgetState::Held)
+        {
+            let text = format!(
+                "{} may lose more than {}, or its writes wait",
+                budget.bucket,
+                short_duration(budget.max_loss_ms)
+            );
+            found.push(CheckKind::LossBudgetExceeded.of(&budget.bucket, text, step));
+        }
+    }
+
+    fn jobs(&self, found: &mut Vec<Check>) {
+        for backup in self.replication.backups.iter().filter(|it| it.datacenter == self.status.datacenter) {
+            let (subject, step) = (format!("{} to {}", backup.bucket, backup.to), "see `meridian backup list`");
+            let text = |problem| format!("the backup of {subject}: {problem}");
+            found.extend(backup.problem.iter().map(|problem| CheckKind::BackupFails.of(&subject, text(problem), step)));
+        }
+        for rule in self.event_rules {
+            let (subject, step) =
+                (format!("{} to {}", rule.bucket, rule.webhook), "see `meridian bucket events status`");
+            let text = |problem| format!("{} events of {subject} wait: {problem}", rule.waiting);
+            found.extend(
+                rule.problem.iter().map(|problem| CheckKind::EventsUndelivered.of(&subject, text(problem), step)),
+            );
+        }
+    }
+}
+
+fn disks(NodeDisks { node, disks, missing_volumes, .. }: &NodeDisks, found: &mut Vec<Check>) {
+    for disk in disks {
+        let (path, reason) = (&disk.path, disk.reason.as_deref().unwrap_or_default());
+        let subject = format!("{path} on {node}");
+        if disk.state == DiskCondition::Failed {
+            let text = format!("DISK FAILED: {subject}: {reason}. Volumes left to rebuild: {missing_volumes}");
+            let step = format!(
+                "if it works again, run `meridian disk add {node} {path}`; if not, \
+                 `meridian disk remove {node} {path} --lost`"
+            );
+            found.push(CheckKind::DiskFailed.of(subject, text, step));
+        } else if let Some(smart) = disk.smart.as_ref().filter(|smart| smart.predicts_failure) {
+            let text = format!("DISK IS FAILING: {subject}: SMART predicts the failure of {}", smart.device);
+            found.push(CheckKind::DiskFailing.of(subject, text, "replace it"));
+        } else if disk.is_full() {
+            found.push(CheckKind::DiskFull.of(&subject, format!("{subject} is full"), "add a disk, or delete objects"));
+        }
+    }
+}
+
+/// The checks of the disks of these nodes.
+pub fn disk_checks(nodes: &[NodeDisks]) -> Vec<Check> {
+    let mut found = Vec::new();
+    nodes.iter().for_each(|node| disks(node, &mut found));
+    found
+}

@@ -1,0 +1,156 @@
+//! A health check: one thing that is wrong, with a stable id. No I/O.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// It needs attention within a working day.
+    Warning,
+    /// It needs attention now.
+    Error,
+}
+
+/// Field names are part of the API. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Check {
+    /// The name of a `CheckKind`. Another datacenter may run a release that has more.
+    pub id: String,
+    pub severity: Severity,
+    /// The datacenter that has found it.
+    pub datacenter: String,
+    /// A node, disk, bucket, link or service. Empty if it is the whole datacenter.
+    pub subject: String,
+    /// What is wrong, and what is at risk.
+    pub text: String,
+    pub next_step: String,
+    /// `None` until it has lasted for some seconds.
+    pub since_unix_ms: Option<u64>,
+    pub muted_until_unix_ms: Option<u64>,
+    /// For a datacenter that does not respond: the age of its last report, in milliseconds.
+    pub age_ms: Option<u64>,
+}
+
+macro_rules! kinds {
+    ($($kind:ident $id:literal $severity:ident $section:literal,)*) => {
+        /// The kinds of checks. docs/troubleshooting.md explains each.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum CheckKind {
+            $($kind,)*
+        }
+
+        impl CheckKind {
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            /// Its id, its severity, and the anchor of its section in docs/troubleshooting.md.
+            pub fn row(self) -> (&'static str, Severity, &'static str) {
+                match self {
+                    $(Self::$kind => ($id, Severity::$severity, $section),)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    NodeDown "node-down" Warning "a-node-is-down",
+    NodeNotReady "node-not-ready" Error "a-node-is-not-ready",
+    VersionsDiffer "versions-differ" Warning "a-node-is-not-ready",
+    WorkerFails "worker-fails" Warning "a-node-is-not-ready",
+    ClockWrong "clock-wrong" Error "a-clock-is-wrong",
+    CertificateExpires "certificate-expires" Warning "a-service-outside-fails",
+    GroupUnavailable "group-unavailable" Error "most-nodes-of-a-datacenter-are-lost",
+    MetadataReplicasMissing "metadata-replicas-missing" Warning "protection-is-missing",
+    MetadataDamaged "metadata-damaged" Error "the-metadata-of-a-node-is-damaged",
+    MetadataDiskFull "metadata-disk-full" Warning "a-disk-is-full",
+    DiskFailed "disk-failed" Error "a-disk-reports-errors",
+    DiskFailing "disk-failing" Warning "a-disk-reports-errors",
+    DiskFull "disk-full" Warning "a-disk-is-full",
+    DiskFillsUp "disk-fills-up" Warning "a-disk-is-full",
+    WritesRefused "writes-refused" Error "a-disk-is-full",
+    CopiesMissing "copies-missing" Warning "protection-is-missing",
+    MirrorsMissing "mirrors-missing" Warning "protection-is-missing",
+    SegmentsMissing "segments-missing" Warning "protection-is-missing",
+    SegmentsShareDisks "segments-share-disks" Warning "protection-is-missing",
+    ConversionHeld "conversion-held" Warning "protection-is-missing",
+    ConversionFails "conversion-fails" Warning "protection-is-missing",
+    DataDamaged "data-damaged" Error "data-is-damaged",
+    DataUnreadable "data-unreadable" Error "data-is-damaged",
+    TierDamaged "tier-damaged" Error "data-is-damaged",
+    NewTier "new-tier" Warning "protection-is-missing",
+    NoFailover "no-failover" Warning "protection-is-missing",
+    DatacentersDiffer "datacenters-differ" Warning "datacenters-differ",
+    LossBudgetExceeded "loss-budget-exceeded" Warning "a-datacenter-is-behind",
+    DatacenterRebuilds "datacenter-rebuilds" Error "all-disks-of-a-datacenter-are-lost",
+    DatacenterUnreachable "datacenter-unreachable" Error "a-datacenter-cannot-be-reached",
+    ReplicationBehind "replication-behind" Warning "a-datacenter-is-behind",
+    ReplicationStopped "replication-stopped" Error "a-datacenter-is-behind",
+    KmsFails "kms-fails" Error "a-service-outside-fails",
+    SignOnFails "sign-on-fails" Error "a-service-outside-fails",
+    RemoteFails "remote-fails" Warning "a-service-outside-fails",
+    EventsUndelivered "events-undelivered" Warning "events-do-not-arrive",
+    BackupFails "backup-fails" Warning "a-service-outside-fails",
+}
+
+impl CheckKind {
+    pub fn id(self) -> &'static str {
+        self.row().0
+    }
+
+    pub fn with_id(id: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|kind| kind.id() == id)
+    }
+
+    /// A stolen key must not be able to hide that a protection is about to end.
+    pub fn may_be_muted(self) -> bool {
+        self != Self::NewTier
+    }
+
+    /// Whether each datacenter finds it for the whole cluster.
+    pub fn is_of_cluster(self) -> bool {
+        matches!(self, Self::NewTier | Self::NoFailover | Self::DataUnreadable | Self::DatacenterRebuilds)
+    }
+
+    /// A check of this kind. Its datacenter is filled in later.
+    pub fn of(self, subject: impl Into<String>, text: impl Into<String>, next_step: impl Into<String>) -> Check {
+        Check {
+            id: self.id().to_owned(),
+            severity: self.row().1,
+            datacenter: String::new(),
+            subject: subject.into(),
+            text: text.into(),
+            next_step: next_step.into(),
+            since_unix_ms: None,
+            muted_until_unix_ms: None,
+            age_ms: None,
+        }
+    }
+}
+
+impl Check {
+    /// Whether the two are about the same thing, whatever their texts.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.id, &self.subject) == (&other.id, &other.subject)
+    }
+
+    pub fn is_muted(&self) -> bool {
+        self.muted_until_unix_ms.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_check_has_its_row_and_its_section_in_the_guide() {
+        let guide = include_str!("../../../../docs/troubleshooting.md");
+        let anchor = |line: &str| line.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+        for (id, _, section) in CheckKind::ALL.iter().map(|kind| kind.row()) {
+            let is_row = |line: &str| line.contains(&format!("`{id}`")) && line.contains(&format!("(#{section})"));
+            assert!(guide.lines().any(is_row), "{id} has no row");
+            assert!(guide.lines().any(|line| line.starts_with('#') && anchor(line) == section), "{section}");
+        }
+    }
+}
