@@ -6,13 +6,13 @@ install_for_tests s3cmd rclone restic litmus git gcc make rsync vim fio openssl 
     ldapmodify:ldap-utils mkfs.xfs:xfsprogs e2fsck:e2fsprogs qemu-io:qemu-utils nbdinfo:libnbd-bin ss:iproute2 \
     nfs-ls:libnfs-utils chromium /usr/share/fonts/truetype/dejavu:fonts-dejavu-core tsc:node-typescript
 
-# promtool checks the alert rules. Installing Debian's package would also start a Prometheus server, so only promtool is
-# extracted from the package.
+# Prometheus and promtool check the alert rules. Installing Debian's package would start a server, so the two programs
+# are extracted from the package.
 export PATH="$PATH:$MERIDIAN_CACHE/tools/bin"
-if ! command -v promtool >/dev/null; then
+if ! command -v promtool >/dev/null || ! command -v prometheus >/dev/null; then
     unpacked=$(mktemp -d)
     if (cd "$unpacked" && apt-get download prometheus && dpkg-deb -x prometheus_*.deb .) >/dev/null 2>&1; then
-        install -D "$unpacked/usr/bin/promtool" "$MERIDIAN_CACHE/tools/bin/promtool"
+        install -D -t "$MERIDIAN_CACHE/tools/bin" "$unpacked"/usr/bin/{promtool,prometheus}
     else
         echo "warning: could not install promtool; the tests of alert rules are skipped" >&2
     fi

@@ -1,6 +1,6 @@
 """The alert rules and the dashboard of docs/monitoring, checked with promtool and with the metrics of a real cluster.
 
-Prometheus itself is not started, because alerts take minutes to fire. Instead, one scrape is recorded and
+Only test_alerts.py starts Prometheus itself, because alerts take minutes to fire. Here, one scrape is recorded and
 given to `promtool test rules`, as if the cluster had stayed in that state for an hour.
 """
 
