@@ -44,6 +44,7 @@ tests:
       - {series: 'meridian_health_check{datacenter="dc-a",instance="a2",id="kms-fails",severity="error"}', values: 1x9}
       - series: 'meridian_health_check{datacenter="dc-a",instance="a1",id="disk-full",severity="warning"}'
         values: 1x9
+      - {series: 'up{job="meridian",datacenter="dc-a",instance="a1"}', values: 1x9}
     promql_expr_test:
       - expr: count by (alertname, id) (ALERTS{alertstate="firing"})
         eval_time: 3m

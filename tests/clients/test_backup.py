@@ -227,19 +227,20 @@ def test_a_cloud_drive_changes_no_object_of_a_backup(tmp_path):
         nodes.start()
         s3 = nodes.client()
         store.register(nodes.cli)
+        store.create_bucket("safe")
         s3.create_bucket(Bucket="photos")
         for key in ["deleted", "replaced"]:
             s3.put_object(Bucket="photos", Key=key, Body=b"good")
-        nodes.cli("backup", "add", "photos", "--to", "cloud/cloud/vault")
+        nodes.cli("backup", "add", "photos", "--to", "cloud/safe/vault")
         wait(nodes, "photos")
         nodes.cli("backup", "remove", "photos", "--to", "cloud")
-        nodes.cli("bucket", "create", "drive", "--remote", "cloud/cloud/vault")
-        s3.delete_object(Bucket="drive", Key="deleted")
-        s3.put_object(Bucket="drive", Key="replaced", Body=b"evil!")
+        nodes.cli("bucket", "create", "drive", "--remote", "cloud/safe")
+        s3.delete_object(Bucket="drive", Key="vault/deleted")
+        s3.put_object(Bucket="drive", Key="vault/replaced", Body=b"evil!")
         eventually(lambda: "a backup has written" in nodes.cli("backup", "keys", "drive"))
-        s3.delete_object(Bucket="drive", Key="replaced")
+        s3.delete_object(Bucket="drive", Key="vault/replaced")
         eventually(lambda: s3.list_objects_v2(Bucket="drive")["KeyCount"] == 2, 150)
-        assert store.objects() == {"vault/deleted": 4, "vault/replaced": 4}
+        assert store.objects("safe") == {"vault/deleted": 4, "vault/replaced": 4}
         nodes.cli("bucket", "delete", "drive")
 
 

@@ -94,13 +94,16 @@ function map(status, available) {
   return h("svg.map", { width, height: bottom, role: "img", "aria-label": label }, links, boxes);
 }
 
-/** The health checks, the errors first. @param {any} status @param {any[]} checks */
+/**
+ * The health checks, the errors first.
+ * @param {any} status @param {any[]} checks
+ */
 function banner(status, checks) {
   const open = checks.filter((check) => !check.muted_until_unix_ms);
   const links = headline(status);
   const worst = open[0]?.severity === "error" || links.severity === "bad" ? "bad" : "warn";
   const severity = open.length ? worst : links.severity;
-  const title = links.severity === "ok" && open.length ? `${counted(open.length, "problem")} found.` : links.title;
+  const title = open.length ? `${counted(open.length, "problem")} found. ${links.title}` : links.title;
   const line = (/** @type {any} */ check) =>
     h(
       "p.help",
@@ -120,7 +123,7 @@ export const overview = {
     const [status, metrics, { checks }] = await Promise.all([
       api.get("replication/status"),
       api.metrics(),
-      api.get("status?volumes=false"),
+      api.get("status", { volumes: "false" }),
     ]);
     sample(metrics);
     const [sites, buckets, histories] = await Promise.all([
