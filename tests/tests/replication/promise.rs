@@ -72,7 +72,9 @@ async fn both_sides_of_a_partition_converge_and_list_exactly_the_lost_writes() -
     let before = rivalry.responded();
     let rivals = Rivals::start(cluster, &rivalry, RIVALS, form.pause, &random);
     let cut_is_shown = |screen: &ReplicationScreen| {
-        Ok(rivals.have_failed() || is_down(screen, "dc-a", "dc-b")? && is_down(screen, "dc-b", "dc-a")?)
+        // Until its own link is down, dc-c may still get from dc-b what dc-a wrote before the cut.
+        let is_a_unheard = is_down(screen, "dc-a", "dc-b")? && is_down(screen, "dc-a", "dc-c")?;
+        Ok(rivals.have_failed() || is_a_unheard && is_down(screen, "dc-b", "dc-a")?)
     };
     let first = shown(cluster, "dc-b", &traffic, cut_is_shown).await?;
     let target = before + form.requests;
