@@ -9,6 +9,7 @@ use anyhow::Result;
 use meridian_replication::{AddedNode, NodeEntry, NodeListing, RemovedNode, short_duration};
 use meridian_rest::{Removal, RemoveRequest, Status};
 use meridian_server::UsageError;
+use meridian_server::config::NodeConfig;
 use meridian_server::setup::new_node::{ClusterDirectory, Place};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -61,7 +62,13 @@ async fn join(
 ) -> Result<ExitCode> {
     let present: Vec<&NodeListing> = nodes.iter().filter(|node| node.state != "removed").collect();
     let bytes = present.iter().map(|node| node.bytes).sum::<u64>() / (present.len() as u64 + 1);
-    let entry = directory.entry(&args.name, &rack(args, &present), &place(args))?;
+    // A removed node is listed only until its data has moved.
+    let former_rack = removed.and_then(|name| match nodes.iter().find(|node| node.name == name) {
+        Some(node) => Some(node.rack.clone()),
+        None => NodeConfig::load(&directory.home(name).join("node.toml")).ok().map(|config| config.member.rack),
+    });
+    let rack = args.rack.clone().or(former_rack).unwrap_or_else(|| emptiest_rack(&present));
+    let entry = directory.entry(&args.name, &rack, &place(args))?;
     let (name, datacenter) = (args.name.clone(), directory.datacenter().to_owned());
     let (mut id, mut config) = (None, None);
     if !args.dry_run {
@@ -267,10 +274,10 @@ fn place(args: &NewNodeArgs) -> Place {
     }
 }
 
-/// Returns the rack given with `--rack`, or else the rack with the fewest nodes.
-fn rack(args: &NewNodeArgs, nodes: &[&NodeListing]) -> String {
+/// Returns the rack with the fewest nodes.
+fn emptiest_rack(nodes: &[&NodeListing]) -> String {
     let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
     nodes.iter().for_each(|node| *racks.entry(&node.rack).or_default() += 1);
     let emptiest = racks.iter().min_by_key(|(rack, count)| (**count, **rack)).map(|(rack, _)| (*rack).to_owned());
-    args.rack.clone().or(emptiest).unwrap_or_else(|| "rack-1".to_owned())
+    emptiest.unwrap_or_else(|| "rack-1".to_owned())
 }
