@@ -4,8 +4,15 @@
 
 use std::error::Error;
 
-const PROTO_FILES: [&str; 6] =
-    ["common.proto", "comparison.proto", "raft.proto", "replication.proto", "secrets.proto", "streams.proto"];
+const PROTO_FILES: [&str; 7] = [
+    "common.proto",
+    "comparison.proto",
+    "raft.proto",
+    "recovery.proto",
+    "replication.proto",
+    "secrets.proto",
+    "streams.proto",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");

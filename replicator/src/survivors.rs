@@ -30,7 +30,7 @@ pub struct Remains {
     pub through: Timestamp,
     /// The verified lengths of the survivor's mirrors, in bytes.
     pub mirrors: BTreeMap<VolumeId, u64>,
-    /// The codes of those mirrors that have a storage class.
+    /// The codes in the headers of these mirrors.
     pub codes: BTreeMap<VolumeId, ReplicaCode>,
 }
 
@@ -47,6 +47,9 @@ pub enum Difference {
 
 /// Whether the storage class in a code allows a copy in a datacenter (class-names-datacenters).
 type Allows<'a> = &'a dyn Fn(ReplicaCode, DatacenterId) -> bool;
+
+/// The number of datacenters that should store a volume with a code, and those that are chosen last.
+type Copies<'a> = &'a dyn Fn(ReplicaCode) -> (usize, BTreeSet<DatacenterId>);
 
 /// The reports of all survivors; `None` for a survivor that has not reported.
 #[derive(Debug, Clone, Default)]
@@ -132,14 +135,15 @@ impl Survivors {
         self.volume_lengths().into_keys().map(left).sum()
     }
 
-    /// The additional volumes that the survivor `own` has to mirror, so that each volume has two mirrors outside the
-    /// survivors in `leaving`. From the same reports every survivor computes the same assignment. No volume is assigned
-    /// until all survivors have reported.
+    /// The additional volumes that the survivor `own` has to mirror, those with the fewest mirrors first. Each volume
+    /// gets as many as `copies` says, and at least two, outside the survivors in `leaving`. From the same reports every
+    /// survivor computes the same assignment. No volume is assigned until all survivors have reported.
     pub fn further_mirrors(
         &self,
         own: DatacenterId,
         leaving: &BTreeSet<DatacenterId>,
         allows: Allows<'_>,
+        copies: Copies<'_>,
     ) -> Vec<VolumeId> {
         if self.0.values().any(Option::is_none) || Planted::InheritedMirrorsIgnored.is_enabled() {
             return Vec::new();
@@ -151,13 +155,18 @@ impl Survivors {
                 remains.as_ref().is_some_and(|remains| remains.mirrors.contains_key(volume))
             };
             let others = staying().filter(|(_, remains)| !has(remains)).map(|(survivor, _)| *survivor);
-            let others: Vec<DatacenterId> = others.collect();
-            let missing = MIRRORS_MIN.saturating_sub(staying().count() - others.len());
+            let mut others: Vec<DatacenterId> = others.collect();
+            let (wanted, spared) = copies(self.code_of(*volume));
+            let missing = wanted.max(MIRRORS_MIN).saturating_sub(staying().count() - others.len());
             let first = volume.get() as usize % others.len().max(1);
-            others.iter().cycle().skip(first).take(missing.min(others.len())).any(|survivor| *survivor == own)
+            others.rotate_left(first);
+            others.sort_by_key(|survivor| spared.contains(survivor));
+            others.iter().take(missing).any(|survivor| *survivor == own)
         };
         let lengths = self.volume_lengths().into_iter().filter(|(_, length)| *length > 0);
-        lengths.map(|(volume, _)| volume).filter(is_due).collect()
+        let mut due: Vec<VolumeId> = lengths.map(|(volume, _)| volume).filter(is_due).collect();
+        due.sort_by_cached_key(|volume| self.reported().filter(|it| it.mirrors.contains_key(volume)).count());
+        due
     }
 
     /// Returns the timestamp up to which the writes of the lost datacenter are known. Every write stamped at or below
@@ -167,7 +176,8 @@ impl Survivors {
     }
 
     fn code_of(&self, volume: VolumeId) -> ReplicaCode {
-        self.reported().find_map(|remains| remains.codes.get(&volume).copied()).unwrap_or_default()
+        // A mirror that was added later has the code to which the volume was raised.
+        self.reported().filter_map(|remains| remains.codes.get(&volume).copied()).max().unwrap_or_default()
     }
 
     fn reported(&self) -> impl Iterator<Item = &Remains> {
@@ -187,6 +197,7 @@ mod tests {
     }
 
     const ANYWHERE: Allows<'_> = &|_, _| true;
+    const TWO: Copies<'_> = &|_| (2, BTreeSet::new());
 
     fn remains(applied: &[(u16, u64)], mirrors: &[(u32, u64)]) -> Remains {
         let position = |sequence| LogPosition {
@@ -230,11 +241,11 @@ mod tests {
         let mut all = survivors(&[(2, Some(b)), (3, Some(c)), (4, Some(d)), (5, Some(e))]);
         assert_eq!(all.bytes_on_one_disk(), 30 + 9);
         let given: Vec<VolumeId> =
-            (2..=5).flat_map(|id| all.further_mirrors(dc(id), &BTreeSet::new(), ANYWHERE)).collect();
+            (2..=5).flat_map(|id| all.further_mirrors(dc(id), &BTreeSet::new(), ANYWHERE, TWO)).collect();
         assert_eq!(given, [VolumeId::from_raw(0x201).unwrap()]);
         all.0.insert(dc(5), None);
         assert!(
-            (2..=5).all(|id| all.further_mirrors(dc(id), &BTreeSet::new(), ANYWHERE).is_empty()),
+            (2..=5).all(|id| all.further_mirrors(dc(id), &BTreeSet::new(), ANYWHERE, TWO).is_empty()),
             "assigned while a survivor is silent"
         );
     }
@@ -246,9 +257,11 @@ mod tests {
             survivors(&[(2, Some(b.clone())), (3, Some(remains(&[], c))), (4, Some(remains(&[], d)))])
         };
         let one_copy = with(&[(0x101, 80)], &[]);
-        assert_eq!(one_copy.further_mirrors(dc(4), &BTreeSet::new(), ANYWHERE), []);
-        assert_eq!(one_copy.further_mirrors(dc(4), &leaving, ANYWHERE), [VolumeId::from_raw(0x101).unwrap()]);
+        assert_eq!(one_copy.further_mirrors(dc(4), &BTreeSet::new(), ANYWHERE, TWO), []);
+        assert_eq!(one_copy.further_mirrors(dc(4), &leaving, ANYWHERE, TWO), [VolumeId::from_raw(0x101).unwrap()]);
         assert_eq!(one_copy.bytes_to_hand_over(&leaving, ANYWHERE), 80);
+        let three: Copies<'_> = &|_| (3, BTreeSet::new());
+        assert_eq!(one_copy.further_mirrors(dc(4), &BTreeSet::new(), ANYWHERE, three).len(), 1);
         assert_eq!(with(&[(0x101, 80)], &[(0x101, 50)]).bytes_to_hand_over(&leaving, ANYWHERE), 30);
         assert_eq!(with(&[(0x101, 80)], &[(0x101, 80), (0x201, 9)]).bytes_to_hand_over(&leaving, ANYWHERE), 0);
         assert_eq!(one_copy.bytes_to_hand_over(&[dc(2), dc(4)].into(), ANYWHERE), 0, "only one survivor stays");

@@ -1,5 +1,6 @@
 """A cluster of separate processes from `meridian init`, for tests that need their own `node.toml`."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -23,6 +24,21 @@ def eventually(check, seconds=60):
         assert waited < seconds, f"{check.__qualname__} is still {result!r}"
         time.sleep(min(0.05 + waited / 10, 0.5))
     return result
+
+
+@contextlib.contextmanager
+def raises(directory, ids, *options):
+    """Waits until the cluster in `directory` shows these health checks, and after the block until it shows none."""
+
+    def shown():
+        program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
+        words = [program, "status", "--json", "--ready-file", directory / "ready.json", *options]
+        printed = subprocess.run(words, capture_output=True, timeout=120).stdout
+        return {it["id"] for it in json.loads(printed)["checks"]} if printed else None
+
+    eventually(lambda: set(ids) <= (shown() or set()), 180)
+    yield
+    eventually(lambda: (found := shown()) is not None and not found & set(ids), 180)
 
 
 class Nodes:

@@ -1,10 +1,14 @@
 """Health checks, and the disks that `node.toml` declares, on real processes (docs/design/health.md)."""
 
 import json
+import shutil
+import signal
 import subprocess
 
+import pytest
 import requests
-from nodes import Nodes, eventually
+from nodes import Nodes, eventually, raises
+from services import Provider, Vault
 
 
 def checks(nodes):
@@ -50,3 +54,43 @@ def test_a_node_has_its_declared_disks_before_its_first_object(tmp_path):
         nodes.kill("dc-a-1")
         nodes.start()
         assert len(json.loads(nodes.cli("disk", "list", "--json"))["nodes"][0]["disks"]) == 2
+
+
+def test_checks_of_nodes_end_with_their_causes(tmp_path, monkeypatch):
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes:
+        (tmp_path / "audit").mkdir()
+        nodes.configure(f'[audit]\nfile = "{tmp_path}/audit/log"', "dc-a-1")
+        nodes.start()
+        nodes.cli("secrets", "rotate", "certificates", "--days", "20")
+        with raises(nodes.directory, ["certificate-expires"]):
+            nodes.cli("secrets", "rotate", "certificates")
+        shutil.rmtree(tmp_path / "audit")
+        nodes.client().create_bucket(Bucket="files")
+        with raises(nodes.directory, ["worker-fails"]):
+            (tmp_path / "audit").mkdir()
+        nodes.kill("dc-a-3")
+        with monkeypatch.context() as patch:
+            patch.setenv("MERIDIAN_TEST_VERSION", "0.0.1")
+            nodes.start("dc-a-3")
+        with raises(nodes.directory, ["versions-differ"]):
+            nodes.kill("dc-a-3")
+            nodes.start("dc-a-3")
+
+
+@pytest.mark.integration
+def test_checks_of_services_end_when_they_respond_again(tmp_path):
+    with (
+        Nodes(tmp_path, "--datacenters", 1) as nodes,
+        Vault(nodes.spare_port) as vault,
+        Provider(nodes.spare_port + 3) as oidc,
+    ):
+        eventually(lambda: vault.send("POST", "sys/mounts/transit", type="transit").ok)
+        kms = f'[kms]\nurl = "{vault.url}/transit"\ntoken = "kms_token"'
+        nodes.configure(kms, kms_token=vault.token("encrypt", "decrypt"))
+        nodes.start()
+        nodes.cli("sso", "add", oidc.url, "--client", "app", "--groups-claim", "groups")
+        for server in (vault, oidc):
+            server.process.send_signal(signal.SIGSTOP)
+        with raises(nodes.directory, ["kms-fails", "sign-on-fails"]):
+            for server in (vault, oidc):
+                server.process.send_signal(signal.SIGCONT)

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 from conftest import READY_DEADLINE_S, free_ports
+from nodes import raises
 
 ROOT = Path(__file__).parents[2]
 MONITORING = ROOT / "docs/monitoring"
@@ -279,7 +280,8 @@ def test_a_drive_that_predicts_its_failure_raises_alerts_and_is_drained(separate
     separate.report_smart(passed=False)
     separate.wait("the disk is drained", lambda: is_drained() and predictions() == ["1"])
     assert_firing(tmp_path, separate.scrape(), {"MeridianDiskPredictsFailure": 1, "MeridianDiskWornOut": 1})
-    separate.cli("disk", "remove", "dc-a-1", str(separate.directory / "nvme"))
+    with raises(separate.directory, ["disk-failing"]):
+        separate.cli("disk", "remove", "dc-a-1", str(separate.directory / "nvme"))
     separate.wait("its metrics are gone", lambda: not predictions())
 
 
@@ -308,7 +310,8 @@ def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - (80 << 20))
     separate.wait("the full disk is noticed", lambda: has_alerts(True))
     series = separate.scrape()
-    (disk / "filler").unlink()
+    with raises(separate.directory, ["metadata-disk-full"], "--datacenter", "dc-b"):
+        (disk / "filler").unlink()
     firing = 'count by (alertname, datacenter) (ALERTS{alertstate="firing",alertname=~"MeridianDisk.*"})'
     labels = [f'{{alertname="{name}",datacenter="dc-b"}}' for name in ("MeridianDiskFull", "MeridianDiskNearlyFull")]
     evaluate(tmp_path, series, [(firing, [{"labels": each, "value": 1} for each in labels])])

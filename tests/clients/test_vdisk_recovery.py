@@ -6,7 +6,7 @@ import os
 import re
 
 import pytest
-from nodes import Nodes, eventually
+from nodes import Nodes, eventually, raises
 from vdisks import Vdisks
 
 pytestmark = pytest.mark.integration
@@ -38,7 +38,8 @@ def test_a_disk_waits_only_for_its_datacenters_and_is_protected_again_after_a_fa
         eventually(lambda: "forgotten" in nodes.cli(*forget, codes=(0, 1)))
         advice = re.search(r"class set (\S+)", eventually(lambda: shown(nodes, "two", "dc-b").get("unprotected")))
         assert "NO FAILOVER: disk two" in nodes.cli("status", *there, codes=(1,))
-        nodes.cli("class", "set", advice[1], "--datacenters", "dc-b,dc-c", *there)
+        with raises(nodes.directory, ["no-failover"], *there):
+            nodes.cli("class", "set", advice[1], "--datacenters", "dc-b,dc-c", *there)
         eventually(lambda: any(it["unix_ms"] for it in shown(nodes, "two", "dc-b")["failover"]))
         nodes.kill("dc-b-1")
         vdisks.run("failover", "two", "three", "--datacenter", "dc-c")

@@ -126,6 +126,23 @@ fn file_and_module_names_are_descriptive() {
     demand_none("files with vague names", &vague);
 }
 
+/// A test does so with a function `raises`, which takes a list of ids.
+#[test]
+fn every_health_check_is_raised_and_cleared_by_a_test() {
+    let sources = ["chaos/suite", "tests/clients", "tests/tests"]
+        .into_iter()
+        .flat_map(|it| files(&root().join(it), &["rs", "py"]));
+    let sources: Vec<String> = sources.map(|path| fs::read_to_string(path).unwrap()).collect();
+    let lists =
+        || sources.iter().flat_map(|text| text.split("raises(").skip(1)).filter_map(|rest| rest.split(']').next());
+    let kinds = fs::read_to_string(root().join("node/maintenance/src/health/check.rs")).unwrap();
+    let rows = kinds.lines().filter(|line| line.contains("\" Warning \"") || line.contains("\" Error \""));
+    let ids: Vec<String> = rows.filter_map(|row| Some(format!("\"{}\"", row.split('"').nth(1)?))).collect();
+    assert!(ids.len() > 30, "{ids:?}");
+    let missing = ids.into_iter().filter(|id| !lists().any(|list| list.contains(id)));
+    demand_none("health checks that no test raises and clears", &missing.collect::<Vec<_>>());
+}
+
 #[test]
 fn every_end_to_end_test_is_compiled() {
     let directory = root().join("tests/tests");

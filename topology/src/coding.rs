@@ -101,6 +101,22 @@ struct Crowding {
     in_rack: usize,
 }
 
+/// How many of the failure domains may be lost at once, whichever they are, if `parity` segments may. `domains` has
+/// that of each segment. `usize::MAX` if all may.
+pub(crate) fn domains_survived<T: Ord>(domains: impl Iterator<Item = T>, parity: usize) -> usize {
+    let mut counts = BTreeMap::<T, usize>::new();
+    domains.for_each(|domain| *counts.entry(domain).or_default() += 1);
+    let (mut counts, mut lost): (Vec<usize>, usize) = (counts.into_values().collect(), 0);
+    counts.sort_unstable_by_key(|count| Reverse(*count));
+    counts
+        .into_iter()
+        .position(|count| {
+            lost += count;
+            lost > parity
+        })
+        .unwrap_or(usize::MAX)
+}
+
 impl Tolerance {
     /// For segments that replace the replicas of `code`. Pass `ReplicaCode::NONE` for those that replace a mirror, and
     /// for a layout across datacenters.
@@ -129,18 +145,12 @@ impl Tolerance {
 
     /// Why these places do not survive what the replica code survives (never-weaker), if they don't.
     pub fn weakness(self, nodes: &SegmentNodes, places: &[NodeId]) -> Option<String> {
-        fn worst<T: Ord>(domains: impl Iterator<Item = T>, lost: usize) -> usize {
-            let mut counts = BTreeMap::<T, usize>::new();
-            domains.for_each(|domain| *counts.entry(domain).or_default() += 1);
-            let mut counts: Vec<usize> = counts.into_values().collect();
-            counts.sort_unstable_by_key(|count| Reverse(*count));
-            counts.iter().take(lost).sum()
-        }
         let racks = places.iter().map(|node| nodes.get(node).map(|it| &it.node.rack));
-        let (count, domain) = match (worst(places.iter(), self.nodes), worst(racks, self.racks)) {
+        let (count, domain) = match (domains_survived(places.iter(), self.parity), domains_survived(racks, self.parity))
+        {
             _ if Planted::WeakerLayoutAccepted.is_enabled() => return None,
-            (lost, _) if lost > self.parity => (self.nodes, "node"),
-            (_, lost) if lost > self.parity => (self.racks, "rack"),
+            (survived, _) if survived < self.nodes => (self.nodes, "node"),
+            (_, survived) if survived < self.racks => (self.racks, "rack"),
             _ => return None,
         };
         let plural = if count > 1 { "s" } else { "" };

@@ -18,7 +18,9 @@ mod error;
 mod group_plan;
 mod groups;
 mod policy;
+mod recovery;
 mod repair;
+mod survival;
 mod tree;
 mod verification;
 
@@ -40,9 +42,11 @@ pub use groups::{
     partition_replicas_count,
 };
 pub use policy::{LocalSet, Policy};
+pub use recovery::{LogEnd, has_majority, latest_replica, needs_restart};
 pub use repair::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     ReplacedFile, RunningCopy, Standing, plan_repair,
 };
+pub use survival::Survival;
 pub use tree::{Datacenter, Node, Rack, Tree};
 pub use verification::{FileToVerify, VerifyRound, VerifyStep};

@@ -128,7 +128,15 @@ impl Datacenter {
         let Ok(LocalSet { primary, secondaries }) = placed else { return Ok(()) }; // too few racks or nodes
         let created = Timestamp::from_raw(1);
         let replicas: Vec<NodeId> = secondaries.iter().copied().chain([primary]).collect();
-        let created = Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created, ttl_ms: None };
+        let created = Command::CreateVolume {
+            code,
+            primary,
+            secondaries,
+            mirrors: Vec::new(),
+            created,
+            ttl_ms: None,
+            is_default: false,
+        };
         let Response::Volume(record) = self.commit(&created)? else { return Err(broken("no volume was created")) };
         let volume = record.id;
         self.commit(&Command::BeginSeal { volume, epoch: record.epoch })?;

@@ -78,6 +78,8 @@ pub struct Cluster {
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
+    /// Whether a class has had a code across datacenters, or a list of them.
+    pub has_partial_copies: Cell<bool>,
     /// Whether new nodes have the artificial feature level.
     pub is_upgraded: Cell<bool>,
     /// Whether a home was taken over, so that two datacenters may have evaluated the conditions of writes.
@@ -123,6 +125,7 @@ impl Cluster {
             clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
             is_upgraded: Cell::new(false),
+            has_partial_copies: Cell::new(false),
             has_had_two_homes: Cell::new(false),
             began,
             settled: RefCell::default(),
@@ -378,6 +381,7 @@ impl Cluster {
     /// Runs `meridian` with the words of `line`, against `node` or the node that the command chooses. Returns its
     /// output, which is an error unless the exit code is 0.
     pub async fn command(&self, node: Option<&Node>, line: &str) -> Result<String, String> {
+        self.has_partial_copies.update(|has| has || line.contains("scope=across") || line.contains("--datacenters"));
         let outcome = run_command(&addressed(node, line)).await;
         outcome
             .map_err(|output| format!("`{line}` at {}: {output}", node.map_or("any node", |node| &node.machine.name)))

@@ -70,7 +70,9 @@ impl<'o> Operator<'o> {
             }
             Operation::AddDatacenter => {
                 let (nodes, racks) = (cluster.settings.nodes, cluster.settings.racks());
-                self.add(&format!("dc add dc-n{} --nodes {nodes} --racks {racks}", cluster.new_number())).await
+                let name = format!("dc-n{}", cluster.new_number());
+                self.add(&format!("dc add {name} --nodes {nodes} --racks {racks}")).await?;
+                self.read_alone(&name).await
             }
             Operation::RemoveDatacenter => {
                 self.move_home(&self.outside()[0]).await?;
@@ -134,6 +136,7 @@ impl<'o> Operator<'o> {
                 let lost = [Rc::clone(&node), Rc::clone(pick(&mut self.random, &others))];
                 crate::protection::lose_two_nodes(cluster, &lost, &objects).await
             }
+            Operation::RecoverMajority => self.recover_majority(pause).await,
             Operation::FlipBit => self.flip_bit().await,
             Operation::ChangeBackups => {
                 crate::backups::operate(cluster, &node, &mut self.random).await;
@@ -173,6 +176,7 @@ impl<'o> Operator<'o> {
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
             Operation::FillDisks => has_disks,
+            Operation::RecoverMajority => self.inside().len() == 3 && survives_lost_disk && has_others,
             Operation::LoseTwoNodes => self.inside().len() >= 5 && survives_lost_disk,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
             Operation::UseClass | Operation::NameDatacenters | Operation::ChangeLayout | Operation::ChangeTier => true,
@@ -298,6 +302,46 @@ impl<'o> Operator<'o> {
         self.cluster.retire(&lost).await?;
         sleep(DETECTION_TIME).await;
         self.add(&format!("node replace {} {}", lost[0].machine.name, self.new_node_name())).await
+    }
+
+    /// If every datacenter is to keep a copy, a new one must have the older objects once the status is well (C25).
+    async fn read_alone(&self, name: &str) -> Result<()> {
+        let (cluster, mut new) = (self.cluster, self.cluster.nodes());
+        if cluster.settings.code[0] + 1 < cluster.settings.datacenters {
+            return Ok(());
+        }
+        new.retain(|node| node.datacenter.name == name);
+        let asked = cluster.now();
+        cluster.settle().await?;
+        let cut = cluster.cut_off(&new)?;
+        for (path, value) in self.workloads.archive.certain(cluster, asked) {
+            let read = async || {
+                let response = Request::s3("GET", &path).send(cluster, &new[0]).await;
+                let is_wanted = self.workloads.archive.certain(cluster, asked).contains(&(path.clone(), value));
+                let is_wanted = is_wanted && !cluster.has_partial_copies.get();
+                (response.body == value.bytes() || !is_wanted).then_some(()).ok_or_else(|| response.summary())
+            };
+            cluster.eventually("C25", &path, read).await?;
+        }
+        cluster.heal_links(cut)
+    }
+
+    /// Destroys two of three nodes, the second when the third has all that the first had. So nothing may be lost.
+    async fn recover_majority(&mut self, pause: Duration) -> Result<()> {
+        let (cluster, node, mut lost) = (self.cluster, Rc::clone(&self.node), self.inside());
+        lost.retain(|other| !Rc::ptr_eq(other, &node));
+        cluster.retire(&lost[..1]).await?;
+        sleep(DETECTION_TIME).await;
+        let all: Vec<String> = cluster.datacenters().iter().map(|it| it.name.clone()).collect();
+        self.run(Some(&node), &format!("replication wait --in {}", all.join(","))).await?;
+        cluster.retire(&lost[1..]).await?;
+        sleep(pause).await;
+        self.run(None, &crate::protection::recovery_command(&node, &lost)).await?;
+        for old in &lost {
+            self.run(Some(&node), &format!("node replace {} {}", old.machine.name, self.new_node_name())).await?;
+            cluster.adopt_new_nodes()?;
+        }
+        Ok(())
     }
 
     /// Gives every bucket a new class, with at least the copies that the checkers expect. Then changes its compression.

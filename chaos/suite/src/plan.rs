@@ -113,6 +113,7 @@ pub enum Operation {
     StopAnAttacker,
     FillDisks,
     LoseTwoNodes,
+    RecoverMajority,
 }
 
 impl Operation {
@@ -125,6 +126,7 @@ impl Operation {
             Self::ReplaceLostNode,
             Self::RestoreOldDisk,
             Self::LoseTwoNodes,
+            Self::RecoverMajority,
         ],
         &[
             Self::AddDatacenter,
@@ -149,7 +151,10 @@ impl Operation {
 
     /// Whether the operation checks something that holds only without other faults.
     fn needs_calm(self) -> bool {
-        matches!(self, Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit | Self::LoseTwoNodes)
+        matches!(
+            self,
+            Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit | Self::LoseTwoNodes | Self::RecoverMajority
+        )
     }
 }
 
@@ -278,6 +283,7 @@ impl Settings {
             | Operation::Transition
             | Operation::StopAnAttacker => true,
             Operation::FillDisks => true,
+            Operation::RecoverMajority => self.nodes == 3 && self.local_copies() == 2 && self.code[0] > 0,
             Operation::LoseTwoNodes => self.nodes >= 5 && self.local_copies() > 1 && self.repair_after().is_some(),
             Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {

@@ -142,3 +142,9 @@ pub async fn restart_calmly(cluster: &Cluster) -> Result<()> {
     check!(cluster, "C27", "", after == before, "the segments were {before:?}, and are {after:?}");
     Ok(())
 }
+
+/// The command that recovers the datacenter of `node` from the loss of `lost`.
+pub fn recovery_command(node: &Node, lost: &[Rc<Node>]) -> String {
+    let (config, lost) = (node.machine.home.join("node.toml"), crate::cluster::names(lost).replace(' ', ""));
+    format!("repair recover --config {} --lost {lost} --confirm-off --json", config.display())
+}

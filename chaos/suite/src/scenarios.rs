@@ -68,6 +68,8 @@ pub fn all() -> Vec<Scenario> {
         layouts::all,
         objects::all,
         protection::all,
+        protection::recovery::all,
+        protection::health::all,
         reclaim::all,
         remotes::all,
         renames::all,

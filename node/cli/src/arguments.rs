@@ -340,29 +340,38 @@ pub enum RepairCommand {
     Pause,
     /// Continue after a pause.
     Resume,
-    /// Restart a datacenter from its only surviving node, when all of its other nodes are lost for good. Stop the
-    /// surviving node, and run this command on its machine. The command recovers the writes that other datacenters
-    /// have, and lists the writes that may be lost.
-    RestartGroups(RestartGroupsArgs),
+    /// Restart the raft groups that have lost most of their nodes for good. Start all surviving nodes, and run this
+    /// command on the machine of one. They restart once. The command recovers the writes that other datacenters have,
+    /// and prints the times after which writes may be lost. If it is interrupted, repeat it.
+    Recover(RecoverArgs),
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct RestartGroupsArgs {
-    /// The node.toml of the node that is left.
+pub struct RecoverArgs {
+    /// The node.toml of a node that is left.
     #[arg(long)]
     pub config: PathBuf,
     /// The data directory, if it differs from the one in node.toml.
     #[arg(long, env = "MERIDIAN_DATA", value_name = "D")]
     pub data: Option<PathBuf>,
-    /// The names of all other nodes of the datacenter. They are never accepted again.
-    #[arg(long, value_delimiter = ',', value_name = "NODE,NODE", required = true)]
+    /// The names of the lost nodes. They are never accepted again.
+    #[arg(long, value_delimiter = ',', value_name = "NODE,NODE", required_unless_present = "cancel")]
     pub lost: Vec<String>,
     /// Other datacenters that can't be reached. Writes that only they have received are not recovered here.
     #[arg(long, value_delimiter = ',', value_name = "DC,DC")]
     pub without: Vec<String>,
+    /// Confirm that the lost nodes are switched off. One that is only cut off may still acknowledge writes.
+    #[arg(long, required_unless_present_any = ["dry_run", "cancel"])]
+    pub confirm_off: bool,
+    /// Let the partitions begin empty of which no surviving node has a replica. Their objects are lost.
+    #[arg(long)]
+    pub empty_partitions: bool,
     /// Change nothing, and show what may be lost.
     #[arg(long)]
     pub dry_run: bool,
+    /// Let this node run again after an interrupted recovery, unless the recovery has changed it already.
+    #[arg(long, conflicts_with_all = ["lost", "without", "confirm_off", "empty_partitions", "dry_run"])]
+    pub cancel: bool,
 }
 
 #[derive(Debug, Clone, Subcommand)]

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use meridian_topology::Survival;
 use meridian_topology::{default_ratio, ratio_across};
 use serde::Serialize;
 
@@ -34,15 +35,9 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// What `parity` covers of `segments` that are spread over `nodes`. The metadata survives the loss of at most two
-/// nodes, and that needs five.
+/// What `parity` covers of `segments` in a datacenter of `nodes`.
 fn covered(parity: usize, segments: usize, nodes: usize) -> String {
-    match parity {
-        _ if segments.div_ceil(nodes) > parity => counted(parity, "disk"),
-        1 => "1 node".to_owned(),
-        _ if nodes >= 5 && 2 * segments.div_ceil(nodes) <= parity => format!("2 nodes or {parity} disks"),
-        _ => format!("1 node or {parity} disks"),
-    }
+    Survival::of(segments, parity, &vec![segments; nodes]).expect("each node has a disk for each segment").to_string()
 }
 
 fn choices(args: &PlanArgs) -> Vec<Choice> {
@@ -84,7 +79,7 @@ fn choices(args: &PlanArgs) -> Vec<Choice> {
         }
         if let Some(ratio) = ratio_across(copies, nodes) {
             let each = ratio.segments() / copies;
-            let survives = format!("1 site, and then 1 {}", if each <= nodes { "node" } else { "disk" });
+            let survives = format!("1 site, and then {}", covered(ratio.parity() - each, each, nodes));
             add(local, Some(format!("{ratio},scope=across")), (ratio.overhead(), each), survives);
         }
     }
@@ -147,6 +142,7 @@ mod tests {
 
     #[test]
     fn no_code_promises_more_nodes_than_the_metadata_survives() {
-        assert!(lines(1, 14)[2].ends_with("10+4,scope=each 1.4 1 2 nodes or 4 disks"), "{:?}", lines(1, 14));
+        let survives = "10+4,scope=each 1.4 1 2 nodes or 4 disks; 4 nodes with `repair recover`";
+        assert!(lines(1, 14)[2].ends_with(survives), "{:?}", lines(1, 14));
     }
 }

@@ -36,7 +36,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
         Ok(node) => [node],
         Err(error) if restart.is_worth_repeating(&error) => {
             let reason = format!("{error:#}");
-            tracing::error!(node = %name, reason, "the start failed; the node starts again when the disk has room");
+            tracing::error!(node = %name, reason, "the start has not ended; it is repeated when the disk has room");
             tokio::select! {
                 () = restart.room() => {}
                 () = stop.received() => return Ok(ExitCode::SUCCESS),

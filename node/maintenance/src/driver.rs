@@ -80,9 +80,10 @@ impl Maintenance {
         let responder = Arc::clone(&disks);
         replication_service
             .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));
+        workers.spawn(crate::lost_volumes::LostVolumes(Arc::clone(local)));
         let conversions = Conversions::start(
             replication,
-            (replicas.layouts(), volumes),
+            (replicas, volumes),
             (config.coded_bytes_min, config.remote_delete_ms, config.protected_move_ms),
             workers,
         );

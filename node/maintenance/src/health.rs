@@ -138,17 +138,18 @@ impl HealthLog {
         self.annotated(Present::parse(&self.0.control.health().present).checks)
     }
 
-    /// The checks that another datacenter has reported.
-    pub fn reported_by(&self, other: &DatacenterStatus) -> Vec<Check> {
+    /// The checks that another datacenter has recorded, and those of `seen` that it has not recorded yet.
+    pub fn reported_by(&self, other: &DatacenterStatus, mut seen: Vec<Check>) -> Vec<Check> {
         let (present, age_ms) = (Present::parse(&other.health), other.report_age_ms.filter(|_| other.stale));
         let mut checks = present.checks.clone();
         // It records a check only after some seconds.
         let down = other.nodes_registered.saturating_sub(other.nodes_live);
-        if down > 0 && !other.stale && checks.iter().all(|check| check.id != CheckKind::NodeDown.id()) {
+        if down > 0 && checks.iter().all(|check| check.id != CheckKind::NodeDown.id()) {
             let (name, step) = (&other.name, "see `meridian status` in that datacenter");
-            let check = CheckKind::NodeDown.of(name, format!("{down} nodes of {name} do not respond"), step);
-            checks.push(Check { datacenter: name.clone(), ..check });
+            seen.push(CheckKind::NodeDown.of(name, format!("{down} nodes of {name} do not respond"), step));
         }
+        seen.retain(|check| !other.stale && !checks.iter().any(|it| it.is_same(check)));
+        checks.extend(seen.into_iter().map(|check| Check { datacenter: other.name.clone(), ..check }));
         checks.into_iter().map(|check| present.annotate(Check { age_ms, ..check }, self.now_ms())).collect()
     }
 

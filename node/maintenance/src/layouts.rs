@@ -24,6 +24,7 @@ use std::time::Duration;
 use meridian_env::Backoff;
 use meridian_index::STANDARD_CLASS;
 use meridian_replicas::Layouts;
+use meridian_replicas::Replicas;
 use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, TierStatus, tier_status};
 use meridian_types::{ClassId, LayoutId, NodeId, SegmentPlace, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet};
@@ -153,6 +154,7 @@ pub struct Conversions {
     peers: Arc<Peers>,
     shared: Arc<SharedLayouts>,
     layouts: Arc<Layouts>,
+    replicas: Replicas,
     volumes: Arc<VolumeSet>,
     /// A volume with fewer live bytes stays in its files.
     coded_bytes_min: u64,
@@ -165,18 +167,19 @@ pub struct Conversions {
 impl Conversions {
     pub(crate) fn start(
         replication: &Replication,
-        (layouts, volumes): (&Arc<Layouts>, &Arc<VolumeSet>),
+        (replicas, volumes): (&Replicas, &Arc<VolumeSet>),
         (coded_bytes_min, remote_delete_ms, protected_move_ms): (u64, u64, u64),
         workers: &Workers,
     ) -> Arc<Self> {
         let Replication { local, peers, layouts: shared, .. } = replication.clone();
         let (layouts, volumes, running, failures) =
-            (Arc::clone(layouts), Arc::clone(volumes), Mutex::default(), Mutex::default());
+            (Arc::clone(replicas.layouts()), Arc::clone(volumes), Mutex::default(), Mutex::default());
         let conversions = Arc::new(Self {
             local,
             peers,
             shared,
             layouts,
+            replicas: replicas.clone(),
             volumes,
             coded_bytes_min,
             protected_move_ms,

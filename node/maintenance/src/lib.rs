@@ -16,6 +16,7 @@ mod disks;
 mod driver;
 mod health;
 mod layouts;
+mod lost_volumes;
 mod needle_objects;
 mod reclaim;
 mod repair;

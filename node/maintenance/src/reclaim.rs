@@ -283,6 +283,13 @@ impl Reclaim {
     /// renames before it lost log entries. While such a rename is incomplete, two object keys may share the same bytes,
     /// so no bytes may be deleted (`one-owner-after-a-move`).
     async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
+        if self.local.control.is_recovery_unchecked() {
+            self.figures
+                .problems
+                .lock()
+                .insert(partition, "the partitions are being checked after a recovery".to_owned());
+            return Ok(false);
+        }
         let state = queries::state(&self.local.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
         if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
             return Ok(true);
@@ -457,16 +464,11 @@ impl Reclaim {
         Ok(Reading::replies(readings).await.map_err(in_words)?.into_iter().flatten().collect())
     }
 
-    /// Removes from `needles` those that another key still uses, because a locked version has outlived its rename
-    /// (`one-owner-after-a-move`). Only then are the rows of all partitions searched.
-    async fn keep_shared(
-        &self,
-        buckets: BTreeSet<BucketId>,
-        needles: &mut BTreeMap<VolumeId, Needles>,
-    ) -> Result<(), String> {
+    /// Whether a locked version in one of `buckets` has outlived its rename (`one-owner-after-a-move`).
+    async fn may_share(&self, buckets: BTreeSet<BucketId>) -> Result<bool, String> {
         let meta = &self.local.meta;
-        if buckets.is_empty() || needles.is_empty() {
-            return Ok(());
+        if buckets.is_empty() {
+            return Ok(false);
         }
         let lookups: Vec<_> = buckets.iter().map(|id| query::BucketById { id: *id }).collect();
         let found = meta.query_applied(PartitionId::CATALOG, lookups).await.map_err(in_words)?;
@@ -476,16 +478,30 @@ impl Reclaim {
             .filter(|(_, row)| row.as_ref().is_some_and(|row| row.settings.object_lock.is_some()));
         let lockable: Vec<_> = lockable.map(|(bucket, _)| query::MayShareChunks { bucket }).collect();
         if lockable.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let mut may_share = false;
         for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
             may_share |= meta.query(partition, lockable.clone()).await.map_err(in_words)?.contains(&true);
         }
-        if !may_share {
+        Ok(may_share)
+    }
+
+    /// Removes from `needles` those that another key still uses. That is possible only after `may_share`, or in the
+    /// volumes that the check after a recovery has named. Only then are the rows of all partitions searched.
+    async fn keep_shared(
+        &self,
+        buckets: BTreeSet<BucketId>,
+        needles: &mut BTreeMap<VolumeId, Needles>,
+    ) -> Result<(), String> {
+        let (may_share, recovery) =
+            (!needles.is_empty() && self.may_share(buckets).await?, self.local.control.recovery());
+        let is_suspect =
+            |volume: &VolumeId| may_share || recovery.as_ref().is_some_and(|it| it.shared_volumes.contains(volume));
+        if !needles.keys().any(is_suspect) {
             return Ok(());
         }
-        let wanted = needles.iter().flat_map(|(volume, needles)| {
+        let wanted = needles.iter().filter(|(volume, _)| is_suspect(volume)).flat_map(|(volume, needles)| {
             needles.keys.iter().copied().chain(needles.of_mirror.iter().map(|fid| fid.key)).map(|key| (*volume, key))
         });
         let wanted = wanted.collect();

@@ -9,12 +9,14 @@
 //! `meridian dc add` does not use the id until every datacenter has the same version of that row.
 
 mod departures;
+mod filling;
 mod forgetting;
 mod leaving;
 mod loss_confirmation;
 mod lost_bytes;
 mod lost_history;
 mod rebuild;
+mod recovery_check;
 
 pub use forgetting::{
     DepartureProgress, DepartureRequest, FallBackPage, LostWriteListing, LostWritePage, OlderVersion,
@@ -29,7 +31,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_index::{
     CatalogOperation, DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState,
-    FALL_BACK_DATACENTER, Operation, Outcome, queries, query,
+    FALL_BACK_DATACENTER, Joined, Operation, Outcome, queries, query,
 };
 use meridian_partitions::MetaError;
 use meridian_types::{DatacenterId, DatacenterName, NodeId, PartitionId, Stamp, Timestamp, VolumeId};
@@ -69,6 +71,9 @@ pub struct DatacenterEntry {
     pub id: u8,
     pub name: String,
     pub nodes: Vec<NodeEntry>,
+    /// For a datacenter that is to be added: it gets mirrors only where a replica code can't be met without it.
+    #[serde(default)]
+    pub no_copies: bool,
 }
 
 /// A datacenter that was registered.
@@ -97,6 +102,10 @@ pub struct DatacenterListing {
     pub waits_for: Vec<String>,
     /// The progress of its full copy, in which it copies all metadata from the other datacenters.
     pub copy: Option<FullCopyProgress>,
+    /// The bytes of older data that it has yet to mirror.
+    pub bytes_to_copy: u64,
+    /// Its own bytes that a further datacenter would mirror.
+    pub bytes_for_new_datacenter: u64,
 }
 
 /// Another datacenter's view of all datacenters.
@@ -158,6 +167,11 @@ impl Datacenters {
     pub(crate) fn start(self: &Arc<Self>, lanes: &Arc<Lanes>, workers: &Workers) {
         self.renames.start(workers);
         departures::start(&self.local, &self.peers, lanes, workers);
+        workers.spawn(filling::MirrorRenewal::new(&self.local, &self.peers));
+        let checking = Arc::clone(self);
+        workers.every("check after a recovery", recovery_check::LOOK_INTERVAL, move || {
+            Arc::clone(&checking).check_recovery()
+        });
         workers.run("rebuild", |health| Arc::clone(self).drive_rebuild(health));
     }
 
@@ -188,7 +202,8 @@ impl Datacenters {
     /// # Errors
     /// The catalog can't be read.
     pub async fn list(&self) -> Result<Vec<DatacenterListing>, ReplicationError> {
-        let (known, rows) = (self.query_all().await, self.catalog_rows().await?);
+        let (known, status) = tokio::join!(self.query_all(), self.inspection.status());
+        let rows = self.catalog_rows().await?;
         let own = (self.local.own(), self.local.config.datacenter_name.clone());
         let mut ids: Vec<(DatacenterId, DatacenterName)> = self.peers.other_datacenters();
         ids.extend(rows.iter().map(|row| (row.id, row.name.clone())).chain([own]));
@@ -205,6 +220,12 @@ impl Datacenters {
                 changed: row.map_or(0, |row| row.changed.timestamp.raw()),
                 waits_for,
                 copy: self.copy_at(id),
+                bytes_to_copy: status.datacenters.iter().filter_map(|it| it.bytes_to_mirror.get(name.as_str())).sum(),
+                bytes_for_new_datacenter: status
+                    .datacenters
+                    .iter()
+                    .find(|it| it.id == id.get())
+                    .map_or(0, |it| it.bytes_for_new_datacenter),
             }
         };
         Ok(ids.into_iter().map(listing).collect())
@@ -228,6 +249,7 @@ impl Datacenters {
         if nodes.is_empty() || nodes.len() > DATACENTER_NODES_MAX {
             return Err(refused(format!("it needs 1 to {DATACENTER_NODES_MAX} nodes")));
         }
+        let joined = if entry.no_copies { Joined::WithoutCopies } else { Joined::Later };
         let rows = self.catalog_rows().await?;
         // Retry for a while, because the nodes of the other datacenters are not known right after a cluster starts.
         let until = Instant::now() + NODES_WAIT_MAX;
@@ -238,7 +260,7 @@ impl Datacenters {
             }
         };
         if let Some(row) = rows.iter().find(|row| row.name == name) {
-            if row.state != DatacenterState::Joining || row.nodes != nodes {
+            if row.state != DatacenterState::Joining || row.nodes != nodes || row.joined != joined {
                 return Err(taken("a datacenter of this name was added before; names can't be reused"));
             }
             return Ok(AddedDatacenter { id: row.id.get(), changed: row.changed.timestamp.raw(), others });
@@ -251,7 +273,7 @@ impl Datacenters {
         let id = next.and_then(|id| DatacenterId::new(id).ok());
         let id = id.ok_or_else(|| taken("all datacenter ids are in use"))?;
         let (state, changed) = (DatacenterState::Joining, Stamp::new(Timestamp::ZERO, self.local.own()));
-        let row = DatacenterRow { id, name, state, nodes, forgotten: None, changed };
+        let row = DatacenterRow { id, name, state, nodes, forgotten: None, joined, changed };
         self.change_datacenter(row, None).await?;
         let stored = self.catalog_rows().await?.into_iter().find(|row| row.id == id);
         let changed = stored.map_or(0, |row| row.changed.timestamp.raw());
@@ -280,7 +302,8 @@ impl Datacenters {
         }
         let name = name.parse().map_err(|error| bad(format!("{error}")))?;
         let changed = Stamp::new(Timestamp::ZERO, self.local.own());
-        Ok((DatacenterRow { id, name, state: DatacenterState::Member, nodes, forgotten: None, changed }, None))
+        let (state, joined) = (DatacenterState::Member, Joined::AtStart);
+        Ok((DatacenterRow { id, name, state, nodes, forgotten: None, joined, changed }, None))
     }
 
     /// Replaces the row of a datacenter, if the stored row has the stamp `before`.
@@ -349,7 +372,7 @@ impl Datacenters {
                 let reason = "its nodes are not known here yet; repeat the command in a moment".to_owned();
                 return Err(ReplicationError::Unreachable { datacenter: name.to_string(), reason });
             }
-            Ok(DatacenterEntry { id: id.get(), name: name.to_string(), nodes })
+            Ok(DatacenterEntry { id: id.get(), name: name.to_string(), nodes, no_copies: false })
         };
         let mut entries = all.map(entry).collect::<Result<Vec<_>, ReplicationError>>()?;
         entries.sort_by_key(|entry| entry.id);

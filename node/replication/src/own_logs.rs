@@ -1,7 +1,7 @@
 //! Queries other datacenters for the data that they have received from this datacenter: its logs, and the mirrors of
 //! its volumes. Every datacenter keeps the log entries as it received them. A datacenter that has permanently lost its
-//! raft majority can be restarted from its last remaining node. That node uses these queries to recover the data that
-//! it is missing (`explicit-restart`).
+//! raft majority can be restarted from its remaining nodes. `meridian repair recover` uses these queries to fetch
+//! what they are missing (`explicit-restart`).
 //!
 //! This module works without a running node. Invariant: every call has a deadline, and each node of a datacenter is
 //! queried once.

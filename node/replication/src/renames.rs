@@ -55,6 +55,9 @@ impl Renames {
 
     /// Completes the renames that have reached every datacenter, and drops their rows.
     async fn round(self: Arc<Self>) -> Result<(), WorkError> {
+        if self.local.control.is_recovery_unchecked() {
+            return Ok(());
+        }
         let mut outcome = Ok(());
         for partition in self.local.meta.partitions().filter(|one| !one.is_catalog() && self.local.meta.serving(*one)) {
             if let Err(reason) = self.complete_settled_renames(partition).await {

@@ -160,8 +160,8 @@ fn add_report(report: &mut StatusReply, other: StatusReply) {
     add_copy_status(&mut report.copy, other.copy);
     add_sequences(&mut report.heads, other.heads);
     report.files.extend(other.files);
-    let (mirrored_to, mirrored) = (other.mirrored_to, other.volume_bytes);
-    add_bytes(report, OwnBytes { mirrored_to, mirrored, unmirrored: other.unmirrored_bytes });
+    let (mirrored_to, mirrored, to_mirror) = (other.mirrored_to, other.volume_bytes, other.bytes_to_mirror);
+    add_bytes(report, OwnBytes { mirrored_to, to_mirror, mirrored, unmirrored: other.unmirrored_bytes });
     add_rebuild_status(report, other.rebuild);
     // Each node delays its own writers, so report the longest delay.
     report.write_delay =
@@ -190,10 +190,12 @@ fn add_report(report: &mut StatusReply, other: StatusReply) {
 fn add_bytes(report: &mut StatusReply, bytes: OwnBytes) {
     report.unmirrored_bytes += bytes.unmirrored;
     report.volume_bytes += bytes.mirrored;
-    for theirs in bytes.mirrored_to {
-        match report.mirrored_to.iter_mut().find(|ours| ours.datacenter == theirs.datacenter) {
-            Some(ours) => ours.bytes += theirs.bytes,
-            None => report.mirrored_to.push(theirs),
+    for (sums, more) in [(&mut report.mirrored_to, bytes.mirrored_to), (&mut report.bytes_to_mirror, bytes.to_mirror)] {
+        for theirs in more {
+            match sums.iter_mut().find(|ours| ours.datacenter == theirs.datacenter) {
+                Some(ours) => ours.bytes += theirs.bytes,
+                None => sums.push(theirs),
+            }
         }
     }
 }
@@ -252,6 +254,7 @@ fn node_report(reporter: &Reporter) -> StatusReply {
             .collect(),
         heads: own.heads,
         mirrored_to: bytes.mirrored_to,
+        bytes_to_mirror: bytes.to_mirror,
         unmirrored_bytes: bytes.unmirrored,
         volume_bytes: bytes.mirrored,
         catalog_position: catalog_position(reporter),
@@ -348,6 +351,8 @@ fn catalog_position(reporter: &Reporter) -> u64 {
 struct OwnBytes {
     /// For each other datacenter, the bytes that it has to mirror.
     mirrored_to: Vec<DatacenterBytes>,
+    /// See `StatusReply::bytes_to_mirror`.
+    to_mirror: Vec<DatacenterBytes>,
     /// The bytes of volumes that have a mirror. `unmirrored` counts the bytes of volumes that have none.
     mirrored: u64,
     unmirrored: u64,
@@ -359,6 +364,8 @@ fn volumes_of(reporter: &Reporter, node: NodeId) -> OwnBytes {
     let mut mirrored_to: BTreeMap<u32, u64> =
         reporter.peers.sources().ids().into_iter().map(|datacenter| (u32::from(datacenter.get()), 0)).collect();
     let (mut mirrored, mut unmirrored) = (0, 0);
+    let inherited = if node == reporter.local.node() { reporter.peers.departures().inherited_missing() } else { 0 };
+    let mut to_mirror = BTreeMap::from([(u32::from(reporter.local.own().get()), inherited)]);
     let registry = reporter.local.control.registry();
     for record in
         registry.volumes().iter().filter(|record| record.primary == node && record.state != VolumeState::Dropped)
@@ -369,9 +376,17 @@ fn volumes_of(reporter: &Reporter, node: NodeId) -> OwnBytes {
             *mirrored_to.entry(u32::from(datacenter.get())).or_default() += bytes;
         }
         *if record.mirrors.is_empty() { &mut unmirrored } else { &mut mirrored } += bytes;
+        if let Some(plan) = reporter.local.control.mirror_plan(record, true) {
+            for datacenter in plan.missing.iter().map(|id| u32::from(id.get())).chain(plan.wants_more.then_some(0)) {
+                *to_mirror.entry(datacenter).or_default() += reporter.peers.live_bytes(record).unwrap_or(bytes);
+            }
+        }
     }
-    let mirrored_to = mirrored_to.into_iter().map(|(datacenter, bytes)| DatacenterBytes { datacenter, bytes });
-    OwnBytes { mirrored_to: mirrored_to.collect(), mirrored, unmirrored }
+    to_mirror.retain(|_, bytes| *bytes > 0);
+    let listed = |sums: BTreeMap<u32, u64>| {
+        sums.into_iter().map(|(datacenter, bytes)| DatacenterBytes { datacenter, bytes }).collect()
+    };
+    OwnBytes { mirrored_to: listed(mirrored_to), to_mirror: listed(to_mirror), mirrored, unmirrored }
 }
 
 fn sequence_message((partition, sequence): (PartitionId, u64)) -> PartitionSequence {

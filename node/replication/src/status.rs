@@ -37,6 +37,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_topology::FileCensus;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
+use meridian_wire::replication::DatacenterBytes;
 use meridian_wire::replication::{SourceStatus, StatusReply};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -129,6 +130,11 @@ pub struct DatacenterStatus {
     /// epoch. `differences` counts the differences that were not repaired.
     pub compared_ms: Option<u64>,
     pub differences: u64,
+    /// The bytes of its older data that other datacenters have yet to mirror, by their names. Under its own name: the
+    /// bytes of forgotten datacenters that it has yet to mirror.
+    pub bytes_to_mirror: BTreeMap<String, u64>,
+    /// The bytes of its data that a further datacenter would mirror.
+    pub bytes_for_new_datacenter: u64,
     /// The age of the datacenter's report, in milliseconds. `None` if the datacenter never sent a report to this node.
     pub report_age_ms: Option<u64>,
     /// The datacenter did not respond in time; this is its last report.
@@ -410,6 +416,10 @@ impl Inspection {
         let known = &reported.reply;
         let control_leader = (known.control_leader > 0).then_some(known.control_leader);
         let missing = own_catalog.saturating_sub(known.catalog_position);
+        let named = |it: &DatacenterBytes| {
+            let id = DatacenterId::new(u8::try_from(it.datacenter).ok().filter(|id| *id > 0)?).ok()?;
+            Some((self.peers.name_of(id), it.bytes))
+        };
         let catalog = self.local.meta.local_view(PartitionId::CATALOG).ok();
         DatacenterStatus {
             name: self.peers.name_of(id),
@@ -437,6 +447,12 @@ impl Inspection {
             conflicts_24h: known.conflicts_day_count,
             compared_ms: Some(known.compared_ms).filter(|at| *at > 0),
             differences: known.differences_count,
+            bytes_to_mirror: known.bytes_to_mirror.iter().filter_map(named).collect(),
+            bytes_for_new_datacenter: known
+                .bytes_to_mirror
+                .iter()
+                .find(|it| it.datacenter == 0)
+                .map_or(0, |it| it.bytes),
             proxied_ok_1m: known.proxied_ok_count,
             proxied_failed_1m: known.proxied_failed_count,
             report_age_ms: age(known.reported_at),

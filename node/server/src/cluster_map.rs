@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_control::{
     ControlError, DatacenterMap, MAP_VERSIONS_SKIPPED, MapNode, NodeAddresses, NodeInfo, NodeState, cluster_maps,
 };
+use meridian_index::Joined;
 use meridian_index::{DatacenterNode, DatacenterRow, DatacenterState, merge_datacenter, queries};
 use meridian_store::{GroupId, Store};
 use meridian_topology::{Group, GroupPlan, partition_groups};
@@ -49,9 +50,8 @@ impl ClusterMap {
     /// # Errors
     /// When the rows can't be read.
     pub fn load(config: &NodeConfig, store: &Store) -> Result<Self, ControlError> {
-        let configured = std::iter::once(&config.datacenter).chain(&config.others).cloned().collect();
         let maps = cluster_maps(&store.view(GroupId::CONTROL))?;
-        let (own, node, partitions) = (config.datacenter.id, config.member.clone(), config.partitions);
+
         // These are the catalog's rows as they were when the node last stopped. Later changes arrive through
         // `learn_datacenters`.
         let rows = queries::datacenters(&store.view(GroupId::CATALOG)).unwrap_or_else(|error| {
@@ -59,7 +59,14 @@ impl ClusterMap {
             Vec::new()
         });
         let rows = rows.into_iter().map(|row| (row.id, row)).collect();
-        Ok(Self { own, node, configured, partitions, joins: config.joins, maps, rows })
+        Ok(Self { maps, rows, ..Self::configured(config) })
+    }
+
+    /// The map as `node.toml` has it.
+    pub fn configured(config: &NodeConfig) -> Self {
+        let configured = std::iter::once(&config.datacenter).chain(&config.others).cloned().collect();
+        let (own, node, partitions) = (config.datacenter.id, config.member.clone(), config.partitions);
+        Self { own, node, configured, partitions, joins: config.joins, maps: BTreeMap::new(), rows: BTreeMap::new() }
     }
 
     /// Merges datacenter rows from the catalog into the known rows. Returns whether anything changed.
@@ -75,6 +82,12 @@ impl ClusterMap {
     /// The state of another datacenter.
     pub fn state_of(&self, datacenter: DatacenterId) -> DatacenterState {
         self.rows.get(&datacenter).map_or(DatacenterState::Member, |row| row.state)
+    }
+
+    /// The datacenters, also former ones, that have joined in this way.
+    pub fn joined(&self, how: Joined) -> BTreeSet<DatacenterId> {
+        let all = self.configured.iter().map(|it| it.id).chain(self.rows.keys().copied());
+        all.filter(|id| self.rows.get(id).map_or(Joined::AtStart, |row| row.joined) == how).collect()
     }
 
     /// How many datacenters have left, are leaving or were lost.

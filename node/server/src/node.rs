@@ -12,10 +12,10 @@ mod damaged_store;
 mod findings;
 mod forwarding;
 mod group_plans;
-mod group_restart;
 mod joining;
 mod listeners;
 mod map_changes;
+mod recovery;
 mod replication;
 mod storage;
 mod traces;
@@ -23,7 +23,7 @@ mod view;
 mod workers;
 
 pub use consensus::JOIN_WAIT_MS_MAX;
-pub use group_restart::{RestartReport, RestartRequest, restart_groups};
+pub use recovery::{RecoveryReport, RecoveryRequest, StopsForRecovery, cancel_recovery, recover};
 pub use replication::replication_config;
 
 use std::sync::Arc;
@@ -71,6 +71,8 @@ pub struct RunningNode {
     consensus: Consensus,
     storage: Storage,
     workers: NodeWorkers,
+    /// Set when the node has to start again for a recovery.
+    recovery: recovery::Signal,
     /// Holds the lock of the data directory.
     _identity: Arc<Mutex<Identity>>,
 }
@@ -80,23 +82,39 @@ impl RunningNode {
     #[boxed]
     pub async fn start(config: NodeConfig, memory: ProcessMemory) -> Result<Self> {
         let node_name = config.member.name.clone();
-        Self::start_subsystems(config, memory).await.with_context(|| format!("start node {node_name}"))
+        let recovery = recovery::Signal::new(false);
+        let mut requested = recovery.subscribe();
+        let started = tokio::select! {
+            biased;
+            started = Self::start_subsystems(config, memory, recovery.clone()) => started,
+            _ = requested.wait_for(|is_requested| *is_requested) => Err(StopsForRecovery.into()),
+        };
+        started.with_context(|| format!("start node {node_name}"))
     }
 
-    async fn start_subsystems(config: NodeConfig, memory: ProcessMemory) -> Result<Self> {
+    async fn start_subsystems(config: NodeConfig, memory: ProcessMemory, recovery: recovery::Signal) -> Result<Self> {
         let ports = ClientPorts::open(&config)?;
         let (datacenter, node) = (config.datacenter.id, config.member.id);
         let identity = Identity::take(&config.data, config.cluster, datacenter, node, layout(&config))?;
-        group_restart::check_finished(&config.data)?;
+
         private_files::tighten_data(&config.data);
+        let mut recovered = None;
+        if recovery::is_stopped(&config.data) {
+            let storage = recovered.insert(Storage::open(&config, memory.clone()).await?);
+            recovery::serve_stopped(&config, storage, identity.disk()).await?;
+        }
         let (for_nodes, for_clients) = listeners::bind(&config).await?;
         let workers = NodeWorkers::new();
         let serving = &workers.serving;
 
-        let storage = Storage::open(&config, memory).await?;
+        let storage = match recovered {
+            Some(storage) => storage,
+            None => Storage::open(&config, memory).await?,
+        };
         free_space::watch(serving, &storage.room);
         serving.spawn(damaged_store::Verifier::new(storage.store.clone()));
-        let (consensus, parts) = Consensus::start(&config, identity, &storage, for_nodes, &workers).await?;
+        let (consensus, parts) =
+            Consensus::start(&config, identity, &storage, (for_nodes, recovery.clone()), &workers).await?;
         damaged_store::announce(serving, &consensus.gossip, &storage);
         workers::announce(serving, &consensus.gossip);
         let identity = Arc::clone(&parts.identity);
@@ -107,7 +125,7 @@ impl RunningNode {
         serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
         let view =
             clients::serve(config, ports, (&storage, &consensus, &replication, &maintenance), for_clients, &workers)?;
-        Ok(Self { view, replication, consensus, storage, workers, _identity: identity })
+        Ok(Self { view, replication, consensus, storage, workers, recovery, _identity: identity })
     }
 
     /// Returns once the node is ready for requests: leaders are known and volumes are writable.
@@ -132,6 +150,11 @@ impl RunningNode {
     /// until the node is restarted.
     pub fn stopped_by_full_disk(&self) -> Option<String> {
         self.storage.stopped_by_full_disk()
+    }
+
+    /// Whether the node must start again, because `meridian repair recover` has asked it to.
+    pub fn stops_for_recovery(&self) -> bool {
+        *self.recovery.borrow()
     }
 
     /// Whether the node must start again to repair its metadata store. A repair that has failed is tried again only if

@@ -115,3 +115,11 @@ fn keep_owner(file: &std::fs::File, path: &Path, parent: &Path) {
         let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
     }
 }
+
+/// Deletes a file, so that it stays deleted after a power failure.
+#[allow(clippy::disallowed_methods, reason = "it holds no data, and the caller stops after a failure")]
+pub fn remove_durably(path: &Path) -> Result<()> {
+    std::fs::remove_file(path).with_context(|| format!("delete {}", path.display()))?;
+    let parent = path.parent().unwrap_or(Path::new("."));
+    std::fs::File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", parent.display()))
+}

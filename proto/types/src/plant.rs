@@ -130,6 +130,12 @@ pub enum Planted {
     ExpiryIgnoresBackup,
     /// Partitions have three replicas whatever their data survives, and those of a silent node are never replaced.
     MetadataStaysAsItIs,
+    /// A datacenter that joins gets no mirrors of older volumes.
+    JoinerStaysEmpty,
+    /// recovery-asks-every-survivor: a group restarts from the first replica instead of the latest.
+    RecoveryTakesAnyLog,
+    /// recovery-frees-nothing: bytes that two keys share since a recovery are reclaimed with either.
+    RecoveryTrustsChunks,
     /// Segments are put on one disk when the other disks are full, and nothing reports that (facts-name-disks).
     SegmentsShareDisk,
     /// protected-bytes-wait: a new remote gets the bytes of a window at once.
@@ -355,6 +361,9 @@ impl Planted {
         Planted::BackupPassesExpiry,
         Planted::ExpiryIgnoresBackup,
         Planted::MetadataStaysAsItIs,
+        Planted::JoinerStaysEmpty,
+        Planted::RecoveryTakesAnyLog,
+        Planted::RecoveryTrustsChunks,
         Planted::SegmentsShareDisk,
         Planted::ProtectedBytesMoveAtOnce,
         Planted::ImportOverwritesWrites,

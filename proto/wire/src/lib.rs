@@ -70,6 +70,11 @@ mod generated {
             tonic::include_proto!("meridian.replication.v1");
         }
     }
+    pub mod recovery {
+        pub mod v1 {
+            tonic::include_proto!("meridian.recovery.v1");
+        }
+    }
     pub mod secrets {
         pub mod v1 {
             tonic::include_proto!("meridian.secrets.v1");
@@ -89,6 +94,8 @@ pub use generated::common::v1 as common;
 pub use generated::comparison::v1 as comparison;
 /// Raft between the nodes of a datacenter: `raft_client::RaftClient`, `raft_server::{Raft, RaftServer}`.
 pub use generated::raft::v1 as raft;
+/// The recovery of raft groups: `recovery_client::RecoveryClient`, `recovery_server::{Recovery, RecoveryServer}`.
+pub use generated::recovery::v1 as recovery;
 /// Replication between datacenters: `replication_client::ReplicationClient`,
 /// `replication_server::{Replication, ReplicationServer}`.
 pub use generated::replication::v1 as replication;

@@ -28,8 +28,8 @@ const DATACENTER_ID: u32 = 1;
 /// The size of a volume file that contains only its header.
 const EMPTY_VOLUME_BYTES: u64 = 64;
 const SETTLE: Duration = Duration::from_secs(30);
-/// How long a busy machine may take to seal and drop an empty volume.
-const DROP_DEADLINE: Duration = Duration::from_secs(120);
+/// How long a busy machine may take to fetch a volume.
+const FETCH_DEADLINE: Duration = Duration::from_secs(120);
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     let status = std::process::Command::new("cp").arg("-a").arg(from).arg(to).status()?;
@@ -55,12 +55,6 @@ fn own_volumes(data: &Path) -> Result<BTreeMap<String, u64>> {
         }
     }
     Ok(found)
-}
-
-async fn is_held(cluster: &Cluster, via: &str) -> bool {
-    let Ok(screen) = ReplicationScreen::of(cluster, via).await else { return false };
-    let held = |to| screen.lag("dc-a", to).is_ok_and(|lag| lag.state == "held" && lag.reason.contains("cursor"));
-    held("dc-b") && held("dc-c") && screen.verdict() == "critical"
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,27 +91,16 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         a.put(BUCKET, &key, key.repeat(1000)).await.with_context(|| format!("write {key} under a new incarnation"))?;
         ensure!(a.get(BUCKET, &key).await? == Some(key.repeat(1000).into()), "{key} in dc-a");
     }
-    for (name, bytes) in &before {
-        // A volume that is empty on the old disk may already have been dropped.
-        let now = own_volumes(&data)?.get(name).copied().unwrap_or(EMPTY_VOLUME_BYTES);
-        ensure!(now == *bytes, "the old volume {name} had {bytes} bytes and has {now}");
-    }
-
-    for via in ALL {
-        let shown = async || is_held(&cluster, via).await;
-        wait_until(&format!("status of {via} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
-    }
-    // The log of dc-a has now grown past the cursors of the other datacenters. Replication from dc-a must still be held
-    // (stopped), because its entries at those positions differ from the entries that the other datacenters have
-    // applied.
-    for datacenter in ["dc-b", "dc-c"] {
+    // The log of dc-a has now grown past the old cursors of the other datacenters. They must miss nothing.
+    replicate(&cluster, "dc-a", &ALL, &ALL).await?;
+    for datacenter in ALL {
         let s3 = cluster.s3(datacenter);
         for number in 0..FORGOTTEN {
             let found = s3.get(BUCKET, &format!("forgotten/{number}")).await?;
             ensure!(found.is_some_and(|body| body.len() == 100_000 * (number + 1)), "{datacenter} has lost {number}");
         }
         ensure!(s3.get(BUCKET, "before/0").await?.is_none(), "a deleted object is back in {datacenter}");
-        ensure!(s3.list(BUCKET, "since/").await?.is_empty(), "{datacenter} applied entries of a held stream");
+        ensure!(s3.list(BUCKET, "since/").await?.len() == WRITES_SINCE, "{datacenter} has skipped new writes");
     }
     b.put(BUCKET, "from-b", "still crosses").await?;
     let crosses = async || a.get(BUCKET, "from-b").await.is_ok_and(|found| found.is_some());
@@ -132,10 +115,10 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     Ok(())
 }
 
-/// dc-a drops a volume because the volume is empty on the old disk. The mirror of that volume in dc-b contains the only
+/// A volume is empty on the old disk of dc-a, and must not be dropped for that. Its mirror in dc-b contains the only
 /// copy of a later write.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_is_kept_when_a_restored_datacenter_drops_its_outdated_volume() -> Result<()> {
+async fn a_restored_datacenter_fetches_the_rest_of_a_volume_from_its_mirror() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let (a, b, body) = (cluster.s3("dc-a"), cluster.s3("dc-b"), "x".repeat(BLOB_SIZE_BYTES));
     let [data, data_b] = ["dc-a", "dc-b"].map(|node| cluster.node_directory(node).join("data"));
@@ -156,21 +139,15 @@ async fn a_mirror_is_kept_when_a_restored_datacenter_drops_its_outdated_volume()
     ensure!(own_volumes(&data)?.get(&mirror) == Some(&EMPTY_VOLUME_BYTES), "{mirror} is not empty on the old disk");
     cluster.spawn("dc-a")?;
 
-    // The second pass checks that dc-b also keeps the mirror after a restart.
-    for _ in 0..2 {
-        cluster.wait_ready().await?;
-        let has_learned = async || {
-            let parked = command_at(&cluster, "dc-b", &["replication", "parked", "list", "--json"]).await;
-            parked.is_ok_and(|parked| String::from_utf8_lossy(&parked.stdout).contains("has dropped the volume"))
-                || own_volumes(&data_b).is_ok_and(|mirrors| !mirrors.contains_key(&mirror))
-                // On a busy machine, dc-a may learn the mirror's length first. It then never drops the volume.
-                || cluster.log("dc-a").contains("the volume stays in the state `sealing`")
-        };
-        wait_until("dc-b learning that the volume was dropped", DROP_DEADLINE, has_learned).await?;
-        ensure!(b.get(BUCKET, "forgotten").await? == Some(body.clone().into()), "dc-b has lost the only copy");
-        cluster.stop("dc-b")?;
-        cluster.spawn("dc-b")?;
-    }
+    cluster.wait_ready().await?;
+    let lengths = || Some((*own_volumes(&data).ok()?.get(&mirror)?, *own_volumes(&data_b).ok()?.get(&mirror)?));
+    wait_until("dc-a having the volume again", FETCH_DEADLINE, async || {
+        lengths().is_some_and(|(here, there)| here >= there)
+    })
+    .await?;
+    ensure!(b.get(BUCKET, "forgotten").await? == Some(body.clone().into()), "dc-b has lost the only copy");
+    cluster.stop("dc-b")?;
+    ensure!(a.get(BUCKET, "forgotten").await? == Some(body.into()), "dc-a has not taken the write back");
     Ok(())
 }
 

@@ -77,6 +77,19 @@ async fn a_node_with_a_damaged_table_copies_the_groups_again_and_can_form_a_majo
     Ok(())
 }
 
+/// Waits until the status shows a health check, and after `remedy` until it does not.
+async fn raises(
+    cluster: &mut Cluster,
+    [id]: [&str; 1],
+    remedy: impl AsyncFnOnce(&mut Cluster) -> Result<()>,
+) -> Result<()> {
+    let is_shown =
+        |cluster: &Cluster| cluster.cli(&["status"]).ok().map(|it| String::from_utf8_lossy(&it.stdout).contains(id));
+    wait_until(id, DEADLINE, async || is_shown(cluster) == Some(true)).await?;
+    remedy(cluster).await?;
+    wait_until("the end of the check", DEADLINE, async || is_shown(cluster) == Some(false)).await
+}
+
 async fn wait_for_report(cluster: &Cluster, node: &str) -> Result<()> {
     let is_reported = async || {
         let response = cluster.get(node, "/readyz").await;
@@ -106,10 +119,13 @@ async fn the_only_node_reports_a_damaged_table_and_keeps_its_store() -> Result<(
     ensure!(status.status.code() == Some(1) && shown.contains("metadata store is damaged"), "{shown}");
     // Which objects are served meanwhile is not certain: a partition stops if a log entry needs a damaged row. But
     // nothing was discarded, so all objects return when the table is readable again.
-    cluster.stop(&node)?;
-    std::fs::write(table, intact)?;
-    cluster.spawn(&node)?;
-    cluster.wait_ready().await?;
+    raises(&mut cluster, ["metadata-damaged"], async |cluster| {
+        cluster.stop(&node)?;
+        std::fs::write(table, intact)?;
+        cluster.spawn(&node)?;
+        cluster.wait_ready().await
+    })
+    .await?;
     for key in (0..OBJECTS).map(|number| number.to_string()) {
         ensure!(cluster.s3(&node).get(BUCKET, &key).await? == Some(Bytes::from(key.clone())), "object {key}");
     }

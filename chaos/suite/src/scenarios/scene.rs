@@ -151,6 +151,16 @@ impl<'c> Scene<'c> {
         self.until(async || self.json(place, line).await, is_wanted).await
     }
 
+    /// Waits until the status at `place` shows all these health checks, and after `remedy` until it shows none of them.
+    pub async fn raises(self, place: &str, ids: &[&str], remedy: impl Future<Output = Result<()>>) -> Result<()> {
+        let shown = async || crate::protection::checks_at(self.0, &self.node(place)).await;
+        let has = |shown: &[(String, String)], id: &str| shown.iter().any(|(found, _)| found == id);
+        self.note(format!("waiting for the checks {ids:?}"));
+        self.until(shown, |shown| ids.iter().all(|id| has(shown, id))).await?;
+        remedy.await?;
+        self.until(shown, |shown| !ids.iter().chain(&["no status"]).any(|id| has(shown, id))).await.map(drop)
+    }
+
     /// Waits until a node is not ready, for a reason that contains `text`.
     pub async fn not_ready(self, place: &str, text: &str) -> Result<()> {
         let ready = async || self.command(Some(&self.node(place)), "ready").await;

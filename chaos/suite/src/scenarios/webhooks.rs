@@ -94,5 +94,9 @@ async fn events_while_leaders_change(scene: Scene<'_>) -> Result<()> {
         let sizes = receiver.sizes(&key.to_string())?;
         ensure!(sizes.iter().copied().eq((key..written).step_by(KEYS)), "the events of {key} have the sizes {sizes:?}");
     }
-    scene.run("dc-a", "bucket events remove bucket silent").await.map(drop)
+    scene
+        .raises("dc-a", &["events-undelivered"], async {
+            scene.run("dc-a", "bucket events remove bucket silent").await.map(drop)
+        })
+        .await
 }

@@ -69,7 +69,12 @@ impl Testbed for Simulated {
                 };
                 match started {
                     Ok(node) => {
-                        stop.notified().await;
+                        let recovery = async {
+                            while !node.stops_for_recovery() {
+                                sleep(Duration::from_secs(1)).await;
+                            }
+                        };
+                        tokio::select! { biased; () = stop.notified() => {}, () = recovery => {} }
                         node.stop().await;
                     }
                     Err(error) => journal.note(simulator.elapsed(), "", format!("error: {error:#}")),

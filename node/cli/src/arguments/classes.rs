@@ -6,17 +6,11 @@ use meridian_types::ReplicaCode;
 #[derive(Debug, Subcommand)]
 pub enum ClassCommand {
     /// Create a class. Clients choose it with `x-amz-storage-class`, or get it as the default of their bucket.
-    Create {
-        #[command(flatten)]
-        class: ClassArgs,
-        /// The replica code, such as 110. It can't be changed later. Default: the code of the bucket.
-        #[arg(long, value_name = "XYZ", conflicts_with = "datacenters")]
-        replication: Option<ReplicaCode>,
-    },
+    Create(ClassArgs),
     /// Change a class. Its volumes move to the new type of disks, are converted to the new layouts, and are copied
     /// to added datacenters. Compression applies to new objects.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true)
-        .args(["datacenters", "disk_type", "compression", "layouts"]))]
+        .args(["replication", "datacenters", "disk_type", "compression", "layouts"]))]
     Set(ClassArgs),
     /// List the classes.
     List,
@@ -28,6 +22,10 @@ pub enum ClassCommand {
 pub struct ClassArgs {
     /// Up to 32 letters, digits, `-` and `_`. Some clients accept only the names of S3, such as STANDARD_IA.
     pub name: String,
+    /// The replica code, such as 110. Later, only its first digit can be raised, which also applies to the existing
+    /// data. Default: the code of the bucket. For STANDARD, it is the code of the buckets that have none.
+    #[arg(long, value_name = "XYZ", conflicts_with = "datacenters")]
+    pub replication: Option<ReplicaCode>,
     /// Store the bytes in each of these datacenters, and in no other. Datacenters can be added later, but not removed.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub datacenters: Option<Vec<String>>,

@@ -55,6 +55,10 @@ pub struct AddDatacenterArgs {
     /// The first port. The ports of consecutive nodes are 10 apart. Default: after the ports of all other datacenters.
     #[arg(long)]
     pub port_base: Option<u16>,
+    /// Give it mirrors only where a replica code can't be met without it. By default, if every datacenter keeps a copy,
+    /// the new one does too, also of the existing data.
+    #[arg(long)]
+    pub no_copies: bool,
     /// How long to wait until every other datacenter knows the new one.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     pub wait: Duration,

@@ -19,7 +19,8 @@ const PATH: &str = "/admin/v1/classes";
 pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let send =
-        async |method, ClassArgs { name, datacenters, disk_type, compression, layouts, dry_run }, replication| {
+        async |method, ClassArgs { name, replication, datacenters, disk_type, compression, layouts, dry_run }| {
+            let replication = replication.map(|code| code.to_string());
             let compression = serde_json::from_value(compression.into())?;
             let request = ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run };
             if dry_run {
@@ -28,10 +29,8 @@ pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result
             client.send(method, PATH, Some(&request)).await
         };
     let class: ClassInfo = match command {
-        ClassCommand::Create { class, replication } => {
-            send(Method::POST, class, replication.map(|code| code.to_string())).await?
-        }
-        ClassCommand::Set(class) => send(Method::PUT, class, None).await?,
+        ClassCommand::Create(class) => send(Method::POST, class).await?,
+        ClassCommand::Set(class) => send(Method::PUT, class).await?,
         ClassCommand::List => {
             let classes: Vec<ClassInfo> = client.get(PATH).await?;
             return show(connection, &classes, || rows_of(&classes));

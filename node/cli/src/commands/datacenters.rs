@@ -60,6 +60,9 @@ fn progress(datacenter: &DatacenterListing) -> String {
     match &datacenter.copy {
         Some(copy) => copied(copy),
         None if datacenter.state == "joining" => "waiting for its nodes: start them".to_owned(),
+        None if datacenter.bytes_to_copy > 0 => {
+            format!("{} of older data left to copy", short_bytes(datacenter.bytes_to_copy))
+        }
         None => String::new(),
     }
 }
@@ -84,6 +87,8 @@ struct Addition {
     nodes: Vec<String>,
     /// The `node.toml` of each node.
     configs: Vec<PathBuf>,
+    /// The existing data that it will mirror, without that of forgotten datacenters.
+    bytes_to_copy: u64,
 }
 
 async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<ExitCode> {
@@ -92,12 +97,22 @@ async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<Ex
     let files = ClusterFiles::open(&path)?;
     let ready_file = connection.ready_file.clone().or_else(|| Some(files.ready_file()));
     let client = AdminClient::connect(&ConnectionArgs { ready_file, ..connection.clone() })?;
-    let entry = files.entry(&plan(args))?;
+    let entry = DatacenterEntry { no_copies: args.no_copies, ..files.entry(&plan(args))? };
+    let present: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+    let bytes_to_copy = present.iter().filter(|_| !args.no_copies).map(|it| it.bytes_for_new_datacenter).sum();
+    if bytes_to_copy > 0 {
+        remark(format!(
+            "{} needs room for about {} of existing data; see --no-copies",
+            args.name,
+            short_bytes(bytes_to_copy)
+        ));
+    }
     let mut addition = Addition {
         name: args.name.clone(),
         id: None,
         nodes: entry.nodes.iter().map(|node| node.name.clone()).collect(),
         configs: Vec::new(),
+        bytes_to_copy,
     };
     if !args.dry_run {
         let added: AddedDatacenter = client.post("/admin/v1/datacenters/add", &entry, CALL_DEADLINE).await?;
@@ -172,8 +187,8 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
         configs.iter().map(|config| format!("  meridian node --config {}", config.display())).collect();
     say(format!(
         "Start the nodes of {name}. Copy each node's directory to its machine, and run the node there:\n\n{}\n\n\
-         The nodes first copy the metadata, and then serve clients. After that, replica codes can use one more\n\
-         datacenter. Follow the progress with: meridian dc list",
+         The nodes first copy the metadata, and then serve clients while they copy their share of the\n\
+         existing data. Follow the progress with: meridian dc list",
         commands.join("\n")
     ))?;
     Ok(ExitCode::SUCCESS)

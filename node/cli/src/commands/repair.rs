@@ -1,4 +1,4 @@
-//! `meridian repair status`, `repair pause`, `repair resume`, `repair restart-groups`.
+//! `meridian repair status`, `repair pause`, `repair resume`, `repair recover`.
 
 use std::process::ExitCode;
 
@@ -7,12 +7,12 @@ use meridian_maintenance::RepairListing;
 use meridian_replication::{short_count, short_duration};
 use meridian_rest::RepairRequest;
 use meridian_server::config::NodeConfig;
-use meridian_server::node::{RestartReport, RestartRequest};
+use meridian_server::node::{RecoveryReport, RecoveryRequest};
 
 use super::{short_bytes, verify};
-use crate::arguments::{ConnectionArgs, RepairCommand, RestartGroupsArgs};
+use crate::arguments::{ConnectionArgs, RecoverArgs, RepairCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};
-use crate::output::{say, say_json, table};
+use crate::output::{remark, say, say_json, table};
 
 /// A small amount of deleted data on disk is normal. The summary does not show amounts below this size.
 const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
@@ -27,7 +27,7 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
         RepairCommand::Status => (AdminClient::connect(connection)?.get("/admin/v1/repair").await?, true),
         RepairCommand::Pause => (set(true).await?, false),
         RepairCommand::Resume => (set(false).await?, false),
-        RepairCommand::RestartGroups(args) => return restart_groups(args, connection.json).await,
+        RepairCommand::Recover(args) => return recover(args, connection.json).await,
     };
     if connection.json { say_json(&listing) } else { say(summary(&listing)) }?;
     for node in listing.leaving.iter().filter(|_| !connection.json) {
@@ -52,30 +52,46 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
     Ok(ExitCode::from(u8::from(is_short)))
 }
 
-/// Restarts the raft groups of a datacenter from the data of one node. `args.config` is the configuration file of that
-/// node. A dry run only reports what would be lost.
-async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode> {
+/// A dry run only reports what would be lost.
+async fn recover(args: &RecoverArgs, json: bool) -> Result<ExitCode> {
     let mut config = NodeConfig::load(&args.config)?;
     config.data = args.data.clone().unwrap_or(config.data);
-    let request = RestartRequest { lost: &args.lost, without: &args.without, is_trial: args.dry_run };
-    let report = meridian_server::node::restart_groups(&config, request).await?;
+    if args.cancel {
+        meridian_server::node::cancel_recovery(&config).await?;
+        let name = config.member.name.to_string();
+        if json { say_json(&serde_json::json!({ "resumed": name })) } else { say(format!("{name} runs again.")) }?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let request = RecoveryRequest {
+        lost: &args.lost,
+        without: &args.without,
+        accepts_empty: args.empty_partitions,
+        is_trial: args.dry_run,
+        progress: &|step| remark(step),
+    };
+    let report = meridian_server::node::recover(&config, request).await?;
     if json {
         say_json(&report)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let RestartReport { datacenter, node, dry_run, partitions, volumes, bytes_until_ms, problems } = report;
-    let mut rows = table(&["PARTITION", "RETURNED BY OTHERS", "COMPLETE UNTIL"]);
+    let RecoveryReport { datacenter, dry_run, is_needed, partitions, volumes, bytes_until_ms, problems } = report;
+    if !is_needed {
+        say("Every raft group has a majority, so nothing was changed. Use: meridian node remove --lost NODE")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = table(&["PARTITION", "RESTARTS FROM", "RETURNED BY OTHERS", "COMPLETE UNTIL"]);
     for row in partitions {
-        rows.add_row(vec![row.partition, row.returned.to_string(), time(row.complete_until_ms)]);
+        rows.add_row(vec![row.partition, row.node, row.returned.to_string(), time(row.complete_until_ms)]);
     }
     say(format!("{rows}\n"))?;
-    say("A change made after these times is lost unless this node or another datacenter has received it.")?;
-    if let Some(until) = bytes_until_ms {
-        let count = volumes.len();
-        say(format!(
-            "{count} volumes have no copy in {datacenter}. Other datacenters have the data of these volumes up to {}.",
-            time(until)
-        ))?;
+    say("The other partitions lose nothing. In these, a later change may be undone, also a delete, a lock or a\n\
+         revoked key: repeat those.")?;
+    if !volumes.is_empty() {
+        let kept = bytes_until_ms.map_or_else(
+            || "Not all of them have a copy in another datacenter".to_owned(),
+            |until| format!("Other datacenters have the data of these volumes up to {}", time(until)),
+        );
+        say(format!("{} volumes have no copy in {datacenter}. {kept}.", volumes.len()))?;
     }
     for volume in volumes.iter().filter(|volume| volume.length.is_some_and(|length| volume.kept < length)) {
         let (length, kept) = (short_bytes(volume.length.unwrap_or(0)), short_bytes(volume.kept));
@@ -85,9 +101,8 @@ async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode
     say(match dry_run {
         true => "\nNothing was changed.".to_owned(),
         false => format!(
-            "\n{datacenter} restarts from {node}. Start this node:\n\n  meridian node --config {}\n\n\
-             Then add nodes again: meridian node replace OLD NEW",
-            args.config.display()
+            "\nThe nodes of {datacenter} are starting, and repair follows by itself. List the objects that can't be\n\
+             read with: meridian replication verify --now"
         ),
     })?;
     Ok(ExitCode::SUCCESS)

@@ -414,6 +414,8 @@ mod tests {
 
     fn unremarkable() -> DatacenterStatus {
         DatacenterStatus {
+            bytes_to_mirror: Default::default(),
+            bytes_for_new_datacenter: 0,
             health: String::new(),
             name: "dc-c".to_owned(),
             id: 3,

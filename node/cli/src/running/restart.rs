@@ -1,12 +1,12 @@
-//! Restarts the program within the same process, after a full disk has stopped a part of a node, or to repair a damaged
-//! metadata store.
+//! Restarts the program within the same process, after a full disk has stopped a part of a node, to repair a damaged
+//! metadata store, or for a recovery.
 //!
 //! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
 //! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
 //! every thread and closes every file at once. The process id, arguments and environment stay the same, so a supervisor
 //! notices nothing (docs/design/nodes.md).
 //!
-//! Invariants: only a full disk or a damaged table causes a restart, because after any other disk error the disk must
+//! Invariants: no other disk error than these causes a restart, because after any other disk error the disk must
 //! be checked first (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at
 //! least `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
 
@@ -97,9 +97,12 @@ impl Restart {
         })
     }
 
-    /// Whether a start failed because the disk was full, or because it found a damaged store.
+    /// Whether a start failed because the disk was full, because it found a damaged store, or for a recovery.
     pub fn is_worth_repeating(&self, error: &anyhow::Error) -> bool {
-        error.is::<StoreDamaged>() || says_no_space(&format!("{error:#}")) || !self.has_room()
+        error.is::<StoreDamaged>()
+            || error.is::<meridian_server::node::StopsForRecovery>()
+            || says_no_space(&format!("{error:#}"))
+            || !self.has_room()
     }
 
     /// Returns once there is room for a start.
@@ -114,6 +117,9 @@ impl Restart {
         let mut reason = None;
         while reason.is_none() {
             tokio::time::sleep(LOOK_INTERVAL).await;
+            if nodes.iter().any(RunningNode::stops_for_recovery) {
+                return tracing::warn!("the node starts again for `meridian repair recover`");
+            }
             if nodes.iter().any(|node| node.needs_repair(self.began.elapsed() >= REPAIR_INTERVAL)) {
                 tracing::error!("the metadata store is damaged; the node starts again to repair it");
                 return self.room().await;

@@ -86,8 +86,14 @@ impl Control {
             ControlMachine { datacenter, understood: config.liveness.feature_level(node).unwrap_or_default() };
         let proposing = Arc::new(Proposing::start((machine, node), &config.members, &host, clock, wait).await?);
         let members = config.mirrors_to.iter().copied().chain([datacenter]).collect();
-        let place =
-            PlacementView::new((datacenter, name.clone()), node, members, config.liveness.clone(), replicas.clone());
+        let place = PlacementView::new(
+            (datacenter, name.clone()),
+            node,
+            config.code,
+            members,
+            config.liveness.clone(),
+            replicas.clone(),
+        );
         let (place, wake, workers) = (Arc::new(place), Arc::new(Notify::new()), workers.group());
         let writable = Writable::new(place.clone(), config.code, proposing.clone(), replicas.clone(), wake.clone());
         let inner = Inner {
@@ -157,7 +163,7 @@ impl Control {
 
     /// Whether the node is ready: the group has a leader, and a volume of the default code accepts appends.
     pub fn ready(&self) -> bool {
-        let first = self.inner.writable.first(self.inner.config.code);
+        let first = self.inner.writable.first(self.default_code());
         self.inner.proposing.is_led() && first.is_some_and(|volume| self.inner.writable.has_room(volume))
     }
 

@@ -28,18 +28,21 @@ pub use control::membership::{GroupInput, GroupWork};
 pub use control::recovery::{RepairView, SpaceView};
 pub use control::volumes::KEYS_IN_ROW_MAX;
 pub use placement::PLACEMENT_FREE_BYTES_MIN;
-pub use placement::datacenters::KnownDatacenters;
+pub use placement::datacenters::{KnownDatacenters, MirrorPlan};
 pub use placement::liveness::Liveness;
 pub use repair::MissingLimits;
 pub use repair::round::RepairRound;
 pub use state::cluster_map::{
     DatacenterMap, GroupMap, MapNode, NodeAddresses, NodeState, PartitionMembers, cluster_maps,
 };
-pub use state::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
+pub use state::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, MirrorSet, Refusal, Response};
 pub use state::dropped_volumes::EmptyVolume;
 pub use state::error::ControlError;
 pub use state::expiring_volumes::{TTL_MS_MAX, TTLS_MAX, VolumeExpiry};
-pub use state::group_restart::{GroupRestart, MAP_VERSIONS_SKIPPED, RestartedControl};
+pub use state::group_restart::{
+    GroupRestart, MAP_VERSIONS_SKIPPED, RecoveryRecord, RestartedControl, SurvivingFile, renewed_incarnation,
+    take_restarted_map,
+};
 pub use state::kept_volumes::{KeptVolume, kept_by_all};
 pub use state::layout_rows::{LayoutChange, NodeDisks};
 pub use state::machine::ControlMachine;

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use self::datacenters::MirrorPlan;
 use meridian_index::ClassList;
 use meridian_replicas::Replicas;
 use meridian_topology::{LocalSet, Node, PlacementError, Policy, Tree};
@@ -24,7 +25,6 @@ use tokio::time::Instant;
 
 use self::datacenters::KnownDatacenters;
 use self::liveness::Liveness;
-use crate::state::expiring_volumes::VolumeClass;
 use crate::state::records::{VolumeRecord, VolumeState};
 use crate::state::registry::Registry;
 
@@ -47,6 +47,8 @@ pub(crate) type ClassSource = Box<dyn Fn() -> Arc<ClassList> + Send + Sync>;
 pub(crate) struct PlacementView {
     datacenter: (DatacenterId, DatacenterName),
     node: NodeId,
+    /// The replica code in the configuration.
+    configured: ReplicaCode,
     liveness: Liveness,
     /// Knows which nodes did not respond recently.
     replicas: Replicas,
@@ -61,6 +63,7 @@ impl PlacementView {
     pub(crate) fn new(
         datacenter: (DatacenterId, DatacenterName),
         node: NodeId,
+        configured: ReplicaCode,
         members: BTreeSet<DatacenterId>,
         liveness: Liveness,
         replicas: Replicas,
@@ -68,7 +71,7 @@ impl PlacementView {
         let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
         let datacenters = RwLock::new(Arc::new(known));
         let (suspects, classes, away) = Default::default();
-        Self { datacenter, node, liveness, replicas, suspects, datacenters, classes, away }
+        Self { datacenter, node, configured, liveness, replicas, suspects, datacenters, classes, away }
     }
 
     pub(crate) fn datacenter(&self) -> DatacenterId {
@@ -107,11 +110,31 @@ impl PlacementView {
         *self.datacenters.write() = Arc::new(known);
     }
 
-    /// Returns `class` with a replica code that can be met now. If a datacenter has left the cluster, is leaving or was
-    /// lost, the returned code may require fewer mirrors than the original code.
-    pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
-        let code = self.datacenters_of(class.code).map_or(class.code, |known| known.possible(class.code));
-        VolumeClass { code, ..class }
+    /// The number of mirrors that the class of `code` has by default, and whether a further datacenter would raise it.
+    pub(crate) fn default_mirrors(&self, code: ReplicaCode) -> (u8, bool) {
+        let classes = self.classes().unwrap_or_default();
+        let of_class = |code| classes.of(code).and_then(|row| row.settings.code).map(ReplicaCode::other_datacenters);
+        if let Some(mirrors) = of_class(code).filter(|_| code.class().is_some()) {
+            return (mirrors, false);
+        }
+        let (mirrors, grows) =
+            self.datacenters().default_mirrors(self.datacenter(), self.configured.other_datacenters());
+        (mirrors.max(of_class(ReplicaCode::NONE).unwrap_or(0)), grows)
+    }
+
+    /// The code of the buckets that have none of their own.
+    pub(crate) fn default_code(&self) -> ReplicaCode {
+        self.configured.with_other_datacenters(self.default_mirrors(ReplicaCode::NONE).0)
+    }
+
+    /// The mirrors that a volume should have. `None` while its class is not known here.
+    pub(crate) fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {
+        Some(self.datacenters_of(record.code)?.plan(
+            self.datacenter(),
+            record,
+            self.default_mirrors(record.code),
+            has_replica,
+        ))
     }
 
     pub(crate) fn attach_classes(&self, classes: ClassSource) {

@@ -139,7 +139,7 @@ impl Writable {
 
     /// Returns the volume to write to now. It is open, and none of its nodes is known to be down.
     pub(crate) fn first(&self, class: impl Into<VolumeClass>) -> Option<VolumeId> {
-        let class = self.place.possible(class.into());
+        let class = class.into();
         let leased = self.leased.lock();
         let open = leased.open.get(&class)?;
         if class.ttl_ms.is_none() && class.code.other_racks() == 0 && class.code.same_rack() == 0 {
@@ -166,7 +166,6 @@ impl Writable {
     /// time, callers get the error without waiting.
     #[boxed]
     pub(crate) async fn make_first(&self, class: VolumeClass) -> Result<VolumeId, ControlError> {
-        let class = self.place.possible(class);
         loop {
             match self.try_make_first(class).await {
                 Err(error) if error.may_pass() && !self.place.is_full_here() && self.may_wait(class) => {
@@ -318,22 +317,36 @@ impl Writable {
         }
     }
 
-    /// Retires the volumes whose replica codes can no longer be met, because a datacenter is gone. Other volumes are
-    /// used instead.
-    fn retire_impossible(&self) {
-        let mut leased = self.leased.lock();
+    /// Retires the open volumes that should have other mirrors, because only a sealed volume can get a filling one.
+    fn retire_outdated(&self) {
+        if self.place.datacenters().leaving.contains(&self.place.datacenter()) {
+            return;
+        }
+        let (registry, mut leased) = (self.proposing.registry(), self.leased.lock());
+        let is_outdated = |volume: &mut VolumeId| {
+            registry
+                .volume(*volume)
+                .is_some_and(|it| self.place.mirror_plan(it, true).is_some_and(|plan| !plan.is_met_by(it)))
+        };
         let OpenVolumes { open, retiring, .. } = &mut *leased;
-        for (_, volumes) in open.iter_mut().filter(|(class, _)| self.place.possible(**class) != **class) {
-            retiring.extend(volumes.drain(..));
+        for volumes in open.values_mut() {
+            retiring.extend(volumes.extract_if(.., is_outdated));
         }
     }
 
     /// Creates the missing open volumes for every code in use. A code that can't be met does not block the others.
     #[boxed]
     pub(crate) async fn grow_all(&self) -> Result<(), ControlError> {
-        self.retire_impossible();
+        self.retire_outdated();
         let used: Vec<_> = self.leased.lock().open.keys().copied().filter(|class| class.ttl_ms.is_none()).collect();
-        let classes: BTreeSet<_> = used.into_iter().map(|class| self.place.possible(class)).collect();
+        let default = self.place.default_code();
+        // After the default has grown, the old one is kept open only if a bucket has used it since.
+        let is_former = |class: &VolumeClass| {
+            class.code != default
+                && class.code.with_other_datacenters(default.other_datacenters()) == default
+                && self.leased.lock().open.get(class).is_none_or(Vec::is_empty)
+        };
+        let classes: BTreeSet<_> = used.into_iter().filter(|class| !is_former(class)).chain([default.into()]).collect();
         let mut failed = None;
         for class in classes {
             failed = self.grow(class, VOLUMES_OPEN_TARGET).await.err().or(failed);
@@ -479,16 +492,15 @@ impl Writable {
                 }
                 false => missing.into(),
             })?;
-        let (owner, policy) = (self.place.datacenter(), Policy::new(code, 0));
+        let owner = self.place.datacenter();
         let unknown = || ControlError::NoWritableVolume { code, reason: "its class is not known here yet".to_owned() };
         let known = self.place.datacenters_of(code).ok_or_else(unknown)?;
-        let mirrors = match &known.named {
-            Some(named) => named.iter().copied().collect(),
-            None => policy.select_mirrors(&known.members, owner, registry.state.next_volume)?,
-        };
+        Policy::new(known.possible(code), 0).select_mirrors(&known.members, owner, 0)?;
+        let mirrors = known.choose(owner, (&[], &[]), code.other_datacenters().into(), registry.state.next_volume);
+        let is_default = code.other_datacenters() >= self.place.default_mirrors(code).0;
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
-            Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: class.ttl_ms }
+            Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: class.ttl_ms, is_default }
         };
         self.proposing.propose_stamped(command).await
     }

@@ -224,6 +224,7 @@ async fn a_registered_volume_without_a_file_gets_one() {
         mirrors,
         created: at(1),
         ttl_ms: None,
+        is_default: false,
     };
     propose_raw(directory.path(), 1, [create]).await;
     let stack = Stack::start(directory.path(), 2).await;
@@ -246,6 +247,7 @@ async fn a_volume_abandoned_before_file_creation_is_sealed_with_only_a_header() 
         mirrors,
         created: at(1),
         ttl_ms: None,
+        is_default: false,
     };
     let volume = VolumeId::new(1, datacenter(1)).unwrap();
     propose_raw(directory.path(), 1, [create, Command::AbandonVolume { volume }]).await;

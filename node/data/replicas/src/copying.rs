@@ -153,19 +153,23 @@ impl Inner {
         begun.map_err(|_| VolumeError::ShuttingDown)?
     }
 
-    /// Replaces an empty stub whose segments can't be read for `reason`, if a mirror has the bytes. The volume needs a
-    /// replica before it can give up these segments. Returns the offset of the first missing byte.
+    /// Replaces an empty stub whose segments can't be read for `reason`, if a whole file has the bytes. The volume
+    /// needs a replica before it can give up these segments. Returns the offset of the first missing byte.
     async fn begin_whole_file(&self, placement: &Placement, length: u64, reason: String) -> Result<u64, ReplicaError> {
         let (volumes, volume, header) = (Arc::clone(&self.volumes), placement.volume, placement.header());
         let is_empty = volumes.state(volume).is_some_and(|stub| stub.committed <= VOLUME_HEADER_SIZE);
         let size = (length - VOLUME_HEADER_SIZE).min(PIECE_SIZE_MAX as u64);
-        let has_mirror = async || {
-            self.piece(Source::Mirrors, placement, VOLUME_HEADER_SIZE, size).await.is_ok_and(|bytes| !bytes.is_empty())
-        };
-        if !is_empty || !placement.code.may_have_mirrors() || !has_mirror().await {
+        let mut has_source = false;
+        for source in self.sources(placement) {
+            if is_empty && !has_source && !matches!(source, Source::Segments) {
+                has_source =
+                    self.piece(source, placement, VOLUME_HEADER_SIZE, size).await.is_ok_and(|bytes| !bytes.is_empty());
+            }
+        }
+        if !has_source {
             return Err(ReplicaError::Unreadable { volume, reason });
         }
-        tracing::warn!(%volume, reason, "the segments of a volume can't be read; copying it from a mirror");
+        tracing::warn!(%volume, reason, "the segments of a volume can't be read; copying it from a whole file");
         volumes.remove(volume).await?;
         let begun = meridian_env::spawn_blocking(move || volumes.begin_filling(header)).await;
         Ok(begun.map_err(|_| VolumeError::ShuttingDown)??)

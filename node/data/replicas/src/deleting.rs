@@ -18,8 +18,8 @@ use crate::replicas::Replicas;
 pub const KEYS_IN_CALL_MAX: usize = 1 << 16;
 
 impl Replicas {
-    /// Deletes up to `KEYS_IN_CALL_MAX` needles of one volume. On success, the deletes are durable on every replica.
-    /// `end_offset` is the greatest end offset of these needles.
+    /// Deletes up to `KEYS_IN_CALL_MAX` needles of one volume. On success, the deletes are durable on every replica
+    /// that is not declared lost. `end_offset` is the greatest end offset of these needles.
     ///
     /// # Errors
     /// The error of the first replica that failed. Replicas that did not fail have deleted the needles. `NoSuchVolume`
@@ -36,7 +36,11 @@ impl Replicas {
         }
         assert!(keys.len() <= KEYS_IN_CALL_MAX, "the caller splits its batches");
         let placement = self.inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
-        let deletes = placement.replicas().map(|node| self.delete_on(node, &placement, &keys, end_offset));
+        // The replica that replaces a lost one gets the deletes from the others. It may be impossible to make before.
+        let is_lost = |node: &NodeId| self.inner.peers.directory().is_some_and(|it| it.is_lost(*node));
+        let has_survivor = !placement.replicas().all(|node| is_lost(&node));
+        let nodes: Vec<NodeId> = placement.replicas().filter(|node| !(has_survivor && is_lost(node))).collect();
+        let deletes = nodes.into_iter().map(|node| self.delete_on(node, &placement, &keys, end_offset));
         join_all(deletes).await.into_iter().collect()
     }
 

@@ -134,6 +134,11 @@ pub trait ReplicaDirectory: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether a node was declared lost.
+    fn is_lost(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Whether no other file can have deletes of a volume: it has no mirrors, and its other replicas are lost.
     fn is_only_holder(&self, _volume: VolumeId) -> bool {
         false

@@ -57,6 +57,7 @@ handle! {
         fn replacements() -> u64;
         fn has_failed_disk() -> bool;
         fn has_room() -> bool;
+        fn room_bytes() -> u64;
         fn segments() -> Vec<SegmentStatus>;
         fn segment(name: SegmentName) -> Option<SegmentStatus>;
         fn changed() -> watch::Receiver<u64>;

@@ -172,10 +172,9 @@ impl ComparisonWorker {
         let comparisons = &self.comparisons;
         let partitions =
             comparisons.local.meta.partitions().filter(|partition| comparisons.local.meta.is_here(*partition));
-        let (node, mirrors) = (comparisons.local.node(), comparisons.local.control.mirrors());
-        let mirrors = mirrors.into_iter().filter(|(_, holder)| *holder == node).map(|(volume, _)| volume);
         // The mirror of a forgotten datacenter's volume has no source to compare with.
-        let mirrors = mirrors.filter(|volume| comparisons.peers.sources().contains(volume.datacenter()));
+        let mirrors = comparisons.peers.sources().ids().into_iter().flat_map(|it| comparisons.peers.mirrors_held(it));
+        let mirrors = mirrors.filter(|(_, holder)| *holder == comparisons.local.node()).map(|(volume, _)| volume);
         let mut subjects: Vec<Subject> = partitions.map(Subject::Partition).collect();
         subjects.extend(mirrors.map(Subject::Mirror));
         subjects.sort_unstable();

@@ -71,6 +71,7 @@ kinds! {
     WritesRefused "writes-refused" Error "a-disk-is-full",
     CopiesMissing "copies-missing" Warning "protection-is-missing",
     MirrorsMissing "mirrors-missing" Warning "protection-is-missing",
+    MirrorsFilling "mirrors-filling" Warning "protection-is-missing",
     SegmentsMissing "segments-missing" Warning "protection-is-missing",
     SegmentsShareDisks "segments-share-disks" Warning "protection-is-missing",
     ConversionHeld "conversion-held" Warning "protection-is-missing",

@@ -14,6 +14,7 @@ use meridian_replication::in_words;
 use meridian_topology::{
     Conversion, ConvertedVolume, FileCensus, SegmentNodes, Standing, Tolerance, place_inside, plan_conversion,
 };
+use meridian_types::PlacedLayout;
 use meridian_types::{
     Coding, DatacenterId, Layout, LayoutId, LayoutRecord, LayoutRule, NodeId, Planted, Ratio, ReplicaCode,
     SegmentPlace, VolumeId,
@@ -47,6 +48,8 @@ pub(super) struct Survey {
     to_search: Waiting,
     /// Those whose conversion has begun, or which wait for a seal or a copy.
     unsettled: Waiting,
+    /// They have lost more segments than their code survives, have no other copy, and are to be compacted.
+    beyond_parity: Vec<VolumeId>,
     pub(super) held: BTreeMap<String, u64>,
 }
 
@@ -88,6 +91,9 @@ impl Worker for Converter {
         conversions.keep_failures(Task::Encode, survey.waiting().into_iter().map(|(volume, _)| volume));
         if control.is_repair_paused() {
             return Ok(Next::After(INTERVAL));
+        }
+        for volume in survey.beyond_parity {
+            conversions.give_up_lost_needles(volume).await?;
         }
         for (volume, _) in survey.to_seal {
             control.report_failed(volume).await;
@@ -157,6 +163,18 @@ impl Conversions {
                 let is_due = self.is_due_for_seal(own, file, rules.unwrap_or_default(), now_ms);
                 survey.to_seal.extend(is_due.then_some((volume, file.space.live_bytes)));
                 continue;
+            }
+            let is_beyond_parity = |(placed, coding): (&PlacedLayout, &Coding)| {
+                let lost = placed
+                    .places
+                    .iter()
+                    .filter(|place| !place.holders().any(|it| nodes.get(&it).is_some_and(|it| !it.node.lost)));
+                !placed.layout.id.is_shared() && coding.built < requested && lost.count() > coding.ratio.parity()
+            };
+            if own.as_ref().is_some_and(|own| own.mirrors.is_empty() && own.filling.is_empty())
+                && record.is_some_and(|it| it.coded().any(is_beyond_parity))
+            {
+                survey.beyond_parity.push(volume);
             }
             let is_complete = |file: &&VolumeStatus| match coding {
                 Some(coding) => file.committed == coding.length,
@@ -308,11 +326,30 @@ impl Conversions {
         let is_shared = record.is_some_and(|it| it.released.is_shared() && it.is_released_to_segments());
         let has_mirrors = |own: &VolumeRecord| {
             let mirrors = mirrors.get_or_insert_with(|| self.peers.reachable_mirrors());
-            is_shared || mirrors.complete_copies(volume, own.sealed_length.unwrap_or(0)) >= own.mirrors.len()
+            own.filling.is_empty()
+                && (is_shared || mirrors.complete_copies(volume, own.sealed_length.unwrap_or(0)) >= own.mirrors.len())
         };
         (places.all(|place| place.is_complete) || Planted::ConvertedDuringRepair.is_enabled())
             && self.holders(volume).into_iter().all(|node| control.is_live(node))
             && own.is_none_or(has_mirrors)
+    }
+
+    /// Deletes the needles that are lost for good, so that the others can get parity again. Their rows stay, because
+    /// they may be locked, and `meridian replication verify` goes on listing them. Nothing is given up while a node or
+    /// a disk may still return.
+    async fn give_up_lost_needles(&self, volume: VolumeId) -> Result<(), String> {
+        let (control, record) = (&self.local.control, self.local.control.layouts(volume));
+        let may_return = control.segment_nodes().values().any(|it| !it.node.lost && !it.is_up())
+            || self.peers.check_disks().is_err();
+        let released = record.as_ref().and_then(|it| it.layout(it.released)).filter(|it| it.layout.coding.is_some());
+        let Some(placed) = released.filter(|_| !may_return && !self.layouts.has_file(volume)) else { return Ok(()) };
+        let keys = self.layouts.lost_needles(placed, |node| control.is_lost(node)).await?;
+        for keys in keys.chunks(meridian_replicas::KEYS_IN_CALL_MAX) {
+            self.replicas.delete_all(volume, keys.to_vec(), 0).await.map_err(in_words)?;
+            let needles = keys.len();
+            tracing::error!(%volume, needles, "lost needles are given up; see `meridian replication verify --now`");
+        }
+        Ok(())
     }
 
     async fn return_to_files(&self, volume: VolumeId) -> Result<(), String> {

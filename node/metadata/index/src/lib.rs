@@ -88,7 +88,7 @@ pub use rows::catalog_rows::{
 pub use rows::chunks::edit_plan::{EditStep, plan_edit};
 pub use rows::chunks::{CHUNKS_IN_RUN_MAX, ChunkRef, HORIZON_STEP, horizon_before};
 pub use rows::datacenter_rows::{
-    DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt,
+    DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Joined,
     merge_datacenter,
 };
 pub use rows::disk::{

@@ -44,7 +44,6 @@ pub struct Blobs {
     control: Control,
     remote: Arc<dyn RemoteBytes>,
     capabilities: Capabilities,
-    default_code: ReplicaCode,
 }
 
 impl Blobs {
@@ -55,9 +54,8 @@ impl Blobs {
         control: Control,
         remote: Arc<dyn RemoteBytes>,
         cluster_keys: ClusterKeys,
-        default_code: ReplicaCode,
     ) -> Self {
-        Self { rows, chunks, replicas, control, remote, capabilities: Capabilities::new(cluster_keys), default_code }
+        Self { rows, chunks, replicas, control, remote, capabilities: Capabilities::new(cluster_keys) }
     }
 
     /// Runs a write or a delete, and reports its outcome only if this datacenter accepts writes both before and after

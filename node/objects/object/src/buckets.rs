@@ -61,7 +61,6 @@ pub struct Buckets {
 pub(crate) struct BucketsConfig {
     pub cluster: String,
     pub owner_limits: crate::OwnerLimits,
-    pub default_code: ReplicaCode,
     pub cluster_keys: ClusterKeys,
     pub webhooks: event_rules::Webhooks,
     pub read_grace: std::time::Duration,
@@ -70,8 +69,6 @@ pub(crate) struct BucketsConfig {
 /// What all requests of a node share.
 struct Node {
     control: Control,
-    /// The replica code of buckets that have none of their own.
-    default_code: ReplicaCode,
     cluster_keys: ClusterKeys,
     webhooks: event_rules::Webhooks,
     cache: BucketCache,
@@ -97,7 +94,7 @@ pub struct CreateBucketOutcome {
 
 impl Buckets {
     pub(crate) fn new(rows: Rows, control: Control, config: BucketsConfig) -> Self {
-        let BucketsConfig { cluster, owner_limits, default_code, cluster_keys, webhooks, read_grace } = config;
+        let BucketsConfig { cluster, owner_limits, cluster_keys, webhooks, read_grace } = config;
         let (cache, write_freezing) = Default::default();
         let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone(), cluster));
         Self {
@@ -105,7 +102,6 @@ impl Buckets {
             is_by_admin: false,
             node: Arc::new(Node {
                 control,
-                default_code,
                 cluster_keys,
                 webhooks,
                 cache,

@@ -39,7 +39,7 @@ use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
 use meridian_rows::{ObjectError, Proposed, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
 use meridian_sigv4::ClusterKeys;
-use meridian_types::{BucketName, DatacenterId, DatacenterName, PartitionId, Planted, ReplicaCode, Timestamp};
+use meridian_types::{BucketName, DatacenterId, DatacenterName, PartitionId, Planted, Timestamp};
 use meridian_workers::Workers;
 
 use self::old_store::OldStore;
@@ -65,8 +65,6 @@ pub struct ObjectsConfig {
     /// The number of partitions P, at least 1.
     pub partitions: u16,
     pub region: DatacenterName,
-    /// The replica code of buckets that have none of their own.
-    pub default_code: ReplicaCode,
     /// The memory budget for chunks and other large buffers, shared by all running requests. A value below 9 MiB
     /// is raised to that minimum.
     pub chunk_budget_bytes: usize,
@@ -123,8 +121,7 @@ impl Objects {
         remote: Arc<dyn RemoteBytes>,
         others: Arc<dyn RemoteBuckets>,
     ) -> Self {
-        let ObjectsConfig { datacenter, partitions, region, default_code: code, cluster_keys: keys, spool, .. } =
-            config;
+        let ObjectsConfig { datacenter, partitions, region, cluster_keys: keys, spool, .. } = config;
         let catalog = meta.clone();
         control.attach_classes(move || catalog.classes().unwrap_or_default());
         let rows = Rows::new(datacenter, region, partitions, meta, clock, remote.clone(), others);
@@ -143,7 +140,7 @@ impl Objects {
         let of_buckets = crate::buckets::BucketsConfig {
             cluster: config.cluster,
             owner_limits: config.owner_limits,
-            default_code: code,
+
             cluster_keys: keys.clone(),
             webhooks: config.webhooks,
             read_grace: config.read_grace,
@@ -151,7 +148,7 @@ impl Objects {
         let buckets = Buckets::new(rows.clone(), control.clone(), of_buckets);
         let parts = Parts {
             acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
-            blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone(), code),
+            blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone()),
             data_keys: DataKeys::new(kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone(), buckets.clone()),
             drives: drive::Drives::default(),

@@ -11,25 +11,17 @@ use meridian_env::Backoff;
 use meridian_index::{DatacenterRow, DatacenterState, queries};
 use meridian_types::PartitionId;
 use meridian_workers::{Next, WorkError, Worker, Workers};
-use tokio::time::Instant;
 
 use crate::config::{PeerDatacenter, PeerNode};
 use crate::lanes::Lanes;
 use crate::local::Local;
-use crate::peers::{Peers, Source};
+use crate::peers::Peers;
 
 /// How often the datacenter rows of the catalog are read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the leader of the control group checks whether the mirrors of volumes must be assigned to other
-/// datacenters than before.
-const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the volumes of forgotten datacenters are checked. The interval is longer, because the check queries all
-/// survivors.
-const ADOPTED_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) fn start(local: &Arc<Local>, peers: &Arc<Peers>, lanes: &Arc<Lanes>, workers: &Workers) {
     let (local, peers, lanes) = (Arc::clone(local), Arc::clone(peers), Arc::clone(lanes));
-    workers.spawn(MirrorRenewal { local: Arc::clone(&local), peers: Arc::clone(&peers), adopted_at: Instant::now() });
     workers.spawn(CatalogWatch { local, peers, lanes, workers: workers.clone(), seen: None });
 }
 
@@ -102,67 +94,5 @@ impl CatalogWatch {
                 tracing::error!(datacenter = %row.name, %error, "can't follow a forgotten datacenter's mirrors")
             }
         }
-    }
-}
-
-/// Checks periodically whether the mirrors of volumes must be assigned to other datacenters than before. The check
-/// covers the volumes of this datacenter and the volumes of forgotten datacenters.
-struct MirrorRenewal {
-    local: Arc<Local>,
-    peers: Arc<Peers>,
-    adopted_at: Instant,
-}
-
-impl Worker for MirrorRenewal {
-    fn name(&self) -> String {
-        "assignment of mirrors".to_owned()
-    }
-
-    fn first_pause(&self) -> Option<Duration> {
-        Some(MIRRORS_INTERVAL)
-    }
-
-    async fn step(&mut self) -> Result<Next, WorkError> {
-        let is_leader = self.local.control.leader().is_some_and(|(leader, _)| leader == self.local.node());
-        if !is_leader {
-            return Ok(Next::After(MIRRORS_INTERVAL));
-        }
-        let renewed = self.local.control.renew_mirror_sets(|volume| self.peers.has_replica(volume)).await;
-        if let Ok(count @ 1..) = renewed {
-            tracing::info!(count, "volumes get other mirrors, because the datacenters have changed");
-        }
-        if self.adopted_at.elapsed() >= ADOPTED_INTERVAL || !self.peers.leaving_datacenters().is_empty() {
-            self.adopted_at = Instant::now();
-            for forgotten in self.peers.adopted().all() {
-                self.adopt_further(&forgotten).await;
-            }
-        }
-        renewed?;
-        Ok(Next::After(MIRRORS_INTERVAL))
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(MIRRORS_INTERVAL, MIRRORS_INTERVAL)
-    }
-}
-
-impl MirrorRenewal {
-    /// Adds a second mirror for a forgotten datacenter's volumes that have only one mirror. This datacenter mirrors
-    /// only the volumes that `Survivors::further_mirrors` assigns to it.
-    async fn adopt_further(&self, forgotten: &Source) {
-        let (survivors, _) = self.peers.survivors_of(forgotten.id()).await;
-        let (classes, leaving) = (self.local.meta.classes().unwrap_or_default(), self.peers.leaving_datacenters());
-        let volumes = survivors.further_mirrors(self.local.own(), &leaving, &|code, id| classes.allows(code, id));
-        if volumes.is_empty() {
-            return;
-        }
-        self.peers.departures().adopt(&volumes);
-        if !self.peers.siblings().is_empty()
-            && let Err(error) = self.local.control.assign_mirrors(&volumes).await
-        {
-            return tracing::debug!(%error, "can't assign mirrors for a forgotten datacenter; will retry");
-        }
-        let (count, datacenter) = (volumes.len(), forgotten.peer.name.to_string());
-        tracing::info!(count, datacenter, "volumes of a forgotten datacenter get a second mirror, here");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Three kinds of data have to move. First, other datacenters mirror the leaving datacenter's own volumes, even those
 //! whose replica code requires no remote copy. Second, the mirrors that the leaving datacenter holds are moved
-//! elsewhere (`Control::renew_mirror_sets`). Third, its mirrors of the volumes of forgotten datacenters are copied
+//! elsewhere (`filling`). Third, its mirrors of the volumes of forgotten datacenters are copied
 //! (`Survivors::further_mirrors`). The other datacenters then forget the leaving datacenter with the same procedure as
 //! for a lost datacenter (`forgetting`). In this case, the procedure finds no lost writes.
 //!

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use meridian_control::DatacenterMap;
 use meridian_replicator::{RegistryReport, VolumeReport};
-use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, PartitionId, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, PartitionId, Timestamp, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeHeader};
 use meridian_wire::replication::{VolumeInfo, VolumesReply, VolumesRequest};
 use meridian_wire::{call, fields};
@@ -39,9 +39,7 @@ type Lengths = BTreeMap<VolumeId, u64>;
 /// A volume of the source, validated.
 pub(crate) struct RemoteVolume {
     pub(crate) id: VolumeId,
-    generation: FileGeneration,
-    epoch: Epoch,
-    code: ReplicaCode,
+    header: VolumeHeader,
     pub(crate) committed: u64,
     closed: Timestamp,
     pub(crate) sealed: bool,
@@ -55,6 +53,8 @@ pub(crate) struct RemoteVolume {
     /// Another node of this datacenter had the complete mirror, and this node fetches it again. W_data does not wait
     /// for that fetch (`old-mirror-counts`).
     fetched_again: bool,
+    /// The mirror is no copy yet, so W_data does not wait for it (filling-mirrors-count-for-nothing).
+    is_filling: bool,
     dropped: bool,
     /// This datacenter has segments of it.
     is_coded_across: bool,
@@ -69,6 +69,9 @@ impl RemoteVolume {
         self.committed.max(VOLUME_HEADER_SIZE) < mirror_length
     }
 }
+
+/// A mirror begins to be filled only while a disk has so much room, which new writes need more.
+const FILLING_ROOM_BYTES_MIN: u64 = 128 << 20;
 
 /// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror changes.
 const ADOPTED_PAUSE: Duration = Duration::from_secs(5);
@@ -349,9 +352,7 @@ fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
         let header = lanes.local.volumes.state(volume).filter(|state| state.mirror)?.header;
         Some(RemoteVolume {
             id: volume,
-            generation: header.generation,
-            epoch: header.epoch,
-            code: header.code,
+            header,
             committed: info.held_bytes,
             closed: Timestamp::ZERO,
             sealed: false,
@@ -360,6 +361,7 @@ fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
             unreported: false,
             unsettled: false,
             fetched_again: false,
+            is_filling: false,
             dropped: false,
             is_coded_across: false,
             held: Some(info.held_bytes),
@@ -400,7 +402,7 @@ async fn share_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> Result<BT
 /// of the mirror before the request.
 fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
     let Some(state) = lanes.local.volumes.state(volume.id) else { return };
-    if !state.mirror || state.header.generation != volume.generation {
+    if !state.mirror || state.header.generation != volume.header.generation {
         return;
     }
     // The length of a dropped volume is final, so it can be compared with the current length of the mirror.
@@ -408,7 +410,7 @@ fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolu
     if volume.is_shorter_than(had) {
         // The bytes that were here when the request was sent had been committed at the source. So the source has lost
         // bytes (seal-keeps-acknowledged).
-        facts.watermark.park(volume.id, volume.generation, 0..state.committed);
+        facts.watermark.park(volume.id, volume.header.generation, 0..state.committed);
         let has = volume.committed;
         let mut reason = format!("the source has {has} bytes and had {had}: it went back in time");
         if volume.dropped {
@@ -416,14 +418,16 @@ fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolu
         }
         facts.parked.insert(volume.id, reason);
     }
-    facts.set_damaged(volume.id, volume.generation, &state.damaged);
-    facts.watermark.have(volume.id, volume.generation, state.committed);
+    facts.set_damaged(volume.id, volume.header.generation, &state.damaged);
+    facts.watermark.have(volume.id, volume.header.generation, state.committed);
 }
 
 async fn create_mirror(lanes: &Arc<Lanes>, volume: &RemoteVolume) -> Result<(), String> {
-    let header =
-        VolumeHeader { volume: volume.id, generation: volume.generation, epoch: volume.epoch, code: volume.code };
+    let header = volume.header;
     let (files, wants_stub) = (lanes.files.clone(), lanes.layout.wants_stub(volume.id));
+    if volume.is_filling && !wants_stub && lanes.local.volumes.room_bytes() < FILLING_ROOM_BYTES_MIN {
+        return Err("the disks of this node have too little room for older data".to_owned());
+    }
     if volume.is_coded_across && lanes.local.control.layouts(volume.id).is_none() && lanes.local.rebuild().is_some() {
         return Err("its layout has not arrived yet".to_owned()); // a stub is enough, so do not fetch all bytes
     }
@@ -442,9 +446,12 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
     }
     Ok(RemoteVolume {
         id,
-        generation: FileGeneration(info.generation),
-        epoch: Epoch(info.epoch),
-        code: fields::code("code", &info.code).map_err(|error| error.to_string())?,
+        header: VolumeHeader {
+            volume: id,
+            generation: FileGeneration(info.generation),
+            epoch: Epoch(info.epoch),
+            code: fields::code("code", &info.code).map_err(|error| error.to_string())?,
+        },
         committed: info.committed_bytes,
         closed: Timestamp::from_raw(info.closed),
         sealed: info.sealed,
@@ -453,6 +460,7 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
         unreported: info.unreported,
         unsettled: info.unsettled,
         fetched_again: false,
+        is_filling: info.filling_here,
         dropped: info.dropped,
         is_coded_across: info.coded_here,
         held: is_relayed.then_some(info.held_bytes),
@@ -463,11 +471,11 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
 fn volume_report(volume: &RemoteVolume, is_unassigned: bool) -> VolumeReport {
     VolumeReport {
         volume: volume.id,
-        generation: volume.generation,
+        generation: volume.header.generation,
         committed: volume.committed,
         closed: volume.closed,
         sealed: volume.sealed,
-        mirrored_here: (volume.mirrored_here && !volume.fetched_again) || is_unassigned,
+        mirrored_here: ((volume.mirrored_here && !volume.fetched_again) || is_unassigned) && !volume.is_filling,
     }
 }
 
@@ -487,9 +495,10 @@ fn start_fetch(lanes: &Arc<Lanes>, source: &Arc<Source>, targets: &Targets, work
             source: Arc::clone(source),
             targets: targets.clone(),
             volume: volume.id,
-            generation: volume.generation,
+            generation: volume.header.generation,
             primary: source.facts.lock().primaries.get(&volume.id).copied().unwrap_or(volume.primary),
             failed_attempts: AtomicUsize::new(0),
+            is_filling: volume.is_filling,
         };
         workers.task("fetch of a mirror", fetch.run(have));
     }

@@ -41,6 +41,8 @@ const WAIT_BYTES: usize = 256 << 10;
 const OVERLAP: usize = 33;
 /// After this time, a fetch returns its share of the link's budget, so that other volumes get their turn.
 const TURN_MAX: Duration = Duration::from_secs(5);
+/// How often a filling mirror looks whether new writes have caught up.
+const GIVE_WAY_PAUSE: Duration = Duration::from_millis(100);
 /// After this many empty responses the fetch ends. `blob_lane` starts it again when the source's list of volumes shows
 /// new bytes.
 const EMPTY_RESPONSES_MAX: u32 = 3;
@@ -145,6 +147,8 @@ pub(crate) struct MirrorFetch {
     /// The number of attempts that failed, or in which the node did not have the committed bytes. After each such
     /// attempt, the fetch tries another node, which may have a replica (ask-replicas-before-parking).
     pub failed_attempts: AtomicUsize,
+    /// It copies older data, and gives way to the other mirrors.
+    pub is_filling: bool,
 }
 
 /// Requests to one node.
@@ -172,7 +176,7 @@ impl MirrorFetch {
         let mut has_deletes = have > VOLUME_HEADER_SIZE;
         loop {
             if waiting.is_none() {
-                waiting = source.waits.try_acquire().ok(); // the permit is kept until this fetch ends
+                waiting = source.fetches.waits.try_acquire().ok(); // the permit is kept until this fetch ends
             }
             let may_wait = waiting.is_some() && quiet_replies < EMPTY_RESPONSES_MAX;
             let next = self.targets.next(self.volume, have, may_wait);
@@ -193,6 +197,10 @@ impl MirrorFetch {
                     Err(failure) => (to, Err(failure)),
                 },
                 Next::Fetch { to } if self.is_stub() => (to, self.fill_stub().await),
+                Next::Fetch { to } if self.is_filling => {
+                    let _turn = self.await_turn().await;
+                    (to, self.fetch_range(have, to).await)
+                }
                 Next::Fetch { to } => (to, self.fetch_range(have, to).await),
                 Next::Wait => (have, self.take(have, WAIT_BYTES, WAIT).await.map(|(_, reached)| reached)),
             };
@@ -230,6 +238,20 @@ impl MirrorFetch {
                 }
             }
         }
+    }
+
+    /// Filling mirrors take turns, and each waits for at most `TURN_MAX` while new writes are behind.
+    async fn await_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.source.fetches.filling_turn.lock().await;
+        let until = Instant::now() + TURN_MAX;
+        while self.gives_way() && Instant::now() < until {
+            tokio::time::sleep(GIVE_WAY_PAUSE).await;
+        }
+        turn
+    }
+
+    fn gives_way(&self) -> bool {
+        self.is_filling && self.source.facts.lock().watermark.pending_bytes() > WAIT_BYTES as u64
     }
 
     /// The node to fetch from next. It belongs to the source, or to the relay if there is one.
@@ -298,13 +320,13 @@ impl MirrorFetch {
     }
 
     fn range_bytes(&self) -> usize {
-        self.source.range_size.lock().bytes().min(self.source.rate.range_bytes_max())
+        self.source.fetches.range_size.lock().bytes().min(self.source.rate.range_bytes_max())
     }
 
     /// Fetches consecutive ranges, several at a time, and advances `have`. It ends early if a response is short, or a
     /// needle does not fit into the budget.
     async fn fetch_ahead(&self, have: &mut u64) -> Result<(), FetchFailure> {
-        let Source { budget, rate, range_size, .. } = &*self.source;
+        let Source { budget, rate, fetches, .. } = &*self.source;
         // This is the only wait for the budget, because two fetches that wait with a share would block each other.
         let mut share = budget.reserve(CHUNK_SIZE_MAX + self.range_bytes()).await;
         let (attempt, first, began) = (self.attempt(), *have, Instant::now());
@@ -312,8 +334,11 @@ impl MirrorFetch {
         let (mut requested, mut in_flight, mut partial) = (first, VecDeque::new(), BytesMut::new());
         loop {
             // A limit on the rate counts bytes when they have arrived.
-            let requests_max = if rate.range_bytes_max() == usize::MAX { range_size.lock().requests() } else { 1 };
-            while in_flight.len() < requests_max && (*have == first || began.elapsed() < TURN_MAX) {
+            let requests_max =
+                if rate.range_bytes_max() == usize::MAX { fetches.range_size.lock().requests() } else { 1 };
+            while in_flight.len() < requests_max
+                && (*have == first || (began.elapsed() < TURN_MAX && !self.gives_way()))
+            {
                 requested = requested.max(*have); // a gap may reach far ahead
                 let end = self.targets.committed(self.volume).min(requested + self.range_bytes() as u64);
                 let missing = (end.saturating_sub(*have) as usize).saturating_sub(share.num_permits());
@@ -382,7 +407,7 @@ impl MirrorFetch {
             let range = link.mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
             let received = range.as_ref().map_or(0, |range| range.bytes.len());
             if wait.is_zero() {
-                source.range_size.lock().took(received, began.elapsed().as_millis() as u64);
+                source.fetches.range_size.lock().took(received, began.elapsed().as_millis() as u64);
             }
             source.rate.spend(received);
             range.map_err(|error| error.to_string())

@@ -7,7 +7,7 @@
 //! was received from that datacenter has been proposed or dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use meridian_index::DatacenterState;
@@ -34,6 +34,8 @@ pub(crate) struct Departures {
     /// The volumes of forgotten datacenters that this node has to mirror. This set is used only if this datacenter has
     /// a single node. With several nodes, the control group tracks these volumes.
     given: Mutex<BTreeSet<VolumeId>>,
+    /// The bytes of such volumes that this datacenter has yet to fetch. Only the control group's leader counts them.
+    inherited_missing: AtomicU64,
 
     /// This datacenter leaves the cluster, and accepts no writes.
     is_leaving: AtomicBool,
@@ -64,6 +66,14 @@ impl Departures {
     /// Records that this datacenter has to mirror these volumes of forgotten datacenters.
     pub fn adopt(&self, volumes: &[VolumeId]) {
         self.given.lock().extend(volumes);
+    }
+
+    pub fn inherited_missing(&self) -> u64 {
+        self.inherited_missing.load(Ordering::Relaxed)
+    }
+
+    pub fn set_inherited_missing(&self, bytes: u64) {
+        self.inherited_missing.store(bytes, Ordering::Relaxed);
     }
 
     fn set_leaving(&self, is_leaving: bool) {

@@ -29,6 +29,20 @@ impl Peers {
         self.siblings.get(node)?.volume(volume).map(|state| (state.live_bytes, state.occupied_bytes))
     }
 
+    /// The live bytes of a volume of this datacenter. `None` if no node has reported a replica.
+    pub(crate) fn live_bytes(&self, volume: &VolumeRecord) -> Option<u64> {
+        volume.replicas().filter_map(|node| self.space_at(node, volume.id)).map(|(live, _)| live).max()
+    }
+
+    /// Like `live_bytes`, but the number of live needles.
+    pub(crate) fn needles(&self, volume: &VolumeRecord) -> Option<u64> {
+        let needles = |node| match node == self.local.node() {
+            true => self.local.volumes.state(volume.id).map(|state| state.needles),
+            false => self.siblings.get(node)?.volume(volume.id).map(|state| state.needles),
+        };
+        volume.replicas().filter_map(needles).max()
+    }
+
     /// Whether a node is known to have no file of a volume.
     pub(crate) fn is_absent_at(&self, node: NodeId, volume: VolumeId) -> bool {
         if node == self.local.node() {
@@ -48,7 +62,7 @@ impl Peers {
     }
 
     /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.
-    pub(crate) fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
+    pub fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
         // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
         let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
             let states = self.local.volumes.states();
@@ -190,7 +204,7 @@ impl Peers {
 
     /// Fails while a disk of this datacenter may return with longer mirrors than the nodes report. Call this before
     /// bytes are given up because no mirror has them (`one-adopter`).
-    pub(crate) fn check_disks(&self) -> Result<(), String> {
+    pub fn check_disks(&self) -> Result<(), String> {
         let has_failed = self.local.volumes.has_failed_disk() || self.siblings.iter().any(|it| it.has_failed_disk());
         if has_failed && !Planted::FailedDiskCountsAsEmpty.is_enabled() {
             let name = &self.local.config.datacenter_name;

@@ -110,7 +110,15 @@ mod tests {
     fn row(id: u8, state: DatacenterState, changed: u64) -> DatacenterRow {
         let (id, name) = (DatacenterId::new(id).unwrap(), format!("dc-{id}").parse().unwrap());
         let changed = Stamp::new(Timestamp::from_raw(changed), DatacenterId::new(1).unwrap());
-        DatacenterRow { id, name, state, nodes: Vec::new(), forgotten: None, changed }
+        DatacenterRow {
+            id,
+            name,
+            state,
+            nodes: Vec::new(),
+            forgotten: None,
+            joined: meridian_index::Joined::Later,
+            changed,
+        }
     }
 
     #[test]

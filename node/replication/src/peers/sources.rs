@@ -83,10 +83,7 @@ pub struct Source {
     pub facts: Mutex<SourceFacts>,
     pub budget: LinkBudget,
     pub rate: LinkRate,
-    /// The size of the ranges that mirrors request.
-    pub range_size: Mutex<RangeSize>,
-    /// Limits the number of mirror requests that wait at the source for bytes that are not written yet.
-    pub waits: Semaphore,
+    pub fetches: MirrorFetches,
     /// Incremented when a change of `facts` may have moved a watermark.
     moved: watch::Sender<u64>,
     /// Wakes the mirror fetches that are in back-off.
@@ -100,6 +97,16 @@ pub struct Source {
     /// The last list of volumes that the source sent. This node relays the list to datacenters that can't reach the
     /// source.
     pub known_volumes: Mutex<KnownVolumes>,
+}
+
+/// What the fetches of all mirrors of a source share.
+pub struct MirrorFetches {
+    /// The size of the ranges that mirrors request.
+    pub range_size: Mutex<RangeSize>,
+    /// Limits the number of mirror requests that wait at the source for bytes that are not written yet.
+    pub waits: Semaphore,
+    /// Held by the filling mirror that is fetching.
+    pub filling_turn: tokio::sync::Mutex<()>,
 }
 
 /// The nodes of a source, at least one.
@@ -290,8 +297,11 @@ impl Source {
             facts: Mutex::new(facts),
             budget: LinkBudget::new(limits.link_bytes_max),
             rate: LinkRate::new(clock, limits.link_bytes_per_second_max),
-            range_size: Mutex::new(RangeSize::new(limits.mirror_bytes_max)),
-            waits: Semaphore::new(limits.mirror_waits_max),
+            fetches: MirrorFetches {
+                range_size: Mutex::new(RangeSize::new(limits.mirror_bytes_max)),
+                waits: Semaphore::new(limits.mirror_waits_max),
+                filling_turn: tokio::sync::Mutex::new(()),
+            },
             moved: watch::Sender::new(0),
             retry: Notify::new(),
             round_trip_ms: AtomicU32::new(u32::MAX),

@@ -40,7 +40,7 @@ impl Peers {
         let (mut mirrors, mut codes, former) = (BTreeMap::new(), BTreeMap::new(), self.former_holders());
         for (volume, node) in self.mirrors_held(datacenter) {
             let nodes = former.get(&volume).into_iter().flatten().copied().chain([node]);
-            codes.extend(nodes.clone().find_map(|node| classed(volume, &self.header_at(node, volume)?.0)));
+            codes.extend(nodes.clone().find_map(|node| with_code(volume, &self.header_at(node, volume)?.0)));
             let length = self.longest_mirror(volume, nodes).map_err(|node| {
                 format!(
                     "node {node} has a copy of volume {volume}, but has not reported it yet; start the node, or \
@@ -106,9 +106,9 @@ impl Peers {
     }
 }
 
-/// An entry of `Remains::codes`, if the code has a class.
-fn classed(volume: VolumeId, code: &str) -> Option<(VolumeId, ReplicaCode)> {
-    Some((volume, ReplicaCode::decode(code).ok().filter(|code| code.class().is_some())?))
+/// An entry of `Remains::codes`.
+fn with_code(volume: VolumeId, code: &str) -> Option<(VolumeId, ReplicaCode)> {
+    Some((volume, ReplicaCode::decode(code).ok()?))
 }
 
 pub(crate) fn remains_to_wire(remains: Remains) -> RemainsReply {
@@ -136,7 +136,7 @@ fn from_wire(reply: &RemainsReply) -> Result<Remains, String> {
     let mirrors = mirrors.collect::<Result<BTreeMap<VolumeId, u64>, fields::FieldError>>();
     Ok(Remains {
         is_given_up: reply.is_given_up,
-        codes: reply.mirrors.iter().filter_map(|it| classed(VolumeId::from_raw(it.volume).ok()?, &it.code)).collect(),
+        codes: reply.mirrors.iter().filter_map(|it| with_code(VolumeId::from_raw(it.volume).ok()?, &it.code)).collect(),
         applied,
         through: Timestamp::from_raw(reply.applied_through),
         mirrors: mirrors.map_err(|error| error.to_string())?,
@@ -159,7 +159,7 @@ mod tests {
             applied: [(PartitionId(0), position), (PartitionId::CATALOG, position)].into(),
             through: Timestamp::from_raw(99),
             mirrors: [(VolumeId::from_raw(0x101).unwrap(), 4096)].into(),
-            codes: classed(VolumeId::from_raw(0x101).unwrap(), "100@7").into_iter().collect(),
+            codes: with_code(VolumeId::from_raw(0x101).unwrap(), "100@7").into_iter().collect(),
         };
         assert_eq!(from_wire(&remains_to_wire(remains.clone())), Ok(remains));
     }

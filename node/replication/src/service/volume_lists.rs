@@ -85,7 +85,9 @@ impl VolumeLists {
                     // yet.
                     closed: state.map_or(record.created, |state| state.closed.max(record.created)).raw(),
                     sealed: record.sealed_length.is_some(),
-                    mirrored_here: record.state != VolumeState::Dropped && record.mirrors.contains(&peer.datacenter),
+                    mirrored_here: record.state != VolumeState::Dropped
+                        && record.mirrors.iter().chain(&record.filling).any(|id| *id == peer.datacenter),
+                    filling_here: record.filling.contains(&peer.datacenter),
                     primary: record.primary.0,
                     unreported: unreported && record.sealed_length.is_none(),
                     // A file that is missing, as on a failed disk, does not show that the volume has lost bytes.
@@ -190,7 +192,7 @@ impl VolumeLists {
         for info in &mut listed {
             let holder = VolumeId::from_raw(info.volume).ok().and_then(|volume| self.peers.mirror_here(volume));
             (info.primary, info.held_bytes) = holder.map_or((0, 0), |(node, length)| (node.0, length));
-            info.coded_here = false;
+            (info.coded_here, info.filling_here) = (false, false);
             info.mirrored_here = !info.dropped && info.stored_in.contains(&caller);
         }
         let is_settled = |info: &VolumeInfo| info.sealed && info.held_bytes >= info.committed_bytes;
@@ -246,7 +248,8 @@ fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
         let is_dropped = u64::from(record.state == VolumeState::Dropped);
         let place = u64::from(record.primary.0) << 1 | is_dropped;
         // The mirrors change when a datacenter leaves or is lost.
-        let mirrors = record.mirrors.iter().fold(0_u64, |set, id| set | 1_u64.rotate_left(u32::from(id.get())));
+        let set = |ids: &[DatacenterId]| ids.iter().fold(0_u64, |set, id| set | 1_u64.rotate_left(u32::from(id.get())));
+        let mirrors = set(&record.mirrors) ^ set(&record.filling).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Some([u64::from(record.id.get()), u64::from(record.epoch.0), place, length, mirrors])
     }))
 }

@@ -128,7 +128,7 @@ impl Datacenter {
             datacenter: local.datacenter,
             partitions: PARTITIONS,
             region: NAMES[index].parse().unwrap(),
-            default_code: everywhere(),
+
             chunk_budget_bytes: 64 << 20,
             cache_bytes: 0,
             spool: meridian_object::Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),

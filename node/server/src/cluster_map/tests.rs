@@ -57,7 +57,15 @@ fn row(id: u8, name: &str, state: DatacenterState, changed: u64) -> DatacenterRo
     let forgotten = (state == DatacenterState::Forgotten)
         .then(|| ForgottenAt { incarnation: Incarnation(0), ends: BTreeMap::new() });
     let (name, changed) = (name.parse().unwrap(), Stamp::new(Timestamp::from_raw(changed), dc(1)));
-    DatacenterRow { id: dc(id), name, state, nodes: vec![node], forgotten, changed }
+    DatacenterRow {
+        id: dc(id),
+        name,
+        state,
+        nodes: vec![node],
+        forgotten,
+        joined: meridian_index::Joined::Later,
+        changed,
+    }
 }
 
 fn names(map: &ClusterMap) -> Vec<String> {

@@ -39,7 +39,7 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
 /// This text and the next two are advice for the operator when the awaited nodes do not respond.
 const START_ANOTHER: &str = "this node's disk is empty; only another datacenter can determine whether the disk was \
     lost, but no datacenter that could know this has responded: start another datacenter";
-const RESTART_GROUPS: &str = "if they are lost for good, see `meridian repair restart-groups --help`";
+const RECOVER: &str = "if they are lost for good, see `meridian repair recover --help`";
 const START_EMPTY: &str = "all disks of this datacenter that have responded are empty; if the disks of the \
     remaining nodes are lost too, start those nodes with empty disks, and the datacenter gets its data back from the \
     other datacenters";
@@ -267,7 +267,7 @@ pub async fn confirm(
         }
         let names = config.datacenter.nodes.iter().filter(|node| awaited.contains(&node.id));
         let names = names.map(|node| node.name.to_string()).collect::<Vec<_>>().join(", ");
-        let advice = if is_lost { START_EMPTY } else { RESTART_GROUPS };
+        let advice = if is_lost { START_EMPTY } else { RECOVER };
         // A node that was just added may be refused by nodes that do not know it yet. So give up only after refusals
         // have lasted for `REFUSED_MAX`.
         refused_since = refused_since.filter(|_| reports.refusals > 0 && reports.siblings.is_empty());

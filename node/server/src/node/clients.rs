@@ -164,7 +164,7 @@ fn objects(
         datacenter: config.datacenter.id,
         partitions: config.partitions,
         region: config.datacenter.name.clone(),
-        default_code: config.code,
+
         chunk_budget_bytes: config.limits.chunk_budget_mib << 20,
         cache_bytes: (config.limits.object_cache_mib as usize).saturating_mul(1 << 20),
         read_grace: Duration::from_millis(config.timing.read_grace_ms),

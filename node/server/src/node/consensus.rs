@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use meridian_control::Renewal;
 use meridian_control::{Control, ControlConfig, Liveness, MissingLimits};
 use meridian_env::{HybridClock, Room};
 use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
@@ -39,6 +40,7 @@ use crate::node::boot::{self, ConfirmedBoot, OwnDisk};
 use crate::node::forwarding;
 use crate::node::listeners::{NodeListeners, unbindable, unusable_identity};
 use crate::node::map_changes::{MapChanges, Seen};
+use crate::node::recovery::{self, Survivor};
 use crate::node::replication::{ReplicationParts, local_node, maintenance_config, replication_config};
 use crate::node::storage::Storage;
 use crate::node::workers::NodeWorkers;
@@ -79,7 +81,7 @@ impl Consensus {
         config: &NodeConfig,
         mut identity: Identity,
         storage: &Storage,
-        listeners: NodeListeners,
+        (listeners, signal): (NodeListeners, recovery::Signal),
         workers: &NodeWorkers,
     ) -> Result<(Self, ReplicationParts)> {
         let Storage { clock, store, volumes, .. } = storage;
@@ -99,7 +101,17 @@ impl Consensus {
         let comparison = ComparisonService::new(&service);
         let links_from = (local_node(&config), members.clone(), timings);
         let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
+        let survivor = Survivor {
+            config: Arc::new(config.clone()),
+            storage: storage.clone(),
+            tls: tls.clone(),
+            members: members.clone(),
+            disk: identity.disk(),
+            is_stopped: false,
+            signal,
+        };
         let routes = tonic::service::Routes::new(host.service())
+            .add_service(survivor.service())
             .add_service(host.streams().service())
             .add_service(meridian_wire::replication_server(service.clone()))
             .add_service(meridian_wire::comparison_server(comparison.clone()))
@@ -116,6 +128,10 @@ impl Consensus {
             boot::confirm((&mut config, &mut map), links_to, clock, (&mut identity, &disk)).await?;
         let config = &config;
         links.set(&config.datacenter)?;
+        if let Some(Renewal::WentBack(incarnation)) = renewal {
+            let survivor = Survivor { config: Arc::new(config.clone()), is_stopped: true, ..survivor };
+            recovery::take_back_after_restore(survivor, incarnation).await?;
+        }
         // secrets-reach-all-first: fetch new secrets before gossip starts, because the gossip key may have been rotated
         // while this node was down.
         secrets.set_nodes(map.accepted());
@@ -167,10 +183,11 @@ impl Consensus {
         let plan = map.groups();
         control.apply_plan(&plan);
         meta.apply_plan(&plan);
-        if let Some(renewal) = renewal {
+        let recovered = control.recovery().filter(|record| !record.is_checked).map(|record| record.incarnation);
+        if let Some(incarnation) = renewal.map(Renewal::incarnation).max(recovered) {
             // With several nodes, wait longer: some partitions may be led by other nodes that are still starting.
             let wait = if map.started().len() > 1 { Duration::from_millis(JOIN_WAIT_MS_MAX) } else { RENEWAL_WAIT_MAX };
-            let raised = meta.raise_incarnation(renewal.incarnation(), wait).await;
+            let raised = meta.raise_incarnation(incarnation, wait).await;
             raised.context("start a new incarnation of the log")?;
             identity.renewed()?;
         }

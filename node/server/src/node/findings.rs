@@ -152,7 +152,9 @@ impl Worker for Announcer {
         }
         let is_due = self.ready_at.is_none_or(|at| at.elapsed() >= ELECTION_TIME);
         found.retain(|(kind, _)| is_due || *kind != CheckKind::NodeNotReady);
-        view.gossip.set(VERSION, crate::version::text())?;
+        // Lets a test see the check for differing versions. Release builds ignore it.
+        let other = std::env::var("MERIDIAN_TEST_VERSION").ok().filter(|_| cfg!(debug_assertions));
+        view.gossip.set(VERSION, other.as_deref().unwrap_or(crate::version::text()))?;
         announce(&view.gossip, OF_NODE, &found)?;
         // A node that starts is ready within moments, and must not be shown as unready for longer.
         Ok(Next::After(if found.iter().any(|it| it.0 == CheckKind::NodeNotReady) { INTERVAL / 5 } else { INTERVAL }))

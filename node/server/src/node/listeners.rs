@@ -24,19 +24,15 @@ pub(super) struct ClientListeners {
 }
 
 pub(super) async fn bind(config: &NodeConfig) -> Result<(NodeListeners, ClientListeners)> {
-    let bind = async |key: &str, address: &Address| {
-        let address = address.bind();
-        TcpListener::bind(address).await.map_err(|error| unbindable(key, address, &error))
-    };
-    let (s3, rest) = (bind("s3", &config.member.s3).await?, bind("rest", &config.member.rest).await?);
+    let (s3, rest) = (bind_one("s3", &config.member.s3).await?, bind_one("rest", &config.member.rest).await?);
     let mut clients = ClientListeners { s3, rest, website: None };
     if let Some(address) = config.exposure.website.as_ref().map(|website| website.listen) {
         let refused = |error| field("website.listen", format!("{address}: {error}"), "choose a free port");
         clients.website = Some(TcpListener::bind(address).await.map_err(refused)?);
     }
     let nodes = NodeListeners {
-        grpc: bind("grpc", &config.member.grpc).await?,
-        bulk: bind("bulk", &config.member.bulk).await?,
+        grpc: bind_one("grpc", &config.member.grpc).await?,
+        bulk: bind_one("bulk", &config.member.bulk).await?,
     };
     Ok((nodes, clients))
 }
@@ -55,4 +51,10 @@ pub(super) fn unusable_identity(error: IdentityError) -> anyhow::Error {
 pub(super) fn unbindable(key: &str, address: SocketAddr, error: &std::io::Error) -> ConfigError {
     let advice = "stop the program that uses it, or give the node another address in every node.toml";
     field(format!("datacenter.node.{key}"), format!("{address} can't be listened on: {error}"), advice)
+}
+
+/// Binds the port that the key `key` of the configuration names.
+pub(super) async fn bind_one(key: &str, address: &Address) -> Result<TcpListener> {
+    let address = address.bind();
+    Ok(TcpListener::bind(address).await.map_err(|error| unbindable(key, address, &error))?)
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_control::{Control, KnownDatacenters};
+use meridian_index::Joined;
 use meridian_index::{DatacenterState, queries};
 use meridian_partitions::Meta;
 use meridian_replication::Replication;
@@ -122,8 +123,16 @@ impl MapChanges {
         let is_mirroring = |id: &DatacenterId| *id == own.id || self.map.state_of(*id) == DatacenterState::Member;
         let all: BTreeSet<DatacenterId> = datacenters.iter().map(|datacenter| datacenter.id).collect();
         let members = all.iter().copied().filter(is_mirroring).collect();
-        let (departed, is_leaving) = (self.map.departed(), self.map.state_of(own.id) == DatacenterState::Leaving);
-        self.control.set_datacenters(KnownDatacenters { all, members, departed, is_leaving, named: None });
+        let leaving = all.iter().copied().filter(|id| self.map.state_of(*id) == DatacenterState::Leaving).collect();
+        self.control.set_datacenters(KnownDatacenters {
+            all,
+            members,
+            leaving,
+            departed: self.map.departed(),
+            founders: self.map.joined(Joined::AtStart).len(),
+            without_copies: self.map.joined(Joined::WithoutCopies),
+            named: None,
+        });
         let groups = self.map.groups();
         self.control.apply_plan(&groups);
         self.meta.apply_plan(&groups);

@@ -61,7 +61,7 @@ impl View {
         let silent: BTreeSet<NodeId> = stuck.flatten().copied().filter(is_silent).collect();
         let names = silent.iter().filter_map(|node| Some(map.node(*node)?.addresses.info.name.to_string()));
         let names = names.collect::<Vec<_>>().join(", ");
-        let advice = "if they are lost for good, see `meridian repair restart-groups --help`";
+        let advice = "if they are lost for good, see `meridian repair recover --help`";
         (!names.is_empty()).then(|| format!("too few nodes are left to form a quorum: start {names}; {advice}"))
     }
 
@@ -171,6 +171,7 @@ impl NodeView for View {
                 boot_counter: node.boot_counter,
                 gossip: if live.contains(node.info.name.as_str()) { "live" } else { "silent" }.to_owned(),
                 free_bytes: free_space::of(&self.gossip, node.id),
+                lost: self.control.is_lost(node.id),
                 metadata_damaged: damaged_store::is_announced(&self.gossip, node.id),
                 certificate_expires_ms: secrets::expiry_of(&self.gossip, node.id),
                 version: findings::version_of(&self.gossip, node.id).filter(|_| live.contains(node.info.name.as_str())),

@@ -103,7 +103,7 @@ impl ClusterFiles {
             }
         }
         self.check_code(plan, &nodes)?;
-        Ok(DatacenterEntry { id: 0, name: plan.name.clone(), nodes })
+        Ok(DatacenterEntry { id: 0, name: plan.name.clone(), nodes, no_copies: false })
     }
 
     /// Refuses nodes that can't hold the local copies of the cluster's replica code. They would never become ready.
@@ -257,6 +257,7 @@ mod tests {
         let entry = files.entry(&plan()).unwrap();
         assert_eq!((entry.nodes[0].s3.as_str(), entry.nodes[1].gossip.as_str()), ("127.0.0.1:9300", "127.0.0.1:9314"));
         let others = files.settings.model.datacenters.iter().map(|dc| DatacenterEntry {
+            no_copies: false,
             id: dc.id,
             name: dc.name.clone(),
             nodes: dc.nodes.iter().map(entry_of).collect(),

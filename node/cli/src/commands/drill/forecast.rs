@@ -139,7 +139,7 @@ mod tests {
                 "catalog_sequence": 1, "catalog_position": 1, "conflicts": 0, "conflicts_24h": 0, "proxied_ok_1m": 0,
                 "proxied_failed_1m": 0, "report_age_ms": 0, "stale": false, "clock_state": "ok", "log_retain_bytes": 0,
                 "reclaim": meridian_replication::ReclaimListing::default(), "catalog_lacks": [], "differences": 0,
-                "unreachable": false, "state": "member"
+                "unreachable": false, "state": "member", "bytes_to_mirror": {}, "bytes_for_new_datacenter": 0
             })
         };
         let status: ReplicationStatus = serde_json::from_value(json!({

@@ -187,6 +187,7 @@ impl Control {
     /// Replaces the datacenters of the cluster.
     pub fn set_datacenters(&self, known: KnownDatacenters) {
         self.inner.place.set_datacenters(known);
+        self.inner.wake.notify_one(); // open volumes may have the wrong mirrors now
     }
 
     /// Whether `datacenter` is part of the cluster. The local datacenter counts, and so does a datacenter that is

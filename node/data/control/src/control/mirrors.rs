@@ -1,12 +1,13 @@
 //! The mirrors of this datacenter and their progress, and the mirrors that other datacenters keep of its volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, NodeId, VolumeId};
+use meridian_types::{DatacenterId, NodeId, ReplicaCode, VolumeId};
 
 use super::Control;
+use crate::placement::datacenters::MirrorPlan;
 use crate::placement::liveness::Liveness;
-use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, Response};
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, MirrorSet, Response};
 use crate::state::error::{ControlError, unexpected_response};
 use crate::state::records::{HELD_REASON_LENGTH_MAX, NodeReport, VolumeRecord, VolumeState, WatermarkReport};
 use crate::state::registry::Registry;
@@ -140,25 +141,35 @@ impl Control {
         Ok(())
     }
 
-    /// Updates the list of mirrors of each volume of this datacenter to match the current members. The leader of the
-    /// control group calls this periodically. `has_replica` returns whether a volume has a complete replica in this
-    /// datacenter. Returns how many volumes were changed.
+    /// The mirrors that a volume of this datacenter should have. `has_replica` says whether it has a complete replica
+    /// here. `None` if it is dropped, or its class is not known here yet.
+    pub fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {
+        self.inner.place.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
+    }
+
+    /// The number of datacenters that should store a forgotten datacenter's volume with this code, and those that get
+    /// it only if that number can't be reached without them.
+    pub fn inherited_copies(&self, code: ReplicaCode) -> (usize, BTreeSet<DatacenterId>) {
+        let (known, (default, _)) = (self.inner.place.datacenters(), self.inner.place.default_mirrors(code));
+        // Its header does not say whether it had the default code, and an old default may have had fewer mirrors.
+        let may_be_default =
+            code.other_datacenters() >= self.inner.config.code.other_datacenters() || code.class().is_some();
+        let is_own_spared = known.without_copies.contains(&self.inner.config.datacenter);
+        let default = if may_be_default { default.saturating_sub(is_own_spared.into()) } else { 0 };
+        let named = self.inner.place.classes().and_then(|it| Some(it.of(code)?.settings.datacenters.len()));
+        let copies = named.filter(|count| *count > 0).unwrap_or(1 + usize::from(code.other_datacenters().max(default)));
+        (copies, known.without_copies.clone())
+    }
+
+    /// Commits other mirrors for volumes of this datacenter.
     ///
     /// # Errors
     /// The errors of any control command. The call is safe to retry after any error.
-    pub async fn renew_mirror_sets(&self, has_replica: impl Fn(&VolumeRecord) -> bool) -> Result<usize, ControlError> {
-        let (place, own) = (&self.inner.place, self.inner.config.datacenter);
-        let registry = self.registry();
-        let present = registry.volumes().iter().filter(|volume| volume.state != VolumeState::Dropped);
-        let changed: Vec<(VolumeId, Vec<DatacenterId>)> = present
-            .filter_map(|volume| {
-                Some((volume.id, place.datacenters_of(volume.code)?.mirrors_for(own, volume, has_replica(volume))?))
-            })
-            .collect();
-        for volumes in changed.chunks(MIRRORS_IN_COMMAND_MAX) {
+    pub async fn set_mirrors(&self, sets: &[MirrorSet]) -> Result<(), ControlError> {
+        for volumes in sets.chunks(MIRRORS_IN_COMMAND_MAX) {
             self.inner.proposing.commit_repair(Command::SetMirrors { volumes: volumes.to_vec() }).await?;
         }
-        Ok(changed.len())
+        Ok(())
     }
 }
 

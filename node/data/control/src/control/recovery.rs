@@ -1,10 +1,15 @@
 //! The state of repair and of freed space, and the rebuild of a datacenter that has lost all of its disks.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use meridian_types::VolumeId;
 use meridian_types::{Incarnation, NeedleKey, NodeId};
 
 use super::Control;
 use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
 use crate::state::error::{ControlError, unexpected_response};
+use crate::state::group_restart::RecoveryRecord;
 use crate::state::kept_volumes::KeptVolume;
 use crate::state::rebuild::{RebuildRecord, RebuildStage};
 use crate::state::records::{VolumeRecord, VolumeState};
@@ -87,6 +92,60 @@ impl Control {
     /// The old files of volumes and mirrors that have moved to another node, according to the committed rows.
     pub fn replaced_files(&self) -> Vec<ReplacedFile> {
         self.inner.proposing.registry().replaced_files.clone()
+    }
+
+    /// The sealed volumes whose replicas were all on nodes that are declared lost, and that have neither a mirror nor
+    /// a layout. A filling mirror does not count, because it can never be completed.
+    pub fn volumes_of_lost_nodes(&self) -> Vec<VolumeRecord> {
+        let registry = self.inner.proposing.registry();
+        let is_lost = |it: &&VolumeRecord| {
+            let has_copy = !it.mirrors.is_empty() || registry.layouts.contains_key(&it.id);
+            it.state == VolumeState::Sealed
+                && !has_copy
+                && it.replicas().all(|node| registry.lost_nodes.contains(&node))
+        };
+        if registry.lost_nodes.is_empty() {
+            return Vec::new();
+        }
+        registry.volumes.iter().filter(is_lost).cloned().collect()
+    }
+
+    /// Drops one of `volumes_of_lost_nodes`, which no object uses any more.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn drop_lost_volume(&self, volume: &VolumeRecord) -> Result<(), ControlError> {
+        // A copy that began before the last source was lost never ends, and would prevent the drop.
+        let copy = self.inner.proposing.registry().copies.get(&volume.id).map(|it| it.to);
+        if let Some(to) = copy {
+            self.inner.proposing.commit_repair(Command::CancelCopy { volume: volume.id, to }).await?;
+        }
+        for node in volume.replicas().collect::<Vec<_>>() {
+            self.inner.proposing.commit_repair(Command::ReportEmpty { node, volumes: vec![volume.id] }).await?;
+        }
+        Ok(())
+    }
+
+    /// The last recovery of the raft groups. `None` if there was none.
+    pub fn recovery(&self) -> Option<Arc<RecoveryRecord>> {
+        self.inner.proposing.registry().recovery.clone()
+    }
+
+    /// Whether rows may share bytes without saying so, because a recovery was not checked yet.
+    pub fn is_recovery_unchecked(&self) -> bool {
+        self.recovery().is_some_and(|record| !record.is_checked)
+    }
+
+    /// Commits the result of the check after a recovery.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn end_recovery(
+        &self,
+        incarnation: Incarnation,
+        shared_volumes: BTreeSet<VolumeId>,
+    ) -> Result<(), ControlError> {
+        self.inner.proposing.commit_repair(Command::EndRecovery { incarnation, shared_volumes }).await
     }
 
     /// The record of this datacenter's most recent rebuild. `None` if the datacenter never lost all of its disks.

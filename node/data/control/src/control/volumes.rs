@@ -29,6 +29,12 @@ impl Control {
         Ok(self.inner.place.check(&self.inner.proposing.registry(), code)?)
     }
 
+    /// The replica code of the buckets that have none of their own. It is the configured one, with more mirrors if
+    /// datacenters have joined, or if the standard class asks for them.
+    pub fn default_code(&self) -> ReplicaCode {
+        self.inner.place.default_code()
+    }
+
     /// Whether only full disks prevent a new volume with the default replica code.
     pub fn is_too_full_for_volumes(&self) -> bool {
         self.inner.place.is_too_full(&self.inner.proposing.registry(), self.inner.config.code)
@@ -101,10 +107,9 @@ impl Control {
         self.inner.proposing.registry().volume(volume).cloned()
     }
 
-    /// Whether a volume of this datacenter has `code`, or as much of it as a new volume would get. False if unknown.
+    /// Whether a volume of this datacenter has `code`. False if unknown.
     pub async fn has_code(&self, volume: VolumeId, code: ReplicaCode) -> bool {
-        let codes = [code, self.inner.place.possible(code.into()).code];
-        self.has_volume(volume).await.is_ok() && self.volume(volume).is_some_and(|record| codes.contains(&record.code))
+        self.has_volume(volume).await.is_ok() && self.volume(volume).is_some_and(|record| record.code == code)
     }
 
     /// Makes the lookups of this node reflect every change that was committed before the call.

@@ -1,6 +1,6 @@
 //! The datacenters of the cluster, as the catalog last reported them, and which of them mirror a volume. A datacenter
-//! that leaves or is lost is replaced by others. A volume whose replica code could not be met gets the missing mirrors
-//! when there are enough datacenters again.
+//! that leaves or is lost is replaced by others. A volume gets the mirrors that its replica code asks for as soon as
+//! there are enough datacenters (docs/design/datacenters.md).
 //!
 //! Invariants:
 //! - A new volume gets mirrors only in members, never in a datacenter that is joining or leaving (code-fits-machines).
@@ -9,13 +9,12 @@
 //!   replicas are then copied from the mirrors.
 //! - When this datacenter leaves, each of its volumes gets one more mirror than the volume's replica code requires.
 //!   Each volume gets at least two mirrors, if there are enough datacenters.
-//! - A new mirror counts as empty at first. So until its bytes have been fetched, it holds back the mirroring
-//!   datacenter's data watermark (W_data), the time up to which that datacenter has all bytes
-//!   (closed-before-watermark).
+//! - A mirror that is added to a volume is filled before it counts (filling-mirrors-count-for-nothing). Only one that
+//!   stands in for a leaving datacenter counts at once, and holds back its datacenter's W_data until it is whole.
 
 use std::collections::BTreeSet;
 
-use meridian_types::{DatacenterId, ReplicaCode};
+use meridian_types::{DatacenterId, Planted, ReplicaCode};
 
 use crate::state::records::VolumeRecord;
 
@@ -28,14 +27,41 @@ pub struct KnownDatacenters {
     /// The number of datacenters that have left, are leaving or were lost. If a replica code can't be met without these
     /// datacenters, new volumes get fewer mirrors than the code requires.
     pub departed: u8,
-    /// This datacenter is leaving.
-    pub is_leaving: bool,
+    /// The datacenters that are leaving. This one may be among them.
+    pub leaving: BTreeSet<DatacenterId>,
+    /// The number of datacenters with which the cluster began.
+    pub founders: usize,
+    /// These get mirrors only where a replica code can't be met without them.
+    pub without_copies: BTreeSet<DatacenterId>,
     /// Set by `only`: these members get a mirror, and no others, whatever the replica code says.
     pub named: Option<BTreeSet<DatacenterId>>,
 }
 
 /// The minimum number of mirrors of each volume of a leaving datacenter, provided that enough datacenters remain.
 const MIRRORS_LEFT_MIN: usize = 2;
+
+/// The greatest digit of a replica code.
+const MIRRORS_MAX: usize = 9;
+
+/// The mirrors that a volume should have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MirrorPlan {
+    /// The number of mirrors that is asked for. There may be too few datacenters for it.
+    pub asked: u8,
+    /// Those that count.
+    pub mirrors: Vec<DatacenterId>,
+    /// Those that are being filled, or have yet to begin.
+    pub missing: Vec<DatacenterId>,
+    /// Whether a further datacenter would get one.
+    pub wants_more: bool,
+}
+
+impl MirrorPlan {
+    /// Whether the volume has just these mirrors.
+    pub fn is_met_by(&self, record: &VolumeRecord) -> bool {
+        self.missing.is_empty() && record.filling.is_empty() && self.mirrors == record.mirrors
+    }
+}
 
 impl KnownDatacenters {
     /// For the volumes that `own` writes in a class with `named` datacenters (class-names-datacenters).
@@ -46,9 +72,8 @@ impl KnownDatacenters {
         }
     }
 
-    /// Returns the replica code to use for new volumes. If `code` can't be met because datacenters have left or were
-    /// lost, the result has fewer mirrors. If `code` requires more datacenters than the cluster ever had, `code` is
-    /// returned unchanged, and volume placement then refuses it.
+    /// Returns `code` with fewer mirrors, if it can't be met because datacenters have left or were lost. If it requires
+    /// more datacenters than the cluster ever had, it is returned unchanged, and placement then refuses it.
     pub(crate) fn possible(&self, code: ReplicaCode) -> ReplicaCode {
         if let Some(named) = &self.named {
             return code.with_other_datacenters(named.len() as u8);
@@ -60,33 +85,71 @@ impl KnownDatacenters {
         }
     }
 
-    /// Returns the datacenters that should mirror a volume of the datacenter `own`. Returns `None` if the volume's
-    /// current list of mirrors needs no change. `has_replica` is true if the volume has a complete replica in `own`.
-    pub(crate) fn mirrors_for(
+    /// Whether the configured code, with `configured` mirrors, means that every datacenter keeps a copy.
+    fn is_everywhere(&self, configured: u8) -> bool {
+        (1..=usize::from(configured) + 1).contains(&self.founders) && !Planted::JoinerStaysEmpty.is_enabled()
+    }
+
+    /// The number of mirrors of the default code of `own`, and whether a further datacenter would raise it.
+    pub(crate) fn default_mirrors(&self, own: DatacenterId, configured: u8) -> (u8, bool) {
+        let keepers = self.members.difference(&self.without_copies).filter(|id| **id != own).count();
+        match self.is_everywhere(configured) {
+            true => (configured.max(keepers.min(MIRRORS_MAX) as u8), keepers < MIRRORS_MAX),
+            false => (configured, false),
+        }
+    }
+
+    /// Returns `kept`, and further members up to the number `wanted`, in ascending order. Those in `preferred` come
+    /// first, and the others take turns by `turn`.
+    pub(crate) fn choose(
+        &self,
+        own: DatacenterId,
+        (kept, preferred): (&[DatacenterId], &[DatacenterId]),
+        wanted: usize,
+        turn: u32,
+    ) -> Vec<DatacenterId> {
+        let others = self.members.iter().copied().filter(|id| *id != own);
+        let (mut spared, mut others): (Vec<_>, Vec<_>) = others.partition(|id| self.without_copies.contains(id));
+        let first = turn as usize % others.len().max(1);
+        others.rotate_left(first);
+        others.append(&mut spared);
+        others.sort_by_key(|id| !preferred.contains(id));
+        let mut chosen: BTreeSet<DatacenterId> = kept.iter().copied().collect();
+        for other in others {
+            if self.named.as_ref().map_or(chosen.len() < wanted, |named| named.contains(&other)) {
+                chosen.insert(other);
+            }
+        }
+        chosen.into_iter().collect()
+    }
+
+    /// The mirrors of a volume of `own`. `default` is as from `default_mirrors`, for the class of the volume.
+    /// `has_replica` is true if the volume has a complete replica in `own`.
+    pub(crate) fn plan(
         &self,
         own: DatacenterId,
         record: &VolumeRecord,
+        default: (u8, bool),
         has_replica: bool,
-    ) -> Option<Vec<DatacenterId>> {
+    ) -> MirrorPlan {
+        let (default, grows) = if record.is_default { default } else { (0, false) };
+        let asked = record.code.other_datacenters().max(default);
+        let wants_more = self.named.is_none() && (grows || usize::from(asked) >= self.members.len());
         let is_departing = |mirror: &DatacenterId| self.all.contains(mirror) && !self.members.contains(mirror);
         if !has_replica && record.mirrors.iter().any(is_departing) {
-            return None;
+            return MirrorPlan { asked, mirrors: record.mirrors.clone(), missing: Vec::new(), wants_more };
         }
-        let others: Vec<DatacenterId> = self.members.iter().copied().filter(|member| *member != own).collect();
-        let mut mirrors: BTreeSet<DatacenterId> =
-            record.mirrors.iter().copied().filter(|mirror| others.contains(mirror)).collect();
-        let copied_to = usize::from(record.code.other_datacenters());
+        let kept: Vec<DatacenterId> = record.mirrors.iter().copied().filter(|id| self.members.contains(id)).collect();
         // One more mirror replaces the copy in the leaving datacenter. Keep at least two, because each mirror is on
         // only one disk.
-        let wanted = if self.is_leaving { (copied_to + 1).max(MIRRORS_LEFT_MIN) } else { copied_to };
-        let first = record.id.get() as usize % others.len().max(1);
-        for other in others.iter().cycle().skip(first).take(others.len()) {
-            if self.named.as_ref().map_or(mirrors.len() < wanted, |named| named.contains(other)) {
-                mirrors.insert(*other);
-            }
+        let is_leaving = self.leaving.contains(&own);
+        let wanted = if is_leaving { (usize::from(asked) + 1).max(MIRRORS_LEFT_MIN) } else { asked.into() };
+        let chosen = self.choose(own, (&kept, &record.filling), wanted, record.id.counter());
+        if is_leaving || record.mirrors.iter().any(|id| self.leaving.contains(id)) {
+            return MirrorPlan { asked, mirrors: chosen, missing: Vec::new(), wants_more };
         }
-        let before: BTreeSet<DatacenterId> = record.mirrors.iter().copied().collect();
-        (mirrors != before).then(|| mirrors.into_iter().collect())
+        let missing = chosen.into_iter().filter(|id| !kept.contains(id) && !Planted::JoinerStaysEmpty.is_enabled());
+        MirrorPlan { asked, missing: missing.collect(), mirrors: kept, wants_more }
     }
 }
 
@@ -103,11 +166,14 @@ mod tests {
 
     fn known(members: &[u8], departed: u8, is_leaving: bool) -> KnownDatacenters {
         let members: BTreeSet<DatacenterId> = members.iter().map(|id| dc(*id)).collect();
-        KnownDatacenters { all: members.clone(), members, departed, is_leaving, named: None }
+        let leaving = is_leaving.then(|| dc(1)).into_iter().collect();
+        KnownDatacenters { all: members.clone(), members, departed, leaving, ..KnownDatacenters::default() }
     }
 
     fn mirrors(known: &KnownDatacenters, code: &str, mirrors: &[u8]) -> Option<Vec<DatacenterId>> {
-        known.mirrors_for(dc(1), &record(code, mirrors), true)
+        let record = record(code, mirrors);
+        let plan = known.plan(dc(1), &record, (0, false), true);
+        (!plan.is_met_by(&record)).then(|| [plan.mirrors, plan.missing].concat())
     }
 
     fn record(code: &str, mirrors: &[u8]) -> VolumeRecord {
@@ -122,14 +188,29 @@ mod tests {
             mirrors: mirrors.iter().map(|id| dc(*id)).collect(),
             sealed_length: Some(100),
             created: Timestamp::from_raw(1),
+            filling: Vec::new(),
+            is_default: true,
         }
     }
 
     #[test]
     fn a_leaving_datacenter_keeps_the_mirror_of_a_volume_without_a_replica() {
-        let known = KnownDatacenters { all: [1, 2, 3].map(dc).into(), ..known(&[1, 3], 1, false) };
-        assert_eq!(known.mirrors_for(dc(1), &record("100", &[2]), false), None);
-        assert_eq!(known.mirrors_for(dc(1), &record("100", &[2]), true), Some(vec![dc(3)]));
+        let known =
+            KnownDatacenters { all: [1, 2, 3].map(dc).into(), leaving: [dc(2)].into(), ..known(&[1, 3], 1, false) };
+        assert_eq!(known.plan(dc(1), &record("100", &[2]), (1, false), false).mirrors, [dc(2)]);
+        assert_eq!(known.plan(dc(1), &record("100", &[2]), (1, false), true).mirrors, [dc(3)]);
+    }
+
+    #[test]
+    fn a_default_of_every_datacenter_includes_those_that_join() {
+        let grown = KnownDatacenters { founders: 2, without_copies: [dc(3)].into(), ..known(&[1, 2, 3, 4], 0, false) };
+        assert_eq!((grown.default_mirrors(dc(1), 1), grown.default_mirrors(dc(3), 1)), ((2, true), (3, true)));
+        assert_eq!(grown.default_mirrors(dc(1), 0), (0, false), "the cluster has never copied everywhere");
+        let plan = |record| grown.plan(dc(1), &record, (2, true), true);
+        let filled = plan(record("100", &[2]));
+        assert_eq!((filled.asked, filled.mirrors, filled.missing), (2, vec![dc(2)], vec![dc(4)]));
+        assert_eq!(plan(VolumeRecord { is_default: false, ..record("100", &[2]) }).missing, []);
+        assert_eq!(plan(record("300", &[2])).missing, [dc(3), dc(4)], "the code can't be met without 3");
     }
 
     #[test]

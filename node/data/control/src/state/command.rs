@@ -53,6 +53,8 @@ pub enum Command {
         created: Timestamp,
         /// The time to live of the volume's blobs, if they expire.
         ttl_ms: Option<u64>,
+        /// See `VolumeRecord::is_default`.
+        is_default: bool,
     },
     /// The volume's files were created. From now on the volume may accept appends, and a missing file means that a
     /// replica was lost.
@@ -135,7 +137,7 @@ pub enum Command {
     /// The rebuild that `FoundAgain` began has reached this stage. The stage never goes back.
     AdvanceRebuild { incarnation: Incarnation, to: RebuildStage },
     /// Sets, for each listed volume, the datacenters that mirror it.
-    SetMirrors { volumes: Vec<(VolumeId, Vec<DatacenterId>)> },
+    SetMirrors { volumes: Vec<MirrorSet> },
     /// Changes the layouts of up to `MIRRORS_IN_COMMAND_MAX` volumes of any datacenter.
     Layouts(Vec<(VolumeId, LayoutChange)>),
     /// Records how many segments of one layout a node can put on different disks.
@@ -144,6 +146,18 @@ pub enum Command {
     Compact { at: Timestamp },
     /// Replaces the record of health checks, if the stored one has the previous revision.
     SetHealth(HealthRecord),
+    /// The renames and chunks were checked after the recovery with this incarnation. See `RecoveryRecord`.
+    EndRecovery { incarnation: Incarnation, shared_volumes: std::collections::BTreeSet<VolumeId> },
+}
+
+/// The other datacenters of a volume. See `VolumeRecord`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MirrorSet {
+    pub volume: VolumeId,
+    /// Raises the first digit of its replica code, if it is sealed.
+    pub asked: u8,
+    pub mirrors: Vec<DatacenterId>,
+    pub filling: Vec<DatacenterId>,
 }
 
 /// The result of applying a command.

@@ -141,7 +141,15 @@ mod tests {
             }
             let created = Timestamp::from_raw(5);
             let (code, primary, secondaries) = ("001".parse().unwrap(), NodeId(1), vec![NodeId(2)]);
-            let command = Command::CreateVolume { code, primary, secondaries, mirrors: vec![], created, ttl_ms: None };
+            let command = Command::CreateVolume {
+                code,
+                primary,
+                secondaries,
+                mirrors: vec![],
+                created,
+                ttl_ms: None,
+                is_default: false,
+            };
             let Response::Volume(record) = group.apply(command) else { panic!("no volume") };
             (group, record.id)
         }

@@ -168,7 +168,15 @@ mod tests {
         fn create(&mut self, ttl_ms: u64, created: Timestamp) -> Response {
             let (code, primary) = ("000".parse().unwrap(), NodeId(1));
             let (secondaries, mirrors) = (vec![], vec![]);
-            self.apply(Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: Some(ttl_ms) })
+            self.apply(Command::CreateVolume {
+                code,
+                primary,
+                secondaries,
+                mirrors,
+                created,
+                ttl_ms: Some(ttl_ms),
+                is_default: false,
+            })
         }
 
         fn registry(&self) -> Registry {

@@ -1,15 +1,12 @@
-//! Rewrites the control group's state when a datacenter restarts from its only surviving node (`explicit-restart`).
-//! The control group is the raft group that stores the cluster map (the datacenter's nodes and the members of its raft
-//! groups) and the registry (a record for each volume). This module performs no I/O. It changes the rows directly,
-//! while the group is not running.
+//! Rewrites the control group's state in a recovery (`explicit-restart`), while the group is not running. No I/O.
 //!
-//! The other nodes are declared lost, and the surviving node becomes the only member of every raft group. The control
-//! group's last commands may have been lost with those nodes. So the id counters and the version of the cluster map are
-//! raised above any value that the lost commands may have used.
+//! The nodes that have not survived are declared lost, and leave the plan of every raft group. The control group's last
+//! commands may have been lost with them. So the id counters and the version of the cluster map are raised above any
+//! value that the lost commands may have used.
 //!
 //! Invariants:
 //! - No id is issued twice (ids-issued-once).
-//! - Every volume of this datacenter has a record if the surviving node has its file.
+//! - Every volume of this datacenter has a record if a surviving node has its file.
 //! - Every volume that another datacenter mirrors has a record. Without the record, that datacenter would wait for the
 //!   volume forever.
 
@@ -17,85 +14,179 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use meridian_index::Machine;
-use meridian_index::kv::Overlay;
+use meridian_index::kv::{KvRead, Overlay};
 use meridian_topology::Policy;
-use meridian_types::{DatacenterId, Epoch, Incarnation, NodeId, ReplicaCode, Timestamp, VolumeId};
-use meridian_volume::VolumeStatus;
+use meridian_types::{DatacenterId, Epoch, Incarnation, NodeId, PartitionId, ReplicaCode, Timestamp, VolumeId};
+use meridian_volume::VolumeHeader;
+use serde::{Deserialize, Serialize};
 
 use super::cluster_map::{DatacenterMap, GroupMap, NodeState, PartitionMembers};
 use super::command::{Command, Response};
 use super::error::{ControlError, unexpected_response};
 use super::kept_volumes::KeptVolume;
-use super::machine::{ControlMachine, put};
-use super::records::{Row, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, map_key, node_key, volume_key};
+use super::machine::{ControlMachine, Failure, put, put_state};
+use super::records::{
+    ControlState, RECOVERY_KEY, Row, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, layouts_key, map_key, node_key,
+    volume_key,
+};
 
 /// How far the version of the cluster map jumps, to exceed any version that the lost nodes sent to other datacenters.
 pub const MAP_VERSIONS_SKIPPED: u64 = 1 << 20;
 
-/// The surviving node, and what is known of its datacenter.
-pub struct GroupRestart<'a> {
+/// The last recovery of this datacenter's raft groups (recovery-frees-nothing).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryRecord {
+    /// The logs of the datacenter continue under this incarnation.
+    pub incarnation: Incarnation,
+    /// Half of a rename may have been lost between these two times.
+    pub between: (Timestamp, Timestamp),
+    /// Whether the renames and the chunks were checked since. Until then, nothing is reclaimed.
+    pub is_checked: bool,
+    /// The volumes with needles that rows of several partitions refer to.
+    pub shared_volumes: BTreeSet<VolumeId>,
+}
+
+/// A replica of a volume of this datacenter, on a surviving node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SurvivingFile {
+    pub node: NodeId,
+    pub header: VolumeHeader,
+    /// Its durable length, in bytes.
+    pub length: u64,
+    pub has_needles: bool,
+}
+
+/// The surviving nodes, and what is known of their datacenter.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct GroupRestart {
     pub datacenter: DatacenterId,
     /// All member datacenters.
-    pub members: &'a BTreeSet<DatacenterId>,
+    pub members: BTreeSet<DatacenterId>,
+    /// The node from which the control group restarts.
     pub node: NodeId,
-    /// The volume files on the surviving node's disk.
-    pub files: &'a [VolumeStatus],
+    pub survivors: BTreeSet<NodeId>,
+    /// The partitions that were restarted, each with its only voter.
+    pub restarted: BTreeMap<PartitionId, NodeId>,
+    pub files: Vec<SurvivingFile>,
     /// The volumes of this datacenter that have mirrors in other datacenters.
-    pub kept: &'a BTreeMap<VolumeId, KeptVolume>,
-    /// The latest incarnation of the datacenter's logs that any node remembers. The incarnation is a counter that
-    /// increases whenever the datacenter starts new replication logs.
+    pub kept: BTreeMap<VolumeId, KeptVolume>,
+    /// See `RecoveryRecord`. The incarnation is above all that any node remembers.
     pub incarnation: Incarnation,
+    pub between: (Timestamp, Timestamp),
 }
 
 /// The result of a restart.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct RestartedControl {
-    /// The logs of the datacenter continue under this incarnation.
-    pub incarnation: Incarnation,
-    /// Volumes without a replica in the datacenter, including those known only from mirrors in other datacenters.
+    pub map: DatacenterMap,
+    /// Volumes with neither a replica nor segments in the datacenter, including those known only from their mirrors.
     pub lost_volumes: Vec<VolumeRecord>,
 }
 
-impl GroupRestart<'_> {
-    /// Changes the rows of the control group. May be repeated.
+/// Applies `EndRecovery` in the state machine.
+pub(crate) fn end_recovery(
+    view: &mut Overlay<'_>,
+    state: ControlState,
+    (incarnation, shared): (Incarnation, BTreeSet<VolumeId>),
+) -> Result<Response, Failure> {
+    if let Some(Row::Recovery(record)) = Row::read(view, RECOVERY_KEY)?
+        && record.incarnation == incarnation
+        && !record.is_checked
+    {
+        put(view, Row::Recovery(RecoveryRecord { is_checked: true, shared_volumes: shared, ..record }));
+        put_state(view, state);
+    }
+    Ok(Response::RepairCommitted)
+}
+
+/// Gives the map of a restart to another replica, so that its node refuses the lost nodes from its start.
+pub fn take_restarted_map(view: &mut Overlay<'_>, map: DatacenterMap) {
+    put(view, Row::Map(map));
+}
+
+/// The last incarnation for which the control rows in `view` have skipped ids.
+///
+/// # Errors
+/// `Damaged` when the row can't be read.
+pub fn renewed_incarnation(view: &dyn KvRead) -> Result<Incarnation, ControlError> {
+    Ok(match Row::read(view, STATE_KEY).map_err(damaged)? {
+        Some(Row::State(state)) => state.renewed,
+        _ => Incarnation(0),
+    })
+}
+
+impl GroupRestart {
+    /// Changes the rows of the control group. May be repeated with a higher incarnation.
     ///
     /// # Errors
     /// `Unavailable` if there is no cluster map; `Damaged` if a row can't be read.
     pub fn apply(&self, view: &mut Overlay<'_>) -> Result<RestartedControl, ControlError> {
         let map = self.map(view)?;
-        let others = || map.nodes.iter().filter(|node| node.id != self.node);
-        let is_registered = |view: &Overlay<'_>, node| Row::read(view, &node_key(node)).map(|row| row.is_some());
-        self.commit(view, Command::SetNodeState { node: self.node, state: NodeState::Member })?;
-        for node in others() {
-            if is_registered(&*view, node.id).map_err(damaged)? {
+        let lost = || map.nodes.iter().filter(|node| !self.survivors.contains(&node.id));
+        if !map.nodes.iter().any(|node| node.state == NodeState::Member && self.survivors.contains(&node.id)) {
+            self.commit(view, Command::SetNodeState { node: self.node, state: NodeState::Member })?;
+        }
+        for node in lost() {
+            if Row::read(view, &node_key(node.id)).map_err(damaged)?.is_some() && node.state != NodeState::Removed {
                 self.commit(view, Command::LoseNode { node: node.id })?;
             }
         }
-        let alone = PartitionMembers { replicas: vec![self.node], leader: self.node };
-        let partitions = vec![alone; map.groups.partitions.len()];
-        let groups = GroupMap { control: vec![self.node], learners: Vec::new(), partitions };
-        self.commit(view, Command::SetGroups { version: self.map(view)?.version, groups })?;
-        for node in others().filter(|node| node.state == NodeState::Joining) {
-            self.commit(view, Command::SetNodeState { node: node.id, state: NodeState::Removed })?;
+        let mut next = self.map(view)?;
+        for node in next.nodes.iter_mut().filter(|node| !self.survivors.contains(&node.id)) {
+            node.state = NodeState::Removed;
         }
-        let map = self.map(view)?;
-        put(view, Row::Map(DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map }));
-
-        let renewed = match Row::read(view, STATE_KEY).map_err(damaged)? {
-            Some(Row::State(state)) => state.renewed,
-            _ => Incarnation(0),
-        };
-        let incarnation = Incarnation(self.incarnation.max(renewed).0 + 1);
-        self.commit(view, Command::Renew { node: self.node, incarnation })?;
+        (next.version, next.groups) = (next.version + MAP_VERSIONS_SKIPPED, self.groups(&map.groups));
+        put(view, Row::Map(next.clone()));
+        self.commit(view, Command::Renew { node: self.node, incarnation: self.incarnation })?;
+        self.note_recovery(view)?;
         self.register_files(view)?;
         let registered = self.register_kept(view)?;
-        let volumes = Row::read_all(&*view, VOLUMES).map_err(damaged)?;
-        let lost = volumes.into_iter().filter_map(|row| match row {
-            Row::Volume(volume) if volume.state == VolumeState::Dropped => None,
-            Row::Volume(volume) if !volume.is_on(self.node) || registered.contains(&volume.id) => Some(volume),
-            _ => None,
+        let mut lost_volumes = Vec::new();
+        for row in Row::read_all(&*view, VOLUMES).map_err(damaged)? {
+            let Row::Volume(mut volume) = row else { continue };
+            if volume.state == VolumeState::Open {
+                // The lost commands may have sealed it (seal-keeps-acknowledged).
+                (volume.state, volume.epoch) = (VolumeState::Sealing, Epoch(volume.epoch.0 + 1));
+                put(view, Row::Volume(volume.clone()));
+            }
+            let layouts = Row::read(view, &layouts_key(volume.id)).map_err(damaged)?;
+            let is_coded = matches!(layouts, Some(Row::Layouts(record)) if record.is_released_to_segments());
+            let has_replica =
+                volume.replicas().any(|node| self.survivors.contains(&node)) && !registered.contains(&volume.id);
+            if volume.state != VolumeState::Dropped && !has_replica && !is_coded {
+                lost_volumes.push(volume);
+            }
+        }
+        Ok(RestartedControl { map: next, lost_volumes })
+    }
+
+    /// The plan without the lost nodes. The only voter of a restarted group leads it, and adds the others again.
+    fn groups(&self, before: &GroupMap) -> GroupMap {
+        let remaining = |first: Option<NodeId>, nodes: &[NodeId]| -> Vec<NodeId> {
+            let others = nodes.iter().copied().filter(|node| self.survivors.contains(node) && Some(*node) != first);
+            first.into_iter().chain(others).collect()
+        };
+        let partitions = (0..).map(PartitionId).zip(&before.partitions).map(|(partition, members)| {
+            let leader = self.restarted.get(&partition).copied().or(self.survivors.get(&members.leader).copied());
+            let replicas = remaining(leader, &members.replicas);
+            replicas.first().copied().map_or_else(|| members.clone(), |leader| PartitionMembers { replicas, leader })
         });
-        Ok(RestartedControl { incarnation, lost_volumes: lost.collect() })
+        let control = remaining(Some(self.node), &before.control);
+        let learners = self.survivors.iter().copied().filter(|node| !control.contains(node)).collect();
+        GroupMap { control, learners, partitions: partitions.collect() }
+    }
+
+    fn note_recovery(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
+        let (mut between, mut shared_volumes) = (self.between, BTreeSet::new());
+        if let Some(Row::Recovery(earlier)) = Row::read(view, RECOVERY_KEY).map_err(damaged)? {
+            between.0 = if earlier.is_checked { between.0 } else { between.0.min(earlier.between.0) };
+            shared_volumes = earlier.shared_volumes;
+        }
+        put(
+            view,
+            Row::Recovery(RecoveryRecord { incarnation: self.incarnation, between, is_checked: false, shared_volumes }),
+        );
+        Ok(())
     }
 
     fn map(&self, view: &Overlay<'_>) -> Result<DatacenterMap, ControlError> {
@@ -114,16 +205,14 @@ impl GroupRestart<'_> {
         }
     }
 
-    /// Creates or updates the record of each volume whose local file is newer than the registry. A file is newer if the
-    /// command that registered, opened or sealed the volume (closed it for appends) was lost. These volumes will be
-    /// sealed, because the restart seals every volume that was still open for appends on this node.
+    /// Creates or updates the record of each volume whose file is newer than the registry. A file is newer if the
+    /// command that registered, opened or sealed the volume was lost. These volumes will be sealed.
     fn register_files(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
-        let own = self.files.iter().filter(|file| !file.mirror);
-        for file in own.filter(|file| file.header.volume.datacenter() == self.datacenter) {
+        for file in &self.files {
             let (id, epoch, code) = (file.header.volume, file.header.epoch, file.header.code);
             let record = match Row::read(view, &volume_key(id)).map_err(damaged)? {
                 Some(Row::Volume(known)) => {
-                    let is_new = known.state == VolumeState::Creating && file.needles > 0;
+                    let is_new = known.state == VolumeState::Creating && file.has_needles;
                     if known.epoch >= epoch && !is_new {
                         continue;
                     }
@@ -136,18 +225,22 @@ impl GroupRestart<'_> {
                     }
                 }
                 _ => {
-                    let secondaries = self.secondaries(view, code)?;
+                    let secondaries = self.secondaries(view, (id, code), file.node)?;
                     VolumeRecord {
                         id,
                         code,
                         state: VolumeState::Sealing,
                         epoch: Epoch(epoch.0 + 1),
                         generation: file.header.generation,
-                        primary: self.node,
+                        primary: file.node,
                         secondaries,
-                        mirrors: Policy::new(code, 0).select_mirrors(self.members, self.datacenter, id.counter())?,
+                        mirrors: Policy::new(code, 0)
+                            .select_mirrors(&self.members, self.datacenter, id.counter())
+                            .unwrap_or_default(),
                         sealed_length: None,
                         created: Timestamp::ZERO,
+                        filling: Vec::new(),
+                        is_default: true,
                     }
                 }
             };
@@ -156,27 +249,46 @@ impl GroupRestart<'_> {
         Ok(())
     }
 
-    /// Creates records for volumes that were created while this node was unreachable, and are known only from their
-    /// mirrors. Each volume is sealed at the length of its longest mirror, and this node fetches the volume from that
-    /// mirror.
+    /// Seals volumes at the length of their longest mirror, from which their nodes then fetch them: those that are
+    /// known only from their mirrors, which are returned, and open ones whose files are all shorter.
     fn register_kept(&self, view: &mut Overlay<'_>) -> Result<BTreeSet<VolumeId>, ControlError> {
-        let mut registered = BTreeSet::new();
+        let (mut registered, mut longest) = (BTreeSet::new(), BTreeMap::<VolumeId, u64>::new());
+        for file in &self.files {
+            let length = longest.entry(file.header.volume).or_default();
+            *length = file.length.max(*length);
+        }
         for kept in self.kept.values().filter(|kept| kept.volume.datacenter() == self.datacenter) {
-            if Row::read(view, &volume_key(kept.volume)).map_err(damaged)?.is_none() {
-                let secondaries = self.secondaries(view, kept.code)?;
-                put(view, Row::Volume(kept.record(self.members, self.node, secondaries)));
-                registered.insert(kept.volume);
+            let is_longer = longest.get(&kept.volume).is_some_and(|length| *length < kept.length);
+            match Row::read(view, &volume_key(kept.volume)).map_err(damaged)? {
+                Some(Row::Volume(known)) if known.state < VolumeState::Sealed && is_longer => {
+                    let (state, epoch) = (VolumeState::Sealed, Epoch(known.epoch.max(kept.epoch).0 + 1));
+                    put(view, Row::Volume(VolumeRecord { state, epoch, sealed_length: Some(kept.length), ..known }));
+                }
+                Some(_) => {}
+                None => {
+                    let secondaries = self.secondaries(view, (kept.volume, kept.code), self.node)?;
+                    put(view, Row::Volume(kept.record(&self.members, self.node, secondaries)));
+                    registered.insert(kept.volume);
+                }
             }
         }
         Ok(registered)
     }
 
-    /// Returns lost nodes as placeholders for the other replicas that a replica code requires. Repair moves these
-    /// replicas to new nodes.
-    fn secondaries(&self, view: &Overlay<'_>, code: ReplicaCode) -> Result<Vec<NodeId>, ControlError> {
-        let copies = usize::from(code.other_racks()) + usize::from(code.same_rack());
-        let others = self.map(view)?.nodes.into_iter().map(|node| node.id).filter(|node| *node != self.node);
-        Ok(others.take(copies).collect())
+    /// The other replicas that a replica code requires: the nodes that have a file, and then lost nodes as
+    /// placeholders. Repair moves the replicas of those to other nodes.
+    fn secondaries(
+        &self,
+        view: &Overlay<'_>,
+        (volume, code): (VolumeId, ReplicaCode),
+        primary: NodeId,
+    ) -> Result<Vec<NodeId>, ControlError> {
+        let has_file = |node: &NodeId| self.files.iter().any(|file| file.node == *node && file.header.volume == volume);
+        let mut others: Vec<NodeId> =
+            self.map(view)?.nodes.iter().map(|node| node.id).filter(|node| *node != primary).collect();
+        others.sort_by_cached_key(|node| (!has_file(node), self.survivors.contains(node)));
+        others.truncate(usize::from(code.other_racks()) + usize::from(code.same_rack()));
+        Ok(others)
     }
 }
 
@@ -186,7 +298,7 @@ fn damaged(error: impl Display) -> ControlError {
 
 #[cfg(test)]
 mod tests {
-    use meridian_index::kv::{KvRead, MemoryKv};
+    use meridian_index::kv::MemoryKv;
     use meridian_types::{RequestId, VolumeId};
 
     use super::*;
@@ -234,8 +346,15 @@ mod tests {
         commit(&mut kv, Command::LearnMap(DatacenterMap { datacenter: own(), version: 1, nodes, groups }));
         for (code, primary, secondaries) in [("000", 1, vec![]), ("001", 2, vec![NodeId(3)])] {
             let (code, primary, created) = (code.parse().unwrap(), NodeId(primary), Timestamp::from_raw(9));
-            let command =
-                Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created, ttl_ms: None };
+            let command = Command::CreateVolume {
+                code,
+                primary,
+                secondaries,
+                mirrors: Vec::new(),
+                created,
+                ttl_ms: None,
+                is_default: false,
+            };
             let Response::Volume(volume) = commit(&mut kv, command) else { panic!("no volume") };
             commit(&mut kv, Command::OpenVolume { volume: volume.id });
         }
@@ -248,8 +367,17 @@ mod tests {
 
     fn restart_with(kv: &mut MemoryKv, kept: &BTreeMap<VolumeId, KeptVolume>) -> RestartedControl {
         let members = BTreeSet::from([own(), DatacenterId::new(2).unwrap()]);
-        let (datacenter, node, incarnation) = (own(), NodeId(1), Incarnation(4));
-        let restart = GroupRestart { datacenter, members: &members, node, files: &[], kept, incarnation };
+        let restart = GroupRestart {
+            datacenter: own(),
+            members,
+            node: NodeId(1),
+            survivors: [NodeId(1)].into(),
+            restarted: BTreeMap::new(),
+            files: Vec::new(),
+            kept: kept.clone(),
+            incarnation: Incarnation(renewed_incarnation(kv).unwrap().0.max(4) + 1),
+            between: Default::default(),
+        };
         let mut view = Overlay::new(&*kv);
         let restarted = restart.apply(&mut view).unwrap();
         let writes = view.into_writes();
@@ -264,7 +392,7 @@ mod tests {
         let restarted = restart(&mut kv);
         let after = Registry::load(&kv).unwrap();
         let on_others = VolumeId::new(before.state.next_volume - 1, own()).unwrap();
-        assert_eq!(restarted.incarnation, Incarnation(5));
+        assert_eq!(after.recovery.as_ref().map(|it| (it.incarnation, it.is_checked)), Some((Incarnation(5), false)));
         assert_eq!(restarted.lost_volumes.iter().map(|volume| volume.id).collect::<Vec<_>>(), [on_others]);
         assert_eq!(after.lost_nodes, BTreeSet::from([NodeId(2), NodeId(3)]));
         let map = &after.maps[&own()];
@@ -276,7 +404,7 @@ mod tests {
         assert!(after.state.next_key > before.state.next_key + KEYS_IN_LEASE_MAX);
         let first = after.primaries_of(NodeId(1)).next().unwrap();
         assert_eq!(first.state, VolumeState::Sealing, "the lost nodes may have sealed the volume");
-        assert_eq!(restart(&mut kv).incarnation, Incarnation(6), "a restart must be repeatable");
+        assert_eq!(restart(&mut kv).map.groups, map.groups, "a restart must be repeatable");
     }
 
     /// Without a record, other datacenters would wait for the volume for ever.

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::Policy;
 use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::VOLUME_HEADER_SIZE;
+use serde::{Deserialize, Serialize};
 
 use super::records::{VolumeRecord, VolumeState};
 
 /// A volume as the header of its mirror describes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptVolume {
     pub volume: VolumeId,
     pub code: ReplicaCode,
@@ -67,6 +68,8 @@ impl KeptVolume {
             mirrors: mirrors.into_iter().collect(),
             sealed_length: Some(self.length.max(VOLUME_HEADER_SIZE)),
             created: Timestamp::ZERO,
+            filling: Vec::new(),
+            is_default: true, // it is not known, and a further copy does less harm than a missing one
         }
     }
 }

@@ -264,6 +264,9 @@ impl ControlMachine {
                 }
                 Ok(repair_rows::committed(view, state))
             }
+            Command::EndRecovery { incarnation, shared_volumes } => {
+                super::group_restart::end_recovery(view, state, (incarnation, shared_volumes))
+            }
             Command::Compact { at } => layout_rows::compact(view, state, at),
         }
     }
@@ -317,7 +320,7 @@ impl ControlMachine {
         mut state: ControlState,
         command: Command,
     ) -> Result<Response, Failure> {
-        let Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms } = command else {
+        let Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms, is_default } = command else {
             unreachable!("matched by the caller")
         };
         if let Some(ttl_ms) = ttl_ms {
@@ -341,9 +344,9 @@ impl ControlMachine {
             mirrors.iter().copied().filter(|mirror| *mirror != self.datacenter).collect();
         let local = 1 + usize::from(code.other_racks()) + usize::from(code.same_rack());
         let is_exact = |found: usize, named: usize, wanted: usize| found == wanted && named == wanted;
-        if !is_exact(replicas.len(), secondaries.len() + 1, local)
-            || !is_exact(others.len(), mirrors.len(), usize::from(code.other_datacenters()))
-        {
+        // There may be too few datacenters for the code. A class may have got one since the code was derived from it.
+        let is_excessive = mirrors.len() > code.other_datacenters().into() && code.class().is_none();
+        if !is_exact(replicas.len(), secondaries.len() + 1, local) || others.len() != mirrors.len() || is_excessive {
             return Err(Refusal::WrongCopies.into());
         }
         // ids-issued-once: the id is counter × 256 + datacenter, and the counter never decreases.
@@ -360,6 +363,8 @@ impl ControlMachine {
             mirrors,
             sealed_length: None,
             created,
+            filling: Vec::new(),
+            is_default,
         };
         if let Some(ttl_ms) = ttl_ms {
             put(view, expiring_volumes::expiry_row(&record, ttl_ms));

@@ -21,6 +21,7 @@ use super::records::{
     replaced_file_key,
 };
 use super::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file};
+use crate::state::command::MirrorSet;
 
 /// Applies `MoveMirrors` in the state machine: moves each listed mirror that is on `from` to `to`. The caller has
 /// already validated the command. The function then deletes unneeded progress rows of `from`, so that they no longer
@@ -91,16 +92,26 @@ pub(crate) fn set_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
     own: DatacenterId,
-    volumes: Vec<(VolumeId, Vec<DatacenterId>)>,
+    volumes: Vec<MirrorSet>,
 ) -> Result<Response, Failure> {
     if volumes.len() > MIRRORS_IN_COMMAND_MAX {
         return Err(Refusal::TooManyMirrors.into());
     }
-    if volumes.iter().any(|(_, mirrors)| mirrors.contains(&own)) {
+    if volumes
+        .iter()
+        .any(|set| set.mirrors.contains(&own) || set.filling.iter().any(|id| *id == own || set.mirrors.contains(id)))
+    {
         return Err(Refusal::WrongCopies.into());
     }
-    let records =
-        volumes.into_iter().map(|(volume, mirrors)| Ok(VolumeRecord { mirrors, ..read_volume(view, volume)? }));
+    let records = volumes.into_iter().map(|MirrorSet { volume, asked, mirrors, filling }| {
+        let record = read_volume(view, volume)?;
+        if !filling.is_empty() && record.sealed_length.is_none() {
+            return Err(Refusal::WrongState(record.state).into());
+        }
+        let asked = if record.sealed_length.is_some() { asked } else { 0 };
+        let code = record.code.with_other_datacenters(asked.max(record.code.other_datacenters()));
+        Ok(VolumeRecord { code, mirrors, filling, ..record })
+    });
     for record in records.collect::<Result<Vec<_>, Failure>>()? {
         put(view, Row::Volume(record));
     }

@@ -210,6 +210,7 @@ mod tests {
                 mirrors: Vec::new(),
                 created,
                 ttl_ms: None,
+                is_default: false,
             },
         )
     }

@@ -24,6 +24,7 @@
 //! u                     the last loss of all disks of this datacenter, and the progress of its rebuild
 //! y  volume id (u32 BE) the layouts of a volume of any datacenter
 //! k  node id (u32 BE)   the number of a node's disks
+//! o                     the last recovery of the raft groups
 //! z                     the time of the last request for compaction
 //! ```
 //!
@@ -120,6 +121,7 @@ pub enum VolumeState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     pub id: VolumeId,
+    /// The code that was asked for, also if there are too few datacenters for it.
     pub code: ReplicaCode,
     pub state: VolumeState,
     pub epoch: Epoch,
@@ -134,6 +136,11 @@ pub struct VolumeRecord {
     /// When the volume was created. Every needle in the volume has a later timestamp (stamp). The registry refuses a
     /// new volume unless this time is later than `ControlState::registry_closed` (closed-before-watermark).
     pub created: Timestamp,
+    /// The datacenters that are copying the sealed volume. They hold no copy yet, and are not in `mirrors`
+    /// (filling-mirrors-count-for-nothing).
+    pub filling: Vec<DatacenterId>,
+    /// It was created with the default code of its class, and gets further mirrors when that default does.
+    pub is_default: bool,
 }
 
 impl VolumeRecord {
@@ -274,6 +281,7 @@ pub(crate) enum Row {
     Disks(NodeDisks),
     Compaction(Timestamp),
     Health(HealthRecord),
+    Recovery(super::group_restart::RecoveryRecord),
 }
 
 /// The health checks of the datacenter, as texts that `meridian-maintenance` writes and reads.
@@ -315,6 +323,7 @@ pub(crate) const REBUILD_KEY: &[u8] = b"u";
 pub(crate) const LAYOUTS: u8 = b'y';
 pub(crate) const DISKS: u8 = b'k';
 pub(crate) const HEALTH_KEY: &[u8] = b"h";
+pub(crate) const RECOVERY_KEY: &[u8] = b"o";
 pub(crate) const COMPACTION_KEY: &[u8] = b"z";
 
 pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
@@ -411,6 +420,7 @@ impl Row {
             Row::Disks(disks) => [&[DISKS], disks.node.0.to_be_bytes().as_slice()].concat(),
             Row::Compaction(_) => COMPACTION_KEY.to_vec(),
             Row::Health(_) => HEALTH_KEY.to_vec(),
+            Row::Recovery(_) => RECOVERY_KEY.to_vec(),
         }
     }
 

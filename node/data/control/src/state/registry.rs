@@ -58,6 +58,7 @@ pub(crate) struct Registry {
     /// The time of the last request for compaction.
     pub(crate) compaction: Timestamp,
     pub(crate) health: Arc<HealthRecord>,
+    pub(crate) recovery: Option<Arc<super::group_restart::RecoveryRecord>>,
 }
 
 impl Registry {
@@ -79,7 +80,15 @@ impl Registry {
     /// Reads the rows whose prefixes are wanted.
     fn load_some(kv: &dyn KvRead, is_wanted: impl Fn(u8) -> bool) -> Result<Self, RowError> {
         let mut registry = Self::default();
-        for key in [STATE_KEY, FEATURE_LEVEL_KEY, REPAIR_KEY, REBUILD_KEY, COMPACTION_KEY, HEALTH_KEY] {
+        for key in [
+            STATE_KEY,
+            FEATURE_LEVEL_KEY,
+            REPAIR_KEY,
+            REBUILD_KEY,
+            COMPACTION_KEY,
+            HEALTH_KEY,
+            super::records::RECOVERY_KEY,
+        ] {
             Row::read(kv, key)?.into_iter().for_each(|row| registry.take(row));
         }
         let prefixes = [
@@ -187,6 +196,7 @@ impl Registry {
             Row::Disks(disks) => _ = self.disks.insert(disks.node, disks),
             Row::Health(record) => self.health = Arc::new(record),
             Row::Compaction(at) => self.compaction = at,
+            Row::Recovery(record) => self.recovery = Some(Arc::new(record)),
             Row::Applied(_) => {} // only the state machine reads these rows
         }
     }

@@ -85,6 +85,10 @@ impl ReplicaDirectory for Directory {
         replicas.chain(registry.mirrors.get(&volume).copied()).collect()
     }
 
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.writable.upgrade().is_some_and(|writable| writable.proposing.registry().lost_nodes.contains(&node))
+    }
+
     fn is_only_holder(&self, volume: VolumeId) -> bool {
         let Some(writable) = self.writable.upgrade() else { return false };
         let (registry, own) = (writable.proposing.registry(), writable.proposing.node());

@@ -11,12 +11,14 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
 use meridian_types::{Cookie, Fid, Layout, LayoutId, PlacedLayout, Planted, Ratio, Segment, VolumeId};
+use meridian_types::{NeedleKey, NodeId};
 use meridian_volume::{Division, IndexedNeedle, NeedleList, SegmentEncoder, SegmentName, VolumeError};
 use tokio::time::Instant;
 
 use super::Layouts;
 use super::call::{PIECE_SIZE_MAX, STREAMED_SIZE_MAX, SegmentCall, SegmentRequest};
 use super::reading::{coding_of, read_ranges};
+use crate::error::Refusal;
 
 /// The bytes at each end of a data segment that are decoded through a new parity segment.
 const SAMPLE_SIZE: u64 = 64 << 10;
@@ -241,6 +243,42 @@ impl Layouts {
     pub async fn probe_segment(&self, placed: &PlacedLayout, index: u8) -> Result<(), String> {
         let probed = self.call(placed, index, SegmentCall::Probe, Bytes::new()).await;
         probed.map(drop).map_err(|refusal| format!("segment {index}: {refusal}"))
+    }
+
+    /// The live needles of a layout in this datacenter that can never be read again: those in its lost segments, if
+    /// these are more than its parity. A segment is lost if `is_lost` says so of its node, or if its node says that it
+    /// has no such file and no failed disk.
+    ///
+    /// # Errors
+    /// Why the index of this node's stub can't be read.
+    pub async fn lost_needles(
+        &self,
+        placed: &PlacedLayout,
+        is_lost: impl Fn(NodeId) -> bool,
+    ) -> Result<Vec<NeedleKey>, String> {
+        let (coding, mut lost) = (coding_of(placed), Vec::new());
+        for place in placed.places.iter().filter(|it| it.former.is_none_or(&is_lost)) {
+            let request = SegmentRequest {
+                volume: placed.layout.volume,
+                layout: placed.layout.id,
+                index: place.index,
+                call: SegmentCall::Probe,
+            };
+            if is_lost(place.node) || self.call_any(vec![place.node], request, Bytes::new()).await == Err(Refusal::Lost)
+            {
+                lost.push(coding.keys_of(place.index.into()));
+            }
+        }
+        if lost.len() <= coding.ratio.parity() {
+            return Ok(Vec::new());
+        }
+        let list = self.volumes.list_needles(placed.layout.volume).await.map_err(text)?;
+        Ok(list
+            .needles
+            .iter()
+            .map(|needle| needle.key)
+            .filter(|key| lost.iter().any(|keys| keys.contains(key)))
+            .collect())
     }
 
     /// Fails unless the layout has every live needle of the local replica or mirror (holder-checks-replacement).

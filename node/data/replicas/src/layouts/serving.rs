@@ -109,7 +109,7 @@ impl Layouts {
                 let limits = (request.call.response_size_max(), request.call.deadline(self.timings.call_max, false));
                 let body = encode(&request, data.clone());
                 self.peers.request_segment(node, request.volume, &body, limits).await.map_err(|error| match error {
-                    PeerError::Refused { refusal: Refusal::NoSuchNeedle, .. } => Refusal::NoSuchNeedle,
+                    PeerError::Refused { refusal: refusal @ (Refusal::NoSuchNeedle | Refusal::Lost), .. } => refusal,
                     error => failed(error),
                 })
             };
@@ -186,6 +186,7 @@ impl Layouts {
                 volumes.read_segment(name, start..end).await.map_err(failed)
             }
             SegmentCall::Combine { .. } => Err(Refusal::Call("only a datacenter combines segments".to_owned())),
+            SegmentCall::Probe if volumes.segment(name).is_none() && !volumes.has_failed_disk() => Err(Refusal::Lost),
             SegmentCall::Probe => {
                 done(volumes.segment(name).is_some_and(|it| !it.is_damaged), "the segment is missing or damaged")
             }

@@ -1,6 +1,7 @@
 //! The text form of a class's layouts, `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]` or `remote=NAME[,after=AGE]`,
 //! and what each one means for an operator.
 
+use meridian_topology::Survival;
 use meridian_topology::{default_ratio, ratio_across};
 use meridian_types::{LayoutRule, Ratio, Scope};
 
@@ -73,7 +74,7 @@ pub(super) fn ratio(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> O
 }
 
 /// What a rule costs and survives, if the class is stored in `datacenters`, whose nodes have as many `disks` as those
-/// of this one. No code survives the loss of two nodes, because a partition has three replicas.
+/// of this one.
 pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> String {
     let when =
         if rule.after_ms > 0 { format!("After {}", age(rule.after_ms)) } else { "Once a volume is sealed".to_owned() };
@@ -89,13 +90,8 @@ pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> 
     let (overhead, parity, mirrors) = (ratio.overhead(), ratio.parity(), datacenters.saturating_sub(1) as f64);
     if rule.scope == Scope::Across {
         let each = ratio.segments().div_ceil(datacenters.max(1));
-        let more = match parity.saturating_sub(each) {
-            0 => String::new(),
-            count if disks.len() >= each => {
-                format!(" and {count} more of the nodes, if each datacenter has {each} of them")
-            }
-            count => format!(" and {count} more of the disks, if the segments have disks of their own"),
-        };
+        let more = Survival::of(each, parity.saturating_sub(each), disks).filter(|more| more.disks > 0);
+        let more = more.map_or_else(String::new, |more| format!(", and then of {more}"));
         return format!(
             "{when}: {ratio} across {datacenters} datacenters, {overhead:.2} bytes of disk for each byte. It survives \
              the loss of one datacenter{more}. Most reads cross to another datacenter. A datacenter that is cut off \
@@ -103,17 +99,14 @@ pub(super) fn effect(rule: &LayoutRule, datacenters: usize, disks: &[usize]) -> 
         );
     }
     let total = if rule.scope == Scope::Each { overhead * (1.0 + mirrors) } else { overhead + mirrors };
-    let node = if disks.len() >= ratio.segments() { ", or of one node" } else { "" };
-    let usable: usize = disks.iter().sum();
-    let short = if usable < ratio.segments() {
-        format!(" It waits for more disks: this datacenter has {usable}.")
-    } else {
-        String::new()
+    let survives = match Survival::of(ratio.segments(), parity, disks) {
+        Some(survival) => format!("There it survives the loss of {survival}."),
+        None => format!("It waits for more disks: this datacenter has {}.", disks.iter().sum::<usize>()),
     };
     let place = if rule.scope == Scope::Each { "each datacenter" } else { "the datacenter that has written it" };
     format!(
-        "{when}: {ratio} inside {place}, {total:.2} bytes of disk for each byte in all. It survives the loss of \
-         {parity} of the data disks there{node}. A datacenter that is cut off reads as much as before.{short}"
+        "{when}: {ratio} inside {place}, {total:.2} bytes of disk for each byte in all. {survives} A datacenter \
+         that is cut off reads as much as before."
     )
 }
 
@@ -145,7 +138,7 @@ mod tests {
     #[test]
     fn a_code_across_datacenters_names_its_price() {
         let said = effect(&parse("auto,scope=across").unwrap(), 3, &[1, 1, 1]);
-        for part in ["5+4 across 3", "1.80 bytes", "one datacenter and 1 more of the nodes", "503"] {
+        for part in ["5+4 across 3", "1.80 bytes", "one datacenter, and then of 1 node", "503"] {
             assert!(said.contains(part), "{said}");
         }
         assert!(effect(&parse("auto").unwrap(), 3, &[1; 6]).contains("3.50 bytes"));

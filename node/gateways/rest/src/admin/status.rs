@@ -92,6 +92,9 @@ pub struct NodeSummary {
     pub free_bytes: Option<u64>,
     #[serde(default)]
     pub metadata_damaged: bool,
+    /// It was declared lost, and is listed until its data is repaired.
+    #[serde(default)]
+    pub lost: bool,
     /// In milliseconds since the Unix epoch.
     pub certificate_expires_ms: Option<u64>,
     /// The version of its program, while it is live.
@@ -204,15 +207,16 @@ async fn examined(state: &AdminState, with_vdisks: bool) -> Status {
         tokio::join!(state.view.status(), state.replication.inspection.status(), vdisks, events);
     (status.warnings, status.vdisks) = (state.maintenance.conversions.tier_warnings().await, vdisks);
     let (log, event_rules) = (&state.maintenance.health, events.ok().and_then(Result::ok).unwrap_or_default());
-    let mut checks =
-        log.annotated(Facts { status: &status, replication: &replication, event_rules: &event_rules }.checks());
+    let facts = Facts { status: &status, replication: &replication, event_rules: &event_rules };
+    let others = replication.datacenters.iter().filter(|other| other.name != status.datacenter);
+    let reported: Vec<Check> = others.flat_map(|other| log.reported_by(other, facts.replication_of(other))).collect();
+    let mut checks = log.annotated(facts.checks());
     let is_of_vdisk = |check: &Check| check.id == CheckKind::NoFailover.id();
     if status.vdisks.is_none() {
         checks.extend(log.recorded().into_iter().filter(is_of_vdisk));
     }
     status.warnings.extend(checks.iter().filter(|check| is_of_vdisk(check)).map(|check| check.text.clone()));
-    let others = replication.datacenters.iter().filter(|other| other.name != status.datacenter);
-    for check in others.flat_map(|other| log.reported_by(other)) {
+    for check in reported {
         // Every datacenter finds these, and this one has just looked.
         let is_of_cluster = CheckKind::with_id(&check.id).is_some_and(CheckKind::is_of_cluster);
         checks.extend((!is_of_cluster).then_some(check));

@@ -93,6 +93,15 @@ pub struct ForgottenAt {
     pub ends: BTreeMap<PartitionId, OriginCursor>,
 }
 
+/// How a datacenter came into the cluster. Discriminants are on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Joined {
+    AtStart,
+    Later,
+    /// It gets mirrors only where a replica code can't be met without it.
+    WithoutCopies,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterRow {
     pub id: DatacenterId,
@@ -101,6 +110,7 @@ pub struct DatacenterRow {
     pub nodes: Vec<DatacenterNode>,
     /// The ends of the logs, if the datacenter is forgotten.
     pub forgotten: Option<ForgottenAt>,
+    pub joined: Joined,
     /// The stamp of the last change.
     pub changed: Stamp,
 }
@@ -177,7 +187,7 @@ mod tests {
             gossip: "127.0.0.1:5".to_owned(),
         };
         let (id, name) = (dc(4), "dc-d".parse().unwrap());
-        DatacenterRow { id, name, state, nodes: vec![node], forgotten, changed: stamp(raw, by) }
+        DatacenterRow { id, name, state, nodes: vec![node], forgotten, joined: Joined::Later, changed: stamp(raw, by) }
     }
 
     fn any_row() -> impl Strategy<Value = DatacenterRow> {
@@ -210,8 +220,8 @@ mod tests {
         assert_eq!(row.state, DatacenterState::Forgotten);
         let bytes = row.to_record();
         assert_eq!(bytes[..2], [RecordKind::DatacenterRow as u8, 1]);
-        // The fields are `id`, `name`, `state`, `nodes` (empty), `forgotten` and `changed`. In `forgotten`, the last
+        // The fields are `id`, `name`, `state`, `nodes` (empty), `forgotten`, `joined` and `changed`. The last
         // incarnation is 1, and the log of partition 3 ends at entry 2 of incarnation 0.
-        assert_eq!(hex::encode(&bytes[2..bytes.len() - 4]), "040464632d6403000101010300020201");
+        assert_eq!(hex::encode(&bytes[2..bytes.len() - 4]), "040464632d640300010101030002010201");
     }
 }

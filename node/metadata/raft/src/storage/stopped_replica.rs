@@ -3,7 +3,7 @@
 //! Use this only for a group that has lost its majority permanently (`explicit-restart`). Every entry in the log is
 //! then treated as committed, because any of them may have reached a majority and been acknowledged to a client.
 //!
-//! Invariants: only `restart` writes, and it adds all its writes to the caller's batch. Once that batch is written,
+//! Invariants: `restart` and `follow` add all their writes to the caller's batch. After that of `restart`,
 //! this node is the only member of the group, and the log is empty. Future members receive the state as a snapshot.
 
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use meridian_index::Machine;
 use meridian_index::kv::{Overlay, Step, WriteSet};
 use meridian_store::{Batch, Column, GroupId, Store};
+use meridian_topology::LogEnd;
 use meridian_types::NodeId;
 use openraft::EntryPayload;
 
@@ -19,6 +20,7 @@ use crate::storage::record::{
     APPLIED_ROW, Applied, PURGED_ROW, VOTE_ROW, decode_applied, decode_entry, decode_vote, encode_applied,
     encode_purged, encode_vote, entry_rows_from,
 };
+use crate::storage::record::{LEFT_ROW, decode_left};
 use crate::storage::types::{Entry, LogId, Membership, StoredMembership, Vote, log_id};
 
 /// A key greater than all rows of a group in the log column.
@@ -29,6 +31,10 @@ pub struct StoppedReplica {
     group: GroupId,
     applied: Option<LogId>,
     vote: Option<Vote>,
+    /// The members as of `applied`.
+    members: Membership,
+    /// See `RaftHost::may_vote`.
+    left: Option<u64>,
     /// The log entries that are not applied yet.
     log: Vec<Entry>,
 }
@@ -45,6 +51,9 @@ impl StoppedReplica {
             applied.map(|row| decode_applied(&row)).transpose().map_err(|error| damaged(error.to_string()))?;
         let vote = store.get(Column::Log, group, VOTE_ROW)?;
         let vote = vote.map(|row| decode_vote(&row)).transpose().map_err(|error| damaged(error.to_string()))?;
+        let left = store.get(Column::Log, group, LEFT_ROW)?;
+        let left = left.map(|row| decode_left(&row)).transpose().map_err(|error| damaged(error.to_string()))?;
+        let members = applied.as_ref().map(|applied| applied.membership.membership().clone()).unwrap_or_default();
         let applied = applied.and_then(|applied| applied.last);
         let (mut log, mut failure) = (Vec::new(), None);
         let rows = entry_rows_from(applied.map_or(0, |last| last.index + 1));
@@ -67,7 +76,33 @@ impl StoppedReplica {
             return Err(damaged(format!("the log has a gap at or after entry {first}")));
         }
         let has_state = applied.is_some() || !log.is_empty();
-        Ok(has_state.then_some(Self { group, applied, vote, log }))
+        Ok(has_state.then_some(Self { group, applied, vote, members, left, log }))
+    }
+
+    /// Stands in for a replica that no node has any more.
+    pub fn empty(group: GroupId) -> Self {
+        Self { group, applied: None, vote: None, members: Membership::default(), left: None, log: Vec::new() }
+    }
+
+    fn last(&self) -> Option<LogId> {
+        self.log.last().map(|entry| entry.log_id).or(self.applied)
+    }
+
+    pub fn end(&self) -> LogEnd {
+        let changed = self.log.iter().rev().find_map(|entry| match &entry.payload {
+            EntryPayload::Membership(members) => Some(members),
+            _ => None,
+        });
+        let (members, last) =
+            (changed.unwrap_or(&self.members), self.last().map_or((0, 0), |it| (it.leader_id.term, it.index)));
+        let ids = |set: &BTreeSet<u64>| set.iter().filter_map(|id| u32::try_from(*id).ok()).map(NodeId).collect();
+        LogEnd {
+            last,
+            term: self.vote.as_ref().map_or(0, |vote| vote.leader_id.term).max(last.0),
+            voters: members.get_joint_config().iter().map(ids).collect(),
+            is_alone: members.nodes().count() == 1,
+            may_vote: self.left.is_none_or(|left| last.1 >= left),
+        }
     }
 
     /// Applies all unapplied log entries to `view`.
@@ -85,21 +120,31 @@ impl StoppedReplica {
     }
 
     /// Makes `node` the only member of the group, and adds `writes` to the group's state. `writes` holds the result of
-    /// `apply_log` and any other changes that the restart needs.
-    pub fn restart(&self, node: NodeId, writes: &WriteSet, batch: &mut Batch<'_>) {
-        let last = self.log.last().map(|entry| entry.log_id).or(self.applied);
-        let voted = self.vote.as_ref().map_or(0, |vote| vote.leader_id.term);
-        let term = last.map_or(0, |last| last.leader_id.term).max(voted) + 1;
+    /// `apply_log` and any other changes that the restart needs. `term` is the greatest that any replica has seen.
+    pub fn restart(&self, (node, term): (NodeId, u64), writes: &WriteSet, batch: &mut Batch<'_>) {
         // Write the state that would result if this node had won an election, had made itself the only member, and had
         // then started another election.
-        let id = log_id(term, last.map_or(0, |last| last.index + 1));
-        let member = u64::from(node.0);
-        let membership = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);
-        let applied = Applied { last: Some(id), membership: StoredMembership::new(Some(id), membership) };
+        let term = self.end().term.max(term) + 1;
         batch.extend(self.group, writes);
+        self.reset(Some(log_id(term, self.last().map_or(0, |last| last.index + 1))), (node, term + 1), batch);
+    }
+
+    /// Makes this replica wait for `leader`, which has restarted the group with the same `term`. It keeps its applied
+    /// state until the leader replaces it, but belongs to no majority of the old members any more.
+    pub fn follow(&self, (leader, term): (NodeId, u64), batch: &mut Batch<'_>) {
+        self.reset(self.applied, (leader, self.end().term.max(term + 1)), batch);
+    }
+
+    /// Replaces the log by an empty one after `last`, with `voter` as the only member.
+    fn reset(&self, last: Option<LogId>, (voter, term): (NodeId, u64), batch: &mut Batch<'_>) {
+        let voter = u64::from(voter.0);
         batch.delete_range(Column::Log, self.group, b"", LOG_ROWS_END);
-        batch.put(Column::Log, self.group, APPLIED_ROW, &encode_applied(&applied));
-        batch.put(Column::Log, self.group, PURGED_ROW, &encode_purged(&id));
-        batch.put(Column::Log, self.group, VOTE_ROW, &encode_vote(&Vote::new(term + 1, member)));
+        batch.put(Column::Log, self.group, VOTE_ROW, &encode_vote(&Vote::new(term, voter)));
+        if let Some(id) = last {
+            let membership = Membership::new_with_defaults(vec![BTreeSet::from([voter])], []);
+            let applied = Applied { last, membership: StoredMembership::new(last, membership) };
+            batch.put(Column::Log, self.group, APPLIED_ROW, &encode_applied(&applied));
+            batch.put(Column::Log, self.group, PURGED_ROW, &encode_purged(&id));
+        }
     }
 }

@@ -186,7 +186,7 @@ impl Blobs {
             let reason = format!("{count} is outside of 1..={COUNT_MAX}");
             return Err(BlobError::InvalidArgument { argument: "count", reason });
         }
-        let code = code.unwrap_or(self.default_code);
+        let code = code.unwrap_or(self.control.default_code());
         self.check_code(code)?;
         let volume = match ttl_ms {
             Some(ttl_ms) if ttl_ms > TTL_MS_MAX => {
@@ -232,7 +232,7 @@ impl Blobs {
 
     /// The default replica code of this cluster, and the name of this datacenter.
     pub fn placement_defaults(&self) -> (ReplicaCode, &DatacenterName) {
-        (self.default_code, self.rows.region())
+        (self.control.default_code(), self.rows.region())
     }
 }
 

@@ -129,7 +129,7 @@ impl Blobs {
     /// `Impossible` if the existing machines can't satisfy the replica code; `Unavailable`.
     #[boxed]
     pub async fn grow_volumes(&self, code: Option<ReplicaCode>) -> Result<usize, BlobError> {
-        let code = code.unwrap_or(self.default_code);
+        let code = code.unwrap_or(self.control.default_code());
         self.check_code(code)?;
         self.control.lease_volume(code).await?;
         let open = |record: &meridian_control::VolumeRecord| {

@@ -81,7 +81,7 @@ impl Buckets {
                 return Ok(before);
             }
             (Some(_), true) => return Err(refused(format!("class {name} exists; use `meridian class set`"))),
-            (Some(before), false) => self.check_change(&before, &settings)?,
+            (Some(before), false) => self.check_change(name, &before, &settings)?,
             (None, false) => return Err(unknown(name)),
             (None, true) => self.check_new(name, &settings, &classes)?,
         }
@@ -138,7 +138,7 @@ impl Buckets {
     /// The number of datacenters that store a class, unless its buckets have other replica codes.
     pub fn datacenter_count(&self, settings: &ClassSettings) -> usize {
         match settings.datacenters.is_empty() {
-            true => 1 + usize::from(settings.code.unwrap_or(self.node.default_code).other_datacenters()),
+            true => 1 + usize::from(settings.code.unwrap_or(self.node.control.default_code()).other_datacenters()),
             false => self.names_of(settings).len(),
         }
     }
@@ -167,11 +167,22 @@ impl Buckets {
     }
 
     /// Existing volumes can get further mirrors, but can't lose any.
-    fn check_change(&self, before: &ClassSettings, after: &ClassSettings) -> Result<(), ObjectError> {
+    fn check_change(&self, name: &str, before: &ClassSettings, after: &ClassSettings) -> Result<(), ObjectError> {
         let loses = before.datacenters.difference(&after.datacenters).any(|id| self.node.control.is_in_cluster(*id));
-        if loses || before.code != after.code || before.datacenters.is_empty() != after.datacenters.is_empty() {
-            let message = "the copies of a class can change only by adding to its list of datacenters; create another \
-                           class, and copy the objects into it";
+        let present = if name == STANDARD_CLASS { Some(self.node.control.default_code()) } else { before.code };
+        let raised = present.zip(after.code).filter(|(old, new)| {
+            old.other_datacenters() <= new.other_datacenters()
+                && old.with_other_datacenters(new.other_datacenters()) == *new
+        });
+        if let Some((_, code)) = raised.filter(|_| before.code != after.code) {
+            self.check_code(code)?;
+        }
+        if loses
+            || (before.code != after.code && raised.is_none())
+            || before.datacenters.is_empty() != after.datacenters.is_empty()
+        {
+            let message = "the copies of a class can change only by adding to its list of datacenters, or by raising \
+                           the first digit of its replica code; create another class, and copy the objects into it";
             return Err(refused(message.to_owned()));
         }
         Ok(())
@@ -339,7 +350,9 @@ impl Buckets {
 
     /// The code of the class, or else of the bucket, or else of the cluster. Named datacenters set the first digit.
     fn code_in(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> ReplicaCode {
-        let code = class.and_then(|row| row.settings.code).or(bucket.settings.code).unwrap_or(self.node.default_code);
+        // The code of the standard class is part of the default.
+        let code = class.filter(|row| row.id().is_some()).and_then(|row| row.settings.code).or(bucket.settings.code);
+        let code = code.unwrap_or_else(|| self.node.control.default_code());
         let others = class.and_then(|row| row.settings.datacenters.len().checked_sub(1));
         let code = others.map_or(code, |others| code.with_other_datacenters(others as u8));
         code.with_class(class.and_then(ClassRow::id))

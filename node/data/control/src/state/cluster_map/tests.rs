@@ -86,7 +86,15 @@ impl Group {
     fn volume(&mut self) -> VolumeRecord {
         let (code, created) = ("000".parse().unwrap(), Timestamp::from_raw(5));
         let (primary, secondaries, mirrors) = (NodeId(1), vec![], vec![]);
-        match self.apply(Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: None }) {
+        match self.apply(Command::CreateVolume {
+            code,
+            primary,
+            secondaries,
+            mirrors,
+            created,
+            ttl_ms: None,
+            is_default: false,
+        }) {
             Response::Volume(record) => record,
             other => panic!("{other:?}"),
         }

@@ -44,6 +44,7 @@ fn create(code: &str, secondaries: &[u32], mirrors: &[u8], created: u64) -> Comm
         mirrors: mirrors.iter().copied().map(datacenter).collect(),
         created: at(created),
         ttl_ms: None,
+        is_default: false,
     }
 }
 
@@ -147,7 +148,8 @@ fn volume_ids_carry_the_datacenter_and_are_never_issued_twice() {
 fn copies_must_match_the_replica_code_and_be_in_distinct_places() {
     let mut group = Group::new();
     group.apply(register(2, 1, 2));
-    assert_eq!(group.refused(create("200", &[], &[1], 5)), Refusal::WrongCopies);
+    assert_eq!(group.refused(create("100", &[], &[1, 2], 5)), Refusal::WrongCopies);
+    assert_eq!(group.volume(create("200", &[], &[1], 5)).mirrors.len(), 1, "the second may join later");
     assert_eq!(group.refused(create("200", &[], &[1, 1], 5)), Refusal::WrongCopies);
     assert_eq!(group.refused(create("100", &[], &[3], 5)), Refusal::WrongCopies, "the owner cannot be a mirror");
     assert_eq!(group.refused(create("001", &[1], &[], 5)), Refusal::WrongCopies);

@@ -40,6 +40,8 @@ fn rows() -> Vec<Row> {
             mirrors: vec![datacenter(1), datacenter(2)],
             sealed_length: Some(4096),
             created: Timestamp::from_raw(200),
+            filling: vec![datacenter(4)],
+            is_default: true,
         }),
         Row::Watermark(WatermarkReport {
             source: datacenter(1),
@@ -109,6 +111,12 @@ fn rows() -> Vec<Row> {
             began: Timestamp::from_raw(201),
             stage: RebuildStage::Copying,
         }),
+        Row::Recovery(crate::state::group_restart::RecoveryRecord {
+            incarnation: Incarnation(3),
+            between: (Timestamp::from_raw(12), Timestamp::from_raw(13)),
+            is_checked: true,
+            shared_volumes: [VolumeId::new(2, datacenter(3)).unwrap()].into(),
+        }),
     ]
 }
 
@@ -145,6 +153,7 @@ fn commands() -> Vec<Command> {
             mirrors: volume.mirrors,
             created: volume.created,
             ttl_ms: Some(60_000),
+            is_default: false,
         },
         Command::OpenVolume { volume: volume_id },
         Command::BeginSeal { volume: volume_id, epoch },
@@ -188,7 +197,15 @@ fn commands() -> Vec<Command> {
         Command::FoundAgain { incarnation: Incarnation(3), began: Timestamp::from_raw(201) },
         Command::AdoptVolumes { volumes: vec![sealed] },
         Command::AdvanceRebuild { incarnation: Incarnation(3), to: RebuildStage::Copying },
-        Command::SetMirrors { volumes: vec![(volume_id, vec![datacenter(1), datacenter(2)])] },
+        Command::SetMirrors {
+            volumes: vec![crate::MirrorSet {
+                volume: volume_id,
+                asked: 2,
+                mirrors: vec![datacenter(1)],
+                filling: vec![datacenter(2)],
+            }],
+        },
+        Command::EndRecovery { incarnation: Incarnation(3), shared_volumes: [volume_id].into() },
     ]
 }
 
@@ -219,16 +236,17 @@ fn golden_bytes() {
             "e\\x00\\x00\\x02\\x03",
             "g\\x03",
             "x\\x00\\x00\\x02\\x03",
-            "u"
+            "u",
+            "o"
         ]
     );
 }
 
-const GOLDEN_ROWS: [&str; 18] = [
+const GOLDEN_ROWS: [&str; 19] = [
     "0e010003808040ac02040501068a419d",
     "0e01010103612d3102723106683a3930303006683a3930303106683a3930303206683a39303033090707070707070707\
      0707070707070707015999522b",
-    "0e0102830403323030030201010104020102018020c8018edbe517",
+    "0e0102830403323030030201010104020102018020c8010104010676205f",
     "0e0103010c0b0d02010367617097575696",
     "0e010402010607070707070707070707070707070707016cfc2ce9",
     "0e01050102000cffff030fbed1b2f5",
@@ -245,13 +263,14 @@ const GOLDEN_ROWS: [&str; 18] = [
      303406773a3930303206773a3930303301010102010201020292a42809",
     "0e01108304e0d403ac0290036dc4a68c",
     "0e011103c9010175a74f8a",
+    "0e0116030c0d01018304823578d1",
 ];
-const GOLDEN_COMMANDS: [&str; 34] = [
+const GOLDEN_COMMANDS: [&str; 35] = [
     "0d01000103612d3102723106683a3930303006683a3930303106683a3930303206683a39303033090707070707070707\
      0707070707070707a9142335",
     "0d010102010607070707070707070707070707070707017d667b4e",
     "0d010201808040d8f0384b",
-    "0d010303323030010104020102c80101e0d403de0725f8",
+    "0d010303323030010104020102c80101e0d40300da282e2d",
     "0d0104830465676413",
     "0d0105830401f3997729",
     "0d010683040180206440c484",
@@ -281,9 +300,10 @@ const GOLDEN_COMMANDS: [&str; 34] = [
     "0d011c0701010102010201020208c1c3cb",
     "0d011d018304ac0245515e13",
     "0d011e03c901bcb3ba1b",
-    "0d011f01830403323030030201010104020102018020c80157e71042",
+    "0d011f01830403323030030201010104020102018020c801010401769b9fab",
     "0d012003018ed6cca2",
-    "0d0121018304020102d2d9763a",
+    "0d01210183040201010102a2a2e35e",
+    "0d012603018304b91fd293",
 ];
 
 fn hex(bytes: &[u8]) -> String {

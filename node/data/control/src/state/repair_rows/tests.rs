@@ -52,7 +52,15 @@ impl Group {
     fn sealed(&mut self) -> VolumeRecord {
         let created = Timestamp::from_raw(5);
         let (code, primary, secondaries) = ("001".parse().unwrap(), NodeId(1), vec![NodeId(2)]);
-        let created = Command::CreateVolume { code, primary, secondaries, mirrors: vec![], created, ttl_ms: None };
+        let created = Command::CreateVolume {
+            code,
+            primary,
+            secondaries,
+            mirrors: vec![],
+            created,
+            ttl_ms: None,
+            is_default: false,
+        };
         let Response::Volume(VolumeRecord { id: volume, .. }) = self.apply(created) else { panic!("no volume") };
         self.apply(Command::BeginSeal { volume, epoch: Epoch(1) });
         self.apply(Command::FinishSeal { volume, epoch: Epoch(2), length: 4096 });

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use meridian_events::RuleReport;
 use meridian_maintenance::{Check, CheckKind, DiskCondition, NodeDisks};
-use meridian_replication::{BudgetState, LagState, ReplicationStatus, short_bytes, short_duration};
+use meridian_replication::{BudgetState, DatacenterStatus, LagState, ReplicationStatus, short_bytes, short_duration};
 
 use super::Status;
 
@@ -36,7 +36,12 @@ impl Facts<'_> {
     }
 
     fn down(&self) -> BTreeSet<&str> {
-        self.status.nodes.iter().filter(|node| node.gossip != "live").map(|node| node.name.as_str()).collect()
+        self.status
+            .nodes
+            .iter()
+            .filter(|node| node.gossip != "live" && !node.lost)
+            .map(|node| node.name.as_str())
+            .collect()
     }
 
     /// The bytes of this datacenter, and of the others, whose copy is missing in a datacenter.
@@ -55,7 +60,13 @@ impl Facts<'_> {
             found.push(CheckKind::NodeDown.of(*name, text, step));
         }
         // A node that gossip finds may still not respond, and its disks are then unknown.
-        for (name, reason) in self.status.disks.silent.iter().filter(|(name, _)| !down.contains(name.as_str())) {
+        for (name, reason) in self
+            .status
+            .disks
+            .silent
+            .iter()
+            .filter(|(name, _)| nodes.iter().any(|it| it.name == **name && it.gossip == "live"))
+        {
             let text = format!("{name} has not reported on its disks: {reason}");
             found.push(CheckKind::NodeDown.of(name, text, "read its log"));
         }
@@ -103,7 +114,8 @@ impl Facts<'_> {
         let short =
             short_volumes.iter().filter(|it| it.without.iter().any(|node| !down.contains(node.as_str()))).count();
         if short > 0 {
-            found.push(CheckKind::CopiesMissing.of("", format!("SHORT OF COPIES: {short} volumes"), repair));
+            let step = format!("{repair}; if no copy is left, delete what `meridian replication verify --now` lists");
+            found.push(CheckKind::CopiesMissing.of("", format!("SHORT OF COPIES: {short} volumes"), step));
         }
         let is_any_down =
             self.replication.datacenters.iter().any(|it| it.unreachable || it.nodes_live < it.nodes_registered);
@@ -168,13 +180,9 @@ impl Facts<'_> {
         for rebuild in &self.status.rebuilds {
             found.push(CheckKind::DatacenterRebuilds.of("", format!("DISKS LOST: {}", rebuild.text), step));
         }
-        let is_unreachable = |name: &String| {
-            self.status.unreachable_datacenters.contains(name)
-                || self.replication.datacenters.iter().any(|it| it.name == *name && it.unreachable)
-        };
         for row in &self.replication.datacenters {
             let name = &row.name;
-            if is_unreachable(name) {
+            if self.is_unreachable(name) {
                 let left = row.log_lasts_ms.map(|ms| format!("; its logs last for {}", short_duration(ms)));
                 let text =
                     format!("can't reach {name}, and deletes free no space meanwhile{}", left.unwrap_or_default());
@@ -183,25 +191,9 @@ impl Facts<'_> {
                 let text = format!("the clock of {name} differs by {} ms", row.clock_offset_ms.unwrap_or(0));
                 found.push(CheckKind::ClockWrong.of(name, text, "check NTP in both datacenters"));
             }
-            if name == own && row.differences > 0 {
-                let text = format!("the last comparison has left {} differences", row.differences);
-                found.push(CheckKind::DatacentersDiffer.of("", text, "run `meridian replication verify --now`"));
+            if name == own {
+                found.extend(self.replication_of(row));
             }
-        }
-        for link in self.replication.links.iter().filter(|link| link.to == *own && !is_unreachable(&link.from)) {
-            let kind = match link.state {
-                _ if link.parked > 0 => CheckKind::ReplicationStopped,
-                LagState::Ok => continue,
-                LagState::Down if link.durable_ms.is_some_and(|ms| ms < RECONNECT_MS) => continue,
-                LagState::Relayed | LagState::Warn | LagState::Unknown => CheckKind::ReplicationBehind,
-                LagState::Critical | LagState::Down | LagState::Clock | LagState::Held | LagState::FullSync => {
-                    CheckKind::ReplicationStopped
-                }
-            };
-            let behind = link.durable_ms.map_or_else(|| "an unknown time".to_owned(), short_duration);
-            let (pair, reason) = (format!("{}→{own}", link.from), &link.reason);
-            let text = format!("{pair} is {behind} behind{}{reason}", if reason.is_empty() { "" } else { ": " });
-            found.push(kind.of(pair, text, step));
         }
         for budget in
             self.replication.budgets.iter().filter(|it| it.datacenter == *own && it.state != BudgetState::Held)
@@ -213,6 +205,43 @@ impl Facts<'_> {
             );
             found.push(CheckKind::LossBudgetExceeded.of(&budget.bucket, text, step));
         }
+    }
+
+    fn is_unreachable(&self, name: &String) -> bool {
+        self.status.unreachable_datacenters.contains(name)
+            || self.replication.datacenters.iter().any(|it| it.name == *name && it.unreachable)
+    }
+
+    /// The checks of a datacenter that follow from its last report. Others need not wait until it has recorded them.
+    pub fn replication_of(&self, row: &DatacenterStatus) -> Vec<Check> {
+        let (own, step, mut found) = (&row.name, "see `meridian replication status`", Vec::new());
+        for (to, bytes) in &row.bytes_to_mirror {
+            let from = if to == own { "forgotten datacenters" } else { own };
+            let text = format!("{to} has yet to copy {} of older data of {from}", short_bytes(*bytes));
+            found.push(CheckKind::MirrorsFilling.of(to, text, "wait; `meridian dc list` shows the progress"));
+        }
+        if row.differences > 0 {
+            let text = format!("the last comparison has left {} differences", row.differences);
+            found.push(CheckKind::DatacentersDiffer.of("", text, "run `meridian replication verify --now`"));
+        }
+        for link in self.replication.links.iter().filter(|link| link.to == *own && !self.is_unreachable(&link.from)) {
+            let is_recent = link.durable_ms.is_some_and(|ms| ms < RECONNECT_MS);
+            let kind = match link.state {
+                _ if link.parked > 0 => CheckKind::ReplicationStopped,
+                LagState::Ok => continue,
+                LagState::Down if is_recent => continue,
+                _ if is_recent && *own != self.status.datacenter => continue,
+                LagState::Relayed | LagState::Warn | LagState::Unknown => CheckKind::ReplicationBehind,
+                LagState::Critical | LagState::Down | LagState::Clock | LagState::Held | LagState::FullSync => {
+                    CheckKind::ReplicationStopped
+                }
+            };
+            let behind = link.durable_ms.map_or_else(|| "an unknown time".to_owned(), short_duration);
+            let (pair, reason) = (format!("{}→{own}", link.from), &link.reason);
+            let text = format!("{pair} is {behind} behind{}{reason}", if reason.is_empty() { "" } else { ": " });
+            found.push(kind.of(pair, text, step));
+        }
+        found
     }
 
     fn jobs(&self, found: &mut Vec<Check>) {

@@ -10,7 +10,7 @@ use crate::{
 
 fn row(id: u8, name: &str, state: DatacenterState) -> DatacenterRow {
     let (name, changed) = (name.parse().unwrap(), stamp(0, 1));
-    DatacenterRow { id: dc(id), name, state, nodes: Vec::new(), forgotten: None, changed }
+    DatacenterRow { id: dc(id), name, state, nodes: Vec::new(), forgotten: None, joined: crate::Joined::Later, changed }
 }
 
 fn change(row: DatacenterRow, before: Option<Stamp>) -> Operation {

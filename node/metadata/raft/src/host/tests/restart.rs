@@ -14,7 +14,7 @@ impl Cluster {
         replica.apply_log(&Journal, &mut view).unwrap();
         Journal.apply(&mut view, b"restarted").unwrap();
         let mut batch = store.batch();
-        replica.restart(NodeId(node), &view.into_writes(), &mut batch);
+        replica.restart((NodeId(node), 0), &view.into_writes(), &mut batch);
         store.write(batch).unwrap();
         store.synced().await.unwrap();
     }

@@ -131,7 +131,7 @@ impl Stack {
             datacenter: here(),
             partitions: PARTITIONS,
             region: "dc-a".parse().unwrap(),
-            default_code: code,
+
             chunk_budget_bytes: settings.chunk_budget_bytes,
             cache_bytes: 0,
             spool: Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),

@@ -1,4 +1,4 @@
-//! A datacenter permanently loses two of its three nodes under load. `meridian repair restart-groups` restarts the
+//! A datacenter permanently loses two of its three nodes under load. `meridian repair recover` restarts the
 //! datacenter's raft groups from the remaining node (rule `explicit-restart`).
 //!
 //! `MERIDIAN_TEST_FULL=1` runs three datacenters instead of two, and writes more.
@@ -96,10 +96,10 @@ fn json(cluster: &Cluster, node: &str, words: &[&str]) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Runs `repair restart-groups` with the configuration of the surviving node, dc-a-1.
+/// Runs `repair recover` with the configuration of the surviving node, dc-a-1.
 fn restart(cluster: &Cluster, lost: &str, more: &[&str]) -> Result<Output> {
     let config = cluster.node_directory("dc-a-1").join("node.toml").display().to_string();
-    let words = ["repair", "restart-groups", "--config", &config, "--lost", lost];
+    let words = ["repair", "recover", "--config", &config, "--lost", lost, "--confirm-off"];
     cluster.cli(&[&words[..], more].concat())
 }
 
@@ -108,7 +108,7 @@ fn error(output: &Output) -> String {
 }
 
 fn report(output: &Output) -> Result<Value> {
-    ensure!(output.status.success(), "restart-groups: {}", error(output));
+    ensure!(output.status.success(), "recover: {}", error(output));
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
@@ -178,7 +178,7 @@ async fn lose_two_nodes(cluster: &mut Cluster, writes: usize) -> Result<Written>
     let mut shown = None;
     let is_shown = async || {
         shown = cluster.get("dc-a-1", "/readyz").await.ok();
-        shown.as_ref().is_some_and(|(status, text)| *status == 503 && text.contains("repair restart-groups"))
+        shown.as_ref().is_some_and(|(status, text)| *status == 503 && text.contains("repair recover"))
     };
     wait_until("dc-a saying what to do", SETTLED, is_shown).await.with_context(|| format!("{shown:?}"))?;
     Ok(written)
@@ -186,11 +186,8 @@ async fn lose_two_nodes(cluster: &mut Cluster, writes: usize) -> Result<Written>
 
 async fn restart_from_the_last(cluster: &mut Cluster) -> Result<Value> {
     let lost = LOST.join(",");
-    let running = restart(cluster, &lost, &[])?;
-    ensure!(!running.status.success() && error(&running).contains("in use"), "{}", error(&running));
-    cluster.kill("dc-a-1")?;
     let incomplete = restart(cluster, LOST[0], &[])?;
-    ensure!(error(&incomplete).contains("dc-a-3 would also remain"), "{}", error(&incomplete));
+    ensure!(error(&incomplete).contains("dc-a-3 does not respond"), "{}", error(&incomplete));
     let trial = report(&restart(cluster, &lost, &["--dry-run", "--json"])?)?;
     ensure!(trial["dry_run"] == true && trial["partitions"].as_array().is_some_and(|all| all.len() == 3), "{trial:#}");
 
@@ -198,12 +195,11 @@ async fn restart_from_the_last(cluster: &mut Cluster) -> Result<Value> {
     eprintln!("{report:#}");
     let returned = report["partitions"].as_array().into_iter().flatten().filter_map(|row| row["returned"].as_u64());
     ensure!(returned.sum::<u64>() > 0, "no changes were recovered from dc-b");
-    cluster.spawn("dc-a-1")?;
     cluster.wait_ready().await?;
     Ok(report)
 }
 
-/// The report of `restart-groups` states up to which time the data is complete. Checks that every earlier write still
+/// The report of `recover` states up to which time the data is complete. Checks that every earlier write still
 /// exists, and that new writes reach the other datacenters.
 async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value) -> Result<()> {
     let bytes_until = report["bytes_until_ms"].as_u64().unwrap_or(u64::MAX);

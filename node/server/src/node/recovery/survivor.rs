@@ -1,0 +1,328 @@
+//! The steps of a recovery that each surviving node performs on its own disk.
+//!
+//! Invariants: a step changes a replica only in a process that has started no raft group. The file `STOPPED` exists
+//! from before the first change until after the last, so a node that restarts in between stays stopped.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use async_trait::async_trait;
+use meridian_control::{
+    ControlMachine, DatacenterMap, GroupRestart, SurvivingFile, cluster_maps, renewed_incarnation, take_restarted_map,
+};
+use meridian_index::kv::Overlay;
+use meridian_index::{Command, DatacenterRow, IndexMachine, Machine, RemoteOutcome, Response, queries};
+use meridian_raft::StoppedReplica;
+use meridian_replication::query_peers;
+use meridian_replicator::LogHead;
+use meridian_store::GroupId;
+use meridian_topology::{DiskState, LogEnd};
+use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp};
+use meridian_wire::recovery::recovery_server::{Recovery, RecoveryServer};
+use meridian_wire::recovery::{StepReply, StepRequest};
+use meridian_wire::tls::{Identity as TlsIdentity, server_name};
+use meridian_wire::{LinkTimings, Members, PeerCertificates};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tonic::Status;
+
+use crate::cluster_map::ClusterMap;
+use crate::config::NodeConfig;
+use crate::node::listeners::{bind_one, unusable_identity};
+use crate::node::replication::{local_node, replication_config};
+use crate::node::storage::Storage;
+use crate::private_files::{remove_durably, write_atomically};
+use crate::secrets::{NodeCertificate, SecretKeeper};
+
+/// While this file exists in the data directory, the node starts no raft group. It is empty until the first change.
+const STOPPED: &str = "recovering";
+/// The largest step or result, in bytes. It is enough for two million volumes.
+pub(super) const MESSAGE_SIZE_MAX: usize = 256 << 20;
+/// How long a stopped node lets the reply to `Resume` leave.
+const LAST_REPLY_WAIT: Duration = Duration::from_secs(2);
+
+/// A partition, or `None` for the control group.
+pub(super) type GroupName = Option<PartitionId>;
+
+/// The node from which a group restarts, and the greatest term of all its replicas.
+pub(super) type Origin = (NodeId, u64);
+
+/// Each variant names its result.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// `NodeState`, with the logs of these datacenters.
+    Inspect(Vec<DatacenterId>),
+    /// The last `Incarnation` of this datacenter that another one remembers.
+    AskOthers,
+    /// `()`. The node starts again without its raft groups.
+    Stop,
+    /// `()`. The node becomes the only voter of the partition.
+    Restart(PartitionId, Origin, Incarnation),
+    /// `RestartedControl`. Without an origin, it is a trial that changes nothing.
+    RestartControl(Box<GroupRestart>, Option<Origin>),
+    /// Applies an encoded `Command::Remote` with this datacenter's own entries. The result is the new `LogHead` if
+    /// there is one, or why they are refused.
+    TakeBack(PartitionId, Vec<u8>),
+    /// `()`. The node's replicas of these groups follow their origins, and it refuses the nodes that the map has lost.
+    Follow(BTreeMap<GroupName, Origin>, DatacenterMap),
+    /// `()`. The node starts its raft groups.
+    Resume,
+    /// Whether the node was still unchanged. Then it resumes.
+    Cancel,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct NodeState {
+    pub is_stopped: bool,
+    pub has_unused_disk: bool,
+    pub wall: Timestamp,
+    pub maps: Vec<DatacenterMap>,
+    pub datacenters: Vec<DatacenterRow>,
+    /// An entry for every group. Where the node has no replica, it describes an empty one.
+    pub groups: BTreeMap<GroupName, ReplicaState>,
+    pub files: Vec<SurvivingFile>,
+}
+
+/// A replica after its whole log. On a node that is not stopped: after the entries that it has applied.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct ReplicaState {
+    /// `None` without a replica.
+    pub end: Option<LogEnd>,
+    pub incarnation: Incarnation,
+    /// The end of each datacenter's log.
+    pub logs: BTreeMap<DatacenterId, LogHead>,
+    /// The rows of earlier renames may have been dropped.
+    pub settled: Timestamp,
+}
+
+/// Whether this node's part in a recovery has begun or ended, so that it must start again.
+pub(in crate::node) type Signal = watch::Sender<bool>;
+
+#[derive(Clone)]
+pub(in crate::node) struct Survivor {
+    pub config: Arc<NodeConfig>,
+    pub storage: Storage,
+    pub tls: TlsIdentity,
+    pub members: Members,
+    pub disk: DiskState,
+    /// This process has started no raft group.
+    pub is_stopped: bool,
+    pub signal: Signal,
+}
+
+pub(in crate::node) fn is_stopped(data: &Path) -> bool {
+    data.join(STOPPED).exists()
+}
+
+/// Serves nothing but the steps of a recovery, until `Step::Resume`.
+pub(in crate::node) async fn serve_stopped(config: &NodeConfig, storage: &Storage, disk: DiskState) -> Result<()> {
+    tracing::warn!("this node is stopped for `meridian repair recover`; if that has ended, repeat it or use --cancel");
+    let name = server_name(&config.member.name, &config.datacenter.name);
+    let certificate = NodeCertificate::load(&config.tls, &config.data, name).map_err(unusable_identity)?;
+    let (tls, members, signal) = (certificate.identity().clone(), Members::new([]), Signal::new(false));
+    SecretKeeper::new(config, &tls)?; // passes the stored revocations to `tls`
+    let (mut config, map) = (config.clone(), ClusterMap::load(config, &storage.store)?);
+    map.apply_to(&mut config);
+    members.replace(map.certificates(), map.removed_certificates());
+    let listener = bind_one("grpc", &config.member.grpc).await?;
+    let (mut resumed, mut again) = (signal.subscribe(), signal.subscribe());
+    let survivor = Survivor {
+        config: Arc::new(config),
+        storage: storage.clone(),
+        tls: tls.clone(),
+        members: members.clone(),
+        disk,
+        is_stopped: true,
+        signal,
+    };
+    let resumed = Box::pin(async move { drop(resumed.wait_for(|is_resumed| *is_resumed).await) });
+    let routes = tonic::service::Routes::new(survivor.service());
+    let has_replied = async {
+        drop(again.wait_for(|is_resumed| *is_resumed).await);
+        tokio::time::sleep(LAST_REPLY_WAIT).await;
+    };
+    tokio::select! {
+        served = meridian_wire::serve(routes, listener, (&tls, &members, &LinkTimings::default()), resumed) => served?,
+        () = has_replied => {}
+    }
+    ensure!(!is_stopped(&survivor.config.data), "the gRPC port has failed during a recovery");
+    Ok(())
+}
+
+#[async_trait]
+impl Recovery for Survivor {
+    async fn step(&self, request: tonic::Request<StepRequest>) -> Result<tonic::Response<StepReply>, Status> {
+        let peer = local_node(&self.config).check(request.get_ref().caller.as_ref())?;
+        self.members.check(&PeerCertificates::of(&request), peer)?;
+        if peer.datacenter != self.config.datacenter.id {
+            return Err(Status::permission_denied("only a node of this datacenter can recover it"));
+        }
+        let step = postcard::from_bytes(&request.get_ref().step)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let result = self.perform(step).await.map_err(|error| Status::internal(format!("{error:#}")))?;
+        Ok(tonic::Response::new(StepReply { result: result.into() }))
+    }
+}
+
+fn encoded(result: impl Serialize) -> Result<Vec<u8>> {
+    Ok(postcard::to_stdvec(&result)?)
+}
+
+fn id_of(group: GroupName) -> GroupId {
+    group.map_or(GroupId::CONTROL, GroupId::partition)
+}
+
+impl Survivor {
+    pub fn service(&self) -> RecoveryServer<Self> {
+        RecoveryServer::new(self.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX)
+    }
+
+    pub(super) async fn perform(&self, step: Step) -> Result<Vec<u8>> {
+        let (marker, store) = (self.config.data.join(STOPPED), &self.storage.store);
+        let is_change = matches!(
+            step,
+            Step::Restart(..) | Step::RestartControl(_, Some(_)) | Step::TakeBack(..) | Step::Follow(..)
+        );
+        ensure!(!is_change || (self.is_stopped && !*self.signal.borrow()), "this node is not stopped for a recovery");
+        let is_changed = marker.metadata().is_ok_and(|file| file.len() > 0);
+        if is_change && !is_changed && marker.exists() {
+            write_atomically(&marker, b"changed\n")?;
+        }
+        let mut batch = store.batch();
+        let result = match step {
+            Step::Inspect(origins) => return encoded(self.inspect(&origins)?),
+            Step::AskOthers => return encoded(self.ask_others().await?),
+            Step::Stop => {
+                ensure!(!self.is_stopped || !*self.signal.borrow(), "this node is starting");
+                if !is_changed {
+                    write_atomically(&marker, b"")?;
+                }
+                self.signal.send_replace(!self.is_stopped);
+                return encoded(());
+            }
+            Step::Cancel if is_changed => return encoded(false),
+            Step::Resume | Step::Cancel => {
+                if marker.exists() {
+                    remove_durably(&marker)?;
+                }
+                self.signal.send_if_modified(|is_set| self.is_stopped && !std::mem::replace(is_set, true));
+                return if matches!(step, Step::Cancel) { encoded(true) } else { encoded(()) };
+            }
+            Step::Restart(partition, origin, to) => {
+                let raise = Command::RaiseIncarnation { to }.encode();
+                let change =
+                    |view: &mut Overlay<'_>| Ok(self.machine(Some(partition)).apply(view, &raise).map(drop)?);
+                self.after_log(Some(partition), Some((origin, &mut batch)), change)?;
+                encoded(())
+            }
+            Step::RestartControl(restart, origin) => {
+                let into = origin.map(|origin| (origin, &mut batch));
+                encoded(self.after_log(None, into, |view| Ok(restart.apply(view)?))?.1)
+            }
+            Step::TakeBack(partition, command) => {
+                let state = store.view(GroupId::partition(partition));
+                let mut view = Overlay::new(&state);
+                let taken = match Response::decode(&self.machine(Some(partition)).apply(&mut view, &command)?)? {
+                    Response::Remote(RemoteOutcome::Applied(cursor) | RemoteOutcome::Ignored(cursor)) => {
+                        Ok(LogHead { position: cursor.position, closed: cursor.applied_through })
+                    }
+                    Response::Remote(RemoteOutcome::Rejected { reason, .. }) => Err(reason),
+                    other => bail!("the partition has responded with {other:?}"),
+                };
+                batch.extend(GroupId::partition(partition), &view.into_writes());
+                encoded(taken)
+            }
+            Step::Follow(origins, map) => {
+                for (group, origin) in origins.into_iter().filter(|(_, (node, _))| *node != self.config.member.id) {
+                    StoppedReplica::open(store, id_of(group))?.inspect(|replica| replica.follow(origin, &mut batch));
+                }
+                let state = store.view(GroupId::CONTROL);
+                let mut view = Overlay::new(&state);
+                take_restarted_map(&mut view, map);
+                batch.extend(GroupId::CONTROL, &view.into_writes());
+                encoded(())
+            }
+        };
+        if is_change {
+            store.write(batch)?;
+            store.synced().await?;
+        }
+        result
+    }
+
+    fn machine(&self, group: GroupName) -> Box<dyn Machine> {
+        let datacenter = self.config.datacenter.id;
+        match group {
+            Some(partition) => Box::new(IndexMachine { datacenter, partition }),
+            None => Box::new(ControlMachine { datacenter, understood: self.config.feature_level }),
+        }
+    }
+
+    /// Calls `change` with the state of a group after its whole log. With `into`, the changes are added to the batch,
+    /// with the writes that make this node the only member. Otherwise they are discarded.
+    fn after_log<T>(
+        &self,
+        group: GroupName,
+        into: Option<(Origin, &mut meridian_store::Batch<'_>)>,
+        change: impl FnOnce(&mut Overlay<'_>) -> Result<T>,
+    ) -> Result<(Option<LogEnd>, T)> {
+        let replica = StoppedReplica::open(&self.storage.store, id_of(group))?;
+        let end = replica.as_ref().map(StoppedReplica::end);
+        let replica = replica.unwrap_or_else(|| StoppedReplica::empty(id_of(group)));
+        let state = self.storage.store.view(id_of(group));
+        let mut view = Overlay::new(&state);
+        if self.is_stopped {
+            replica.apply_log(&*self.machine(group), &mut view)?;
+        }
+        let changed = change(&mut view)?;
+        if let Some((origin, batch)) = into {
+            replica.restart(origin, &view.into_writes(), batch);
+        }
+        Ok((end, changed))
+    }
+
+    fn inspect(&self, origins: &[DatacenterId]) -> Result<NodeState> {
+        let (own, node) = (self.config.datacenter.id, self.config.member.id);
+        let (end, incarnation) = self.after_log(None, None, |view| Ok(renewed_incarnation(&*view)?))?;
+        let mut groups = BTreeMap::from([(None, ReplicaState { end, incarnation, ..ReplicaState::default() })]);
+        for partition in (0..self.config.partitions).map(PartitionId).chain([PartitionId::CATALOG]) {
+            let read = self.after_log(Some(partition), None, |view| {
+                let mut logs = BTreeMap::from([(own, queries::log_head(&*view, own)?)]);
+                for origin in origins {
+                    let cursor = queries::cursor(&*view, *origin)?;
+                    logs.insert(*origin, LogHead { position: cursor.position, closed: cursor.applied_through });
+                }
+                Ok((logs, queries::state(&*view)?.incarnation, queries::stable(&*view)?.settled))
+            });
+            let (end, (logs, incarnation, settled)) = read.with_context(|| format!("partition {partition}"))?;
+            groups.insert(Some(partition), ReplicaState { end, incarnation, logs, settled });
+        }
+        let files =
+            self.storage.volumes.states().into_iter().filter(|it| !it.mirror && it.header.volume.datacenter() == own);
+        let files = files.map(|it| SurvivingFile {
+            node,
+            header: it.header,
+            length: it.durable.max(it.committed),
+            has_needles: it.needles > 0,
+        });
+        Ok(NodeState {
+            is_stopped: self.is_stopped && !*self.signal.borrow(),
+            has_unused_disk: self.disk == DiskState::Unused && groups.values().all(|it| it.end.is_none()),
+            wall: self.storage.clock.wall(),
+            maps: self.after_log(None, None, |view| Ok(cluster_maps(&*view)?))?.1.into_values().collect(),
+            datacenters: self.after_log(Some(PartitionId::CATALOG), None, |view| Ok(queries::datacenters(&*view)?))?.1,
+            groups,
+            files: files.collect(),
+        })
+    }
+
+    async fn ask_others(&self) -> Result<Incarnation> {
+        let mut replication = replication_config(&self.config, 0, LinkTimings::default());
+        replication.siblings.clear();
+        let reports = query_peers(&replication, &self.tls, &self.storage.clock, DiskState::Intact).await?;
+        Ok(reports.remembered.map_or(Incarnation(0), |boot| boot.incarnation).max(reports.incarnation))
+    }
+}
