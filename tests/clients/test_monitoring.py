@@ -310,7 +310,7 @@ def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - (80 << 20))
     separate.wait("the full disk is noticed", lambda: has_alerts(True))
     series = separate.scrape()
-    with raises(separate.directory, ["metadata-disk-full"], "--datacenter", "dc-b"):
+    with raises(separate.directory, ["metadata-disk-full"]):
         (disk / "filler").unlink()
     firing = 'count by (alertname, datacenter) (ALERTS{alertstate="firing",alertname=~"MeridianDisk.*"})'
     labels = [f'{{alertname="{name}",datacenter="dc-b"}}' for name in ("MeridianDiskFull", "MeridianDiskNearlyFull")]
