@@ -4,6 +4,7 @@ import datetime
 import json
 import os
 import re
+import signal
 
 import pytest
 from nodes import Nodes, eventually, raises
@@ -39,7 +40,10 @@ def test_a_disk_waits_only_for_its_datacenters_and_is_protected_again_after_a_fa
         advice = re.search(r"class set (\S+)", eventually(lambda: shown(nodes, "two", "dc-b").get("unprotected")))
         assert "NO FAILOVER: disk two" in nodes.cli("status", *there, codes=(1,))
         with raises(nodes.directory, ["no-failover"], *there):
+            nodes.processes["dc-c-1"].send_signal(signal.SIGSTOP)
             nodes.cli("class", "set", advice[1], "--datacenters", "dc-b,dc-c", *there)
+            assert shown(nodes, "two", "dc-b")["failover"] == [{"datacenter": "dc-c", "unix_ms": None}]
+            nodes.processes["dc-c-1"].send_signal(signal.SIGCONT)
         eventually(lambda: any(it["unix_ms"] for it in shown(nodes, "two", "dc-b")["failover"]))
         nodes.kill("dc-b-1")
         vdisks.run("failover", "two", "three", "--datacenter", "dc-c")

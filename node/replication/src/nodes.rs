@@ -212,11 +212,19 @@ impl Nodes {
         Ok(content)
     }
 
-    /// `FileCensus::missing_in` for each datacenter that lists its files within `deadline`.
+    /// `FileCensus::missing_in` for each datacenter that lists its files within `deadline`. The volumes of this
+    /// datacenter of which it has yet to get a mirror count like lost ones, because no watermark waits for them.
     pub async fn missing_volumes(&self, deadline: Duration) -> BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>> {
+        // Read before the files, because a mirror may become complete in between.
+        let owed = |record: &VolumeRecord| Some((record.id, self.local.control.mirror_plan(record, true)?.missing));
+        let owed: Vec<_> = self.local.control.registry().volumes().iter().filter_map(owed).collect();
         let census = self.reporter.reachable_files(deadline).await.unwrap_or_default();
-        let all = self.peers.sources().ids().into_iter().chain([self.local.own()]);
-        all.filter_map(|id| Some((id, census.missing_in(id)?))).collect()
+        let missing_in = |id| {
+            let mut missing = census.missing_in(id)?;
+            missing.extend(owed.iter().filter(|(_, to)| to.contains(&id)).map(|(volume, _)| (*volume, true)));
+            Some((id, missing))
+        };
+        self.peers.sources().ids().into_iter().chain([self.local.own()]).filter_map(missing_in).collect()
     }
 
     /// The id of the node with this name, if the cluster map has it in `state`.

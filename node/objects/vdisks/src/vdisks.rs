@@ -32,7 +32,8 @@ pub struct Vdisks {
     missing: MissingVolumes,
 }
 
-/// For each datacenter, the volumes that it can't read by itself, each with whether it has lost their bytes.
+/// For each datacenter that has listed its files, the volumes that it can't read by itself. The value is true if its
+/// watermark does not wait for them.
 type MissingVolumes = BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>>;
 
 /// The present descriptor of a disk.
@@ -72,17 +73,22 @@ impl Vdisks {
         }
     }
 
-    /// Whether `site` is known to miss bytes of the disk that its watermark covers. A site that was added later has a
-    /// watermark before it has the older volumes.
-    async fn misses_bytes(&self, disk: &DiskBucket, site: DatacenterId, is_named: bool) -> Result<bool, ObjectError> {
+    /// Whether `site` misses bytes of the disk that its watermark covers. A site that the disk does not name has a
+    /// watermark before it has the older volumes. So without its list of files, the result is `None`.
+    async fn misses_bytes(
+        &self,
+        disk: &DiskBucket,
+        site: DatacenterId,
+        is_named: bool,
+    ) -> Result<Option<bool>, ObjectError> {
         let rescue = self.disks.rescue(&disk.row).await?.and_then(|hold| hold.name());
         if rescue.is_some_and(|name| name.ends_with(meridian_index::PARTIAL_RESCUE_SUFFIX)) {
-            return Ok(true);
+            return Ok(Some(true));
         }
-        let missing = self.missing.get(&site).into_iter().flatten();
+        let Some(missing) = self.missing.get(&site) else { return Ok(is_named.then_some(false)) };
         let volumes: BTreeSet<_> =
-            missing.filter(|(_, is_lost)| **is_lost || !is_named).map(|(volume, _)| *volume).collect();
-        Ok(!volumes.is_empty() && self.disks.uses_any(&disk.row, &volumes).await?)
+            missing.iter().filter(|(_, is_passed)| **is_passed || !is_named).map(|(volume, _)| *volume).collect();
+        Ok(Some(!volumes.is_empty() && self.disks.uses_any(&disk.row, &volumes).await?))
     }
 
     /// The disk with this name or id. It may be deleted.
@@ -134,12 +140,13 @@ impl Vdisks {
         let usages = rows.query_all(vec![query::BucketUsage { bucket: row.id }; rows.partitions().into()]).await?;
         let (mut failover, mut unprotected, sites) = (Vec::new(), None, self.sites_of(disk, descriptor.owner).await?);
         for site in &sites {
-            let (mut point, datacenter) = (self.recovery_point(disk, &descriptor, *site).await?, rows.name_of(*site));
-            if self.misses_bytes(disk, *site, settings.sites.contains(site)).await? {
-                point = None;
+            let (point, datacenter) = (self.recovery_point(disk, &descriptor, *site).await?, rows.name_of(*site));
+            let misses_bytes = self.misses_bytes(disk, *site, settings.sites.contains(site)).await?;
+            if misses_bytes == Some(true) {
                 unprotected =
                     Some(format!("{datacenter} is missing some of its bytes; see `meridian replication status`"));
             }
+            let point = point.filter(|_| misses_bytes == Some(false));
             failover.push(RecoveryPoint { datacenter, unix_ms: point.map(|time| self.acknowledged_ms(time)) });
         }
         if sites.is_empty() && !settings.sites.is_empty() && rows.members().len() > 1 {
