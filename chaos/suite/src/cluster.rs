@@ -432,7 +432,7 @@ impl Cluster {
     }
 
     /// Runs `status`. If it asks for a disk, and the nodes have fewer disks than a code may have segments, adds one.
-    /// If it asks for a failover datacenter, names all.
+    /// If it asks for a failover datacenter, names all. If a backup has lost its place in the log, acknowledges that.
     async fn status_at(&self, node: &Node) -> Result<String, String> {
         let status = self.command(Some(node), "status").await;
         let advice = status.as_ref().err().and_then(|text| text.split_once("have left; add another with `meridian "));
@@ -440,6 +440,12 @@ impl Cluster {
             let all: Vec<String> = self.datacenters().iter().map(|datacenter| datacenter.name.clone()).collect();
             let line = format!("{command}{}", all.join(","));
             self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
+        }
+        // Only the warning that names no object. An object that is known to be missed is a violation.
+        let lines = status.as_ref().err().into_iter().flat_map(|text| text.lines());
+        for advice in lines.filter(|line| line.contains("objects may have expired")) {
+            let line = advice.rsplit_once("`meridian ").map_or("", |(_, line)| line.trim_end_matches('`'));
+            self.note(format!("`{line}`: {:?}", self.command(Some(node), line).await.map(drop)));
         }
         if status.as_ref().is_err_and(|text| text.contains("SEGMENTS SHARE DISKS")) {
             let listing = self.command_json(node, "disk list").await;

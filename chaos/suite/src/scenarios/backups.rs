@@ -26,6 +26,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(expiry_during_an_outage_of_the_backup, short_days(), ExpiryIgnoresBackup),
         scenario!(backup_keeps_what_expires, short_days(), BackupPassesExpiry),
         scenario!(backup_lists_what_it_has_missed, short_days()),
+        scenario!(backup_does_not_count_misses_that_it_only_suspects, short_days().partitions(2)),
         scenario!(backup_of_a_removed_datacenter, shape(3, 1).code([1, 0, 0])),
     ]
 }
@@ -87,6 +88,16 @@ async fn backup_keeps_what_expires(scene: Scene<'_>) -> Result<()> {
     scene.run("dc-a", "backup verify bucket").await?;
     verify(scene.0).await?;
     has(scene, "short", 100).await
+}
+
+async fn backup_does_not_count_misses_that_it_only_suspects(scene: Scene<'_>) -> Result<()> {
+    begin_with_expiry(scene).await?;
+    scene.run("dc-b", "dc remove dc-a").await?;
+    scene.retire(&scene.at("dc-a")).await?;
+    let status = scene.shown("dc-b", "replication status", |it| it["backups"][0]["missed"] == 2).await?;
+    let problem = status["backups"][0]["problem"].as_str().unwrap_or_default();
+    ensure!(problem.contains("objects may have expired"), "{problem}");
+    Ok(())
 }
 
 async fn backup_lists_what_it_has_missed(scene: Scene<'_>) -> Result<()> {

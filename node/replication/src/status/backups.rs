@@ -73,7 +73,11 @@ impl Inspection {
                         "see `meridian backup keys {0}`, then run `meridian backup acknowledge {0}`",
                         bucket.name
                     );
-                    ("following", Some(format!("{missed} objects have expired before they were copied: {advice}")))
+                    let what = match missed.saturating_sub(backlog.unknown_misses) {
+                        0 => "it has lost its place in the log, so objects may have expired".to_owned(),
+                        known => format!("{known} objects have expired"),
+                    };
+                    ("following", Some(format!("{what} before they were copied: {advice}")))
                 }
                 None if is_importing => ("importing", None),
                 None => (if is_comparing { "comparing" } else { "following" }, late),

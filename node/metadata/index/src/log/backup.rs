@@ -24,12 +24,16 @@ use crate::rows::{ObjectVersion, Row, is_derived};
 
 /// The most entries of one log, and the most keys of a comparison, in one step.
 const PAGE_MAX: usize = 512;
+/// The missed key that stands for the expiries that a backup could not see.
+const UNKNOWN_MISSES: &str = ".meridian/unknown";
 
 /// What a backup has yet to do in a partition, or in several.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupBacklog {
     /// The number of keys in each `BackupState`.
     pub counts: [u64; 6],
+    /// How many of the missed keys stand for expiries that the backup could not see.
+    pub unknown_misses: u64,
     pub bytes: u64,
     /// The time of the oldest waiting change, in milliseconds since the Unix epoch. 0 if it is unknown.
     pub oldest_ms: Option<u64>,
@@ -40,6 +44,7 @@ impl BackupBacklog {
     pub fn join(mut self, other: Self) -> Self {
         self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
         let oldest_ms = self.oldest_ms.into_iter().chain(other.oldest_ms).min();
+        self.unknown_misses += other.unknown_misses;
         Self { bytes: self.bytes + other.bytes, oldest_ms, problem: self.problem.or(other.problem), ..self }
     }
 }
@@ -172,6 +177,7 @@ pub(crate) fn backlog(kv: &dyn KvRead, scope: &planning::BackupScope) -> Result<
     let objects = queries::bucket_usage(kv, scope.bucket)?.objects;
     let unknown = |(count, bytes): (u64, u64)| BackupBacklog {
         counts: [objects.count.saturating_sub(count), 0, 0, 0, 0, 0],
+        unknown_misses: 0,
         bytes: objects.bytes.saturating_sub(bytes),
         oldest_ms: Some(0),
         problem: None,
@@ -182,8 +188,10 @@ pub(crate) fn backlog(kv: &dyn KvRead, scope: &planning::BackupScope) -> Result<
     log.changes.retain(|change| scope.covers(&change.key, &change.row));
     let first = entries(kv, (scope.id, BackupState::Waiting), None, 1)?.pop().map(|(_, entry)| entry.at_ms);
     let failure = entries(kv, (scope.id, BackupState::Failed), None, 1)?.pop();
+    let unseen: Option<BackupEntry> = read(kv, &keys::backup_entry(scope.id, UNKNOWN_MISSES))?;
     let mut known = BackupBacklog {
         counts: progress.counts,
+        unknown_misses: unseen.is_some_and(|it| it.state == BackupState::Missed).into(),
         bytes: progress.backlog_bytes + log.changes.iter().map(|change| size_of(&change.row)).sum::<u64>(),
         oldest_ms: log.changes.iter().map(|change| change.at_ms).chain(first).chain(log.more_from_ms).min(),
         problem: progress.problem.or(failure.map(|(key, entry)| format!("{:?}: {}", key.as_str(), entry.reason))),

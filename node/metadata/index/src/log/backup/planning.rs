@@ -19,7 +19,6 @@ use crate::rows::{ObjectVersion, VersionKind};
 const BACKLOG_MAX: u64 = 1 << 20;
 /// A request that was given up is assumed to take effect within this time, or never.
 const LATE_MS_MAX: u64 = 60_000;
-const UNKNOWN_KEYS: &str = ".meridian/unknown";
 const RETRY_MS_MAX: u64 = 600_000;
 const COMPARISON_INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
 
@@ -232,7 +231,7 @@ impl Plan<'_> {
 
     /// A comparison can't find the objects that have expired, so one entry stands for all of them.
     fn list_unknown_misses(&mut self) {
-        let Some(key) = UNKNOWN_KEYS.parse().ok().filter(|_| self.scope.has_rules) else { return };
+        let Some(key) = super::UNKNOWN_MISSES.parse().ok().filter(|_| self.scope.has_rules) else { return };
         let reason = "the backup has lost its place in the log, so objects may have expired before they were copied";
         let at_ms = self.news.now_ms.max(self.scope.acknowledged_ms + 1);
         let entry = BackupEntry { state: BackupState::Missed, at_ms, reason: reason.to_owned(), ..Default::default() };
