@@ -333,6 +333,9 @@ impl<'o> Operator<'o> {
         cluster.retire(&lost[..1]).await?;
         sleep(DETECTION_TIME).await;
         let all: Vec<String> = cluster.datacenters().iter().map(|it| it.name.clone()).collect();
+        if self.random.chance(500) {
+            self.cancel_recovery(&lost).await?;
+        }
         self.run(Some(&node), &format!("replication wait --in {}", all.join(","))).await?;
         cluster.retire(&lost[1..]).await?;
         sleep(pause).await;
@@ -341,6 +344,27 @@ impl<'o> Operator<'o> {
             self.run(Some(&node), &format!("node replace {} {}", old.machine.name, self.new_node_name())).await?;
             cluster.adopt_new_nodes()?;
         }
+        Ok(())
+    }
+
+    /// Begins a recovery from the loss of two nodes, but the second one returns, and the recovery is cancelled.
+    async fn cancel_recovery(&mut self, lost: &[Rc<Node>]) -> Result<()> {
+        let (cluster, node) = (self.cluster, Rc::clone(&self.node));
+        let line = crate::protection::recovery_command(&node, lost);
+        cluster.hold(&lost[1..], Stop::Kill).await?;
+        let is_stopped = async {
+            while !node.machine.home.join("data/recovering").exists() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = is_stopped => cluster.journal.count("recoveries cancelled"),
+            ended = cluster.command(None, &line) => cluster.note(format!("`{line}`: {ended:?}")),
+        }
+        cluster.release(&lost[1..]);
+        self.run(None, &format!("{} --cancel", line.split(" --lost").next().unwrap_or_default())).await?;
+        sleep(DETECTION_TIME).await;
         Ok(())
     }
 
