@@ -73,7 +73,10 @@ impl ReclaimFigures {
         if let Some((_, slowest)) = held_by.filter(|_| behind_ms > LAG_MS_SHOWN) {
             let source = peers.sources().get(slowest);
             let name = source.as_ref().map_or(&local.config.datacenter_name, |source| &source.peer.name);
-            return format!("{name} is {} behind", short_duration(behind_ms));
+            return match data == meridian_types::Timestamp::ZERO {
+                true => format!("{name} has not reported its progress yet"),
+                false => format!("{name} is {} behind", short_duration(behind_ms)),
+            };
         }
         let problem = self.problems.lock().values().next().cloned();
         problem.unwrap_or_else(|| "running downloads may still need these bytes".to_owned())
