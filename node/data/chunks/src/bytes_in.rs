@@ -122,6 +122,15 @@ impl UncommittedChunks {
     }
 }
 
+impl ChunkStore {
+    /// Takes back chunks that were released, and that no proposal refers to yet.
+    pub fn uncommitted(self: &Arc<Self>, chunks: Vec<ChunkRef>) -> UncommittedChunks {
+        let mut uncommitted = UncommittedChunks::new(self, false);
+        uncommitted.chunks = chunks;
+        uncommitted
+    }
+}
+
 impl Drop for UncommittedChunks {
     fn drop(&mut self) {
         self.appends.retain(Append::has_begun);

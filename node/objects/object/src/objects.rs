@@ -2,6 +2,7 @@
 //! to the other parts of the object layer, which it connects. None of these parts knows `Objects`.
 
 pub(crate) mod change;
+mod commit;
 pub(crate) mod copy;
 pub(crate) mod delete;
 pub(crate) mod disks;
@@ -37,9 +38,9 @@ use meridian_env::HybridClock;
 use meridian_index::{BucketRow, DiskPass, DiskWriter, Draft, Operation};
 use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
-use meridian_rows::{ObjectError, Proposed, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
+use meridian_rows::{ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
 use meridian_sigv4::ClusterKeys;
-use meridian_types::{BucketName, DatacenterId, DatacenterName, PartitionId, Planted, Timestamp};
+use meridian_types::{BucketName, DatacenterId, DatacenterName, Planted, Timestamp};
 use meridian_workers::Workers;
 
 use self::old_store::OldStore;
@@ -280,17 +281,13 @@ impl Objects {
         }
     }
 
-    /// Proposes a client's put or delete. That of a disk names its generation, and follows the client's token.
-    async fn propose_write(&self, partition: PartitionId, operation: Operation, mut seen: Timestamp) -> Proposed {
+    /// A client's put or delete, and the time above which it must be stamped. That of a disk names its generation, and
+    /// follows the client's token.
+    fn client_draft(&self, operation: Operation) -> Result<(Draft, Timestamp), ObjectError> {
         let pass = self.rows.trace().generation().map(|generation| DiskPass::Generation(generation, DiskWriter::Host));
-        if pass.is_some() {
-            match self.rows.seen_by_client() {
-                _ if Planted::DiskWriteNotOrdered.is_enabled() => {}
-                Ok(time) => seen = seen.max(time),
-                Err(error) => return Proposed { outcome: Err(error), certain: true },
-            }
-        }
-        self.rows.propose(partition, Draft::with_pass(operation, pass), seen).await
+        let is_ordered = pass.is_some() && !Planted::DiskWriteNotOrdered.is_enabled();
+        let seen = if is_ordered { self.rows.seen_by_client()? } else { Timestamp::ZERO };
+        Ok((Draft::with_pass(operation, pass), seen))
     }
 
     /// Stores a body under its storage class, which is recorded in `attributes`.

@@ -156,7 +156,10 @@ impl Objects {
             {
                 Box::pin(self.remove_foreign(partition, operation, written.timestamp)).await?
             }
-            _ => self.propose_write(partition, operation, Timestamp::ZERO).await.outcome?,
+            _ => {
+                let (draft, seen) = self.client_draft(operation)?;
+                self.rows.propose(partition, draft, seen).await.outcome?
+            }
         };
         match outcome {
             Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version, marker }) => {

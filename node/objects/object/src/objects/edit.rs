@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use meridian_boxed::boxed;
-use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, Runs, UncommittedChunks, greatest_stamp};
+use meridian_chunks::{BodyCipher, ByteStream, Runs, UncommittedChunks, greatest_stamp};
 use meridian_cipher::DataKey;
 use meridian_env::entropy;
 use meridian_index::{
@@ -192,9 +192,8 @@ impl Objects {
             let (mode, seen) = (bucket.settings.version_mode(), greatest_stamp(&body.chunks).max(base.stamp.timestamp));
             let (read, upload) = (base.change_stamps(), upload.zip(Some(adopted)));
             let edit = Box::new(Edit { bucket: bucket.id, key: key.clone(), mode, read, body, upload });
-            let (partition, stored) =
-                (self.rows.partition(bucket.id, &key), ProposedChunks::new(&self.parts.chunks, stored));
-            stored_version(self.rows.propose(partition, ObjectOperation::Edit(edit), seen).await, stored, bucket)?
+            let (partition, stored) = (self.rows.partition(bucket.id, &key), self.parts.chunks.uncommitted(stored));
+            stored_version(self.commit(partition, ObjectOperation::Edit(edit), stored, seen).await?, bucket)?
         } else {
             // In a cloud drive, the stamp also changes when the object is cached.
             let condition = match bucket.settings.is_drive() {

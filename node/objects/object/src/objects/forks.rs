@@ -5,12 +5,12 @@
 pub(super) mod upkeep;
 
 use meridian_boxed::boxed;
-use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Draft, Fork, ImportOperation, ListQuery, ListedObject, ObjectBody,
     ObjectOutcome, Original, Outcome, Refusal, VersionId, VersionMode,
 };
 use meridian_rows::{ObjectError, VersionName, refusal, unexpected};
+use meridian_types::Timestamp;
 use meridian_types::{BucketId, ObjectKey};
 use tokio::time::Instant;
 
@@ -102,26 +102,17 @@ impl Objects {
         let Some(shown) = self.shown_inherited(bucket, key).await? else { return Ok(()) };
         let original = Box::new(Original { modified_ms: Some(shown.row.modified_ms()), ..Original::default() });
         let body = self.store_inherited(bucket, self.read_shown(key, shown)).await?;
-        let (chunks, seen) =
-            (ProposedChunks::new(&self.parts.chunks, body.chunks.clone()), greatest_stamp(&body.chunks));
+        let chunks = self.parts.chunks.uncommitted(body.chunks.clone());
         // The key may have been deleted during the copy, and a released fork no longer has the marker.
         let now = self.buckets.fork_row(bucket.id).await;
         if !now.as_ref().ok().and_then(Fork::of).is_some_and(|fork| fork.inherits_at(None)) {
-            chunks.discard();
             return now.map(drop);
         }
         let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body)), Condition::None);
         let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
         let draft = Draft::with_pass(operation, bucket.id.is_disk().then_some(meridian_index::DiskPass::Inherited));
-        let proposed = self.rows.propose(self.rows.partition(bucket.id, key), draft, seen).await;
-        if matches!(proposed.outcome, Ok(Outcome::Object(ObjectOutcome::Stored { .. }))) {
-            chunks.committed();
-            return Ok(());
-        }
-        if proposed.certain {
-            chunks.discard();
-        }
-        match proposed.outcome? {
+        match self.commit(self.rows.partition(bucket.id, key), draft, chunks, Timestamp::ZERO).await? {
+            Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(()),
             Outcome::Refused(Refusal::PreconditionFailed) => match self.shown_inherited(bucket, key).await? {
                 None => Ok(()),
                 Some(_) => Err(ObjectError::Busy("a lost write of this key has just been reverted")),

@@ -9,7 +9,7 @@ use std::task::{Poll, ready};
 use bytes::Bytes;
 use futures::StreamExt;
 use meridian_boxed::boxed;
-use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
+use meridian_chunks::{BodyCipher, ByteStream};
 use meridian_index::query::{self, Which};
 use meridian_index::{
     Attributes, BucketRow, Condition, ImportOperation, ObjectBody, ObjectOutcome, ObjectVersion, Original, Outcome,
@@ -119,46 +119,32 @@ impl Objects {
                 (Some(Box::new(body)), chunks)
             }
         };
-        let (partition, seen) = (self.rows.partition(bucket.id, &key), greatest_stamp(&chunks));
-        let proposed_chunks = ProposedChunks::new(&self.parts.chunks, chunks);
+        let (partition, chunks) = (self.rows.partition(bucket.id, &key), self.parts.chunks.uncommitted(chunks));
         // The import may have ended during the transfer. During an import, delete markers record which objects clients
         // have deleted. These markers are removed when the import ends, so a later write by the import could bring back
         // a deleted object.
         if !self.buckets.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
-            proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
         }
         let row =
             ImportedRow { key: &key, slot, modified_ms, version_id: version_id.as_deref(), etag: etag.as_deref() };
-        let mode = match self.free_row(bucket, row).await {
-            Ok(Some(VersionId::Null)) => VersionMode::Null,
-            Ok(Some(VersionId::Stamp(place))) => VersionMode::At(place),
-            other => {
-                proposed_chunks.discard();
-                return other.map(|_| ImportOutcome::Kept);
-            }
+        let mode = match self.free_row(bucket, row).await? {
+            Some(VersionId::Null) => VersionMode::Null,
+            Some(VersionId::Stamp(place)) => VersionMode::At(place),
+            None => return Ok(ImportOutcome::Kept),
         };
         let original =
             Box::new(Original { modified_ms: Some(modified_ms), version_id: version_id.clone(), restored_at: None });
         let condition = Condition::None;
         let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
-        let proposed = self.rows.propose(partition, operation, seen).await;
-        let outcome = match proposed.outcome {
-            Ok(Outcome::Object(ObjectOutcome::Stored { .. })) => {
-                proposed_chunks.committed();
-                return Ok(ImportOutcome::Stored);
-            }
-            Ok(Outcome::Refused(Refusal::PreconditionFailed)) => Ok(ImportOutcome::Kept),
-            Ok(outcome) => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("an import", &outcome))),
-            Err(error) => Err(error),
-        };
-        if proposed.certain {
-            proposed_chunks.discard();
+        match self.commit(partition, operation, chunks, Timestamp::ZERO).await? {
+            Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(ImportOutcome::Stored),
+            Outcome::Refused(Refusal::PreconditionFailed) => match self.free_row(bucket, row).await? {
+                Some(_) => Err(ObjectError::unavailable("a concurrent write stored another version at this position")),
+                None => Ok(ImportOutcome::Kept),
+            },
+            outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("an import", &outcome))),
         }
-        if outcome.is_ok() && self.free_row(bucket, row).await?.is_some() {
-            return Err(ObjectError::unavailable("a concurrent write stored another version at this position"));
-        }
-        outcome
     }
 
     /// Creates the KMS key that the source uses with `method`, unless it exists. Without `method`, creates the key of

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
+use meridian_chunks::{BodyCipher, ByteStream};
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation, ObjectOutcome,
     Outcome, SettingChange, VersionId, query,
 };
-use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, Proposed, expires_unix_ms, refusal, unexpected};
+use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
@@ -219,44 +219,22 @@ impl Objects {
         body: ObjectBody,
         condition: &Condition,
     ) -> Result<(Stamp, VersionId, bool), ObjectError> {
-        let chunks = ProposedChunks::new(&self.parts.chunks, body.chunks.clone());
-        let chunk_stamp_max = greatest_stamp(&body.chunks);
-        let partition = self.rows.partition(bucket.id, key);
-        let (key, condition) = match self.buckets.fork_condition(bucket, key, condition.clone()).await {
-            Ok(condition) => (key.clone(), condition),
-            Err(error) => {
-                chunks.discard();
-                return Err(error);
-            }
-        };
-        let operation =
-            ObjectOperation::Put { bucket: bucket.id, key, mode: bucket.settings.version_mode(), body, condition };
-        stored_version(self.propose_write(partition, operation.into(), chunk_stamp_max).await, chunks, bucket)
+        let (chunks, partition) =
+            (self.parts.chunks.uncommitted(body.chunks.clone()), self.rows.partition(bucket.id, key));
+        let condition = self.buckets.fork_condition(bucket, key, condition.clone()).await?;
+        let (key, mode) = (key.clone(), bucket.settings.version_mode());
+        let (draft, seen) =
+            self.client_draft(ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }.into())?;
+        stored_version(self.commit(partition, draft, chunks, seen).await?, bucket)
     }
 }
 
-/// The stamp and the id of a proposed version, and whether it has replaced an object. Discards its new `chunks` if it
-/// is certain that it was not committed.
-pub(super) fn stored_version(
-    proposed: Proposed,
-    chunks: ProposedChunks,
-    bucket: &BucketRow,
-) -> Result<(Stamp, VersionId, bool), ObjectError> {
-    let error = match proposed.outcome {
-        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced })) => {
-            chunks.committed();
-            return Ok((stamp, version, replaced));
-        }
-        Ok(outcome) => match refusal(&outcome, &bucket.name) {
-            Some(error) => error,
-            None => return Err(unexpected("a put", &outcome)),
-        },
-        Err(error) => error,
-    };
-    if proposed.certain {
-        chunks.discard();
+/// The stamp and the id of a proposed version, and whether it has replaced an object.
+pub(super) fn stored_version(outcome: Outcome, bucket: &BucketRow) -> Result<(Stamp, VersionId, bool), ObjectError> {
+    match outcome {
+        Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced }) => Ok((stamp, version, replaced)),
+        outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a put", &outcome))),
     }
-    Err(error)
 }
 
 /// # Errors

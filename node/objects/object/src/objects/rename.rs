@@ -15,6 +15,7 @@ pub(super) mod loans;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
+use meridian_chunks::UncommittedChunks;
 use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
@@ -75,7 +76,7 @@ struct StoredCopy {
     /// The stamp of the version.
     version: Stamp,
     body: ObjectBody,
-    chunks: ProposedChunks,
+    chunks: UncommittedChunks,
 }
 
 impl Objects {
@@ -100,15 +101,11 @@ impl Objects {
         if from_bucket.id == to_bucket.id && request.from == request.to {
             return Err(ObjectError::CopyOntoItself);
         }
-        let (rename, mut copy) = (Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket }, None);
+        let rename = Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket };
         if from_bucket.settings.is_drive() {
             return self.rename_in_drive(&rename).await;
         }
-        let outcome = self.rename_with_retries(&rename, &mut copy).await;
-        if let Some(unused) = copy {
-            unused.chunks.discard();
-        }
-        outcome
+        self.rename_with_retries(&rename).await
     }
 
     /// Copies the object, and deletes it unless it has changed. A derived removal of the old name could lose against an
@@ -132,12 +129,8 @@ impl Objects {
         }
     }
 
-    /// Leaves in `copy` the bytes that were copied and never offered to the new key.
-    async fn rename_with_retries(
-        &self,
-        rename: &Rename<'_>,
-        copy: &mut Option<StoredCopy>,
-    ) -> Result<RenameOutcome, ObjectError> {
+    async fn rename_with_retries(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
+        let copy = &mut None;
         let Rename { request, from_bucket, to_bucket } = rename;
         let (bucket, partition) = (from_bucket.id, self.rows.partition(from_bucket.id, &request.from));
         for attempt in 0..ATTEMPTS_MAX {
@@ -146,9 +139,7 @@ impl Objects {
             }
             let (key, to) = (request.from.clone(), request.to.clone());
             let (version, operation) = if let Some(version) = self.version_to_lend(rename).await? {
-                if let Some(stale) = copy.take() {
-                    stale.chunks.discard();
-                }
+                *copy = None;
                 (version, RenameOperation::LendChunks { bucket, key, version, to })
             } else {
                 let current = self.copy_current(rename, copy).await?;
@@ -183,9 +174,9 @@ impl Objects {
         let RenameRequest { from, to, condition, .. } = rename.request.clone();
         let (source, target) = (self.rows.partition(bucket, &from), self.rows.partition(bucket, &to));
         let (etag, seen) = (copy.body.etag.clone(), greatest_stamp(&copy.body.chunks));
-        copy.chunks.committed();
+
         let put = ObjectOperation::Put { bucket, key: to, mode, body: copy.body, condition };
-        let Outcome::Object(ObjectOutcome::Stored { stamp, .. }) = self.rows.propose(target, put, seen).await.outcome?
+        let Outcome::Object(ObjectOutcome::Stored { stamp, .. }) = self.commit(target, put, copy.chunks, seen).await?
         else {
             return Err(ObjectError::Busy("the new name was refused"));
         };
@@ -208,16 +199,13 @@ impl Objects {
         let row = self.row_here(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let version = row.info.stamp;
-        if let Some(stale) = copy.take_if(|copy| copy.version != version) {
-            stale.chunks.discard();
-        }
-        let current = match copy.take() {
+        let current = match copy.take().filter(|copy| copy.version == version) {
             Some(current) => current,
             None => {
                 let attributes = rename.copied_attributes(row.info.attributes_to_keep());
                 let (to, condition) = ((*to_bucket, request.to.clone()), request.condition.clone());
                 let body = self.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
-                StoredCopy { version, chunks: ProposedChunks::new(&self.parts.chunks, body.chunks.clone()), body }
+                StoredCopy { version, chunks: self.parts.chunks.uncommitted(body.chunks.clone()), body }
             }
         };
         Ok(copy.insert(current))
@@ -272,8 +260,10 @@ impl Objects {
             let ended = loan.end(&self.rows, None).await;
             return prepared.and(ended).map(|()| None);
         };
-        let chunks = copy.take().map(|copy| copy.chunks);
-        let taken = self.rows.propose(target, operation, seen).await.outcome.and_then(|outcome| match outcome {
+        let is_copied = copy.is_some();
+        let chunks = copy.take().map_or_else(|| self.parts.chunks.uncommitted(Vec::new()), |copy| copy.chunks);
+        let (outcome, chunks) = self.try_commit(target, operation.into(), chunks, seen).await;
+        let taken = outcome.and_then(|outcome| match outcome {
             Outcome::Object(ObjectOutcome::Stored { stamp, .. })
             | Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(stamp))) => Ok(stamp),
             Outcome::Loan(LoanOutcome::Decided(_)) => Err(ObjectError::Busy("the rename took too long")),
@@ -305,7 +295,7 @@ impl Objects {
                 }
             },
         };
-        let is_copied = chunks.map(ProposedChunks::committed).is_some();
+        chunks.into_iter().for_each(ProposedChunks::committed);
         Ok(Some(RenameOutcome { etag, stamp, is_copied }))
     }
 

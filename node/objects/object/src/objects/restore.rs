@@ -12,15 +12,14 @@ pub(crate) mod report;
 pub(super) mod worker;
 
 use meridian_boxed::boxed;
-use meridian_chunks::{ProposedChunks, greatest_stamp};
-use meridian_index::{
-    Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, ObjectOutcome, Outcome, Refusal, query,
-};
-use meridian_rows::{FailedCondition, ObjectError, refusal, unexpected};
+use meridian_index::{Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, Outcome, Refusal, query};
+use meridian_rows::{FailedCondition, ObjectError};
+use meridian_types::Timestamp;
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 
 use super::Objects;
+use super::put::stored_version;
 use super::put::{PutOutcome, PutRequest, Staged};
 use super::read_row::{ReadRow, read_row};
 use super::version::shown_version;
@@ -59,9 +58,8 @@ impl Objects {
         let Staged { key, body, .. } =
             self.stage_again((bucket.id, &row), (&*bucket, key), attributes, Condition::None).await?;
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
-        let (encryption, seen) = (body.attributes.encryption.clone(), greatest_stamp(&body.chunks));
-        let (chunks, mode) =
-            (ProposedChunks::new(&self.parts.chunks, body.chunks.clone()), bucket.settings.version_mode());
+        let encryption = body.attributes.encryption.clone();
+        let (chunks, mode) = (self.parts.chunks.uncommitted(body.chunks.clone()), bucket.settings.version_mode());
         let operation = if bucket.settings.is_drive() {
             // A derived write could lose against an eviction in another datacenter.
             let condition = Condition::Matches(meridian_index::Wanted::stamped(read));
@@ -69,23 +67,13 @@ impl Objects {
         } else {
             ObjectOperation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read }
         };
-        let proposed = self.rows.propose(partition, operation, seen).await;
-        let error = match proposed.outcome {
-            Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced })) => {
-                chunks.committed();
-                let version = shown_version(&bucket, version);
-                return Ok(PutOutcome { etag, stamp, version, size, checksums, replaced, encryption });
+        let (stamp, version, replaced) = match self.commit(partition, operation, chunks, Timestamp::ZERO).await? {
+            Outcome::Refused(Refusal::PreconditionFailed) => {
+                Err(ObjectError::PreconditionFailed(FailedCondition::WrittenMeanwhile))
             }
-            Ok(Outcome::Refused(Refusal::PreconditionFailed)) => {
-                ObjectError::PreconditionFailed(FailedCondition::WrittenMeanwhile)
-            }
-            Ok(outcome) => refusal(&outcome, &bucket.name).ok_or_else(|| unexpected("a restore", &outcome))?,
-            Err(error) => error,
-        };
-        if proposed.certain {
-            chunks.discard();
-        }
-        Err(error)
+            outcome => stored_version(outcome, &bucket),
+        }?;
+        Ok(PutOutcome { etag, stamp, version: shown_version(&bucket, version), size, checksums, replaced, encryption })
     }
 
     /// Stores the bytes of `row`, an object of the bucket `from`, a second time for the key `key` of `bucket`. The copy

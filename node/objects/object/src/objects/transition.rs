@@ -3,11 +3,12 @@
 //! Invariant (`transition-is-a-write`): a row gets the new chunks only when they have all copies of their class.
 
 use meridian_boxed::boxed;
-use meridian_chunks::{CopyError, ProposedChunks, greatest_stamp};
+use meridian_chunks::CopyError;
 use meridian_index::{
     BucketRow, ListChange, NewList, ObjectOperation, ObjectOutcome, ObjectVersion, Outcome, Refusal, query,
 };
 use meridian_rows::{ObjectError, refusal, unexpected};
+use meridian_types::Timestamp;
 use meridian_types::{ObjectKey, Planted};
 
 use super::Objects;
@@ -38,31 +39,19 @@ impl Objects {
             Ok(list) => list,
             Err(error) => return if is_unchanged().await? { Err(error.convert()) } else { Ok(false) },
         };
-        let (chunks, seen) =
-            (ProposedChunks::new(&self.parts.chunks, list.chunks.clone()), greatest_stamp(&list.chunks));
-        if !Planted::TransitionBeforeMirrors.is_enabled()
-            && let Err(error) = self.acks().await_mirrors(&list.chunks).await
-        {
-            chunks.discard();
-            return Err(CopyError::Target(error));
+        let chunks = self.parts.chunks.uncommitted(list.chunks.clone());
+        if !Planted::TransitionBeforeMirrors.is_enabled() {
+            self.acks().await_mirrors(&list.chunks).await.map_err(CopyError::Target)?;
         }
         let change =
             ListChange::new(bucket.id, key.clone(), version, NewList::Copy { class: target.class.clone(), list });
-        let proposed = self.rows.propose(partition, ObjectOperation::Transition(change), seen).await;
-        let outcome = match proposed.outcome {
-            Ok(Outcome::Object(ObjectOutcome::Stored { .. })) => {
-                chunks.committed();
-                return Ok(true);
-            }
-            Ok(Outcome::Refused(Refusal::NoSuchVersion | Refusal::BeingRenamed | Refusal::Frozen)) => Ok(false),
-            Ok(other) => Err(CopyError::Source(
+        let outcome = self.commit(partition, ObjectOperation::Transition(change), chunks, Timestamp::ZERO).await;
+        match outcome.map_err(CopyError::Target)? {
+            Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(true),
+            Outcome::Refused(Refusal::NoSuchVersion | Refusal::BeingRenamed | Refusal::Frozen) => Ok(false),
+            other => Err(CopyError::Source(
                 refusal(&other, &bucket.name).unwrap_or_else(|| unexpected("a transition", &other)),
             )),
-            Err(error) => Err(CopyError::Target(error)),
-        };
-        if proposed.certain {
-            chunks.discard();
         }
-        outcome
     }
 }

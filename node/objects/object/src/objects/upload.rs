@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
+use meridian_chunks::{BodyCipher, ByteStream};
 use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Outcome, Part, PartChoice, Refusal,
@@ -490,23 +490,13 @@ impl Objects {
         number: u16,
         part: Part,
     ) -> Result<(), ObjectError> {
-        let chunks = ProposedChunks::new(&self.parts.chunks, part.chunks.clone());
-        let chunk_stamp_max = greatest_stamp(&part.chunks);
+        let chunks = self.parts.chunks.uncommitted(part.chunks.clone());
         let partition = self.rows.partition(bucket.id, &key);
         let operation = UploadOperation::PutPart { bucket: bucket.id, key: key.clone(), upload, number, part };
-        let proposed = self.rows.propose(partition, operation, chunk_stamp_max).await;
-        let error = match proposed.outcome {
-            Ok(Outcome::Upload(UploadOutcome::PartStored)) => {
-                chunks.committed();
-                return Ok(());
-            }
-            Ok(outcome) => upload_refusal(&outcome, bucket, key, upload, "a part"),
-            Err(error) => error,
-        };
-        if proposed.certain && !matches!(error, ObjectError::Storage(_)) {
-            chunks.discard();
+        match self.commit(partition, operation, chunks, Timestamp::ZERO).await? {
+            Outcome::Upload(UploadOutcome::PartStored) => Ok(()),
+            outcome => Err(upload_refusal(&outcome, bucket, key, upload, "a part")),
         }
-        Err(error)
     }
 }
 

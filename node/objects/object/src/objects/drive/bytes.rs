@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use futures::future::Shared;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use meridian_chunks::{ByteStream, ProposedChunks, StreamError, greatest_stamp};
+use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::query::Which;
-use meridian_index::{BucketRow, DriveStep, ObjectVersion, Operation, Outcome, PartSize, RemoteCopy};
+use meridian_index::{BucketRow, DriveStep, ObjectVersion, Operation, PartSize, RemoteCopy};
 use meridian_rows::ObjectError;
+use meridian_types::Timestamp;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -151,22 +152,18 @@ impl DriveBytes {
         let (body, sums) = self.read_there(copy, 0..info.size).await?;
         let mut attributes = info.attributes.clone();
         let chunks = match objects.store_body(bucket, &mut attributes, body, Some(info.size), info.size, None).await {
-            Ok(stored) => stored.chunks.release(),
+            Ok(stored) => stored.chunks,
             Err(ObjectError::Body(StreamError::Storage(reason))) => return Err(reason),
             Err(error) => {
                 tracing::debug!(%error, "an object of a cloud drive can't be cached");
                 return Ok(());
             }
         };
-        let (stored, seen) = (ProposedChunks::new(&objects.parts.chunks, chunks.clone()), greatest_stamp(&chunks));
-        let step = DriveStep::Fill { chunks, sums: sums.lock().clone() };
+
+        let step = DriveStep::Fill { chunks: chunks.references().to_vec(), sums: sums.lock().clone() };
         let operation = Operation::Drive { bucket: bucket.id, key: info.key.clone(), read: Some(info.stamp), step };
-        let proposed = objects.rows.propose(objects.rows.partition(bucket.id, &info.key), operation, seen).await;
-        match proposed.outcome {
-            Ok(Outcome::DriveChanged) => stored.committed(),
-            _ if proposed.certain => stored.discard(),
-            _ => {}
-        }
+        // After a failure, the next read tries again.
+        objects.commit(objects.rows.partition(bucket.id, &info.key), operation, chunks, Timestamp::ZERO).await.ok();
         Ok(())
     }
 }

@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use meridian_chunks::{CopyError, ProposedChunks, greatest_stamp};
+use meridian_chunks::CopyError;
 use meridian_index::{
     Attributes, BucketRow, DiskPass, DiskWriter, DocumentKind, Draft, ObjectBody, ObjectOutcome, Operation, Outcome,
     Refusal, RestoreContent, RestoreJob, RestoreOperation, RestoreOutcome, RestoreWrite, query,
 };
 use meridian_policy::Acl;
 use meridian_rows::{ObjectError, refusal, unexpected};
-use meridian_types::{ObjectKey, Timestamp};
+use meridian_types::ObjectKey;
 use tokio::sync::Semaphore;
 
 use super::diff::{Difference, are_equivalent};
@@ -147,13 +147,10 @@ impl<'w> KeyWriter<'w> {
     async fn write(&self, wanted: &Difference, content: RestoreContent) -> Result<Outcome, Failure> {
         let (rows, bucket, key) = (&self.objects.rows, self.bucket, &wanted.key);
         let acl = wanted.from.as_ref().and_then(|row| row.body()?.attributes_now().acl);
-        let (chunks, newest) = match &content {
-            RestoreContent::Copy { list, .. } => (
-                Some(ProposedChunks::new(&self.objects.parts.chunks, list.chunks.clone())),
-                greatest_stamp(&list.chunks),
-            ),
-            RestoreContent::Absent | RestoreContent::Held(_) => (None, Timestamp::ZERO),
-        };
+        let chunks = self.objects.parts.chunks.uncommitted(match &content {
+            RestoreContent::Copy { list, .. } => list.chunks.clone(),
+            RestoreContent::Absent | RestoreContent::Held(_) => Vec::new(),
+        });
         let locked = with_default_lock(bucket, Attributes::default(), rows.now_unix_ms());
         let write = RestoreWrite {
             bucket: bucket.id,
@@ -165,16 +162,11 @@ impl<'w> KeyWriter<'w> {
             content,
             drops_acl: acl.is_some_and(|acl| is_blocked(bucket, &acl)),
         };
-        let seen = newest.max(write.began.of(rows.datacenter()));
+        let seen = write.began.of(rows.datacenter());
         let operation = Operation::Restore(Box::new(RestoreOperation::Write(Box::new(write))));
         let pass = self.job.generation().map(|generation| DiskPass::Generation(generation, DiskWriter::Node));
-        let proposed = rows.propose(rows.partition(bucket.id, key), Draft::with_pass(operation, pass), seen).await;
-        match (chunks, &proposed.outcome) {
-            (Some(chunks), Ok(Outcome::Object(ObjectOutcome::Stored { .. }))) => chunks.committed(),
-            (Some(chunks), _) if proposed.certain => chunks.discard(),
-            _ => {}
-        }
-        match proposed.outcome {
+        match self.objects.commit(rows.partition(bucket.id, key), Draft::with_pass(operation, pass), chunks, seen).await
+        {
             Err(ObjectError::MetadataTooLarge) => Ok(Outcome::Refused(Refusal::TooLarge)),
             outcome => outcome.map_err(CopyError::Target),
         }
