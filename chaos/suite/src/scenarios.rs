@@ -10,6 +10,7 @@ mod disks;
 mod drives;
 mod history;
 mod imports;
+mod kinds;
 mod large;
 mod layouts;
 mod leases;
@@ -65,6 +66,7 @@ pub fn all() -> Vec<Scenario> {
         drives::all,
         history::all,
         imports::all,
+        kinds::all,
         layouts::all,
         objects::all,
         protection::all,

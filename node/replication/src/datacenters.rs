@@ -15,6 +15,7 @@ mod leaving;
 mod loss_confirmation;
 mod lost_bytes;
 mod lost_history;
+mod lost_vdisks;
 mod rebuild;
 mod recovery_check;
 

@@ -324,3 +324,26 @@ fn cycles_are_found_through_groups_exports_and_super() {
     files.push(file("c/more", "crate :: a :: first ( )"));
     assert_eq!(cycle(&imports(&files), "a"), Some(vec!["a", "b", "c", "a"]));
 }
+
+/// `kinds-are-a-table`. The files of a kind are those whose path has one of its words.
+#[test]
+fn only_the_table_and_the_files_of_a_kind_test_for_that_kind() {
+    let kinds: [(&[&str], &[&str]); 5] = [
+        (&["import"], &["BucketKind :: Import", "DocumentKind :: Import"]),
+        (&["drive"], &["BucketKind :: Drive", "DocumentKind :: Drive", " Drive :: of"]),
+        (&["fork", "layers"], &["BucketKind :: For", "DocumentKind :: Fork", " Fork :: of"]),
+        (&["disk"], &["BucketKind :: Vdisk", "DocumentKind :: Disk", ". is_disk (", "DiskLabel :: of"]),
+        (&["past", "fork"], &["BucketKind :: Past", ". past_name ("]),
+    ];
+    // The table, the names of the settings, and the claims of names, which forks and disks share.
+    let shared = ["index/src/kinds.rs", "index/src/rows/catalog_rows.rs", "index/src/apply/catalog/forks.rs"];
+    let mut problems = Vec::new();
+    for file in shipped_crates().flat_map(|(_, files)| files) {
+        let (place, code) = (shown(&file.path), file.tokens.join(" "));
+        let foreign = kinds.iter().filter(|(words, _)| !words.iter().any(|word| place.contains(word)));
+        let tests = foreign.flat_map(|(_, tests)| *tests).chain(&["BucketKind :: Plain"]);
+        let found = tests.filter(|test| code.contains(**test) && !shared.iter().any(|it| place.ends_with(it)));
+        problems.extend(found.map(|test| format!("{place} uses {}", test.replace(' ', ""))));
+    }
+    demand_none("tests for a kind of bucket; ask for a capability or a trait instead", &problems);
+}

@@ -9,7 +9,7 @@ use crate::cloud::Mode;
 use crate::requests::Request;
 use crate::testbed::DiskChange;
 
-const TO: &str = "cloud/safe";
+pub(super) const TO: &str = "cloud/safe";
 
 pub fn all() -> Vec<Scenario> {
     let short_logs = shape(2, 1).partitions(2).with("log", "retain_bytes", 8 << 10);

@@ -16,7 +16,7 @@ use tokio::task::spawn_local;
 use super::scene::{Scene, put, row, rows};
 use super::{Scenario, scenario, shape};
 
-const WEBHOOKS: &str = r#"webhook = [
+pub(super) const WEBHOOKS: &str = r#"webhook = [
     { name = "orders", url = "http://127.0.0.1:8000/" },
     { name = "silent", url = "http://127.0.0.1:8001/" },
 ]"#;

@@ -20,6 +20,7 @@ mod convergence_tests;
 mod error;
 mod holds;
 mod keys;
+mod kinds;
 pub mod kv;
 mod log;
 pub mod queries;
@@ -47,6 +48,7 @@ pub use comparison::{
 };
 pub use error::IndexError;
 pub use holds::BucketHolds;
+pub use kinds::{BaseKind, BucketKind, Capability, KindTraits};
 pub use log::backlog::{Unarrived, unarrived};
 pub use log::backup::planning::{BackupAttempt, BackupNews, BackupScope};
 pub use log::backup::{BackupBacklog, progress as backup_progress};

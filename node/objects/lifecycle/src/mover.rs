@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use futures::{StreamExt, stream};
 use meridian_index::{BucketRow, DocumentKind, ListedVersion, VersionListQuery, earlier_list, queries, query};
 use meridian_object::{CopyError, Objects, TransitionTarget};
-use meridian_rows::{ObjectError, index_error, is_importing, on_blocking_thread};
+use meridian_rows::{ObjectError, index_error, on_blocking_thread};
 use meridian_types::{PartitionId, VolumeId};
 use meridian_workers::{WorkError, Workers};
 use parking_lot::Mutex;
@@ -69,7 +69,8 @@ impl Mover {
         let (led, mut passes) = (&led, Vec::new());
         for bucket in rows.query(PartitionId::CATALOG, query::Buckets {}).await? {
             // As for expiries, the source of an import decides.
-            let text = bucket.settings.document(DocumentKind::Lifecycle).filter(|_| !is_importing(&bucket));
+            let text =
+                bucket.settings.document(DocumentKind::Lifecycle).filter(|_| bucket.kind().traits().expires_objects);
             let Some(rules) = text.map(|text| (self.config.parse)(text)) else { continue };
             let (targets, unreadable) = Default::default();
             let pass = Pass { mover: self, bucket, rules, targets, unreadable, last_failure: &last_failure };

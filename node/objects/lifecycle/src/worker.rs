@@ -21,7 +21,7 @@ use meridian_index::{
     UploadOperation, UploadOutcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
 use meridian_object::{ListRequest, Objects};
-use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, is_importing, meta_error, on_blocking_thread};
+use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, meta_error, on_blocking_thread};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Planted, Timestamp};
 use meridian_workers::Workers;
 
@@ -166,9 +166,7 @@ impl Lifecycle {
     async fn buckets(&self) -> Result<Vec<(BucketRow, Vec<LifecycleRule>)>, ObjectError> {
         let rows = self.rows.query(PartitionId::CATALOG, query::Buckets {}).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
-            if is_importing(&row) || row.settings.is_drive() {
-                // Skip the bucket during an import. The source of the import applies its own rules. If objects were
-                // removed here, the import would restore them.
+            if !row.kind().traits().expires_objects {
                 return None;
             }
             let rules = row.settings.document(DocumentKind::Lifecycle).map(|text| (self.config.parse)(text));
@@ -239,9 +237,14 @@ impl Lifecycle {
         actions: Vec<Action>,
     ) -> Result<Vec<Action>, ObjectError> {
         // An old object that a new rule or backup finds has not waited yet.
-        let settings = [DocumentKind::Lifecycle, DocumentKind::Backups, DocumentKind::Import];
+        let settings = [DocumentKind::Lifecycle, DocumentKind::Backups];
         let changes = settings.iter().filter_map(|kind| bucket.changes.get(&SettingName::Document(*kind)));
-        let changed_ms = changes.map(|change| change.stamp.timestamp.unix_ms()).max().unwrap_or(0);
+        let changed_ms = changes
+            .map(|change| change.stamp)
+            .chain(bucket.filled_at())
+            .map(|at| at.timestamp.unix_ms())
+            .max()
+            .unwrap_or(0);
         let long_ago =
             Clock { now_unix_ms: clock.now_unix_ms.saturating_sub(BACKUP_WAIT_DAYS_MAX * clock.day_ms), ..*clock };
         let may_wait =

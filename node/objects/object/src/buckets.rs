@@ -38,6 +38,7 @@ use meridian_index::{
     BucketOperation, BucketOutcome, BucketRow, BucketSettings, DocumentKind, Outcome, SettingChange,
     WriteFreezeAttempt, queries, query,
 };
+use meridian_rows::require;
 use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, unexpected};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketId, BucketName, PartitionId, ReplicaCode, Timestamp};
@@ -146,7 +147,7 @@ impl Buckets {
             };
         }
         // A drive must not merge with a bucket that an unreachable datacenter has created under the same name.
-        if settings.home.is_some() || settings.is_drive() {
+        if settings.home.is_some() || settings.kind().traits().is_cache {
             let outcome = self.create_bucket_at_home(name, settings, owner).await?;
             return owned(outcome, name, owner);
         }
@@ -170,8 +171,7 @@ impl Buckets {
     #[boxed]
     pub async fn change_bucket(&self, name: &BucketName, change: SettingChange) -> Result<(), ObjectError> {
         let bucket = self.bucket_row(name).await?;
-        drives::check_change(&bucket, &change)?;
-        forks::check_change(&bucket, &change)?;
+        bucket.kind().missing_for(&change).map_or(Ok(()), |missing| require(&bucket, missing))?;
         if let SettingChange::ObjectLock(lock) = &change {
             self.limits_of_sender(&bucket).check_default_retention(lock.default)?;
         }

@@ -92,12 +92,13 @@ pub use meridian_index::{
     UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
 };
 pub use meridian_index::{
-    DiskBucket, DiskLabel, DiskWriter, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule,
+    BucketKind, Capability, DiskBucket, DiskLabel, DiskWriter, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX,
+    Schedule,
 };
 pub use meridian_remote::{RemoteSettings, SENDER_HEADER, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
     ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ObjectError, RefusalCode, RemoteBuckets, RemoteBytes,
     RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
-    WrittenPlaces, WrittenPlacesError,
+    WrittenPlaces, WrittenPlacesError, require,
 };

@@ -35,9 +35,11 @@ use meridian_accounts::Accounts;
 use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
+use meridian_index::Capability;
 use meridian_index::{BucketRow, DiskPass, DiskWriter, Draft, Operation};
 use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
+use meridian_rows::require;
 use meridian_rows::{ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketName, DatacenterId, DatacenterName, Planted, Timestamp};
@@ -257,23 +259,18 @@ impl Objects {
         self.rows.await_seen(text).await
     }
 
-    /// Looks up the active bucket with this name, and checks that this datacenter may write to it.
+    /// Looks up the active bucket with this name, and checks that it supports `what`, and takes writes here.
     ///
     /// # Errors
-    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's limit on data loss (its loss budget) does
-    /// not allow the write.
-    async fn bucket_for_write(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        let row = self.bucket_or_disk_for_write(name).await?;
-        crate::buckets::disks::refuse(&row).map(|()| row)
-    }
-
-    /// Like `bucket_for_write`, for the puts and deletes that an attached disk may send.
-    async fn bucket_or_disk_for_write(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+    /// Those of `bucket_row` and `require`; `HomeElsewhere`; `Unavailable` if the loss budget does not allow the write.
+    async fn bucket_for_write(&self, name: &BucketName, what: Capability) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.buckets.bucket_row(name).await?;
-        match (row.id.is_disk(), self.rows.trace().generation()) {
-            (true, None) => return Err(ObjectError::not_for_disks(name)),
-            (false, Some(_)) => return Err(crate::encryption::invalid_request("only a virtual disk has generations")),
-            _ => {}
+        let is_fenced = self.rows.trace().generation().is_some();
+        if is_fenced {
+            require(&row, Capability::FencedWrite)?;
+        }
+        if !(is_fenced && what == Capability::Write) {
+            require(&row, what)?;
         }
         match row.settings.home.filter(|home| *home != self.rows.datacenter()) {
             Some(home) => Err(ObjectError::HomeElsewhere { bucket: row.name.clone(), home: self.rows.name_of(home) }),

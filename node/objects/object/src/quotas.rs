@@ -23,7 +23,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use meridian_accounts::{Accounts, Quota};
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, DiskLabel, Stored, VersionId, VersionMode, query};
+use meridian_index::{BucketRow, Stored, VersionId, VersionMode, query};
 use meridian_rows::{ObjectError, Rows, meta_error};
 use meridian_types::{BucketId, ObjectKey, PartitionId, UploadId, short_bytes};
 use parking_lot::Mutex;
@@ -278,9 +278,9 @@ impl Quotas {
             return Ok(());
         }
         // Boxed, so that the many writes without a quota do not carry this large future.
-        match bucket.id.is_disk() {
-            true => self.check_disk(limits, bucket, key, addition.stored()).boxed().await,
-            false => self.check_limits(&limits, bucket, key, addition).boxed().await,
+        match bucket.reservation() {
+            Some(reserved) => self.check_reserved(limits, bucket, reserved, key, addition.stored()).boxed().await,
+            None => self.check_limits(&limits, bucket, key, addition).boxed().await,
         }
     }
 
@@ -328,14 +328,15 @@ impl Quotas {
     }
 
     /// Like `check_limits`, with the disk's reservation and the margin for compaction.
-    async fn check_disk(
+    async fn check_reserved(
         &self,
         limits: Vec<Limit>,
         disk: &BucketRow,
+        reserved: u64,
         key: &ObjectKey,
         written: Stored,
     ) -> Result<(), ObjectError> {
-        let (arrived, reserved) = (Some(Instant::now()), DiskLabel::of(disk).map_or(0, |label| label.reserved_bytes));
+        let arrived = Some(Instant::now());
         for mut limit in limits {
             let (quota, mut added) = (limit.quota, written);
             if reserved > 0 && matches!(limit.subject, Subject::Account(_)) {
@@ -437,7 +438,7 @@ impl Quotas {
                     .query_applied(PartitionId::CATALOG, query::Buckets {})
                     .await
                     .map_err(meta_error)?;
-                let reserved = |row| DiskLabel::of(row).map_or(0, |label| label.reserved_bytes);
+                let reserved = |row: &BucketRow| row.reservation().unwrap_or(0);
                 rows.iter().filter(|row| owners.contains(&row.owner)).map(|row| (row.id, reserved(row))).unzip()
             }
         };

@@ -4,6 +4,7 @@
 //! file path of this node.
 
 use meridian_chunks::{ChunkError, StreamError};
+use meridian_index::{BucketKind, BucketRow, Capability};
 use meridian_index::{Outcome, Refusal, UploadOutcome, UserRefusal};
 use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
@@ -132,14 +133,25 @@ pub enum ObjectError {
     Storage(String),
 }
 
+/// Checks that the kind of a bucket supports an operation (`kinds-are-a-table`).
+///
+/// # Errors
+/// `Refused`, with the kind and what to do instead.
+pub fn require(bucket: &BucketRow, what: Capability) -> Result<(), ObjectError> {
+    let kind = bucket.kind();
+    if kind.supports(what) { Ok(()) } else { Err(ObjectError::unsupported(&bucket.name, kind, what)) }
+}
+
 impl ObjectError {
     pub fn generation_ended(bucket: &BucketName) -> Self {
         let message = format!("this generation of the disk {bucket} has ended: see `meridian vdisk show {bucket}`");
         Self::Refused { code: RefusalCode::GenerationEnded, message }
     }
 
-    pub fn not_for_disks(bucket: &BucketName) -> Self {
-        let message = format!("{bucket} is a virtual disk, which does not allow this: use `meridian vdisk`");
+    /// The refusal of a cell of the table of kinds.
+    pub fn unsupported(bucket: &BucketName, kind: BucketKind, what: Capability) -> Self {
+        let ((kind, advice), what) = (kind.in_words(), what.as_str());
+        let message = format!("{bucket} is {kind}, which does not support {what}: {advice}");
         Self::Refused { code: RefusalCode::InvalidRequest, message }
     }
 
@@ -213,7 +225,10 @@ pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
         Outcome::Refused(Refusal::BucketGone | Refusal::NoSuchBucket) => ObjectError::NoSuchBucket(bucket.clone()),
         Outcome::Refused(Refusal::Locked) => ObjectError::Locked,
         Outcome::Refused(Refusal::GenerationEnded) => ObjectError::generation_ended(bucket),
-        Outcome::Refused(Refusal::NotForDisks) => ObjectError::not_for_disks(bucket),
+        Outcome::Refused(Refusal::NotForDisks) => ObjectError::Refused {
+            code: RefusalCode::InvalidRequest,
+            message: format!("{bucket} is a virtual disk, which does not allow this: use `meridian vdisk`"),
+        },
         Outcome::Refused(Refusal::HomeElsewhere { home }) => {
             ObjectError::HomeElsewhere { bucket: bucket.clone(), home: format!("datacenter {home}") }
         }

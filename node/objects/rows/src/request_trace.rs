@@ -137,9 +137,10 @@ impl RequestTrace {
 
     /// Notes the failover datacenters of a virtual disk.
     pub fn note_sites(&self, bucket: &meridian_index::BucketRow) {
-        if bucket.id.is_disk() && self.ack() == Ack::Remote {
-            let sites = meridian_index::DiskLabel::of(bucket).map(|label| label.sites);
-            self.record(|record| record.written.sites = sites.unwrap_or_default());
+        if self.ack() == Ack::Remote
+            && let Some(sites) = bucket.acknowledging_sites()
+        {
+            self.record(|record| record.written.sites = sites);
         }
     }
 

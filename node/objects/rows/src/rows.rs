@@ -14,7 +14,7 @@ use meridian_boxed::boxed;
 use meridian_chunks::RemoteError;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, LastStamps, Query, Which};
-use meridian_index::{BucketRow, DocumentKind, ObjectVersion, VersionKind};
+use meridian_index::{ObjectVersion, VersionKind};
 use meridian_partitions::{Meta, Reading};
 use meridian_store::GroupView;
 use meridian_types::{
@@ -304,9 +304,4 @@ pub async fn on_blocking_thread<T: Send + 'static>(
         Ok(result) => result,
         Err(error) => Err(ObjectError::Storage(format!("a scan ended early: {error}"))),
     }
-}
-
-/// Whether a bucket is being imported.
-pub fn is_importing(bucket: &BucketRow) -> bool {
-    bucket.settings.document(DocumentKind::Import).is_some()
 }

@@ -111,7 +111,7 @@ impl Vdisks {
     async fn is_unfinished_clone(&self, disk: &DiskBucket) -> Result<bool, ObjectError> {
         let (row, key) = (&disk.row, DESCRIPTOR_KEY.parse().expect("it is a valid key"));
         Ok(row.is_active()
-            && row.settings.is_fork()
+            && row.settings.may_inherit()
             && self.objects.rows().row(row.id, &key, query::Which::Current).await?.is_none())
     }
 

@@ -9,11 +9,9 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{
-    BucketRow, ClassRow, DESCRIPTOR_KEY, DatacenterState, DocumentKind, HoldChange, HoldId, HoldKind, HoldLoss,
-    HoldOperation, HoldRefusal, HoldRow, Moment, Operation, Outcome, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, Refusal,
-    query,
+    DatacenterState, HoldChange, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Operation, Outcome, Refusal, query,
 };
-use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp, partition_of};
+use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -22,7 +20,7 @@ use super::forgetting::{PAGE_TIME, Place, ROWS_IN_STEP};
 use super::{Datacenters, DepartureRequest, LostWritePage};
 use crate::error::ReplicationError;
 
-const READ: &str = "read a partition";
+pub(super) const READ: &str = "read a partition";
 
 /// A snapshot, fork or window that includes lost writes. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -34,41 +32,6 @@ pub struct LostHistory {
     pub objects: u64,
     /// It may include writes that no survivor knows, so all its reads fail.
     pub unknown_writes: bool,
-}
-
-/// What the snapshot `rescue-TIME` of a disk shows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Rescue {
-    /// The data watermark.
-    Whole,
-    /// The moment before the first write below that watermark whose bytes are lost.
-    BeforeHole,
-    /// The data watermark, although bytes below it are lost.
-    Partial,
-}
-
-/// The part of a disk's descriptor that says who has written the disk (docs/formats/disk-descriptor.md).
-#[derive(Deserialize)]
-struct Owners {
-    owner: DatacenterId,
-    needs: BTreeMap<DatacenterId, Timestamp>,
-}
-
-impl Owners {
-    fn read(metadata: &[(String, String)]) -> Option<Self> {
-        let (_, text) = metadata.iter().find(|(name, _)| name == "descriptor")?;
-        serde_json::from_slice(hex::decode(text).ok()?.strip_prefix(b"1 ")?).ok()
-    }
-
-    /// Includes the writes of `lost` up to `time`. Earlier owners may have written after that. Their writes are
-    /// included too, unless they follow a lost one.
-    fn moment(&self, lost: DatacenterId, time: Timestamp) -> Moment {
-        let end = self.needs.values().copied().fold(time, Timestamp::max);
-        if end == time || self.needs.get(&lost).is_some_and(|needed| *needed > time) {
-            return Moment::at(time);
-        }
-        Moment { time: end, others: BTreeMap::from([(lost, time)]) }
-    }
 }
 
 impl Datacenters {
@@ -93,136 +56,12 @@ impl Datacenters {
         Ok(())
     }
 
-    async fn change_hold(&self, bucket: BucketId, change: HoldChange) -> Result<Outcome, ReplicationError> {
+    pub(super) async fn change_hold(&self, bucket: BucketId, change: HoldChange) -> Result<Outcome, ReplicationError> {
         let change =
             Operation::Hold(Box::new(HoldOperation::Change { bucket, grace_ms: 0, is_by_admin: true, change }));
         let (request, datacenter) = (meridian_env::entropy::request_id(), self.local.own());
         let outcome = self.local.meta.propose(PartitionId::CATALOG, request, change, Timestamp::ZERO).await;
         outcome.map_err(|source| ReplicationError::Meta { what: "change a snapshot", datacenter, source })
-    }
-
-    /// Above the data watermark, a write of a disk may have survived without an earlier one. Each disk of `lost` with
-    /// such writes gets a snapshot at the watermark, before that advances (docs/design/disk-fences.md#lost-writes).
-    async fn rescue_disks(&self, lost: DatacenterId) -> Result<(), ReplicationError> {
-        let both = (query::Buckets {}, query::Classes {});
-        let (mut disks, classes) = self.local.query(PartitionId::CATALOG, READ, both).await?;
-        disks.retain(|row| row.id.is_disk());
-        let reverted = if disks.is_empty() { BTreeMap::new() } else { self.first_reverted(lost).await? };
-        for disk in disks {
-            let class = disk.settings.document(DocumentKind::StorageClass).and_then(|name| classes.named(name));
-            let time = self.recovery_point(lost, class);
-            // The watermark is too high if a mirror was lost after it had confirmed the bytes.
-            let hole = reverted.get(&disk.id).filter(|first| **first <= time);
-            if let Some(first) = hole
-                && self.rescue(&disk, lost, Timestamp::from_raw(first.raw() - 1), Rescue::BeforeHole).await?
-            {
-                continue;
-            }
-            if self.rescue(&disk, lost, time, if hole.is_some() { Rescue::Partial } else { Rescue::Whole }).await? {
-                continue;
-            }
-            if time != self.recovery_point(lost, class) {
-                let reason = format!("the recovery point of the disk {} has just moved", disk.name);
-                return Err(Self::conflict(&self.peers.name_of(lost), reason));
-            }
-            // The watermark is older than all history. A retry would block the recovery for ever.
-            tracing::error!(disk = %disk.name, "the disk has lost writes, and has no recovery point");
-        }
-        Ok(())
-    }
-
-    /// For each disk, the time of its first write whose bytes were lost with `lost`.
-    async fn first_reverted(&self, lost: DatacenterId) -> Result<BTreeMap<BucketId, Timestamp>, ReplicationError> {
-        let mut firsts = BTreeMap::new();
-        for partition in (0..self.local.meta.partition_count()).map(PartitionId) {
-            let mut after = None;
-            loop {
-                let page = query::RevertedWrites { lost_with: lost, after, limit: ROWS_IN_STEP };
-                let rows = self.local.query(partition, READ, page).await?;
-                for (_, write) in rows.iter().filter(|(_, write)| write.bucket.is_disk()) {
-                    let first = firsts.entry(write.bucket).or_insert(Timestamp::MAX);
-                    *first = write.stamp.timestamp.min(*first);
-                }
-                let Some((last, _)) = rows.last().filter(|_| rows.len() == ROWS_IN_STEP) else { break };
-                after = Some(last.clone());
-            }
-        }
-        Ok(firsts)
-    }
-
-    /// Gives the disk a snapshot at `time`, if it needs one. Returns false if history does not reach back so far.
-    async fn rescue(
-        &self,
-        disk: &BucketRow,
-        lost: DatacenterId,
-        time: Timestamp,
-        rescue: Rescue,
-    ) -> Result<bool, ReplicationError> {
-        let Some(moment) = self.rescue_moment(disk.id, lost, time, rescue).await? else { return Ok(true) };
-        let suffix = if rescue == Rescue::Partial { PARTIAL_RESCUE_SUFFIX } else { "" };
-        let (id, name) =
-            (HoldId(meridian_env::entropy::secret()), format!("{RESCUE_PREFIX}{}{suffix}", time.unix_ms()));
-        let kind = HoldKind::Snapshot { name: name.clone(), turn: None };
-        let mut outcome = self.change_hold(disk.id, HoldChange::Add { id, kind, moment, is_incomplete: false }).await?;
-        if outcome == Outcome::Hold(Ok(())) {
-            let watermark = time.max(self.stable.holds_arrived());
-            outcome = self.change_hold(disk.id, HoldChange::Confirm { id, watermark, locked_until_unix_ms: 0 }).await?;
-        }
-        match outcome {
-            Outcome::Hold(Ok(())) => tracing::error!(disk = %disk.name, name, "restore the disk to this snapshot"),
-            Outcome::Hold(Err(HoldRefusal::NameTaken)) => {}
-            Outcome::Hold(Err(HoldRefusal::Unprotected)) => return Ok(false),
-            other => {
-                let reason = format!("the recovery point of the disk {} can't be kept now: {other:?}", disk.name);
-                return Err(Self::conflict(&self.peers.name_of(lost), reason));
-            }
-        }
-        Ok(true)
-    }
-
-    /// The time up to which the survivors have all writes of `lost` in a class. A datacenter that the class names has
-    /// all of them up to its own watermark. Otherwise any survivor may have the only mirror of a volume.
-    fn recovery_point(&self, lost: DatacenterId, class: Option<&ClassRow>) -> Timestamp {
-        let members = self.peers.members().into_iter();
-        let mut times: BTreeMap<_, _> = members.map(|(id, _)| (id, self.stable.durable_in(lost, id))).collect();
-        times.retain(|id, time| *time > Timestamp::ZERO && !self.peers.is_given_up(*id));
-        times.insert(self.local.own(), self.data_watermark_of(lost));
-        let named = class.and_then(|class| class.settings.datacenters.iter().filter_map(|id| times.get(id)).max());
-        named.or(times.values().min()).copied().unwrap_or(Timestamp::ZERO)
-    }
-
-    fn data_watermark_of(&self, origin: DatacenterId) -> Timestamp {
-        let known = self.peers.sources().get(origin).map_or(Timestamp::ZERO, |source| self.watermarks.of(&source).1);
-        known.max(self.watermarks.committed(origin).1)
-    }
-
-    /// The moment to keep, if `lost` owns the disk or has moved it away last, and may have written to it after `time`.
-    async fn rescue_moment(
-        &self,
-        bucket: BucketId,
-        lost: DatacenterId,
-        time: Timestamp,
-        rescue: Rescue,
-    ) -> Result<Option<Moment>, ReplicationError> {
-        let key: ObjectKey = DESCRIPTOR_KEY.parse().expect("it is a valid key");
-        let count = self.local.meta.partition_count();
-        let place = partition_of(bucket, &key, count);
-        let descriptor = self.local.query(place, READ, query::Object { bucket, key }).await?;
-        let body = descriptor.as_ref().and_then(|row| row.body());
-        let owners = body.and_then(|body| Owners::read(&body.attributes.user_metadata));
-        // After a move, the records of the new owner can survive without any of its descriptors.
-        let is_owner = owners.as_ref().is_some_and(|it| it.owner == lost);
-        if descriptor.is_some_and(|row| row.stamp.datacenter != lost && (!is_owner || row.is_imported())) {
-            return Ok(None);
-        }
-        let moment = Moment { time: Timestamp::MAX, others: BTreeMap::from([(lost, time)]) };
-        for partition in (0..count).map(PartitionId) {
-            let omits = query::OmitsWrite { bucket, moment: moment.clone() };
-            if rescue != Rescue::Whole || self.local.query(partition, READ, omits).await? {
-                return Ok(Some(owners.map_or(Moment::at(time), |it| it.moment(lost, time))));
-            }
-        }
-        Ok(None)
     }
 
     /// The holds that `mark_lost_holds` has yet to mark.
@@ -294,22 +133,5 @@ impl Datacenters {
         }
         page.history.retain(|it| it.objects > 0 || it.unknown_writes);
         Ok(page)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_rescue_of_a_moved_disk_keeps_the_writes_of_its_earlier_owner() {
-        let text = r#"1 {"disk":"d","size":8192,"owner":2,"state":{"moving":{"from":1}},"needs":{"1":9,"2":4}}"#;
-        let owners = Owners::read(&[("descriptor".to_owned(), hex::encode(text))]).unwrap();
-        let [earlier, lost] = [1, 2].map(|id| DatacenterId::new(id).unwrap());
-        assert_eq!(owners.owner, lost);
-        for (watermark, kept) in [(3, 3), (4, 9), (12, 12)] {
-            let moment = owners.moment(lost, Timestamp::from_raw(watermark));
-            assert_eq!((moment.of(lost).raw(), moment.of(earlier).raw()), (watermark, kept));
-        }
     }
 }

@@ -56,7 +56,7 @@ impl Inspection {
             let [waiting, failed, _, skipped, escaped, missed] = backlog.counts;
             let is_comparing = backlog.oldest_ms == Some(0) || requests != backup.requests;
             // The backup has only the objects that are imported already.
-            let is_importing = bucket.settings.document(meridian_index::DocumentKind::Import).is_some();
+            let is_importing = bucket.kind().traits().has_source;
             let report =
                 reports.get(&runner).filter(|_| known.is_some() && !is_comparing && !is_importing && failed == 0);
             let lag_ms = report.map(|Reported { reply, .. }| {

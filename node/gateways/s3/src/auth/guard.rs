@@ -425,7 +425,7 @@ impl Guard {
         if !uses_tags(caller, access) && !rule.need.concerns_object() {
             return Ok(has_permission(caller, rule, &arn, keys, access, None));
         }
-        if row.past_name().is_some()
+        if past::is_past(row)
             && uses_tags(caller, access)
             && !self.present_tags_allow((caller, rule), row, (key, version), keys, access).boxed().await?
         {
@@ -616,8 +616,9 @@ impl Guard {
     pub fn bucket_access(&self, row: &BucketRow) -> S3Result<BucketAccess> {
         let policy = row.settings.document(Setting::Policy);
         let policy = policy.map(|text| self.policy(&Arc::from(text), DocumentKind::Bucket(row.present_name())));
-        let counted =
-            |all: Arc<Policy>| if row.past_name().is_some() { Arc::new(all.for_named_callers()) } else { all };
+        let counted = |all: Arc<Policy>| {
+            if row.kind().traits().has_open_grants { all } else { Arc::new(all.for_named_callers()) }
+        };
         Ok(BucketAccess {
             owner: row.owner.clone(),
             policy: policy.transpose()?.map(counted),

@@ -44,7 +44,7 @@ pub(crate) fn access_block(row: &BucketRow) -> S3Result<PublicAccessBlock> {
 }
 
 pub(crate) fn ownership(row: &BucketRow) -> S3Result<Ownership> {
-    if row.past_name().is_some() {
+    if !row.kind().traits().has_open_grants {
         // An ACL of the past can't be revoked, so it must not count (`history-is-private`).
         return Ok(Ownership::BucketOwnerEnforced);
     }

@@ -4,6 +4,7 @@ use crate::protocol::target::host_of;
 use crate::protocol::xml::Document;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap};
+use meridian_object::Capability;
 use meridian_object::{BucketRow, BucketSettings, DocumentKind, ObjectError, ObjectLock, Objects, Quota, Versioning};
 use meridian_types::{DatacenterId, DatacenterName, ReplicaCode};
 use s3s::dto;
@@ -59,7 +60,7 @@ impl BucketGateway {
         let principal = principal_of(&request.extensions)?;
         let input = request.input;
         let mut rows = self.objects.buckets().list_buckets().await.map_err(failed(&request.extensions))?;
-        rows.retain(|row| !row.id.is_disk());
+        rows.retain(|row| row.kind().supports(Capability::Listed));
         let after =
             input.continuation_token.as_deref().filter(|token| !token.is_empty()).map(open_token).transpose()?;
         let limit = match input.max_buckets {

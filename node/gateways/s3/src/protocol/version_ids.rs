@@ -1,6 +1,6 @@
 //! Parses and formats version ids, and builds the request for an unconditional read of one version.
 
-use meridian_object::{BucketSettings, DocumentKind, Versioning};
+use meridian_object::{BucketSettings, Versioning};
 use std::fmt::Display;
 
 use meridian_object::{GetRequest, VersionId, VersionName};
@@ -42,7 +42,7 @@ pub(crate) fn source_version(version: Option<&VersionName>) -> Option<String> {
 /// other stores.
 pub(crate) fn is_foreign(version: &VersionName, settings: &BucketSettings) -> bool {
     let has_versions = settings.versioning != Versioning::Off || settings.object_lock.is_some();
-    matches!(version, VersionName::Original(_)) && !has_versions && settings.document(DocumentKind::Import).is_none()
+    matches!(version, VersionName::Original(_)) && !has_versions && !settings.kind().traits().has_source
 }
 
 /// Builds the request for a read of a whole object or its metadata, without conditions.

@@ -83,8 +83,8 @@ impl MinioApi {
     pub async fn listen(self: &Arc<Self>, parts: Parts, context: &Arc<RequestContext>) -> S3Result<Response<Body>> {
         let bucket = context.granted.bucket().ok_or_else(|| not_implemented("Listening to all buckets"))?;
         let account = context.principal().ok_or_else(access_denied)?.identity.account.clone();
-        if bucket.past_name().is_some() {
-            return Err(invalid_request("The past of a bucket has no events: watch the bucket itself."));
+        if !bucket.kind().supports(meridian_object::Capability::Watch) {
+            return Err(invalid_request("The past of a bucket does not support watches: watch the bucket itself."));
         }
         // A policy may allow a listing only with a certain delimiter or length. A watch would show more than that.
         if parameters(parts.uri.query().unwrap_or_default()).any(|(name, _)| matches!(name, "delimiter" | "max-keys")) {

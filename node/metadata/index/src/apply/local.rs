@@ -71,7 +71,7 @@ impl Apply<'_, '_> {
             return Ok(Outcome::Refused(Refusal::Restamp { above: self.state.greatest }));
         }
         let outcome = match write_freeze.map(|write_freeze| *write_freeze) {
-            Some((bucket, _)) if bucket.is_disk() => Outcome::Refused(Refusal::NotForDisks),
+            Some((bucket, _)) if !Self::can_freeze(bucket) => Outcome::Refused(Refusal::NotForDisks),
             Some((bucket, attempt)) => self.under_write_freeze(stamp, bucket, attempt, operation)?,
             None => match self.disk_refusal(&operation, pass)? {
                 Some(refusal) => refusal,

@@ -5,6 +5,11 @@
 //!
 //! Invariants: a bucket has one name at a time. A fork that has lost its claim never gets the name back.
 
+mod disks;
+mod forks;
+
+pub(crate) use self::disks::{disk, disks};
+use self::forks::named;
 use meridian_types::{BucketId, BucketName};
 
 use crate::error::IndexError;
@@ -12,8 +17,7 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::queries::{collect, decode, read};
 use crate::rows::catalog_rows::{BucketRow, StoredBucket};
-use crate::rows::disk::{DiskBucket, DiskLabel};
-use crate::rows::fork::{Fork, NameClaim};
+use crate::rows::fork::NameClaim;
 
 pub(crate) fn stored_bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<StoredBucket>, IndexError> {
     read(kv, &keys::bucket(name))
@@ -59,38 +63,6 @@ pub fn buckets(kv: &dyn KvRead) -> Result<Vec<BucketRow>, IndexError> {
     let mut rows = rows.into_iter().map(|row| named(kv, row)).collect::<Result<Vec<_>, _>>()?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(rows)
-}
-
-/// The disk with this name, or whose bucket has it. It may be deleted.
-pub(crate) fn disk(kv: &dyn KvRead, name: &BucketName) -> Result<Option<DiskBucket>, IndexError> {
-    let claim: Option<NameClaim> = read(kv, &keys::disk_claim(name))?;
-    let stored = stored_bucket(kv, claim.as_ref().map_or(name, |claim| &claim.own_name))?;
-    stored.map_or(Ok(None), |stored| as_disk(kv, stored.row))
-}
-
-/// All active disks, sorted by name.
-pub(crate) fn disks(kv: &dyn KvRead) -> Result<Vec<DiskBucket>, IndexError> {
-    let found = buckets(kv)?.into_iter().filter_map(|row| as_disk(kv, row).transpose());
-    let mut disks = found.collect::<Result<Vec<_>, _>>()?;
-    disks.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(disks)
-}
-
-fn as_disk(kv: &dyn KvRead, row: BucketRow) -> Result<Option<DiskBucket>, IndexError> {
-    let Some(label) = DiskLabel::of(&row) else { return Ok(None) };
-    let has_name = read::<NameClaim>(kv, &keys::disk_claim(&label.name))?.is_some_and(|it| it.own_name == row.name);
-    Ok(Some(DiskBucket { name: if has_name { label.name.clone() } else { row.name.clone() }, row, label }))
-}
-
-/// Gives a stored row the name that clients use. `deletions` belongs to the name, because the id of the next ordinary
-/// bucket derives from both.
-fn named(kv: &dyn KvRead, row: BucketRow) -> Result<BucketRow, IndexError> {
-    let Some(Fork { name, turn, .. }) = Fork::of(&row) else { return Ok(row) };
-    let claim: Option<NameClaim> = read(kv, &keys::name_claim(&name))?;
-    let (is_taken, deletions) =
-        stored_bucket(kv, &name)?.map_or((false, 0), |it| (it.row.is_active(), it.row.deletions));
-    let has_name = claim.is_some_and(|claim| claim.own_name == row.name) && !is_taken && deletions <= turn.buckets;
-    Ok(if has_name { BucketRow { name, deletions, ..row } } else { row })
 }
 
 fn stored_as(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, IndexError> {

@@ -14,7 +14,7 @@ use meridian_types::{BucketId, BucketName, DatacenterId, DatacenterName, Replica
 use serde::{Deserialize, Serialize};
 
 use crate::rows::attributes::RetentionMode;
-use crate::rows::{BucketHome, VersionMode, row};
+use crate::rows::{BucketHome, row};
 
 /// Whether a bucket keeps versions (S3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -186,44 +186,6 @@ pub struct DefaultRetention {
 }
 
 impl BucketSettings {
-    /// How a write to this bucket determines its version.
-    pub fn version_mode(&self) -> VersionMode {
-        match self.versioning {
-            // A delete marker hides the remote's object until that is deleted too.
-            _ if self.is_drive() => VersionMode::Suspended,
-            // A delete marker hides the inherited object.
-            _ if self.is_fork() => VersionMode::Suspended,
-            // A bucket can have both object lock and suspended versioning if the two settings were changed
-            // concurrently, here or in another datacenter. No locked version may be overwritten, so object lock
-            // overrides the suspension.
-            _ if self.object_lock.is_some() => VersionMode::Versioned,
-            // During an import, a delete must leave a delete marker, so that the import does not restore the object
-            // (import-yields).
-            Versioning::Off if self.document(DocumentKind::Import).is_some() => VersionMode::Suspended,
-            Versioning::Off => VersionMode::Null,
-            Versioning::Enabled => VersionMode::Versioned,
-            Versioning::Suspended => VersionMode::Suspended,
-        }
-    }
-
-    /// The id of a bucket with these settings. `None` for a disk whose name is not that of a new disk.
-    pub(crate) fn bucket_id(&self, name: &BucketName, deletions: u32) -> Option<BucketId> {
-        match self.document(DocumentKind::Disk) {
-            Some(_) => BucketId::of_disk(name).filter(|_| deletions == 0),
-            None => Some(BucketId::derive(name, deletions)),
-        }
-    }
-
-    /// Whether the bucket was created as a fork.
-    pub fn is_fork(&self) -> bool {
-        self.documents.contains_key(&DocumentKind::Fork)
-    }
-
-    /// Whether the bucket is a cloud drive.
-    pub fn is_drive(&self) -> bool {
-        self.documents.contains_key(&DocumentKind::Drive)
-    }
-
     pub fn document(&self, kind: DocumentKind) -> Option<&str> {
         self.documents.get(&kind).map(String::as_str)
     }

@@ -81,3 +81,25 @@ impl DiskLabel {
         hex::encode(self.to_record())
     }
 }
+
+impl BucketRow {
+    /// The bytes that count in the quota of the account, even if the bucket has fewer. Only a disk has a reservation.
+    pub fn reservation(&self) -> Option<u64> {
+        self.id.is_disk().then(|| DiskLabel::of(self).map_or(0, |label| label.reserved_bytes))
+    }
+
+    /// The only datacenters that a remote acknowledgement waits for. Only a disk names them.
+    pub fn acknowledging_sites(&self) -> Option<std::collections::BTreeSet<meridian_types::DatacenterId>> {
+        self.id.is_disk().then(|| DiskLabel::of(self).map(|label| label.sites).unwrap_or_default())
+    }
+
+    /// Whether only nodes may give a snapshot of this bucket this name.
+    pub fn reserves_snapshot(&self, name: &str) -> bool {
+        self.id.is_disk() && name.starts_with(RESCUE_PREFIX)
+    }
+
+    /// Whether only nodes write this key, so that a restore leaves it alone.
+    pub fn reserves_key(&self, key: &str) -> bool {
+        self.id.is_disk() && key == DESCRIPTOR_KEY
+    }
+}

@@ -48,6 +48,8 @@ pub enum ForkState {
     },
     /// No readable moment of the fork inherits, and every datacenter knows that it is covered.
     Released,
+    /// It is released, and has dropped its delete markers.
+    Independent,
 }
 
 /// The fork that has the best claim to a name. Each catalog derives this row from the rows of its forks.
@@ -64,7 +66,11 @@ row!(NameClaim, NameClaimRow, 1);
 impl Fork {
     /// `None` for an ordinary bucket. The catalog stores no row whose document is unreadable.
     pub fn of(bucket: &BucketRow) -> Option<Self> {
-        Self::from_record(&hex::decode(bucket.settings.document(DocumentKind::Fork)?).ok()?).ok()
+        Self::read(bucket.settings.document(DocumentKind::Fork)?)
+    }
+
+    pub(crate) fn read(document: &str) -> Option<Self> {
+        Self::from_record(&hex::decode(document).ok()?).ok()
     }
 
     pub fn document(&self) -> String {
@@ -76,7 +82,7 @@ impl Fork {
         match self.state {
             ForkState::Inheriting => true,
             ForkState::Covered { since } => at.is_some_and(|at| at.earliest() < since),
-            ForkState::Released => false,
+            ForkState::Released | ForkState::Independent => false,
         }
     }
 
@@ -111,7 +117,7 @@ impl BucketRow {
     /// Whether a catalog may store this row (bucket-id-from-name).
     pub(crate) fn is_valid(&self) -> bool {
         let has_own_name = || Fork::of(self).is_some_and(|fork| fork.own_name == self.name);
-        self.derived_id() == Some(self.id) && (!self.settings.is_fork() || has_own_name())
+        self.derived_id() == Some(self.id) && (self.settings.document(DocumentKind::Fork).is_none() || has_own_name())
     }
 
     /// The row as the catalog stores it: a fork gets its own name back.

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Buckets;
-use super::drives::Drive;
 
 /// The most backups of a bucket, and the most allowed destinations.
 const BACKUPS_MAX: usize = 8;
@@ -184,7 +183,7 @@ impl Document {
 
 /// The backups of a bucket.
 pub fn backups(bucket: &BucketRow) -> Vec<Backup> {
-    Document::of(bucket).backups.into_iter().chain(Drive::of(bucket).map(Drive::write_back)).collect()
+    Document::of(bucket).backups.into_iter().chain(super::drives::write_back(bucket)).collect()
 }
 
 /// The destinations that the replication configuration of a bucket may name.

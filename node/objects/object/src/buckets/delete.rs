@@ -12,7 +12,9 @@
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{BucketOperation, BucketOutcome, BucketRow, Outcome, WriteFreezeOutcome};
+use meridian_rows::require;
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::BucketName;
 use tokio::time::Instant;
@@ -27,15 +29,15 @@ impl Buckets {
     #[boxed]
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<(), ObjectError> {
         let row = self.bucket_row_linearizable(name).await?;
-        super::disks::refuse(&row)?;
+        require(&row, Capability::Delete)?;
         self.delete_if_empty(name, Arc::clone(&row)).await.map_err(|error| match error {
-            ObjectError::BucketNotEmpty(_) if row.settings.is_drive() => super::drives::not_written_back(name),
+            ObjectError::BucketNotEmpty(_) if row.kind().traits().is_cache => super::drives::not_written_back(name),
             error => error,
         })
     }
 
     async fn has_no_objects(&self, bucket: &BucketRow) -> Result<bool, ObjectError> {
-        match bucket.settings.is_fork() {
+        match bucket.settings.may_inherit() {
             true => self.is_fork_empty(bucket).await,
             false => is_empty(self.rows.meta(), bucket.id).await,
         }
@@ -92,7 +94,7 @@ impl Deleting {
         self.write_freezing.hold().await?;
         let here = self.write_freezing.raise_here().await?;
         // The reports count the delete markers of a fork, and not what it inherits. The check below decides alone.
-        let is_fork = self.bucket.settings.is_fork();
+        let is_fork = self.bucket.settings.may_inherit();
         if !here.empty && !is_fork {
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }

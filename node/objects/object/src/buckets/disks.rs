@@ -67,11 +67,6 @@ impl Buckets {
     }
 }
 
-/// Refuses a disk early, for an operation that has effects before `apply` would refuse it.
-pub(crate) fn refuse(bucket: &BucketRow) -> Result<(), ObjectError> {
-    if bucket.id.is_disk() { Err(ObjectError::not_for_disks(&bucket.name)) } else { Ok(()) }
-}
-
 fn class_of(settings: &BucketSettings) -> &str {
     settings.document(DocumentKind::StorageClass).unwrap_or(STANDARD_CLASS)
 }

@@ -1,8 +1,8 @@
-//! The setting that makes a bucket a cloud drive, and the settings that a drive refuses (docs/cloud-drive.md).
+//! The setting that makes a bucket a cloud drive (docs/cloud-drive.md).
 
 use std::sync::Arc;
 
-use meridian_index::{BucketRow, DocumentKind, SettingChange};
+use meridian_index::{BucketRow, DocumentKind};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::{BucketName, DatacenterId};
 use serde::{Deserialize, Serialize};
@@ -29,11 +29,6 @@ impl Drive {
     /// `None` for an ordinary bucket.
     pub fn of(bucket: &BucketRow) -> Option<Self> {
         serde_json::from_str(bucket.settings.document(DocumentKind::Drive)?).ok()
-    }
-
-    pub(super) fn write_back(self) -> Backup {
-        let to = Destination { remote: self.remote, bucket: Some(self.bucket), prefix: String::new() };
-        Backup::write_back(self.backup, to, self.datacenter)
     }
 
     pub(crate) fn document(&self) -> String {
@@ -66,26 +61,11 @@ impl Buckets {
     }
 }
 
-/// Refuses the settings that would have to apply to objects that only the remote has.
-pub(super) fn check_change(bucket: &BucketRow, change: &SettingChange) -> Result<(), ObjectError> {
-    use DocumentKind::{Backups, Encryption, ExpiringObjects, Import, ImportProgress, Lifecycle, Quota, Replication};
-    let is_refused = match change {
-        SettingChange::Versioning(_) | SettingChange::ObjectLock(_) => true,
-        SettingChange::Document(kind, text) | SettingChange::Revision { kind, text, .. } => {
-            let refused = [Backups, Encryption, ExpiringObjects, Import, ImportProgress, Lifecycle, Quota, Replication];
-            text.is_some() && refused.contains(kind)
-        }
-        SettingChange::Code(_) | SettingChange::Home(_) => false,
-    };
-    match is_refused && bucket.settings.is_drive() {
-        true => Err(unsupported(bucket, &format!("the setting {}", change.name()))),
-        false => Ok(()),
-    }
-}
-
-pub(crate) fn unsupported(bucket: &BucketRow, what: &str) -> ObjectError {
-    let message = format!("{} is a cloud drive, which does not support {what}", bucket.name);
-    ObjectError::Refused { code: RefusalCode::InvalidRequest, message }
+/// The backup that writes the changes of a cloud drive to its remote.
+pub(super) fn write_back(bucket: &BucketRow) -> Option<Backup> {
+    let drive = Drive::of(bucket)?;
+    let to = Destination { remote: drive.remote, bucket: Some(drive.bucket), prefix: String::new() };
+    Some(Backup::write_back(drive.backup, to, drive.datacenter))
 }
 
 /// Replaces `BucketNotEmpty`. Clients react to that by deleting all objects, which would empty the remote bucket.

@@ -1,4 +1,4 @@
-//! Creates forks, and lists the settings that they refuse (docs/design/forks.md).
+//! Creates forks (docs/design/forks.md).
 //!
 //! Invariant: the hold is committed before the fork, and the fork within `CREATION_MS_MAX` after it or never.
 
@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
+use meridian_index::Capability;
 use meridian_index::{
     BucketOutcome, BucketRow, BucketSettings, DiskLabel, DiskOperation, DocumentKind, Fork, ForkOperation, ForkState,
     HoldKind, HoldRow, NameTurn, Operation, Outcome, SettingChange, query,
 };
+use meridian_rows::require;
 use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, PartitionId, Timestamp};
 
@@ -132,7 +134,7 @@ impl Buckets {
     ) -> Result<Arc<BucketRow>, ObjectError> {
         // Repeating the command for an existing clone accepts its loss.
         if !(allow_incomplete && name.is_of_disk()) {
-            super::disks::refuse(parent)?;
+            require(parent, Capability::Fork)?;
         }
         match self.bucket_row_linearizable(name).await {
             Err(ObjectError::NoSuchBucket(_)) => check_new_name(name)?,
@@ -238,23 +240,6 @@ impl Buckets {
         let row = self.rows.query(PartitionId::CATALOG, query::BucketById { id }).await?;
         row.ok_or_else(|| ObjectError::unavailable(format!("the fork {id} has not arrived in this datacenter yet")))
     }
-}
-
-/// Refuses the settings that would have to apply to inherited objects.
-pub(super) fn check_change(bucket: &BucketRow, change: &SettingChange) -> Result<(), ObjectError> {
-    use DocumentKind::{Backups, Import, ImportProgress, Lifecycle, Replication};
-    let is_refused = match change {
-        SettingChange::Versioning(_) | SettingChange::ObjectLock(_) => true,
-        SettingChange::Document(kind, text) | SettingChange::Revision { kind, text, .. } => {
-            text.is_some() && [Backups, Import, ImportProgress, Lifecycle, Replication].contains(kind)
-        }
-        SettingChange::Code(_) | SettingChange::Home(_) => false,
-    };
-    if is_refused && bucket.settings.is_fork() {
-        let (name, setting) = (&bucket.name, change.name());
-        return Err(refused(format!("{name} is a fork, which does not support {setting}: copy it to a new bucket")));
-    }
-    Ok(())
 }
 
 fn refused(message: String) -> ObjectError {

@@ -16,10 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{
     BucketOperation, BucketOutcome, BucketRow, BucketSettings, Outcome, SettingChange, queries, query,
 };
 use meridian_replicator::OriginCursor;
+use meridian_rows::require;
 use meridian_rows::{ObjectError, WriteFreezeReport, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
@@ -95,7 +97,7 @@ impl Buckets {
         if home.is_none() && row.home().is_none() {
             return Ok(row); // the bucket never had a home
         }
-        super::disks::refuse(&row)?;
+        require(&row, Capability::Home)?;
         self.check_home(Self::default_class(&row), home).await?;
         let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(home) };
         self.agree_on_home(name, row.id, home, change).await?;

@@ -70,7 +70,7 @@ impl Buckets {
         at: Option<&Past>,
     ) -> Result<Option<ShownRow>, ObjectError> {
         let top = Layer::top(bucket, at.cloned());
-        if !bucket.settings.is_fork() {
+        if !bucket.settings.may_inherit() {
             return self.topmost_row(top, key, which).await;
         }
         if !matches!(which, Which::Current | Which::Version(VersionId::Null)) {
@@ -90,7 +90,9 @@ impl Buckets {
     /// # Errors
     /// `Unavailable`.
     pub async fn removal_mode(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<VersionMode, ObjectError> {
-        let Some(fork) = Fork::of(bucket).map(Box::new) else { return Ok(bucket.settings.version_mode()) };
+        let Some(fork) = Fork::of(bucket).filter(|fork| fork.state != ForkState::Independent).map(Box::new) else {
+            return Ok(bucket.settings.version_mode());
+        };
         // A covered fork still needs markers, because another datacenter may not know yet that it is covered.
         let hides = fork.state != ForkState::Released && self.inherited(&fork, key).await?.is_some();
         Ok(if hides && !Planted::ForkDeleteLeavesNoMarker.is_enabled() {
@@ -110,7 +112,7 @@ impl Buckets {
         key: &ObjectKey,
         condition: Condition,
     ) -> Result<Condition, ObjectError> {
-        if !bucket.settings.is_fork() || condition == Condition::None {
+        if !bucket.settings.may_inherit() || condition == Condition::None {
             return Ok(condition);
         }
         Ok(match self.inherited_now(bucket.id, key).await? {

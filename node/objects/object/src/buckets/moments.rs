@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_index::{
-    BucketHolds, BucketRow, BucketState, DatacenterState, DocumentKind, HoldId, HoldRow, Moment, SettingName, query,
-};
-use meridian_rows::{ObjectError, RefusalCode, is_importing};
+use meridian_index::Capability;
+use meridian_index::{BucketHolds, BucketRow, BucketState, DatacenterState, HoldId, HoldRow, Moment, query};
+use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Planted, Timestamp};
 use parking_lot::RwLock;
 use tokio::time::Instant;
@@ -202,7 +201,7 @@ impl Buckets {
     /// The earliest time at which a bucket can be read now.
     pub fn history_since(&self, bucket: &BucketRow, holds: &BucketHolds) -> Timestamp {
         // An import has filled the bucket bit by bit. But it must not cut off a window that is older.
-        let imported = bucket.changes.get(&SettingName::Document(DocumentKind::Import)).map(|change| change.stamp);
+        let imported = bucket.filled_at();
         let is_older =
             |at: Timestamp| holds.windows(holds.closed).any(|(row, _)| at.ms_since(row.moment.time) > self.grace_ms());
         let filled = imported.filter(|at| !is_older(at.timestamp)).unwrap_or(bucket.created);
@@ -270,13 +269,10 @@ impl Buckets {
     }
 }
 
+/// For a name with a moment, it checks the bucket itself.
 pub(super) fn check_has_history(bucket: &BucketRow) -> Result<(), ObjectError> {
-    let reason = match (bucket.settings.is_drive(), is_importing(bucket)) {
-        (true, _) => "a cloud drive has no history, because its objects are in the remote store",
-        (_, true) => "it has no history until its import is finished",
-        _ => return Ok(()),
-    };
-    Err(ObjectError::InvalidArgument { argument: "bucket", reason: reason.to_owned() })
+    let (kind, what) = (bucket.settings.kind(), Capability::History);
+    if kind.supports(what) { Ok(()) } else { Err(ObjectError::unsupported(&bucket.name, kind, what)) }
 }
 
 pub(super) fn missing(message: String) -> ObjectError {

@@ -42,8 +42,8 @@ impl Buckets {
     pub async fn uses_of_remote(&self, name: &str) -> Result<Vec<String>, ObjectError> {
         let mut uses = self.tiers_in(name).await?;
         for bucket in self.list_buckets().await? {
-            if super::backups::backups(&bucket).iter().any(|backup| backup.to.remote == name) {
-                let kind = if bucket.settings.is_drive() { "cloud drive" } else { "backup of" };
+            if let Some(backup) = super::backups::backups(&bucket).iter().find(|backup| backup.to.remote == name) {
+                let kind = if backup.is_write_back { "cloud drive" } else { "backup of" };
                 uses.push(format!("{kind} {}", bucket.name));
             }
         }

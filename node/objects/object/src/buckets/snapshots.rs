@@ -54,7 +54,7 @@ impl Buckets {
             );
             return Err(invalid("name", &reason));
         }
-        if bucket.id.is_disk() && name.starts_with(meridian_index::RESCUE_PREFIX) {
+        if bucket.reserves_snapshot(name) {
             return Err(invalid("name", "such names are reserved for the recovery points of disks"));
         }
         locked_until_unix_ms.map_or(Ok(()), |until| self.check_lock_end(bucket, until))?;

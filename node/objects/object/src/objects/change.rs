@@ -5,6 +5,7 @@
 //! state machine (`apply`) decides whether the object's locks allow the change.
 
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{
     Attributes, BucketRow, Change, Condition, ObjectOperation, ObjectOutcome, Outcome, Refusal, VersionId, Wanted,
 };
@@ -66,10 +67,13 @@ impl Objects {
         request: ChangeRequest,
         preconditions: &Preconditions,
     ) -> Result<ChangeOutcome, ObjectError> {
-        let bucket = self.bucket_for_write(&request.bucket).await?;
-        if bucket.settings.is_drive() && !matches!(request.change, Change::Metadata(_)) {
-            return Err(crate::buckets::drives::unsupported(&bucket, "changes of the tags, ACL or locks of an object"));
-        }
+        let what = match request.change {
+            Change::Tags(_) => Capability::ObjectTags,
+            Change::Acl(_) => Capability::ChangeAcl,
+            Change::Retention(_) | Change::LegalHold(_) => Capability::ObjectLock,
+            Change::Metadata(_) => Capability::ChangeMetadata,
+        };
+        let bucket = self.bucket_for_write(&request.bucket, what).await?;
         if let Change::Metadata(metadata) = &request.change {
             super::put::check_metadata(metadata)?;
         }
@@ -100,7 +104,7 @@ impl Objects {
         // Reads and the lifecycle worker use the expiry time that was written with the version.
         if let Change::Metadata(metadata) = &change
             && (bucket.settings.object_lock.is_some()
-                || bucket.settings.is_drive()
+                || bucket.kind().traits().is_cache
                 || expiry_in(metadata) != expiry_in(&found.info.attributes.user_metadata))
         {
             let copied = Box::pin(self.copy_with_metadata(bucket, found.info, metadata.clone())).await?;
@@ -137,7 +141,7 @@ impl Objects {
     ) -> Result<PutOutcome, ObjectError> {
         let encryption = RequestedEncryption::like(info.attributes.encryption.as_deref())?;
         // In a cloud drive, the stamp also changes when the object is cached.
-        let condition = match bucket.settings.is_drive() {
+        let condition = match bucket.kind().traits().is_cache {
             true => Condition::Etag(info.etag),
             false => Condition::Matches(Wanted::stamped(info.stamp)),
         };

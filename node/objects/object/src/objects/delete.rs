@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{
     BucketRow, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, VersionId,
     VersionMode,
 };
-use meridian_rows::{FailedCondition, ObjectError, VersionName, is_importing, refusal, unexpected};
+use meridian_rows::{FailedCondition, ObjectError, VersionName, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use super::Objects;
@@ -52,7 +53,7 @@ impl Objects {
     /// `NoSuchBucket`, `BucketFrozen`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn delete(&self, bucket: &BucketName, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
-        let row = self.bucket_or_disk_for_write(bucket).await?;
+        let row = self.bucket_for_write(bucket, Capability::Write).await?;
         self.delete_object(&row, item).await
     }
 
@@ -71,7 +72,7 @@ impl Objects {
             let reason = format!("{} keys exceed the limit of {DELETES_IN_REQUEST_MAX}", items.len());
             return Err(ObjectError::InvalidArgument { argument: "Delete", reason });
         }
-        let row = self.bucket_or_disk_for_write(bucket).await?;
+        let row = self.bucket_for_write(bucket, Capability::Write).await?;
         let row = &row;
         let deletes = items.into_iter().map(|item| self.delete_object(row, item));
         Ok(stream::iter(deletes).buffered(DELETES_IN_FLIGHT_MAX).collect().await)
@@ -106,7 +107,7 @@ impl Objects {
         let bypass_governance = bypass_governance && self.buckets.check_retention(bucket, None).is_ok();
         super::drive::check_key(bucket, &key)?;
         // In a cloud drive or a fork, the removal of the only version may need a marker too, which clients never see.
-        let hides_markers = bucket.settings.is_drive() || bucket.settings.is_fork();
+        let hides_markers = bucket.settings.hides_markers();
         let version = version.filter(|version| !hides_markers || *version != VersionName::Own(VersionId::Null));
         let partition = self.rows.partition(bucket.id, &key);
         if version.is_some() || condition != Condition::None {
@@ -125,7 +126,10 @@ impl Objects {
             }
             None => None,
         };
-        if version.is_none() && bucket.settings.version_mode() != VersionMode::Null && !is_importing(bucket) {
+        if version.is_none()
+            && bucket.settings.version_mode() != VersionMode::Null
+            && !bucket.kind().traits().has_source
+        {
             self.parts.quotas.check_quota(bucket, &key, Addition::Marker).await?;
         }
         let (mode, bucket_id) = (self.buckets.removal_mode(bucket, &key).await?, bucket.id);
@@ -133,7 +137,9 @@ impl Objects {
         let operation = match version {
             None => Operation::Object(ObjectOperation::Delete { bucket: bucket_id, key, mode, condition }),
             // This operation prevents the import from copying the version again when it next scans the source store.
-            Some(version) if is_importing(bucket) && (version == VersionId::Null || version.is_imported()) => {
+            Some(version)
+                if bucket.kind().traits().has_source && (version == VersionId::Null || version.is_imported()) =>
+            {
                 Operation::Import(ImportOperation::Remove {
                     bucket: bucket_id,
                     key,

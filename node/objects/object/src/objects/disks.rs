@@ -169,7 +169,7 @@ impl DiskBuckets {
         let (key, etag) = (descriptor_key(), hex::encode(entropy::request_id().0));
         let mut condition = replaces.map_or(Condition::Absent, |etag| Condition::Etag(etag.to_owned()));
         // A clone whose parent can't be read any more must still be able to replace its own descriptor.
-        if disk.settings.is_fork() && self.descriptor(disk, None).await?.is_none_or(|it| it.is_inherited) {
+        if disk.settings.may_inherit() && self.descriptor(disk, None).await?.is_none_or(|it| it.is_inherited) {
             condition = self.objects.buckets().fork_condition(disk, &key, condition).await?;
         }
         let user_metadata = vec![(DESCRIPTOR_METADATA.to_owned(), hex::encode(bytes))];

@@ -14,10 +14,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use meridian_boxed::boxed;
+use meridian_index::BucketKind;
+use meridian_index::Capability;
 use meridian_index::query::{self, Which};
 use meridian_index::{
-    Attributes, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
+    BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
+use meridian_rows::require;
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use meridian_workers::Workers;
@@ -29,8 +32,7 @@ use self::store::{DriveStore, Found};
 use super::Objects;
 use super::drive_upkeep::DriveUsage;
 use super::read_row::{ReadRow, read_row};
-use crate::buckets::drives::{Drive, unsupported};
-use crate::encryption::RequestedEncryption;
+use crate::buckets::drives::Drive;
 
 /// For this long after a comparison with the remote, a node trusts a row.
 const TRUST: Duration = Duration::from_secs(10);
@@ -246,28 +248,9 @@ impl Objects {
     }
 }
 
-/// Refuses a write to a cloud drive that could not be written back as it is.
-pub(super) fn check_write(
-    bucket: &BucketRow,
-    key: &ObjectKey,
-    attributes: &Attributes,
-    encryption: &RequestedEncryption,
-) -> Result<(), ObjectError> {
-    if !bucket.settings.is_drive() {
-        return Ok(());
-    }
-    if !matches!(encryption, RequestedEncryption::BucketDefault) {
-        return Err(unsupported(bucket, "server-side encryption: enable it for the remote bucket instead"));
-    }
-    if !attributes.tags.is_empty() {
-        return Err(unsupported(bucket, "tags of objects"));
-    }
-    check_key(bucket, key)
-}
-
 pub(super) fn check_key(bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
-    match bucket.settings.is_drive() && store::path_of(key.as_str()).is_none() {
-        true => Err(unsupported(bucket, "keys with control characters, `//`, `.` or `..`, or in `.meridian/lost/`")),
+    match bucket.kind() == BucketKind::Drive && store::path_of(key.as_str()).is_none() {
+        true => require(bucket, Capability::AnyKey),
         false => Ok(()),
     }
 }

@@ -7,16 +7,18 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{
     BucketRow, DriveStep, ListedChecksum, ListedObject, ObjectVersion, VersionId, VersionListQuery, query,
 };
+use meridian_rows::require;
 use meridian_rows::{ObjectError, VersionName};
 use meridian_types::ObjectKey;
 use meridian_types::limits::LIST_PAGE_MAX;
 
 use super::drive::store::{DriveStore, Page, REQUESTS_MAX};
 use crate::backup_format::LOST;
-use crate::buckets::drives::unsupported;
+
 use crate::objects::Objects;
 use crate::objects::head::ObjectInfo;
 use crate::objects::list::{ListPage, ListRequest};
@@ -57,11 +59,10 @@ impl Objects {
 
     #[boxed]
     async fn drive_page(&self, bucket: &BucketRow, mut request: ListRequest) -> Result<Page, ObjectError> {
-        let has_folders = match request.delimiter.as_deref() {
-            None | Some("") => false,
-            Some("/") => true,
-            Some(_) => return Err(unsupported(bucket, "other delimiters than `/`")),
-        };
+        let has_folders = request.delimiter.as_deref() == Some("/");
+        if !has_folders && request.delimiter.as_deref().is_some_and(|it| !it.is_empty()) {
+            require(bucket, Capability::AnyDelimiter)?;
+        }
         let (store, limit, mut page) = (self.drive_store(bucket)?, request.limit, Page::default());
         for _ in 0..PAGES_MAX {
             let mut here = self.rows_page(bucket, &request).await?;

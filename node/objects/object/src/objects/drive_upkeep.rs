@@ -130,7 +130,10 @@ impl Upkeep {
                 state: BucketState::Deleted,
                 ..row.clone()
             };
-            for bucket in (0..row.deletions).map(deleted).chain(row.settings.is_drive().then(|| row.clone())) {
+            for bucket in (0..row.deletions)
+                .map(deleted)
+                .chain((row.kind() == meridian_index::BucketKind::Drive).then(|| row.clone()))
+            {
                 if self.applied.is_none() || self.drives.get(&bucket.id).is_none_or(|known| known.bucket != bucket) {
                     self.drives.insert(bucket.id, Watched { bucket, done_at: None });
                 }

@@ -15,6 +15,7 @@ use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, Runs, UncommittedChunks, greatest_stamp};
 use meridian_cipher::DataKey;
 use meridian_env::entropy;
+use meridian_index::Capability;
 use meridian_index::{
     Attributes, BucketRow, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
     EncryptionMethod, KeyPlace, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
@@ -81,7 +82,7 @@ impl Objects {
     #[boxed]
     pub async fn edit(&self, request: EditRequest) -> Result<PutOutcome, ObjectError> {
         check_attributes(&request.put.attributes)?;
-        let bucket = self.bucket_for_write(&request.put.bucket).await?;
+        let bucket = self.bucket_for_write(&request.put.bucket, Capability::Edit).await?;
         let (key, condition, change) = (request.put.key.clone(), request.put.condition.clone(), request.change.clone());
         self.bring(&bucket, &key, None).await?;
         let old = Arc::new(self.opened_row(&bucket, &key, None, None).await?);
@@ -103,7 +104,9 @@ impl Objects {
         match bucket.settings.home.filter(|home| *home != self.rows.datacenter()) {
             Some(home) => {
                 let is_unmoved = info.stamp.datacenter == home && info.written_class == info.attributes.storage_class;
-                is_unmoved && !bucket.settings.is_drive() && self.parts.data_keys.is_current(&bucket, &info.attributes)
+                is_unmoved
+                    && !bucket.kind().traits().is_cache
+                    && self.parts.data_keys.is_current(&bucket, &info.attributes)
             }
             None => matches!(self.editable(&bucket, &info.key).await, Ok(Some(_))),
         }
@@ -115,7 +118,7 @@ impl Objects {
         bucket: &BucketRow,
         key: &ObjectKey,
     ) -> Result<Option<ObjectVersion>, ObjectError> {
-        if bucket.settings.is_drive() {
+        if bucket.kind().traits().is_cache {
             return Ok(None);
         }
         let editable = query::Editable { bucket: bucket.id, key: key.clone(), own: self.rows.datacenter() };
@@ -196,7 +199,7 @@ impl Objects {
             stored_version(self.commit(partition, ObjectOperation::Edit(edit), stored, seen).await?, bucket)?
         } else {
             // In a cloud drive, the stamp also changes when the object is cached.
-            let condition = match bucket.settings.is_drive() {
+            let condition = match bucket.kind().traits().is_cache {
                 true => Condition::Etag(info.etag.clone()),
                 false => Condition::Matches(Wanted::stamped(info.stamp)),
             };

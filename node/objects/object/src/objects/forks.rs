@@ -29,7 +29,7 @@ use crate::quotas::Addition;
 
 /// Whether a read needs more than the present rows of the bucket.
 pub(super) fn is_layered(bucket: &BucketRow) -> bool {
-    bucket.settings.is_fork() || bucket.past_name().is_some()
+    bucket.settings.may_inherit() || bucket.past_name().is_some()
 }
 
 impl Objects {
@@ -80,7 +80,7 @@ impl Objects {
         bucket: &BucketRow,
         request: ListVersionsRequest,
     ) -> Result<VersionsPage, ObjectError> {
-        if !bucket.settings.is_fork()
+        if !bucket.settings.may_inherit()
             && let Some(past) = self.buckets.past_of(bucket).await?
         {
             let page = self.list_versions_here(bucket.id, request, Some(&past.moment)).await?;
@@ -110,7 +110,13 @@ impl Objects {
         }
         let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body)), Condition::None);
         let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
-        let draft = Draft::with_pass(operation, bucket.id.is_disk().then_some(meridian_index::DiskPass::Inherited));
+        let draft = Draft::with_pass(
+            operation,
+            bucket
+                .kind()
+                .supports(meridian_index::Capability::FencedWrite)
+                .then_some(meridian_index::DiskPass::Inherited),
+        );
         match self.commit(self.rows.partition(bucket.id, key), draft, chunks, Timestamp::ZERO).await? {
             Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(()),
             Outcome::Refused(Refusal::PreconditionFailed) => match self.shown_inherited(bucket, key).await? {
@@ -122,7 +128,7 @@ impl Objects {
     }
 
     async fn shown_inherited(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<Option<ShownRow>, ObjectError> {
-        if !bucket.settings.is_fork() {
+        if !bucket.settings.may_inherit() {
             return Ok(None);
         }
         Ok(self.buckets.shown_row(bucket, key, None).await?.filter(|shown| shown.bucket != bucket.id))

@@ -15,7 +15,7 @@ use meridian_index::{
     Attributes, BucketRow, Condition, ImportOperation, ObjectBody, ObjectOutcome, ObjectVersion, Original, Outcome,
     PartSize, Refusal, VersionId, VersionKind, VersionMode, imported_place,
 };
-use meridian_rows::{ObjectError, RefusalCode, VersionName, is_importing, refusal, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, VersionName, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{ObjectKey, Timestamp};
 use parking_lot::Mutex;
@@ -123,7 +123,12 @@ impl Objects {
         // The import may have ended during the transfer. During an import, delete markers record which objects clients
         // have deleted. These markers are removed when the import ends, so a later write by the import could bring back
         // a deleted object.
-        if !self.buckets.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
+        if !self
+            .buckets
+            .bucket_row(&bucket.name)
+            .await
+            .is_ok_and(|now| now.id == bucket.id && now.kind().traits().has_source)
+        {
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
         }
         let row =

@@ -52,7 +52,7 @@ impl Objects {
         let request = ListRequest { limit, ..request };
         match self.old_store_of(&bucket) {
             _ if super::forks::is_layered(&bucket) => self.list_layered(&bucket, request).await,
-            None if bucket.settings.is_drive() && !self.is_here_only => self.list_drive(&bucket, request).await,
+            None if bucket.kind().traits().is_cache && !self.is_here_only => self.list_drive(&bucket, request).await,
             None => self.list_here(bucket.id, request).await,
             Some(old_store) => self.list_with_old(&*old_store, &bucket, request).await,
         }

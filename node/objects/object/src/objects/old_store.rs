@@ -18,7 +18,7 @@ use meridian_chunks::{ByteStream, ChunkStore, ReadLease};
 use meridian_cipher::DataKey;
 use meridian_index::query::{self, Query, Which};
 use meridian_index::{BucketRow, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery, imported_place};
-use meridian_rows::{ObjectError, VersionName, is_importing};
+use meridian_rows::{ObjectError, VersionName};
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use super::Objects;
@@ -135,7 +135,7 @@ impl Objects {
 
     /// The store that a bucket is being imported from, if there is one. Always `None` for a handle from `here_only`.
     pub(super) fn old_store_of(&self, bucket: &BucketRow) -> Option<Arc<dyn OldStore>> {
-        if self.is_here_only || !is_importing(bucket) {
+        if self.is_here_only || !bucket.kind().traits().has_source {
             return None;
         }
         self.parts.old_store.get().cloned()
@@ -151,7 +151,7 @@ impl Objects {
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<(), ObjectError> {
-        if bucket.settings.is_drive() {
+        if bucket.kind().traits().is_cache {
             return self.update_drive_row(bucket, key).await;
         }
         let Some(old_store) = self.old_store_of(bucket) else { return Ok(()) };

@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream};
+use meridian_index::Capability;
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation, ObjectOutcome,
     Outcome, SettingChange, VersionId, query,
 };
+use meridian_rows::require;
 use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
@@ -91,12 +93,7 @@ impl Objects {
         requested: RequestedEncryption,
     ) -> Result<PutOutcome, ObjectError> {
         check_attributes(&request.attributes)?;
-        let bucket = self.bucket_or_disk_for_write(&request.bucket).await?;
-        if bucket.id.is_disk()
-            && (request.attributes.storage_class.is_some() || !matches!(requested, RequestedEncryption::BucketDefault))
-        {
-            return Err(ObjectError::not_for_disks(&bucket.name));
-        }
+        let bucket = self.bucket_for_write(&request.bucket, Capability::Write).await?;
         let Staged { key, condition, body } = self.stage(&bucket, size_max, request, requested).await?;
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
         let encryption = body.attributes.encryption.clone();
@@ -119,7 +116,7 @@ impl Objects {
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<Staged, ObjectError> {
-        super::drive::check_write(bucket, &request.key, &request.attributes, &requested)?;
+        check_write(bucket, &request.key, &request.attributes, &requested)?;
         self.mark_if_expiring(bucket, &request.attributes).await?;
         self.check_condition_early(bucket, &request.key, &request.condition).await?;
         if let Some(size) = request.length {
@@ -192,7 +189,7 @@ impl Objects {
         let partition = self.rows.partition(bucket.id, key);
         let (object, own) = (query::Object { bucket: bucket.id, key: key.clone() }, self.rows.datacenter());
         let (mut existing, stamps) = self.rows.query(partition, (object, query::LastStamps { own })).await?;
-        if existing.is_none() && bucket.settings.is_fork() {
+        if existing.is_none() && bucket.settings.may_inherit() {
             existing = self.buckets.shown_row(bucket, key, None).await?.map(|shown| shown.row);
         }
         let refusal = match (condition, existing.as_ref().and_then(|version| version.body())) {
@@ -227,6 +224,22 @@ impl Objects {
             self.client_draft(ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }.into())?;
         stored_version(self.commit(partition, draft, chunks, seen).await?, bucket)
     }
+}
+
+/// Refuses a new object that the kind of its bucket can't have.
+pub(super) fn check_write(
+    bucket: &BucketRow,
+    key: &ObjectKey,
+    attributes: &Attributes,
+    encryption: &RequestedEncryption,
+) -> Result<(), ObjectError> {
+    let used = [
+        (!matches!(encryption, RequestedEncryption::BucketDefault), Capability::ObjectEncryption),
+        (attributes.storage_class.is_some(), Capability::ObjectClass),
+        (!attributes.tags.is_empty(), Capability::ObjectTags),
+    ];
+    used.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, what)| require(bucket, what))?;
+    super::drive::check_key(bucket, key)
 }
 
 /// The stamp and the id of a proposed version, and whether it has replaced an object.

@@ -78,8 +78,8 @@ impl Objects {
         version: Option<&VersionName>,
     ) -> Result<ReadRow, ObjectError> {
         match self.old_store_of(bucket) {
-            _ if bucket.past_name().is_some() => self.layered_row(bucket, key, version).await,
-            None if bucket.settings.is_drive() && !self.is_here_only => self.drive_row(bucket, key, version).await,
+            _ if super::forks::is_layered(bucket) => self.layered_row(bucket, key, version).await,
+            None if bucket.kind().traits().is_cache && !self.is_here_only => self.drive_row(bucket, key, version).await,
             None => self.row_here(bucket, key, version).await,
             Some(old_store) => self.row_here_or_there(&*old_store, bucket, key, version).await,
         }

@@ -18,11 +18,12 @@ use meridian_boxed::boxed;
 use meridian_chunks::UncommittedChunks;
 use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
+use meridian_index::Capability;
 use meridian_index::{
     Attributes, BucketRow, Condition, LoanDecision, LoanOutcome, ObjectBody, ObjectOperation, ObjectOutcome,
     ObjectVersion, OldName, Operation, Outcome, Refusal, RenameOperation, VersionMode, directly_after, query,
 };
-use meridian_rows::{ObjectError, expires_unix_ms, is_importing, refusal, unexpected};
+use meridian_rows::{ObjectError, expires_unix_ms, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
 
 use self::loans::Loan;
@@ -96,13 +97,13 @@ impl Objects {
     /// Those of `rename`.
     #[boxed]
     pub async fn move_to(&self, request: RenameRequest, to_bucket: &BucketName) -> Result<RenameOutcome, ObjectError> {
-        let from_bucket = self.bucket_for_write(&request.bucket).await?;
-        let to_bucket = self.bucket_for_write(to_bucket).await?;
+        let from_bucket = self.bucket_for_write(&request.bucket, Capability::Rename).await?;
+        let to_bucket = self.bucket_for_write(to_bucket, Capability::Rename).await?;
         if from_bucket.id == to_bucket.id && request.from == request.to {
             return Err(ObjectError::CopyOntoItself);
         }
         let rename = Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket };
-        if from_bucket.settings.is_drive() {
+        if from_bucket.kind().traits().is_cache {
             return self.rename_in_drive(&rename).await;
         }
         self.rename_with_retries(&rename).await
@@ -226,8 +227,8 @@ impl Objects {
     async fn version_to_lend(&self, rename: &Rename<'_>) -> Result<Option<Stamp>, ObjectError> {
         let Rename { request, from_bucket: bucket, to_bucket } = rename;
         // In a bucket that is being imported, the object may not be here yet.
-        let is_plain =
-            self.buckets.removal_mode(bucket, &request.from).await? == VersionMode::Null && !is_importing(bucket);
+        let is_plain = self.buckets.removal_mode(bucket, &request.from).await? == VersionMode::Null
+            && !bucket.kind().traits().has_source;
         if !is_plain || bucket.id != to_bucket.id {
             return Ok(None);
         }

@@ -12,6 +12,7 @@ pub(crate) mod report;
 pub(super) mod worker;
 
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, Outcome, Refusal, query};
 use meridian_rows::{FailedCondition, ObjectError};
 use meridian_types::Timestamp;
@@ -44,7 +45,7 @@ impl Objects {
         key: ObjectKey,
         loser: Stamp,
     ) -> Result<PutOutcome, ObjectError> {
-        let bucket = self.bucket_for_write(&bucket).await?;
+        let bucket = self.bucket_for_write(&bucket, Capability::Write).await?;
         let partition = self.rows.partition(bucket.id, &key);
         let kept = query::KeptLoser { bucket: bucket.id, key: key.clone(), loser, now: self.rows.wall() };
         let (kept, current) =
@@ -60,7 +61,7 @@ impl Objects {
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
         let encryption = body.attributes.encryption.clone();
         let (chunks, mode) = (self.parts.chunks.uncommitted(body.chunks.clone()), bucket.settings.version_mode());
-        let operation = if bucket.settings.is_drive() {
+        let operation = if bucket.kind().traits().is_cache {
             // A derived write could lose against an eviction in another datacenter.
             let condition = Condition::Matches(meridian_index::Wanted::stamped(read));
             ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }

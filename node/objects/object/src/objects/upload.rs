@@ -12,6 +12,7 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream};
 use meridian_env::entropy;
+use meridian_index::Capability;
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Outcome, Part, PartChoice, Refusal,
     UploadChecksum, UploadOperation, UploadOutcome, UploadRow, VersionId, query,
@@ -161,8 +162,8 @@ impl Objects {
     ) -> Result<CreateUploadOutcome, ObjectError> {
         let CreateUploadRequest { bucket, key, attributes, checksum } = request;
         check_attributes(&attributes)?;
-        let bucket = self.bucket_for_write(&bucket).await?;
-        super::drive::check_write(&bucket, &key, &attributes, &requested)?;
+        let bucket = self.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
+        super::put::check_write(&bucket, &key, &attributes, &requested)?;
         self.parts.quotas.check_quota(&bucket, &key, Addition::Upload).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
         // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
@@ -222,7 +223,7 @@ impl Objects {
     ) -> Result<PartOutcome, ObjectError> {
         let PutPartRequest { bucket, key, upload, number, body, length, content_md5, finish } = request;
         check_part_number(number)?;
-        let bucket = self.bucket_for_write(&bucket).await?;
+        let bucket = self.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
         let row = self.upload_row(bucket.id, &key, upload).await?;
         let new = self.encryption_of_upload(bucket.id, &row, customer).await?;
         if is_sent && finish.is_none() {
@@ -307,7 +308,7 @@ impl Objects {
     /// `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `PreconditionFailed`, and those of `put`.
     #[boxed]
     pub async fn complete_upload(&self, request: CompleteRequest) -> Result<CompleteOutcome, ObjectError> {
-        let bucket = self.bucket_for_write(&request.bucket).await?;
+        let bucket = self.bucket_for_write(&request.bucket, Capability::MultipartUpload).await?;
         self.check_upload_here(request.upload)?;
         self.rows.trace().check_copies(self.buckets.code_of(&bucket).other_datacenters())?;
         self.check_key_unchanged(&bucket, &request).await?;

@@ -136,7 +136,7 @@ impl Objects {
         let request = ListVersionsRequest { limit, ..request };
         match self.old_store_of(&bucket) {
             _ if super::forks::is_layered(&bucket) => self.list_layered_versions(&bucket, request).await,
-            None if bucket.settings.is_drive() && !self.is_here_only => {
+            None if bucket.kind().traits().is_cache && !self.is_here_only => {
                 self.list_drive_versions(&bucket, request).await
             }
             None => self.list_versions_here(bucket.id, request, None).await,

@@ -6,6 +6,7 @@ use http::request::Parts;
 use http::{HeaderMap, Uri, header};
 use meridian_http_listener::Peer;
 use meridian_object::BucketRow;
+use meridian_object::Capability;
 use meridian_policy::{Caller, Context, Need, Policy};
 use meridian_sigv4::SecretKey;
 use meridian_types::Timestamp;
@@ -142,8 +143,8 @@ impl Guard {
 /// The actions of the single steps of a bulk operation. The objects of a disk have neither tags nor ACLs.
 fn actions_on_objects(action: &str, row: &BucketRow) -> &'static [&'static str] {
     // A disk that has no id yet is called `d--new`.
-    let is_disk = row.id.is_disk() || row.name.as_str() == "d--new";
-    match (action, is_disk) {
+    let is_bare = !row.kind().supports(Capability::ObjectTags) || row.name.as_str() == "d--new";
+    match (action, is_bare) {
         ("meridian:ForkBucket", true) => &["s3:GetObject"],
         ("meridian:ForkBucket", false) => &["s3:GetObject", "s3:GetObjectTagging"],
         // The new bucket of a fork. It inherits no ACLs.

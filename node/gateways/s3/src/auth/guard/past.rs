@@ -47,7 +47,7 @@ pub(super) fn check_history(
     keys: &Context,
     access: &BucketAccess,
 ) -> S3Result<()> {
-    if row.past_name().is_none() {
+    if !is_past(row) {
         return Ok(());
     }
     let (rule, arn) = (Rule { action: READ_HISTORY, need: Need::Owner }, bucket_arn(row));
@@ -110,4 +110,8 @@ impl Guard {
             Err(failure) => Err(object_error(failure, None)),
         }
     }
+}
+
+pub(super) fn is_past(row: &BucketRow) -> bool {
+    row.past_name().is_some()
 }

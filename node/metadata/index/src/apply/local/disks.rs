@@ -12,7 +12,7 @@ use crate::rows::Row;
 use crate::rows::disk::{DESCRIPTOR_KEY, DiskFence, DiskPass, DiskWriter};
 use crate::{
     BucketOperation, BucketOutcome, DiskOperation, DocumentKind, ImportOperation, ObjectOperation, Operation, Outcome,
-    RecoveryOperation, Refusal, RenameOperation, SettingChange, SettingName, UploadOperation, keys, queries,
+    RecoveryOperation, Refusal, RenameOperation, UploadOperation, keys, queries,
 };
 
 impl Apply<'_, '_> {
@@ -51,6 +51,11 @@ impl Apply<'_, '_> {
 
     fn fence_of(&self, generation: u64, writer: DiskWriter) -> DiskFence {
         DiskFence { generation, writer, incarnation: self.state.incarnation }
+    }
+
+    /// Whether a bucket can have a write freeze. A disk has fences instead.
+    pub(super) fn can_freeze(bucket: BucketId) -> bool {
+        !bucket.is_disk()
     }
 
     /// The outcome with which a disk refuses an operation. `None` also if the operation changes no disk.
@@ -118,7 +123,9 @@ impl Operation {
             Self::Object(ObjectOperation::Edit(edit)) => Some(edit.bucket),
             Self::Object(ObjectOperation::Transition(change)) => Some(change.bucket),
             Self::Restore(step) => step.write().map(|write| write.bucket),
-            Self::Bucket(BucketOperation::Change { bucket, change }) => (!suits_disks(change)).then_some(*bucket),
+            Self::Bucket(BucketOperation::Change { bucket, change }) => {
+                crate::BucketKind::Vdisk.missing_for(change).map(|_| *bucket)
+            }
             // These remove only rows whose bytes are lost, and markers that hide nothing.
             Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
             // A client's DeleteBucket has a write freeze, which no disk allows.
@@ -126,14 +133,4 @@ impl Operation {
             Self::Rename(RenameOperation::DecideLoan { .. }) | Self::Disk(_) | Self::Hold(_) | Self::Catalog(_) => None,
         }
     }
-}
-
-/// Whether a setting leaves the objects of a disk, and the places of their bytes, as they are.
-fn suits_disks(change: &SettingChange) -> bool {
-    use DocumentKind::{
-        Acl, Disk, Fork, Logging, LossBudget, Owner, OwnershipControls, Policy, PublicAccessBlock, Quota, Tagging,
-    };
-    let allowed =
-        [Acl, Disk, Fork, Logging, LossBudget, Owner, OwnershipControls, Policy, PublicAccessBlock, Quota, Tagging];
-    matches!(change.name(), SettingName::Document(kind) if allowed.contains(&kind))
 }

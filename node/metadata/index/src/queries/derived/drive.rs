@@ -59,6 +59,6 @@ pub(crate) fn drive_rows(
 pub fn drives(kv: &dyn KvRead) -> Result<Vec<BucketRow>, IndexError> {
     collect(kv, keys::BUCKETS, &keys::successor(keys::BUCKETS.to_vec()), usize::MAX, |key, value| {
         let stored: StoredBucket = decode(key, value)?;
-        Ok(stored.row.settings.is_drive().then_some(stored.row))
+        Ok((stored.row.kind() == crate::BucketKind::Drive).then_some(stored.row))
     })
 }

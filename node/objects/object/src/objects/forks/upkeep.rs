@@ -67,6 +67,10 @@ impl ForkUpkeep {
             }
             return Ok(false);
         };
+        if Fork::of(&row).is_some_and(|fork| fork.state == ForkState::Independent) && self.is_responsible(&row) {
+            // Its delete markers are now those of clients.
+            return buckets.remove_hold(hold.bucket, hold.id).await.map(|()| false);
+        }
         let changed = row.changes.get(&SettingName::Document(DocumentKind::Fork)).filter(|_| row.is_active());
         let changed = changed.map_or(row.updated, |change| change.stamp).timestamp;
         let Some(fork) = Fork::of(&row).filter(|_| arrived > changed && self.is_responsible(&row)) else {
@@ -85,6 +89,9 @@ impl ForkUpkeep {
         }
         if progress.dropped_through.0 < rows.partitions() {
             return self.drop_markers(id, arrived, progress).await.map(|()| true);
+        }
+        if row.is_active() {
+            return self.set_state(id, fork, ForkState::Independent).await.map(|()| true);
         }
         buckets.remove_hold(hold.bucket, hold.id).await.map(|()| false)
     }

@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{BucketRow, ObjectBody, ObjectVersion, query};
+use meridian_rows::require;
 use meridian_rows::{ObjectError, expires_unix_ms};
 use meridian_types::{BucketId, ObjectKey};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::jobs::{Restores, check_has_all_rows};
+use super::jobs::Restores;
 use crate::Past;
 
 /// The keys that one page reads from all partitions together, and from each one at least and at most.
@@ -71,7 +73,7 @@ impl Restores {
     /// One page of the differences between two moments, or between `from` and the present.
     ///
     /// # Errors
-    /// Those of `resolve_moment`; `InvalidArgument` for a cloud drive, and during an import.
+    /// Those of `resolve_moment`; `Refused` for a kind of bucket without history.
     #[boxed]
     pub async fn diff(
         &self,
@@ -81,7 +83,7 @@ impl Restores {
         prefix: &str,
         after: Option<ObjectKey>,
     ) -> Result<DiffPage, ObjectError> {
-        check_has_all_rows(bucket)?;
+        require(bucket, Capability::History)?;
         let from = self.objects.buckets.resolve_remains(bucket, from, true).await?;
         let to = match to {
             Some(to) => Some(self.objects.buckets.resolve_remains(bucket, to, true).await?),
@@ -114,7 +116,7 @@ impl Restores {
         after: Option<ObjectKey>,
     ) -> Result<(Vec<Difference>, Option<ObjectKey>), ObjectError> {
         let (rows, bucket, prefix) = (&self.objects.rows, span.bucket.id, span.prefix.to_owned());
-        let (count, is_fork) = (usize::from(rows.partitions()), span.bucket.settings.is_fork());
+        let (count, is_fork) = (usize::from(rows.partitions()), span.bucket.settings.may_inherit());
         let limit = (PAGE_KEYS / count).clamp(PARTITION_KEYS_MIN, PARTITION_KEYS_MAX);
         let (mut sides, mut ends) = (BTreeMap::new(), Vec::new());
         let (from, to) = (span.from.moment.clone(), span.to.map(|to| to.moment.clone()));

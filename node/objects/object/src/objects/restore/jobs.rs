@@ -3,11 +3,13 @@
 //! Invariant: a job is stored only after its two holds, and replaces only the revision that was read.
 
 use meridian_boxed::boxed;
+use meridian_index::Capability;
 use meridian_index::{
     BucketRow, HoldId, HoldKind, HoldRow, Operation, Outcome, Refusal, RestoreJob, RestoreOperation, RestoreOutcome,
     RestorePhase, RestoreProgress, query,
 };
-use meridian_rows::{ObjectError, RefusalCode, is_importing, unexpected};
+use meridian_rows::require;
+use meridian_rows::{ObjectError, RefusalCode, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -64,7 +66,7 @@ impl Restores {
         request: RestoreRequest,
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
-        crate::buckets::disks::refuse(bucket)?;
+        require(bucket, Capability::Restore)?;
         let (target, source) = match bucket.is_active() {
             true if request.into.is_some() => {
                 let reason = "the bucket is not deleted; `meridian bucket fork` copies its past".to_owned();
@@ -87,7 +89,7 @@ impl Restores {
         let invalid = |error: _| ObjectError::InvalidArgument { argument: "into", reason: format!("{error}") };
         let name = request.into.as_deref().map_or(Ok(old.name.clone()), str::parse).map_err(invalid)?;
         let buckets = &self.objects.buckets;
-        check_has_all_rows(old)?;
+
         if let Ok(known) = buckets.bucket_row_linearizable(&name).await
             && known.owner == old.owner
             && self.job(known.id).await?.is_some_and(|job| job.source == Some(old.id))
@@ -222,7 +224,9 @@ impl Restores {
     }
 
     async fn target_of(&self, bucket: &BucketRow, request: &RestoreRequest) -> Result<Past, ObjectError> {
-        if let Some((snapshot, _)) = request.to.split_once('@').filter(|_| bucket.id.is_disk()) {
+        if let Some((snapshot, _)) =
+            request.to.split_once('@').filter(|_| bucket.kind().supports(Capability::FencedWrite))
+        {
             // An incomplete snapshot of a disk is still a prefix, unless it has lost writes.
             return self.objects.buckets.resolve_moment(bucket, snapshot).await;
         }
@@ -340,7 +344,7 @@ impl Restores {
     /// # Errors
     /// `InvalidArgument` unless this datacenter can restore the bucket now.
     pub(super) fn check_restorable(&self, bucket: &BucketRow) -> Result<(), ObjectError> {
-        check_has_all_rows(bucket)?;
+        require(bucket, Capability::History)?;
         let rows = &self.objects.rows;
         let reason = match bucket.settings.home.filter(|home| *home != rows.datacenter()) {
             _ if !bucket.is_active() => "it was deleted meanwhile".to_owned(),
@@ -372,19 +376,6 @@ impl Restores {
     fn shown(&self, job: RestoreJob) -> RestoreReport {
         RestoreReport::new(job, self.objects.region().to_string(), self.objects.now_unix_ms())
     }
-}
-
-/// # Errors
-/// `InvalidArgument` if the bucket has objects without rows, whose history is unknown.
-pub(super) fn check_has_all_rows(bucket: &BucketRow) -> Result<(), ObjectError> {
-    let reason = if bucket.settings.is_drive() {
-        "it is a cloud drive; use the versions of its remote store"
-    } else if is_importing(bucket) {
-        "it is being imported; finish the import first"
-    } else {
-        return Ok(());
-    };
-    Err(ObjectError::InvalidArgument { argument: "bucket", reason: reason.to_owned() })
 }
 
 /// The locks that a restore puts on the objects that it writes. Those that they had do not come back.

@@ -159,7 +159,7 @@ impl Restores {
         let (compared, to) = source.as_deref().map_or((&bucket, Some(&to)), |source| (source, None));
         let span = Span { bucket: compared, prefix: &job.prefix, from: &from, to, now_ms: job.started.unix_ms() };
         let (mut found, next) = self.differences(span, job.progress.after.clone()).await?;
-        found.retain(|it| !bucket.id.is_disk() || it.key.as_str() != meridian_index::DESCRIPTOR_KEY);
+        found.retain(|it| !bucket.reserves_key(it.key.as_str()));
         if job.phase == RestorePhase::Counting {
             job.progress.total += found.len() as u64;
             job.progress.writing_since_ms = objects.now_unix_ms();
