@@ -110,8 +110,7 @@ impl Trial<'_> {
             Capability::History => return command(format!("snapshot create {bucket} now")),
             Capability::Fork => return command(format!("bucket fork {bucket} {plain_name}-fork")),
             Capability::Restore => {
-                let lines =
-                    [format!("snapshot create {bucket} now"), format!("bucket restore {bucket} --to now")];
+                let lines = [format!("snapshot create {bucket} now"), format!("bucket restore {bucket} --to now")];
                 return Ok(lines.map(Step::Command).into());
             }
             Capability::Access => {

@@ -72,7 +72,14 @@ impl Peers {
             let coded = records.filter(|it| it.is_released_to_segments() && it.volume.datacenter() != self.local.own());
             let coded = coded.map(|record| record.volume).filter(|volume| self.local.has_copy(*volume));
             let volumes = mirrors.map(|state| state.header.volume).chain(coded);
-            volumes.collect::<BTreeSet<_>>().into_iter().map(|volume| (volume, self.local.node())).collect()
+            let mut volumes: BTreeSet<_> = volumes.collect();
+            // The file of a dropped volume is about to be deleted. A rebuild that counted on it would never end.
+            for file in self.local.control.replaced_files() {
+                if file.dropped && !self.has_last_bytes(file.volume) {
+                    volumes.remove(&file.volume);
+                }
+            }
+            volumes.into_iter().map(|volume| (volume, self.local.node())).collect()
         } else {
             self.local.control.mirrors().into_iter().collect()
         };
