@@ -78,6 +78,8 @@ pub struct Cluster {
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
+    /// A disk has been nearly full since the cluster last settled. Expiries then do not wait for backups.
+    pub was_full: Cell<bool>,
     /// Whether a class has had a code across datacenters, or a list of them.
     pub has_partial_copies: Cell<bool>,
     /// Whether new nodes have the artificial feature level.
@@ -112,7 +114,8 @@ impl Cluster {
             .await
             .map_err(|error| anyhow!(error))?;
         let (connections, began) = (Connections::new(&ready_file()?)?, Instant::now());
-        let (losses, wrong_clock, has_shrunk, nodes, names, link_faults, values, counter) = Default::default();
+        let (losses, wrong_clock, has_shrunk, was_full, nodes, names, link_faults, values, counter) =
+            Default::default();
         let cluster = Self {
             settings,
             testbed,
@@ -124,6 +127,7 @@ impl Cluster {
             stamped_until: Cell::new(None),
             clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
+            was_full,
             is_upgraded: Cell::new(false),
             has_partial_copies: Cell::new(false),
             has_had_two_homes: Cell::new(false),
@@ -427,12 +431,13 @@ impl Cluster {
         let began = self.now();
         self.eventually("C8", "", async || self.command(Some(node), &wait).await).await?;
         self.settled.borrow_mut().push(began);
+        self.was_full.set(false);
         self.note("the cluster has settled");
         Ok(())
     }
 
     /// Runs `status`. If it asks for a disk, and the nodes have fewer disks than a code may have segments, adds one.
-    /// If it asks for a failover datacenter, names all. If a backup has lost its place in the log, acknowledges that.
+    /// If it asks for a failover datacenter, names all. If a backup was allowed to miss objects, acknowledges that.
     async fn status_at(&self, node: &Node) -> Result<String, String> {
         let status = self.command(Some(node), "status").await;
         let advice = status.as_ref().err().and_then(|text| text.split_once("have left; add another with `meridian "));
@@ -441,13 +446,18 @@ impl Cluster {
             let line = format!("{command}{}", all.join(","));
             self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
         }
-        // Only the warning that names no object. An object that is known to be missed is a violation.
+        // Otherwise an object that is known to be missed is a violation.
         let lines = status.as_ref().err().into_iter().flat_map(|text| text.lines());
-        for advice in lines.filter(|line| line.contains("objects may have expired")) {
+        let is_allowed = |line: &&str| {
+            line.contains("objects may have expired") || (self.was_full.get() && line.contains("objects have expired"))
+        };
+        for advice in lines.filter(is_allowed) {
             let line = advice.rsplit_once("`meridian ").map_or("", |(_, line)| line.trim_end_matches('`'));
             self.note(format!("`{line}`: {:?}", self.command(Some(node), line).await.map(drop)));
         }
-        if status.as_ref().is_err_and(|text| text.contains("SEGMENTS SHARE DISKS")) {
+        let shared = status.as_ref().err().and_then(|text| text.split_once("segments-share-disks ("));
+        let place = shared.and_then(|(_, rest)| rest.split([',', ')']).next());
+        if let Some(node) = self.nodes().iter().find(|it| Some(it.datacenter.name.as_str()) == place) {
             let listing = self.command_json(node, "disk list").await;
             let rows = |list: &serde_json::Value| list.as_array().cloned().unwrap_or_default();
             let count = |disks| rows(disks).iter().filter(|disk| disk["state"] == "active").count();
