@@ -44,6 +44,7 @@ pub fn all() -> Vec<Scenario> {
         limited!(vdisk_survivor_crashes_after_its_ack, shape(2, 1)),
         limited!(vdisk_in_a_rebuilt_datacenter, shape(2, 1).partitions(2)),
         limited!(vdisk_leaves_a_removed_datacenter, shape(2, 1)),
+        limited!(vdisk_outlives_a_cluster_key, shape(2, 1).partitions(2).with("timing", "write_ms_max", 5000)),
     ]
 }
 
@@ -85,6 +86,25 @@ async fn await_reclaim(scene: Scene<'_>) -> Result<()> {
     scene.settle().await?;
     pass(20).await;
     scene.eventually("C13", "", async || is_reclaimed(scene.0).await).await
+}
+
+/// The host keeps writing while the data keys are sealed again.
+async fn vdisk_outlives_a_cluster_key(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    let settings = NewVdisk { failover: vec!["dc-b".to_owned()], encrypted: true, ..NewVdisk::default() };
+    let (first, mut random) = (host(scene, "dc-a"), Random::new(unix_ms()));
+    let disk = TestedDisk::create(scene.0, &first, settings).await?;
+    let guest = Guest::attach(scene.0, &disk, &first).await?;
+    guest.work(3, &mut random).await?;
+    scene.run("dc-a", "secrets rotate cluster-key").await?;
+    guest.during(&mut random, scene.run("dc-b", "secrets rotate cluster-key --retire --end-sessions")).await?;
+    guest.detach().await?;
+    scene.restart("dc-a,dc-b").await?;
+    scene.settle().await?;
+    disk.read(scene.0, &first, None).await?;
+    first.admin.move_to(&disk.id, "dc-b").await?;
+    scene.settle().await?;
+    use_disk(scene, &disk, &host(scene, "dc-b"), &mut random).await
 }
 
 async fn vdisk_host_resumes_after_its_fence(scene: Scene<'_>) -> Result<()> {

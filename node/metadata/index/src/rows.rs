@@ -106,6 +106,14 @@ impl ObjectBody {
         self.annotations.as_ref().is_some_and(|annotations| annotations.shares_chunks)
     }
 
+    /// Call this after a change of the annotations, so that readers need not know that a key was sealed again.
+    pub(crate) fn adopt_sealed_key(&mut self) {
+        let sealed = self.annotations.as_ref().and_then(|annotations| annotations.sealed_key.as_ref());
+        if let Some((sealed, encryption)) = sealed.zip(self.attributes.encryption.as_mut()) {
+            encryption.sealed_key.clone_from(&sealed.value);
+        }
+    }
+
     /// Sets `shares_chunks` on a version that is being written. Not in a cloud drive.
     pub fn mark_shared(&mut self) {
         self.annotations.get_or_insert_default().shares_chunks = true;

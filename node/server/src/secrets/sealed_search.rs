@@ -96,7 +96,10 @@ impl SealedSearch {
     async fn run(self, number: u64, version: u32) {
         for partition in 0..self.objects.partitions() {
             let began = Instant::now();
-            let found = self.objects.objects_under(version, PartitionId(partition)).await;
+            let found = match self.objects.reseal_data_keys(version, PartitionId(partition)).await {
+                Ok(()) => self.objects.objects_under(version, PartitionId(partition)).await,
+                Err(error) => Err(error),
+            };
             let found = found.and_then(|found| {
                 let example = found.example.map(|(bucket, key)| {
                     let bucket = self.objects.buckets().bucket_name(bucket)?.unwrap_or_default();

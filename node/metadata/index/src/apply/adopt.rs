@@ -341,6 +341,7 @@ impl Apply<'_, '_> {
             && let Some(new) = copied.body().and_then(|body| body.annotations.as_deref())
         {
             body.annotations.get_or_insert_default().join(new);
+            body.adopt_sealed_key();
             self.view.put(place.to_vec(), ReclaimRow::Version(queued).to_record());
         }
         Ok(())

@@ -273,7 +273,7 @@ impl Apply<'_, '_> {
             Change::Metadata(_) if body.annotations.as_ref().is_some_and(|it| it.locked_metadata.is_some()) => false,
             Change::Metadata(_) => !self.is_locked(&existing, stamp, Bypass::Nothing),
             // As in S3, a lock does not protect these.
-            Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) => true,
+            Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) | Change::SealedKey(_) => true,
         };
         if !is_allowed {
             return Ok(Outcome::Refused(Refusal::Locked));
@@ -290,6 +290,7 @@ impl Apply<'_, '_> {
             annotations.lock_metadata(stamp);
         }
         annotations.set(stamp, change);
+        body.adopt_sealed_key();
         let version = row.version;
         let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
         if encoded.len() > MUTATION_SIZE_MAX {

@@ -90,6 +90,8 @@ pub struct Annotations {
     pub remote: Option<Stamped<super::drive::RemoteCopy>>,
     /// See `ObjectBody::shares_chunks`. It is set with the write and never changes.
     pub shares_chunks: bool,
+    /// The data key, sealed under a later cluster key. `ObjectBody::adopt_sealed_key` copies it to the attributes.
+    pub sealed_key: Option<Stamped<Vec<u8>>>,
 }
 
 /// Names and values.
@@ -104,6 +106,8 @@ pub enum Change {
     Acl(Option<String>),
     /// Replaces the user metadata.
     Metadata(Vec<(String, String)>),
+    /// The same data key, sealed again. Only nodes make this change.
+    SealedKey(Vec<u8>),
 }
 
 impl Annotations {
@@ -118,6 +122,7 @@ impl Annotations {
             .into_iter()
             .flatten()
             .chain(self.remote.as_ref().map(|it| it.stamp))
+            .chain(self.sealed_key.as_ref().map(|it| it.stamp))
     }
 
     /// Merges `other` into these annotations. For each annotation, the change with the later stamp wins.
@@ -134,6 +139,7 @@ impl Annotations {
         later(&mut self.legal_hold, other.legal_hold.as_ref());
         later(&mut self.remote, other.remote.as_ref());
         later(&mut self.acl, other.acl.as_ref());
+        later(&mut self.sealed_key, other.sealed_key.as_ref());
         later(&mut self.metadata, other.metadata.as_ref());
         if let Some(theirs) = &other.locked_metadata
             && self.locked_metadata.as_ref().is_none_or(|own| own.stamp > theirs.stamp)
@@ -157,6 +163,7 @@ impl Annotations {
             Change::LegalHold(value) => self.legal_hold = Some(Stamped { stamp, value }),
             Change::Acl(value) => self.acl = Some(Stamped { stamp, value }),
             Change::Metadata(value) => self.metadata = Some(Stamped { stamp, value }),
+            Change::SealedKey(value) => self.sealed_key = Some(Stamped { stamp, value }),
             Change::Retention(value) => {
                 if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = value {
                     self.compliance_until_unix_ms = self.compliance_until_unix_ms.max(until_unix_ms);
@@ -207,7 +214,7 @@ mod tests {
 
     #[test]
     fn annotations_have_fixed_bytes() {
-        assert_eq!(postcard::to_allocvec(&Annotations::default()).unwrap(), [0; 11]);
+        assert_eq!(postcard::to_allocvec(&Annotations::default()).unwrap(), [0; 12]);
         let at = stamp(5, 1);
         let mut all = Annotations {
             transition: Some(Transition { stamp: at, class: Some("C".to_owned()), first_fids: Vec::new() }),
@@ -218,7 +225,7 @@ mod tests {
         let pairs = vec![("k".to_owned(), "v".to_owned())];
         let retention = Change::Retention(Some(Retention { mode: RetentionMode::Compliance, until_unix_ms: 9 }));
         let changes = [Change::Tags(pairs.clone()), retention, Change::LegalHold(false), Change::Acl(None)];
-        for change in changes.into_iter().chain([Change::Metadata(pairs)]) {
+        for change in changes.into_iter().chain([Change::Metadata(pairs), Change::SealedKey(vec![7])]) {
             all.guards.record(at, place(7), &change);
             all.set(at, change);
         }
@@ -237,6 +244,7 @@ mod tests {
             "01050101014300",
             "010501000000",
             "01",
+            "0105010107",
         ]
         .concat();
         assert_eq!(hex::encode(&bytes), golden);

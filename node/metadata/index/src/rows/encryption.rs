@@ -4,8 +4,8 @@
 //! Decrypting the data key requires a master key, which is never stored here. The crate `meridian-object` encrypts and
 //! decrypts data keys.
 //!
-//! Invariants: these fields are written with the object version and never change. A customer's key (SSE-C) is never
-//! stored. The row holds only the data key, sealed with the customer's key.
+//! Invariants: these fields are written with the object version. Only the sealing of the data key can change. A
+//! customer's key (SSE-C) is never stored: the row holds only the data key, sealed with it.
 
 use serde::{Deserialize, Serialize};
 

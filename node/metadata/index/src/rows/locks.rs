@@ -76,7 +76,7 @@ impl Guards {
                     governance = claim(until_unix_ms);
                 }
             }
-            Change::Tags(_) | Change::Acl(_) | Change::Metadata(_) => return,
+            Change::Tags(_) | Change::Acl(_) | Change::Metadata(_) | Change::SealedKey(_) => return,
         }
         let locked_at = if until_unix_ms > 0 { origin } else { OriginCursor::ZERO };
         self.add(&Guard { changed: stamp, locked_at, until_unix_ms, hold, governance });

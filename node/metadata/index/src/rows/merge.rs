@@ -107,6 +107,7 @@ fn join_annotations(existing: &ObjectVersion, incoming: &ObjectVersion) -> Merge
     let mut row = existing.clone();
     if let VersionKind::Object(body) = &mut row.kind {
         body.annotations = Some(joined);
+        body.adopt_sealed_key();
     }
     row.adopt_list(incoming);
     Merge::Joined(Box::new(row))

@@ -71,7 +71,7 @@ impl Objects {
             Change::Tags(_) => Capability::ObjectTags,
             Change::Acl(_) => Capability::ChangeAcl,
             Change::Retention(_) | Change::LegalHold(_) => Capability::ObjectLock,
-            Change::Metadata(_) => Capability::ChangeMetadata,
+            Change::Metadata(_) | Change::SealedKey(_) => Capability::ChangeMetadata,
         };
         let bucket = self.bucket_for_write(&request.bucket, what).await?;
         if let Change::Metadata(metadata) = &request.change {

@@ -1,19 +1,64 @@
 //! Finds the keys that are sealed (encrypted) under a given version of the cluster key. These are secret keys of users,
 //! and data keys of objects. A version of the cluster key can be retired when nothing is sealed under it any more.
 //!
-//! This module can reseal secret keys under the current version. It does not reseal data keys. To replace an object's
-//! data key, copy the object onto itself.
+//! This module can reseal secret keys under the current version. A client replaces the data key of an object by copying
+//! the object onto itself. In a bucket that takes no such writes, this module reseals the data keys instead.
 
+use futures::future::try_join_all;
 use meridian_accounts::keys_under;
 use meridian_boxed::boxed;
+use meridian_index::{Capability, Change, ListedVersion, ObjectOperation, VersionListQuery};
 use meridian_index::{SealedObjects, queries, query};
 use meridian_rows::{ObjectError, index_error};
+use meridian_types::{BucketId, Timestamp};
 use meridian_types::{PartitionId, Planted};
 
 use super::Objects;
 use crate::buckets::import_document::is_sealed_under;
 
+/// The objects whose data keys are resealed at once.
+const RESEALED_MAX: usize = 128;
+
 impl Objects {
+    /// Reseals the data keys in `partition` that are sealed under `version` of the cluster key, in the buckets whose
+    /// objects no client can copy onto themselves. The past of these buckets keeps the old sealing.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Busy`; `Refused` if a KMS key is disabled. The call is safe to repeat.
+    #[boxed]
+    pub async fn reseal_data_keys(&self, version: u32, partition: PartitionId) -> Result<(), ObjectError> {
+        for bucket in self.buckets.list_buckets().await?.iter().filter(|it| !it.kind().supports(Capability::Write)) {
+            let mut query = VersionListQuery { limit: RESEALED_MAX, ..VersionListQuery::default() };
+            loop {
+                let page =
+                    self.rows.query(partition, query::ListVersions { bucket: bucket.id, query: query.clone() }).await?;
+                let mut changes = Vec::new();
+                for listed in &page.versions {
+                    changes.push(self.reseal_data_key(bucket.id, listed, version));
+                }
+                try_join_all(changes).await?;
+                let Some(last) = page.versions.last().filter(|_| page.truncated) else { break };
+                query.after = Some((last.key.to_string(), Some(last.row.place())));
+            }
+        }
+        Ok(())
+    }
+
+    async fn reseal_data_key(&self, bucket: BucketId, listed: &ListedVersion, old: u32) -> Result<(), ObjectError> {
+        let (ListedVersion { key, row, .. }, prefix) = (listed, meridian_sigv4::sealed_prefix(old));
+        let Some(attributes) = row.body().map(|body| &body.attributes) else { return Ok(()) };
+        let Some(encryption) = attributes.encryption.as_ref().filter(|it| it.sealed_key.starts_with(&prefix)) else {
+            return Ok(());
+        };
+        let sealed = self.parts.data_keys.sealed_again((bucket, bucket), (key, key), attributes, encryption).await?;
+        let Some(sealed) = sealed.filter(|it| !it.sealed_key.starts_with(&prefix)) else { return Ok(()) };
+        let (change, version, read) = (Change::SealedKey(sealed.sealed_key), Some(row.version), Some(row.stamp));
+        let annotate =
+            ObjectOperation::Annotate { bucket, key: key.clone(), version, change, bypass_governance: false, read };
+        // A refusal means that the object was replaced. The search counts what is left.
+        self.rows.propose(self.rows.partition(bucket, key), annotate, Timestamp::ZERO).await.outcome.map(drop)
+    }
+
     /// Finds the objects in `partition` that have a data key sealed under `version` of the cluster key. The search
     /// covers every write that was acknowledged before the call. Reads all rows of the partition.
     ///

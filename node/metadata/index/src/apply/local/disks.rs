@@ -88,6 +88,8 @@ impl Operation {
     /// The bucket for which this operation needs a pass, if it is a disk. Each new operation must be listed here.
     fn guarded_bucket(&self) -> Option<BucketId> {
         match self {
+            // It changes nothing that a host can see.
+            Self::Object(ObjectOperation::Annotate { change: crate::Change::SealedKey(_), .. }) => None,
             Self::Object(
                 ObjectOperation::Put { bucket, .. }
                 | ObjectOperation::Delete { bucket, .. }

@@ -72,7 +72,7 @@ fn steps_and_remote_copies_have_fixed_bytes() {
     assert_eq!(hex::encode(postcard::to_stdvec(&steps).unwrap()), "00016501070109010406");
     let mut body = body(1);
     body.annotations.get_or_insert_default().remote = Some(crate::Stamped { stamp: stamp(5, 1), value });
-    assert!(hex::encode(postcard::to_stdvec(&body).unwrap()).ends_with("0100000000000000000001050101650107010900"));
+    assert!(hex::encode(postcard::to_stdvec(&body).unwrap()).ends_with("010000000000000000000105010165010701090000"));
     let row = crate::testing::version(stamp(4, 1), 1, &[], crate::VersionKind::Object(body));
     let bytes = row.encode();
     assert_eq!(ObjectVersion::decode(&bytes).unwrap(), row);
