@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_object::{
-    BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, Here, ImportedSlot, ImportedVersion, ListPage,
-    ListRequest, ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, OldBytes, OldObject, OldStore,
+    BaseBytes, BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, Here, ImportedSlot, ImportedVersion,
+    ListPage, ListRequest, ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, OldObject, OldStore,
     PartSize, There, VersionId, VersionInfo, VersionName, Versioning, VersionsPage, imported_place,
 };
 use meridian_types::{BucketName, ObjectKey, Stamp};
@@ -166,7 +166,7 @@ struct OldBody {
 }
 
 #[async_trait]
-impl OldBytes for OldBody {
+impl BaseBytes for OldBody {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         let Some((_, count)) = self.etag.split_once('-').filter(|(_, count)| *count != "0") else {
             return Ok(Vec::new());

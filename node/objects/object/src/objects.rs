@@ -1,6 +1,7 @@
 //! `Objects`, the handle through which gateways call the operations on objects, one file per operation. It also leads
 //! to the other parts of the object layer, which it connects. None of these parts knows `Objects`.
 
+pub(crate) mod base;
 pub(crate) mod change;
 mod commit;
 pub(crate) mod copy;
@@ -19,7 +20,7 @@ mod merge;
 pub(crate) mod old_store;
 pub(crate) mod put;
 mod read_lease;
-mod read_row;
+pub(crate) mod read_row;
 pub(crate) mod rename;
 pub(crate) mod restore;
 mod sealed_texts;
@@ -35,6 +36,7 @@ use meridian_accounts::Accounts;
 use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
+use meridian_index::BaseKind;
 use meridian_index::Capability;
 use meridian_index::{BucketRow, DiskPass, DiskWriter, Draft, Operation};
 use meridian_partitions::Meta;
@@ -45,7 +47,6 @@ use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketName, DatacenterId, DatacenterName, Planted, Timestamp};
 use meridian_workers::Workers;
 
-use self::old_store::OldStore;
 use self::rename::loans::finish_left_renames;
 use crate::acks::Acks;
 use crate::blobs::Blobs;
@@ -110,7 +111,8 @@ struct Parts {
     drives: drive::Drives,
     kms: Kms,
     quotas: Quotas,
-    old_store: OnceLock<Arc<dyn OldStore>>,
+    /// By `BaseKind`.
+    bases: [OnceLock<Arc<dyn base::Base>>; 3],
     read_grace: Duration,
 }
 
@@ -155,14 +157,17 @@ impl Objects {
             data_keys: DataKeys::new(kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone(), buckets.clone()),
             drives: drive::Drives::default(),
-            old_store: OnceLock::new(),
+            bases: Default::default(),
             read_grace: config.read_grace,
             chunks,
             control,
             accounts,
             kms,
         };
-        Self { rows, buckets, parts: Arc::new(parts), is_here_only: false }
+        let objects = Self { rows, buckets, parts: Arc::new(parts), is_here_only: false };
+        objects.set_base(BaseKind::History, Arc::new(forks::HistoryBase));
+        objects.set_base(BaseKind::Remote, Arc::new(drive::RemoteBase));
+        objects
     }
 
     /// Starts the workers that finish what failed nodes have left behind, and the one that follows `kms.toml`.

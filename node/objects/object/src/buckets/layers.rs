@@ -6,8 +6,8 @@
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{
-    BucketRow, Condition, Fork, ForkState, LayerItem, LayeredListing, ListPage, ListQuery, ObjectVersion, VersionId,
-    VersionKind, VersionMode,
+    BucketRow, Condition, Fork, ForkState, LayerItem, LayeredListing, ListQuery, ObjectVersion, VersionId, VersionKind,
+    VersionMode,
 };
 use meridian_rows::{ObjectError, RefusalCode, expires_unix_ms, expiry_in};
 use meridian_types::{BucketId, ObjectKey, Planted};
@@ -89,8 +89,8 @@ impl Buckets {
     ///
     /// # Errors
     /// `Unavailable`.
-    pub async fn removal_mode(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<VersionMode, ObjectError> {
-        let Some(fork) = Fork::of(bucket).filter(|fork| fork.state != ForkState::Independent).map(Box::new) else {
+    pub(crate) async fn removal_mode(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<VersionMode, ObjectError> {
+        let Some(fork) = Fork::of(bucket).map(Box::new) else {
             return Ok(bucket.settings.version_mode());
         };
         // A covered fork still needs markers, because another datacenter may not know yet that it is covered.
@@ -106,15 +106,12 @@ impl Buckets {
     ///
     /// # Errors
     /// `Unavailable`.
-    pub async fn fork_condition(
+    pub(crate) async fn fork_condition(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
         condition: Condition,
     ) -> Result<Condition, ObjectError> {
-        if !bucket.settings.may_inherit() || condition == Condition::None {
-            return Ok(condition);
-        }
         Ok(match self.inherited_now(bucket.id, key).await? {
             Some(object) => condition.inheriting(&object),
             None => condition,
@@ -189,7 +186,7 @@ impl Buckets {
         layers: &[Layer],
         wanted: ListQuery,
         unix_ms: u64,
-    ) -> Result<ListPage, ObjectError> {
+    ) -> Result<LayeredListing, ObjectError> {
         let partitions = usize::from(self.rows.partitions());
         let mut listing = LayeredListing::new(wanted, partitions);
         while let Some(next) = listing.next_query() {
@@ -206,13 +203,13 @@ impl Buckets {
             }
             listing.take(all);
         }
-        Ok(listing.page)
+        Ok(listing)
     }
 
     /// Whether a fork shows no object, neither its own nor an inherited one.
     pub(super) async fn is_fork_empty(&self, fork: &BucketRow) -> Result<bool, ObjectError> {
         let (layers, first) = (self.layers(fork, None).await?, ListQuery { limit: 1, ..ListQuery::default() });
-        Ok(self.list_layers(&layers, first, self.rows.trusted_unix_ms()).await?.entries.is_empty())
+        Ok(self.list_layers(&layers, first, self.rows.trusted_unix_ms()).await?.page.entries.is_empty())
     }
 }
 

@@ -77,7 +77,7 @@ impl Objects {
         if let Change::Metadata(metadata) = &request.change {
             super::put::check_metadata(metadata)?;
         }
-        self.bring(&bucket, &request.key, request.version.as_ref()).await?;
+        self.prepare_write((&bucket, &request.key, request.version.as_ref())).await?;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(outcome) = self.change_once(&bucket, request.clone(), preconditions).await? {
                 return Ok(outcome);

@@ -105,14 +105,13 @@ impl Objects {
         let DeleteItem { key, version, condition, bypass_governance } = item;
         // Some clients send this with every delete, so it is dropped and not refused.
         let bypass_governance = bypass_governance && self.buckets.check_retention(bucket, None).is_ok();
-        super::drive::check_key(bucket, &key)?;
+        self.check_key(bucket, &key)?;
         // In a cloud drive or a fork, the removal of the only version may need a marker too, which clients never see.
         let hides_markers = bucket.settings.hides_markers();
         let version = version.filter(|version| !hides_markers || *version != VersionName::Own(VersionId::Null));
         let partition = self.rows.partition(bucket.id, &key);
         if version.is_some() || condition != Condition::None {
-            // During an import, the object may still exist only in the source store, so fetch it first.
-            self.bring(bucket, &key, version.as_ref()).await?;
+            self.prepare_write((bucket, &key, version.as_ref())).await?;
         }
         let version = match version {
             Some(VersionName::Own(version)) => Some(version),
@@ -132,8 +131,8 @@ impl Objects {
         {
             self.parts.quotas.check_quota(bucket, &key, Addition::Marker).await?;
         }
-        let (mode, bucket_id) = (self.buckets.removal_mode(bucket, &key).await?, bucket.id);
-        let condition = self.buckets.fork_condition(bucket, &key, condition).await?;
+        let (mode, bucket_id) = (self.removal_mode(bucket, &key).await?, bucket.id);
+        let condition = self.condition(bucket, &key, condition).await?;
         let operation = match version {
             None => Operation::Object(ObjectOperation::Delete { bucket: bucket_id, key, mode, condition }),
             // This operation prevents the import from copying the version again when it next scans the source store.

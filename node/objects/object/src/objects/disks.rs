@@ -170,7 +170,7 @@ impl DiskBuckets {
         let mut condition = replaces.map_or(Condition::Absent, |etag| Condition::Etag(etag.to_owned()));
         // A clone whose parent can't be read any more must still be able to replace its own descriptor.
         if disk.settings.may_inherit() && self.descriptor(disk, None).await?.is_none_or(|it| it.is_inherited) {
-            condition = self.objects.buckets().fork_condition(disk, &key, condition).await?;
+            condition = self.objects.condition(disk, &key, condition).await?;
         }
         let user_metadata = vec![(DESCRIPTOR_METADATA.to_owned(), hex::encode(bytes))];
         let (attributes, (chunks, parts, checksums)) =
@@ -287,7 +287,8 @@ impl DiskBuckets {
         loop {
             let page = buckets
                 .list_layers(&layers, ListQuery { after, limit: CHECKED_KEYS_MAX, ..ListQuery::default() }, 0)
-                .await?;
+                .await?
+                .page;
             let mut checks = Vec::new();
             for object in &page.entries {
                 checks.push(check(&object.key));
@@ -333,8 +334,10 @@ impl DiskBuckets {
         let layers = buckets.layers(&own, None).await?;
         let above = self.descriptor(&own, None).await?.map_or(Timestamp::ZERO, |it| it.stamp.timestamp);
         for _ in 0..PURGED_PAGES_MAX {
-            let page =
-                buckets.list_layers(&layers, ListQuery { limit: PURGED_KEYS_MAX, ..ListQuery::default() }, 0).await?;
+            let page = buckets
+                .list_layers(&layers, ListQuery { limit: PURGED_KEYS_MAX, ..ListQuery::default() }, 0)
+                .await?
+                .page;
             let mut deletes = Vec::new();
             for object in page.entries {
                 if object.key.as_str() != DESCRIPTOR_KEY {

@@ -13,14 +13,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use meridian_boxed::boxed;
-use meridian_index::BucketKind;
-use meridian_index::Capability;
 use meridian_index::query::{self, Which};
 use meridian_index::{
     BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
-use meridian_rows::require;
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use meridian_workers::Workers;
@@ -30,7 +28,9 @@ use tokio::time::Instant;
 use self::bytes::{DriveBytes, Fill};
 use self::store::{DriveStore, Found};
 use super::Objects;
+use super::base::{Base, Place};
 use super::drive_upkeep::DriveUsage;
+use super::list::{ListPage, ListRequest};
 use super::read_row::{ReadRow, read_row};
 use crate::buckets::drives::Drive;
 
@@ -248,9 +248,24 @@ impl Objects {
     }
 }
 
-pub(super) fn check_key(bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
-    match bucket.kind() == BucketKind::Drive && store::path_of(key.as_str()).is_none() {
-        true => require(bucket, Capability::AnyKey),
-        false => Ok(()),
+/// The base of cloud drives.
+pub(super) struct RemoteBase;
+
+#[async_trait]
+impl Base for RemoteBase {
+    async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
+        objects.drive_row(bucket, key, version).await
+    }
+
+    async fn list(&self, objects: &Objects, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
+        objects.list_drive(bucket, request).await
+    }
+
+    async fn copy_up(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<(), ObjectError> {
+        objects.update_drive_row(bucket, key).await
+    }
+
+    fn accepts_key(&self, key: &ObjectKey) -> bool {
+        store::path_of(key.as_str()).is_some()
     }
 }

@@ -3,16 +3,13 @@
 //! Invariant: the listing fails if the remote fails, or if it lists nothing and still has a known object
 //! (listing-complete-or-error).
 
-use std::collections::BTreeSet;
-
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::Capability;
-use meridian_index::{
-    BucketRow, DriveStep, ListedChecksum, ListedObject, ObjectVersion, VersionId, VersionListQuery, query,
-};
+use meridian_index::{BucketRow, DriveStep, ListedChecksum, ListedObject, ObjectVersion, VersionListQuery, query};
+use meridian_index::{LayerItem, LayerPage, LayeredListing};
+use meridian_rows::ObjectError;
 use meridian_rows::require;
-use meridian_rows::{ObjectError, VersionName};
 use meridian_types::ObjectKey;
 use meridian_types::limits::LIST_PAGE_MAX;
 
@@ -24,105 +21,63 @@ use crate::objects::head::ObjectInfo;
 use crate::objects::list::{ListPage, ListRequest};
 use crate::objects::merge::{Item, merge, share_of};
 use crate::objects::read_row::read_row;
-use crate::objects::version::{ListVersionsRequest, VersionInfo, VersionsPage};
 
-/// Pages of the remote may be short, or have deleted keys. After this many, the client gets a short, truncated page.
-const PAGES_MAX: usize = 16;
-
-/// A name as one side lists it: not at all, as a folder, or as a row.
-type Side = Option<Option<ObjectVersion>>;
+/// The most queries with which one page searches for an object in folders that have only rows here.
+const SEARCHES_MAX: usize = 2 * LIST_PAGE_MAX;
 
 impl Objects {
-    pub(super) async fn list_drive(&self, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
-        let Page { items, end } = self.drive_page(bucket, request).await?;
-        let (objects, common_prefixes) = split(items);
-        Ok(ListPage {
-            entries: objects.into_iter().map(listed).map(Box::new).collect(),
-            common_prefixes,
-            truncated: end.is_some(),
-            next: end,
-        })
-    }
-
-    /// Each object is its key's only version.
-    pub(super) async fn list_drive_versions(
-        &self,
-        bucket: &BucketRow,
-        request: ListVersionsRequest,
-    ) -> Result<VersionsPage, ObjectError> {
-        let ListVersionsRequest { bucket: name, prefix, delimiter, after_key: after, limit, .. } = request;
-        let Page { items, end } =
-            self.drive_page(bucket, ListRequest { bucket: name, prefix, delimiter, after, limit }).await?;
-        let (objects, common_prefixes) = split(items);
-        Ok(sole_versions(objects, common_prefixes, end))
-    }
-
     #[boxed]
-    async fn drive_page(&self, bucket: &BucketRow, mut request: ListRequest) -> Result<Page, ObjectError> {
-        let has_folders = request.delimiter.as_deref() == Some("/");
-        if !has_folders && request.delimiter.as_deref().is_some_and(|it| !it.is_empty()) {
+    pub(super) async fn list_drive(&self, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
+        if request.delimiter.as_deref().is_some_and(|it| !["", "/"].contains(&it)) {
             require(bucket, Capability::AnyDelimiter)?;
         }
-        let (store, limit, mut page) = (self.drive_store(bucket)?, request.limit, Page::default());
-        for _ in 0..PAGES_MAX {
-            let mut here = self.rows_page(bucket, &request).await?;
-            let occupied = match here.items.values().any(Option::is_none) {
+        let (store, mut listing) =
+            (self.drive_store(bucket)?, LayeredListing::over_remote(request.query(), SEARCHES_MAX));
+        while let Some(query) = listing.next_query() {
+            let request = ListRequest::of_query(bucket, query);
+            let Page { items: mut rows, end } = self.rows_page(bucket, &request).await?;
+            let occupied = match rows.values().any(Option::is_none) {
                 true => self.list_here(bucket.id, request.clone()).await?.common_prefixes,
                 false => Vec::new(),
             };
-            let after = request.after.as_deref().unwrap_or_default();
-            let mut there = store.list(&request.prefix, has_folders, after, request.limit).await?;
-            page.end = here.end.into_iter().chain(there.end).min();
-            let mut names: BTreeSet<String> = here.items.keys().chain(there.items.keys()).cloned().collect();
-            names.retain(|name| !name.starts_with(LOST) && page.end.as_ref().is_none_or(|end| name <= end));
-            let mut merges = Vec::new();
-            for name in names {
-                let (mut here, there) = (here.items.remove(&name), there.items.remove(&name));
-                if there.is_some() && occupied.binary_search(&name).is_ok() {
-                    here = None; // both sides have objects in this folder
+            let (has_folders, after) = (request.delimiter.as_deref() == Some("/"), request.after.unwrap_or_default());
+            let mut there = store.list(&request.prefix, has_folders, &after, request.limit).await?;
+            let end = end.into_iter().chain(there.end).min();
+            there.items.retain(|name, _| !name.starts_with(LOST));
+            rows.retain(|name, _| !name.starts_with(LOST) && end.as_ref().is_none_or(|end| name <= end));
+            let (mut own, mut checks) = (LayerPage::default(), Vec::new());
+            for (name, row) in rows {
+                match row {
+                    Some(row) => {
+                        checks.push(self.checked(&store, bucket, there.items.remove(&name).flatten(), name, row))
+                    }
+                    None if there.items.contains_key(&name) && occupied.binary_search(&name).is_ok() => {}
+                    // The rows in this folder may be deletes, or stand for objects that the remote no longer has.
+                    None => drop(own.items.insert(name, LayerItem::Markers)),
                 }
-                merges.push(self.merged(&store, bucket, name, here, there));
             }
-            let mut merges = stream::iter(merges).buffered(REQUESTS_MAX);
-            while let Some((name, item)) = merges.try_next().await? {
-                if item.is_some() && page.items.len() == limit {
-                    page.end = page.items.keys().next_back().cloned();
-                    break;
-                }
-                page.items.extend(item.map(|item| (name, item)));
-            }
-            if page.items.len() == limit || page.end.is_none() {
-                break;
-            }
-            (request.after, request.limit) = (page.end.clone(), LIST_PAGE_MAX);
+            let checked: Vec<_> = stream::iter(checks).buffered(REQUESTS_MAX).try_collect().await?;
+            own.items.extend(checked.into_iter().map(|(name, row)| item(name, row, LayerItem::Marker)));
+            let items = there.items.into_iter().map(|(name, row)| item(name, row, LayerItem::Folder)).collect();
+            listing.take_through(vec![vec![own], vec![LayerPage { items, truncated: false }]], end);
         }
-        Ok(page)
+        Ok(listing.into())
     }
 
+    /// The object that a key with a row shows. `there` is what the remote lists for it.
     #[boxed]
-    async fn merged(
+    async fn checked(
         &self,
         store: &DriveStore,
         bucket: &BucketRow,
+        there: Option<ObjectVersion>,
         name: String,
-        here: Side,
-        there: Side,
-    ) -> Result<(String, Side), ObjectError> {
-        let row = match here {
-            None => return Ok((name, there)),
-            Some(Some(row)) => row,
-            // The rows in this folder may be deletes, or stand for objects that the remote no longer has.
-            Some(None) => {
-                let prefix = name.clone();
-                let first = ListRequest { bucket: bucket.name.clone(), prefix, delimiter: None, after: None, limit: 1 };
-                let Page { items, end } = self.drive_page(bucket, first).await?;
-                return Ok((name, (!items.is_empty() || end.is_some()).then_some(None)));
-            }
-        };
-        let Some(copy) = row.remote_copy() else { return Ok((name, row.kind.is_visible().then_some(Some(row)))) };
-        let there = there.flatten();
+        row: ObjectVersion,
+    ) -> Result<(String, Option<ObjectVersion>), ObjectError> {
+        let Some(copy) = row.remote_copy() else { return Ok((name, row.kind.is_visible().then_some(row))) };
+
         if there.as_ref().and_then(|it| it.body()).is_some_and(|body| body.etag == copy.etag) {
-            return Ok((name, Some(Some(row))));
+            return Ok((name, Some(row)));
         }
         let key: ObjectKey = name.parse().map_err(meridian_rows::index_error)?;
         let row = match store.find(&key, Some(copy)).await? {
@@ -143,7 +98,7 @@ impl Objects {
                 found.map(|found| found.into_row())
             }
         };
-        Ok((name, row.map(Some)))
+        Ok((name, row))
     }
 
     /// A page of the local rows, including delete markers.
@@ -168,37 +123,11 @@ impl Objects {
     }
 }
 
-/// The objects and the folders. A name that is too long for a key is left out.
-fn split(items: impl IntoIterator<Item = (String, Option<ObjectVersion>)>) -> (Vec<ObjectInfo>, Vec<String>) {
-    let (mut objects, mut folders) = (Vec::new(), Vec::new());
-    for (name, item) in items {
-        match item {
-            Some(row) => objects.extend(name.parse().ok().and_then(|key| read_row(key, row)).map(|row| row.info)),
-            None => folders.push(name),
-        }
-    }
-    (objects, folders)
-}
-
-/// A page on which each object is the only version of its key. `end` is set if the page is truncated.
-pub(super) fn sole_versions(
-    objects: Vec<ObjectInfo>,
-    common_prefixes: Vec<String>,
-    end: Option<String>,
-) -> VersionsPage {
-    let next_version = objects.last().filter(|it| Some(it.key.as_str()) == end.as_deref()).map(|it| it.version);
-    let version = |info: ObjectInfo| VersionInfo {
-        key: info.key.clone(),
-        version: VersionId::Null,
-        place: info.stamp,
-        is_imported: false,
-        shown_version: VersionName::Own(VersionId::Null),
-        is_latest: true,
-        last_modified_unix_ms: info.last_modified_unix_ms,
-        object: Some(info),
-    };
-    let versions = objects.into_iter().map(version).collect();
-    VersionsPage { versions, common_prefixes, truncated: end.is_some(), next_key: end, next_version }
+/// A name that is too long for a key is left out.
+fn item(name: String, row: Option<ObjectVersion>, without_row: LayerItem) -> (String, LayerItem) {
+    let object = |row| name.parse().ok().and_then(|key| read_row(key, row)).map(|row| Box::new(listed(row.info)));
+    let item = row.map_or(without_row, |row| object(row).map_or(LayerItem::Marker, LayerItem::Object));
+    (name, item)
 }
 
 fn listed(info: ObjectInfo) -> ListedObject {

@@ -84,7 +84,7 @@ impl Objects {
         check_attributes(&request.put.attributes)?;
         let bucket = self.bucket_for_write(&request.put.bucket, Capability::Edit).await?;
         let (key, condition, change) = (request.put.key.clone(), request.put.condition.clone(), request.change.clone());
-        self.bring(&bucket, &key, None).await?;
+        self.prepare_write((&bucket, &key, None)).await?;
         let old = Arc::new(self.opened_row(&bucket, &key, None, None).await?);
         check_object(&old.0.info, &condition, &change)?;
         match self.edit_version(&bucket, old, request).await {

@@ -4,10 +4,12 @@
 
 pub(super) mod upkeep;
 
+use async_trait::async_trait;
 use meridian_boxed::boxed;
+use meridian_index::ObjectVersion;
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, Draft, Fork, ImportOperation, ListQuery, ListedObject, ObjectBody,
-    ObjectOutcome, Original, Outcome, Refusal, VersionId, VersionMode,
+    BucketRow, Condition, Draft, Fork, ImportOperation, ObjectBody, ObjectOutcome, Original, Outcome, Refusal,
+    VersionMode,
 };
 use meridian_rows::{ObjectError, VersionName, refusal, unexpected};
 use meridian_types::Timestamp;
@@ -15,7 +17,7 @@ use meridian_types::{BucketId, ObjectKey};
 use tokio::time::Instant;
 
 use super::Objects;
-use super::drive_list::sole_versions;
+use super::base::{Base, Place};
 use super::head::ObjectInfo;
 use super::import::ImportedBody;
 use super::list::{ListPage, ListRequest};
@@ -27,9 +29,60 @@ use crate::buckets::layers::ShownRow;
 use crate::encryption::RequestedEncryption;
 use crate::quotas::Addition;
 
-/// Whether a read needs more than the present rows of the bucket.
-pub(super) fn is_layered(bucket: &BucketRow) -> bool {
-    bucket.settings.may_inherit() || bucket.past_name().is_some()
+/// The base of forks and of past names.
+pub(super) struct HistoryBase;
+
+#[async_trait]
+impl Base for HistoryBase {
+    async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
+        objects.layered_row(bucket, key, version).await
+    }
+
+    async fn list(&self, objects: &Objects, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
+        let (buckets, at) = (objects.buckets(), objects.buckets().past_of(bucket).await?);
+        let (unix_ms, layers) = (buckets.unix_ms_at(at.as_ref()), buckets.layers(bucket, at).await?);
+        Ok(buckets.list_layers(&layers, request.query(), unix_ms).await?.into())
+    }
+
+    async fn list_versions(
+        &self,
+        objects: &Objects,
+        bucket: &BucketRow,
+        request: ListVersionsRequest,
+    ) -> Result<VersionsPage, ObjectError> {
+        if !bucket.settings.may_inherit()
+            && let Some(past) = objects.buckets().past_of(bucket).await?
+        {
+            let page = objects.list_versions_here(bucket.id, request, Some(&past.moment)).await?;
+            return objects.buckets().check_readable(bucket.id, &past).await.map(|()| page);
+        }
+        Ok(self.list(objects, bucket, request.of_objects()).await?.into_versions())
+    }
+
+    async fn copy_up(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<(), ObjectError> {
+        objects.copy_inherited(bucket, key).await
+    }
+
+    async fn prepare_write(
+        &self,
+        objects: &Objects,
+        (bucket, key, _): Place<'_>,
+    ) -> Result<Option<ObjectVersion>, ObjectError> {
+        Ok(objects.shown_inherited(bucket, key).await?.map(|shown| shown.row))
+    }
+
+    async fn condition(
+        &self,
+        objects: &Objects,
+        (bucket, key, _): Place<'_>,
+        condition: Condition,
+    ) -> Result<Condition, ObjectError> {
+        objects.buckets().fork_condition(bucket, key, condition).await
+    }
+
+    async fn removal_mode(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<VersionMode, ObjectError> {
+        objects.buckets().removal_mode(bucket, key).await
+    }
 }
 
 impl Objects {
@@ -63,42 +116,13 @@ impl Objects {
         RowLease { past, ..self.lease_of(bucket, row, Instant::now()) }
     }
 
-    #[boxed]
-    pub(super) async fn list_layered(&self, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
-        let ListRequest { prefix, delimiter, after, limit, .. } = request;
-        let at = self.buckets.past_of(bucket).await?;
-        let (unix_ms, layers) = (self.buckets.unix_ms_at(at.as_ref()), self.buckets.layers(bucket, at).await?);
-        let meridian_index::ListPage { entries, common_prefixes, truncated } =
-            self.buckets.list_layers(&layers, ListQuery { prefix, delimiter, after, limit }, unix_ms).await?;
-        let last = entries.last().map(|entry| entry.key.to_string()).max(common_prefixes.last().cloned());
-        Ok(ListPage { entries, common_prefixes, truncated, next: last.filter(|_| truncated) })
-    }
-
-    #[boxed]
-    pub(super) async fn list_layered_versions(
-        &self,
-        bucket: &BucketRow,
-        request: ListVersionsRequest,
-    ) -> Result<VersionsPage, ObjectError> {
-        if !bucket.settings.may_inherit()
-            && let Some(past) = self.buckets.past_of(bucket).await?
-        {
-            let page = self.list_versions_here(bucket.id, request, Some(&past.moment)).await?;
-            return self.buckets.check_readable(bucket.id, &past).await.map(|()| page);
-        }
-        let ListVersionsRequest { bucket: name, prefix, delimiter, after_key: after, limit, .. } = request;
-        let page = self.list_layered(bucket, ListRequest { bucket: name, prefix, delimiter, after, limit }).await?;
-        let objects = page.entries.into_iter().map(|entry| listed_info(*entry)).collect();
-        Ok(sole_versions(objects, page.common_prefixes, page.next))
-    }
-
     /// If a key shows an inherited object, gives the fork a copy with the same ETag and time. The copy is stored like
     /// an imported version, so it causes no event and loses against every write of a client (import-yields).
     ///
     /// # Errors
     /// Those of `get` and `put`; `Refused` for SSE-C.
     #[boxed]
-    pub(super) async fn copy_up(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
+    pub(super) async fn copy_inherited(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
         let Some(shown) = self.shown_inherited(bucket, key).await? else { return Ok(()) };
         let original = Box::new(Original { modified_ms: Some(shown.row.modified_ms()), ..Original::default() });
         let body = self.store_inherited(bucket, self.read_shown(key, shown)).await?;
@@ -155,36 +179,5 @@ impl Objects {
             finish: Box::new(move || Ok(checksums)),
         };
         self.store_imported(bucket, new, body).await
-    }
-}
-
-/// Only what a listing shows: the checksums have no values.
-fn listed_info(object: ListedObject) -> ObjectInfo {
-    let ListedObject {
-        key,
-        stamp,
-        modified_ms,
-        size,
-        etag,
-        content_type,
-        storage_class,
-        owner,
-        checksums,
-        user_metadata,
-    } = object;
-    let checksums =
-        checksums.iter().map(|it| Checksum { algorithm: it.algorithm, value: Vec::new(), composite: it.composite });
-    ObjectInfo {
-        key,
-        size,
-        etag,
-        written_class: storage_class.clone(),
-        attributes: Attributes { content_type, storage_class, owner, user_metadata, ..Attributes::default() },
-        stamp,
-        version: VersionId::Null,
-        shown_version: None,
-        last_modified_unix_ms: modified_ms,
-        parts: Vec::new(),
-        checksums: checksums.collect(),
     }
 }

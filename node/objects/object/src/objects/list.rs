@@ -26,7 +26,7 @@ pub struct ListRequest {
     pub limit: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
     /// In byte order of the keys.
     pub entries: Vec<Box<ListedObject>>,
@@ -50,11 +50,9 @@ impl Objects {
             return Ok(ListPage { entries: Vec::new(), common_prefixes: Vec::new(), truncated: false, next: None });
         }
         let request = ListRequest { limit, ..request };
-        match self.old_store_of(&bucket) {
-            _ if super::forks::is_layered(&bucket) => self.list_layered(&bucket, request).await,
-            None if bucket.kind().traits().is_cache && !self.is_here_only => self.list_drive(&bucket, request).await,
+        match self.base_of(&bucket) {
+            Some(base) => base.list(self, &bucket, request).await,
             None => self.list_here(bucket.id, request).await,
-            Some(old_store) => self.list_with_old(&*old_store, &bucket, request).await,
         }
     }
 

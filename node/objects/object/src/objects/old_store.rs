@@ -9,19 +9,18 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use meridian_boxed::boxed;
-use meridian_chunks::{ByteStream, ChunkStore, ReadLease};
-use meridian_cipher::DataKey;
 use meridian_index::query::{self, Query, Which};
-use meridian_index::{BucketRow, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery, imported_place};
+use meridian_index::{BaseKind, LayerItem, LayerPage, LayeredListing};
+use meridian_index::{BucketRow, ObjectVersion, VersionId, VersionKind, VersionListQuery, imported_place};
 use meridian_rows::{ObjectError, VersionName};
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use super::Objects;
+use super::base::{Base, BaseBytes, Place};
 use super::head::ObjectInfo;
 use super::import::{is_annotated, is_withdrawn};
 use super::list::{ListPage, ListRequest};
@@ -29,12 +28,8 @@ use super::read_row::ReadRow;
 use super::version::{ListVersionsRequest, VersionInfo, VersionsPage};
 use crate::encryption::bucket_default::DefaultMethod;
 
-/// A page of the old store's listing may contain only objects that clients have deleted here. The listing then
-/// continues with pages of this size. This is the largest page size that S3 allows.
-const PAGE_AFTER_EMPTY: usize = 1000;
-/// To check whether folders are empty, one listing reads at most this many pages from the old store. Folders that
-/// remain unchecked are included in the listing.
-const FOLDER_PAGES_MAX: usize = 16;
+/// The most queries with which one page checks whether clients have emptied folders. The rest are listed.
+const SEARCHES_MAX: usize = 32;
 
 /// The local state of a key, or of the version that a request names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,21 +60,7 @@ pub struct OldObject {
     pub info: ObjectInfo,
     /// How the old store encrypts the object.
     pub encryption: Option<DefaultMethod>,
-    pub bytes: Arc<dyn OldBytes>,
-}
-
-/// The bytes of an object of the old store.
-#[async_trait]
-pub trait OldBytes: Send + Sync {
-    /// The part sizes of a multipart object. They are needed for requests that have a part number.
-    ///
-    /// # Errors
-    /// `Unavailable` when the old store does not respond or does not report the parts.
-    async fn parts(&self) -> Result<Vec<PartSize>, ObjectError>;
-
-    /// # Errors
-    /// `Unavailable` when the old store does not respond, or the object was replaced there.
-    async fn open(&self, range: Range<u64>) -> Result<ByteStream, ObjectError>;
+    pub bytes: Arc<dyn BaseBytes>,
 }
 
 /// The stores that buckets are imported from.
@@ -118,43 +99,44 @@ pub trait OldStore: Send + Sync {
     ) -> Result<Option<VersionsPage>, ObjectError>;
 }
 
+/// The base of the buckets that are being imported.
+struct SourceBase(Arc<dyn OldStore>);
+
+#[async_trait]
+impl Base for SourceBase {
+    async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
+        objects.row_here_or_there(&*self.0, bucket, key, version).await
+    }
+
+    async fn list(&self, objects: &Objects, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
+        objects.list_with_old(&*self.0, bucket, request).await
+    }
+
+    async fn list_versions(
+        &self,
+        objects: &Objects,
+        bucket: &BucketRow,
+        request: ListVersionsRequest,
+    ) -> Result<VersionsPage, ObjectError> {
+        objects.list_versions_with_old(&*self.0, bucket, request).await
+    }
+
+    async fn copy_up(&self, objects: &Objects, place: Place<'_>) -> Result<(), ObjectError> {
+        objects.bring(&*self.0, place).await
+    }
+}
+
 impl Objects {
-    /// Sets the interface through which reads reach the old stores of buckets that are being imported. Only the first
-    /// call has an effect.
+    /// Makes `old_store` the base of the buckets that are being imported.
     pub fn set_old_store(&self, old_store: Arc<dyn OldStore>) {
-        let _ = self.parts.old_store.set(old_store);
-    }
-
-    /// A handle that ignores the old stores. The import itself uses it.
-    #[must_use]
-    pub fn here_only(&self) -> Self {
-        let mut objects = self.clone();
-        objects.is_here_only = true;
-        objects
-    }
-
-    /// The store that a bucket is being imported from, if there is one. Always `None` for a handle from `here_only`.
-    pub(super) fn old_store_of(&self, bucket: &BucketRow) -> Option<Arc<dyn OldStore>> {
-        if self.is_here_only || !bucket.kind().traits().has_source {
-            return None;
-        }
-        self.parts.old_store.get().cloned()
+        self.set_base(BaseKind::Source, Arc::new(SourceBase(old_store)));
     }
 
     /// Imports the object with this key from the old store, for an operation that needs a local copy.
     ///
     /// # Errors
     /// `Unavailable` when the key has no local row and the old store does not respond.
-    pub(super) async fn bring(
-        &self,
-        bucket: &BucketRow,
-        key: &ObjectKey,
-        version: Option<&VersionName>,
-    ) -> Result<(), ObjectError> {
-        if bucket.kind().traits().is_cache {
-            return self.update_drive_row(bucket, key).await;
-        }
-        let Some(old_store) = self.old_store_of(bucket) else { return Ok(()) };
+    async fn bring(&self, old_store: &dyn OldStore, (bucket, key, version): Place<'_>) -> Result<(), ObjectError> {
         let here = self.what_is_here(bucket, key, version).await?;
         if here == Here::Written {
             return Ok(());
@@ -230,24 +212,26 @@ impl Objects {
         &self,
         old_store: &dyn OldStore,
         bucket: &BucketRow,
-        mut request: ListRequest,
+        request: ListRequest,
     ) -> Result<ListPage, ObjectError> {
-        let limit = request.limit;
-        loop {
-            let there = old_store.list(bucket, &request).await?;
-            let here = self.list_here(bucket.id, request.clone()).await?;
-            let nothing =
-                || ListPage { entries: Vec::new(), common_prefixes: Vec::new(), truncated: false, next: None };
-            let Some(mut there) = there else { return Ok(merge_pages(here, nothing(), limit)) };
+        let mut listing = LayeredListing::over_remote(request.query(), SEARCHES_MAX);
+        while let Some(query) = listing.next_query() {
+            let request = ListRequest::of_query(bucket, query);
+            let mut there = old_store.list(bucket, &request).await?.unwrap_or_default();
+            let here = self.list_here(bucket.id, request).await?;
             self.remove_deleted_objects(old_store, bucket, &mut there).await?;
-            self.remove_deleted_folders(old_store, bucket, &here, &mut there).await?;
-            let page = merge_pages(here, there, limit);
-            if !page.entries.is_empty() || !page.common_prefixes.is_empty() || !page.truncated {
-                return Ok(page);
-            }
-            // Clients have deleted every object of this page, so read the next one.
-            (request.after, request.limit) = (page.next, limit.max(PAGE_AFTER_EMPTY));
+            let ([mut own, base], end) = layers(here, there);
+            let is_doubtful = |(name, item): &(&String, &LayerItem)| {
+                **item == LayerItem::Folder
+                    && !own.items.contains_key(*name)
+                    && end.as_ref().is_none_or(|end| *name <= end)
+            };
+            let folders = base.items.iter().filter(is_doubtful).map(|(name, _)| name.clone()).collect();
+            own.items
+                .extend(self.with_versions(bucket.id, folders).await?.into_iter().map(|it| (it, LayerItem::Markers)));
+            listing.take_through(vec![vec![own], vec![base]], end);
         }
+        Ok(listing.into())
     }
 
     /// Filters a page of the old store: removes the objects that clients have deleted here.
@@ -278,38 +262,6 @@ impl Objects {
             }
         }
         there.entries = entries;
-        Ok(())
-    }
-
-    /// Removes a common prefix (folder) from a page of the old store if clients have deleted all of its objects here.
-    async fn remove_deleted_folders(
-        &self,
-        old_store: &dyn OldStore,
-        bucket: &BucketRow,
-        here: &ListPage,
-        there: &mut ListPage,
-    ) -> Result<(), ObjectError> {
-        // The local page has no information about folders after its end.
-        let is_covered = |folder: &&String| !here.truncated || here.next.as_ref().is_some_and(|end| *folder <= end);
-        let missing = there.common_prefixes.iter().filter(|it| here.common_prefixes.binary_search(it).is_err());
-        let mut pages = 0;
-        for prefix in self.with_versions(bucket.id, missing.filter(is_covered).cloned().collect()).await? {
-            let (delimiter, after, limit) = (None, None, PAGE_AFTER_EMPTY);
-            let mut request = ListRequest { bucket: bucket.name.clone(), prefix, delimiter, after, limit };
-            while pages < FOLDER_PAGES_MAX {
-                pages += 1;
-                let Some(mut page) = old_store.list(bucket, &request).await? else { break };
-                self.remove_deleted_objects(old_store, bucket, &mut page).await?;
-                if !page.entries.is_empty() {
-                    break;
-                }
-                if !page.truncated {
-                    there.common_prefixes.retain(|folder| *folder != request.prefix);
-                    break;
-                }
-                request.after = page.next;
-            }
-        }
         Ok(())
     }
 
@@ -407,32 +359,6 @@ impl Objects {
     }
 }
 
-impl ReadRow {
-    /// Fetches the part sizes from the old store, if the object exists only there and the request has a part number.
-    pub(super) async fn load_parts(&mut self, part_number: Option<u16>) -> Result<(), ObjectError> {
-        if let (Some(there), Some(_)) = (&self.there, part_number) {
-            self.info.parts = there.parts().await?;
-        }
-        Ok(())
-    }
-
-    /// The bytes of `range`, from here or from the old store.
-    pub(super) async fn open(
-        &self,
-        chunks: &Arc<ChunkStore>,
-        key: Option<Arc<DataKey>>,
-        range: Range<u64>,
-    ) -> Result<ByteStream, ObjectError> {
-        match &self.there {
-            Some(there) => there.open(range).await,
-            None => {
-                let lease = self.lease.clone().map(|lease| Box::new(lease) as Box<dyn ReadLease>);
-                Ok(chunks.open_stream(&self.source(key), range, lease).await?)
-            }
-        }
-    }
-}
-
 /// The local row of a version that the old store lists.
 fn row_of(bucket: BucketId, version: &VersionInfo) -> query::Row {
     let which = match &version.shown_version {
@@ -459,41 +385,19 @@ fn common_end<K: Ord>(here: Option<K>, there: Option<K>) -> Option<K> {
     }
 }
 
-/// Merges two pages of the same request. For a key in both pages, an object that a client wrote here always takes
-/// precedence. If the local object was imported, the newer of the two objects is listed.
-fn merge_pages(here: ListPage, there: ListPage, limit: usize) -> ListPage {
+/// Two pages of the same request as layers, and the last name that both cover. An object that a client wrote here always
+/// takes precedence. An imported one yields to a newer object of the old store.
+fn layers(here: ListPage, there: ListPage) -> ([LayerPage; 2], Option<String>) {
     let end_of = |page: &ListPage| page.next.clone().filter(|_| page.truncated);
     let end = common_end(end_of(&here), end_of(&there));
-    let mut items = BTreeMap::new();
-    for prefix in here.common_prefixes.into_iter().chain(there.common_prefixes) {
-        items.insert(prefix, None);
-    }
-    for entry in there.entries {
-        items.insert(entry.key.as_str().to_owned(), Some(entry));
-    }
-    for entry in here.entries {
-        let rival = items.get(entry.key.as_str()).and_then(Option::as_ref);
-        let is_older = rival.is_some_and(|rival| entry.is_imported() && rival.modified_ms > entry.modified_ms);
-        if !is_older {
-            items.insert(entry.key.as_str().to_owned(), Some(entry));
+    let [mut own, base] = [here, there].map(|page| LayerPage::of(page.entries, page.common_prefixes, page.truncated));
+    own.items.retain(|name, item| match (item, base.items.get(name)) {
+        (LayerItem::Object(entry), Some(LayerItem::Object(rival))) => {
+            !entry.is_imported() || rival.modified_ms <= entry.modified_ms
         }
-    }
-    let is_within = |at: &String| end.as_ref().is_none_or(|end| at <= end);
-    let count = items.len();
-    let mut page = ListPage { entries: Vec::new(), common_prefixes: Vec::new(), truncated: false, next: None };
-    let mut last = None;
-    let mut taken = 0;
-    for (at, item) in items.into_iter().take_while(|(at, _)| is_within(at)).take(limit) {
-        taken += 1;
-        last = Some(at.clone());
-        match item {
-            Some(entry) => page.entries.push(entry),
-            None => page.common_prefixes.push(at),
-        }
-    }
-    page.truncated = end.is_some() || taken < count;
-    page.next = if taken == limit { last } else { end }.filter(|_| page.truncated);
-    page
+        _ => true,
+    });
+    ([own, base], end)
 }
 
 /// The sort key in a page of versions: first the object key, then the version's position, newest first. A common prefix

@@ -116,7 +116,7 @@ impl Objects {
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<Staged, ObjectError> {
-        check_write(bucket, &request.key, &request.attributes, &requested)?;
+        self.check_write(bucket, &request.key, &request.attributes, &requested)?;
         self.mark_if_expiring(bucket, &request.attributes).await?;
         self.check_condition_early(bucket, &request.key, &request.condition).await?;
         if let Some(size) = request.length {
@@ -143,6 +143,23 @@ impl Objects {
             annotations: None,
         };
         Ok(Staged { key: request.key, condition: request.condition, body })
+    }
+
+    /// Refuses a new object that the kind of its bucket can't have.
+    pub(super) fn check_write(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        attributes: &Attributes,
+        encryption: &RequestedEncryption,
+    ) -> Result<(), ObjectError> {
+        let used = [
+            (!matches!(encryption, RequestedEncryption::BucketDefault), Capability::ObjectEncryption),
+            (attributes.storage_class.is_some(), Capability::ObjectClass),
+            (!attributes.tags.is_empty(), Capability::ObjectTags),
+        ];
+        used.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, what)| require(bucket, what))?;
+        self.check_key(bucket, key)
     }
 
     /// The attributes of a new object that expires after `ttl_ms`.
@@ -183,15 +200,11 @@ impl Objects {
         if !matches!(condition, Condition::Absent | Condition::Etag(_)) {
             return Ok(());
         }
-        // During an import, the object may exist only in the source store. Fetch it first, so that the condition is
-        // checked against it.
-        self.bring(bucket, key, None).await?;
+        let inherited = self.prepare_write((bucket, key, None)).await?;
         let partition = self.rows.partition(bucket.id, key);
         let (object, own) = (query::Object { bucket: bucket.id, key: key.clone() }, self.rows.datacenter());
-        let (mut existing, stamps) = self.rows.query(partition, (object, query::LastStamps { own })).await?;
-        if existing.is_none() && bucket.settings.may_inherit() {
-            existing = self.buckets.shown_row(bucket, key, None).await?.map(|shown| shown.row);
-        }
+        let (existing, stamps) = self.rows.query(partition, (object, query::LastStamps { own })).await?;
+        let existing = existing.or(inherited);
         let refusal = match (condition, existing.as_ref().and_then(|version| version.body())) {
             (Condition::Absent, Some(_)) => ObjectError::PreconditionFailed(FailedCondition::IfNoneMatch),
             // A missing object under If-Match is a 404 (S3).
@@ -218,28 +231,12 @@ impl Objects {
     ) -> Result<(Stamp, VersionId, bool), ObjectError> {
         let (chunks, partition) =
             (self.parts.chunks.uncommitted(body.chunks.clone()), self.rows.partition(bucket.id, key));
-        let condition = self.buckets.fork_condition(bucket, key, condition.clone()).await?;
+        let condition = self.condition(bucket, key, condition.clone()).await?;
         let (key, mode) = (key.clone(), bucket.settings.version_mode());
         let (draft, seen) =
             self.client_draft(ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }.into())?;
         stored_version(self.commit(partition, draft, chunks, seen).await?, bucket)
     }
-}
-
-/// Refuses a new object that the kind of its bucket can't have.
-pub(super) fn check_write(
-    bucket: &BucketRow,
-    key: &ObjectKey,
-    attributes: &Attributes,
-    encryption: &RequestedEncryption,
-) -> Result<(), ObjectError> {
-    let used = [
-        (!matches!(encryption, RequestedEncryption::BucketDefault), Capability::ObjectEncryption),
-        (attributes.storage_class.is_some(), Capability::ObjectClass),
-        (!attributes.tags.is_empty(), Capability::ObjectTags),
-    ];
-    used.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, what)| require(bucket, what))?;
-    super::drive::check_key(bucket, key)
 }
 
 /// The stamp and the id of a proposed version, and whether it has replaced an object.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use meridian_chunks::Source;
+use meridian_chunks::{ByteStream, ChunkStore, ReadLease};
 use meridian_cipher::DataKey;
 use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionKind, Versioning, query};
 use meridian_rows::{ObjectError, VersionName, expires_unix_ms};
@@ -14,24 +15,23 @@ use meridian_types::{BucketId, Fid, ObjectKey};
 use tokio::time::Instant;
 
 use super::Objects;
+use super::base::BaseBytes;
 use super::get::GetRequest;
 use super::head::ObjectInfo;
-use super::old_store::OldBytes;
 use super::read_lease::RowLease;
 use super::version::shown_version;
 use crate::encryption::CustomerKey;
 
 /// An object that was read from a single row, so its metadata and its chunks belong to the same version.
-pub(super) struct ReadRow {
+pub struct ReadRow {
     pub(super) info: ObjectInfo,
     pub(super) chunks: Vec<ChunkRef>,
     /// See `ChunkList::first_fids`.
     pub(super) first_fids: Vec<Fid>,
     /// Limits how long a download may use this row.
     pub(super) lease: Option<RowLease>,
-    /// Provides the object's bytes from the store that the bucket is being imported from. This field is set only if the
-    /// object has not been copied yet. `chunks` is then empty. A cloud drive sets it for every object.
-    pub(super) there: Option<Arc<dyn OldBytes>>,
+    /// Set if the base serves the bytes. `chunks` is then empty.
+    pub(super) there: Option<Arc<dyn BaseBytes>>,
 }
 
 impl ReadRow {
@@ -45,6 +45,30 @@ impl ReadRow {
     pub(super) fn source(&self, key: Option<Arc<DataKey>>) -> Source<'_> {
         let places = self.info.attributes.key_places();
         Source { chunks: &self.chunks, first_fids: &self.first_fids, places, parts: &self.info.parts, key }
+    }
+
+    /// Fetches the part sizes from the base, if the object exists only there and the request has a part number.
+    pub(super) async fn load_parts(&mut self, part_number: Option<u16>) -> Result<(), ObjectError> {
+        if let (Some(there), Some(_)) = (&self.there, part_number) {
+            self.info.parts = there.parts().await?;
+        }
+        Ok(())
+    }
+
+    /// The bytes of `range`, from here or from the base.
+    pub(super) async fn open(
+        &self,
+        chunks: &Arc<ChunkStore>,
+        key: Option<Arc<DataKey>>,
+        range: Range<u64>,
+    ) -> Result<ByteStream, ObjectError> {
+        match &self.there {
+            Some(there) => there.open(range).await,
+            None => {
+                let lease = self.lease.clone().map(|lease| Box::new(lease) as Box<dyn ReadLease>);
+                Ok(chunks.open_stream(&self.source(key), range, lease).await?)
+            }
+        }
     }
 }
 
@@ -77,11 +101,9 @@ impl Objects {
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<ReadRow, ObjectError> {
-        match self.old_store_of(bucket) {
-            _ if super::forks::is_layered(bucket) => self.layered_row(bucket, key, version).await,
-            None if bucket.kind().traits().is_cache && !self.is_here_only => self.drive_row(bucket, key, version).await,
+        match self.base_of(bucket) {
+            Some(base) => base.look_up(self, (bucket, key, version)).await,
             None => self.row_here(bucket, key, version).await,
-            Some(old_store) => self.row_here_or_there(&*old_store, bucket, key, version).await,
         }
     }
 
@@ -107,16 +129,13 @@ impl Objects {
         }
     }
 
-    /// Like `row_in`, but ignores the store that the bucket is imported from.
+    /// Like `row_in`, but ignores the base.
     pub(super) async fn row_here(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<ReadRow, ObjectError> {
-        if super::forks::is_layered(bucket) {
-            return self.layered_row(bucket, key, version).await;
-        }
         let (partition, found_at) = (self.rows.partition(bucket.id, key), Instant::now());
         let (which, own) = (VersionName::which(version), self.rows.datacenter());
         let is_versioned = bucket.settings.versioning != Versioning::Off;

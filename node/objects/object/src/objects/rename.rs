@@ -104,7 +104,7 @@ impl Objects {
         }
         let rename = Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket };
         if from_bucket.kind().traits().is_cache {
-            return self.rename_in_drive(&rename).await;
+            return self.rename_in_cache(&rename).await;
         }
         self.rename_with_retries(&rename).await
     }
@@ -112,9 +112,9 @@ impl Objects {
     /// Copies the object, and deletes it unless it has changed. A derived removal of the old name could lose against an
     /// eviction in another datacenter.
     #[boxed]
-    async fn rename_in_drive(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
+    async fn rename_in_cache(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
-        self.update_drive_row(from_bucket, &request.from).await?;
+        self.copy_up(from_bucket, &request.from).await?;
         let row = self.row_in(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let (to, attributes) =
@@ -148,7 +148,7 @@ impl Objects {
                     return self.put_and_delete(rename, copy.take().expect("it was just made")).await;
                 }
                 let (read, chunks) = (current.version, current.body.chunks.clone());
-                let mode = self.buckets.removal_mode(from_bucket, &key).await?;
+                let mode = self.removal_mode(from_bucket, &key).await?;
                 (read, RenameOperation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
             };
             match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
@@ -193,11 +193,10 @@ impl Objects {
         copy: &'c mut Option<StoredCopy>,
     ) -> Result<&'c mut StoredCopy, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
-        // During an import, the object may exist only in the source store.
-        self.bring(from_bucket, &request.from, None).await?;
+
         // A loan needs a row, so that only one of several renames succeeds.
         self.copy_up(from_bucket, &request.from).await?;
-        let row = self.row_here(from_bucket, &request.from, None).await?;
+        let row = self.here_only().row_in(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let version = row.info.stamp;
         let current = match copy.take().filter(|copy| copy.version == version) {
@@ -227,8 +226,8 @@ impl Objects {
     async fn version_to_lend(&self, rename: &Rename<'_>) -> Result<Option<Stamp>, ObjectError> {
         let Rename { request, from_bucket: bucket, to_bucket } = rename;
         // In a bucket that is being imported, the object may not be here yet.
-        let is_plain = self.buckets.removal_mode(bucket, &request.from).await? == VersionMode::Null
-            && !bucket.kind().traits().has_source;
+        let is_plain =
+            self.removal_mode(bucket, &request.from).await? == VersionMode::Null && !bucket.kind().traits().has_source;
         if !is_plain || bucket.id != to_bucket.id {
             return Ok(None);
         }
@@ -338,7 +337,7 @@ impl Objects {
         // relies on that order.
         let (etag, seen) = (body.etag.clone(), greatest_stamp(&body.chunks).max(loan.lent.timestamp));
         let (bucket, key, condition, name) = (to_bucket.id, request.to.clone(), request.condition.clone(), loan.name());
-        let condition = self.buckets.fork_condition(to_bucket, &key, condition).await?;
+        let condition = self.condition(to_bucket, &key, condition).await?;
         let operation = match (copied, old_names) {
             (Some(_), _) => {
                 let old = OldName { key: loan.key.clone(), version: directly_after(&version), origin: version.origin };

@@ -163,7 +163,7 @@ impl Objects {
         let CreateUploadRequest { bucket, key, attributes, checksum } = request;
         check_attributes(&attributes)?;
         let bucket = self.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
-        super::put::check_write(&bucket, &key, &attributes, &requested)?;
+        self.check_write(&bucket, &key, &attributes, &requested)?;
         self.parts.quotas.check_quota(&bucket, &key, Addition::Upload).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
         // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
@@ -324,7 +324,7 @@ impl Objects {
             upload,
             parts,
             mode: bucket.settings.version_mode(),
-            condition: self.buckets.fork_condition(&bucket, &key, condition.clone()).await?,
+            condition: self.condition(&bucket, &key, condition.clone()).await?,
             checksums,
         };
         // A mutation must get a later timestamp than the chunks of data that it refers to (closed-before-watermark).

@@ -134,13 +134,9 @@ impl Objects {
             });
         }
         let request = ListVersionsRequest { limit, ..request };
-        match self.old_store_of(&bucket) {
-            _ if super::forks::is_layered(&bucket) => self.list_layered_versions(&bucket, request).await,
-            None if bucket.kind().traits().is_cache && !self.is_here_only => {
-                self.list_drive_versions(&bucket, request).await
-            }
+        match self.base_of(&bucket) {
+            Some(base) => base.list_versions(self, &bucket, request).await,
             None => self.list_versions_here(bucket.id, request, None).await,
-            Some(old_store) => self.list_versions_with_old(&*old_store, &bucket, request).await,
         }
     }
 

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use meridian_index::{BucketRow, imported_place};
 use meridian_object::{
-    Attributes, ByteStream, Condition, DefaultMethod, DeleteItem, GetRequest, Here, ImportOutcome, ImportedBody,
-    ImportedSlot, ImportedVersion, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, Objects,
-    OldBytes, OldObject, OldStore, PartSize, PutRequest, There, VersionId, VersionName, VersionsPage,
+    Attributes, BaseBytes, ByteStream, Condition, DefaultMethod, DeleteItem, GetRequest, Here, ImportOutcome,
+    ImportedBody, ImportedSlot, ImportedVersion, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo,
+    Objects, OldObject, OldStore, PartSize, PutRequest, There, VersionId, VersionName, VersionsPage,
 };
 use meridian_types::{BucketName, ObjectKey};
 use tempfile::tempdir;
@@ -174,7 +174,7 @@ struct Fake {
 struct LargeBytes;
 
 #[async_trait]
-impl OldBytes for LargeBytes {
+impl BaseBytes for LargeBytes {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         Ok([3, 2].into_iter().zip(1..).map(|(size, number)| PartSize { number, size, checksum: None }).collect())
     }

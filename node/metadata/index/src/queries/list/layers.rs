@@ -1,8 +1,8 @@
-//! Lists a fork. Its own rows and those of each ancestor are *layers*, and the topmost layer with a row decides about a
-//! key. A key is in another partition in each layer, so only the gateway can combine them.
+//! Lists a bucket that has a base. Its own rows and each ancestor or remote store are *layers*, and the topmost layer
+//! with an item decides about a key. A key is in another partition in each layer, so only the gateway can combine them.
 //!
 //! Invariants: a common prefix is listed only if a visible object is under it. A page is truncated exactly when another
-//! item follows, so it is never short.
+//! item follows, so it is never short. Over a remote store, both hold only within a number of requests.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,6 +17,9 @@ use crate::kv::KvRead;
 use crate::queries::version_list::{VersionListQuery, list_versions};
 use crate::rows::listed::ListedObject;
 
+/// After this many pages of a remote store, a page that is not empty is returned, although it is short.
+const REMOTE_PAGES_MAX: usize = 16;
+
 /// A listing in progress. Run `next_query` in every partition of every layer, pass the pages to `take`, and repeat.
 pub struct LayeredListing {
     /// Its `after` advances.
@@ -28,6 +31,9 @@ pub struct LayeredListing {
     searched_through: Option<String>,
     /// Doubles with each query that finds nothing, so that long runs of deleted keys take few queries.
     rows_min: usize,
+    /// Over a remote store: how many more queries may search in common prefixes. The rest are listed unchecked.
+    searches_left: Option<usize>,
+    pages: usize,
     /// Complete when `next_query` returns `None`.
     pub page: ListPage,
 }
@@ -50,6 +56,15 @@ pub enum LayerItem {
     Markers,
 }
 
+impl LayerPage {
+    /// A page without delete markers.
+    pub fn of(entries: Vec<Box<ListedObject>>, common_prefixes: Vec<String>, truncated: bool) -> Self {
+        let objects = entries.into_iter().map(|object| (object.key.to_string(), LayerItem::Object(object)));
+        let folders = common_prefixes.into_iter().map(|prefix| (prefix, LayerItem::Folder));
+        Self { items: objects.chain(folders).collect(), truncated }
+    }
+}
+
 /// Lists one page of a layer. `hides` is true for a fork that has a layer below it.
 ///
 /// # Errors
@@ -57,9 +72,7 @@ pub enum LayerItem {
 pub fn list_layer(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery, hides: bool) -> Result<LayerPage, IndexError> {
     if !hides {
         let ListPage { entries, common_prefixes, truncated } = list(kv, bucket, query)?;
-        let objects = entries.into_iter().map(|object| (object.key.to_string(), LayerItem::Object(object)));
-        let folders = common_prefixes.into_iter().map(|prefix| (prefix, LayerItem::Folder));
-        return Ok(LayerPage { items: objects.chain(folders).collect(), truncated });
+        return Ok(LayerPage::of(entries, common_prefixes, truncated));
     }
     let ListQuery { prefix, delimiter, after, limit } = query.clone();
     let after = after.map(|key| (key, None));
@@ -84,17 +97,49 @@ impl LayeredListing {
     /// `query.limit` and `partitions` are at least 1.
     pub fn new(query: ListQuery, partitions: usize) -> Self {
         let (pending, page) = Default::default();
-        Self { query, partitions, is_exhausted: false, pending, searched_through: None, rows_min: 1, page }
+        Self {
+            query,
+            partitions,
+            is_exhausted: false,
+            pending,
+            searched_through: None,
+            rows_min: 1,
+            searches_left: None,
+            pages: 0,
+            page,
+        }
+    }
+
+    /// A listing whose lowest layer is a remote store, where each query is slow.
+    pub fn over_remote(query: ListQuery, searches_max: usize) -> Self {
+        Self { searches_left: Some(searches_max), ..Self::new(query, 1) }
+    }
+
+    /// Where the next page begins, if there is one. Call it when `next_query` has returned `None`.
+    pub fn next_position(&self) -> Option<String> {
+        let last_key = self.page.entries.last().map(|entry| entry.key.to_string());
+        last_key.max(self.page.common_prefixes.last().cloned()).filter(|_| self.page.truncated)
     }
 
     pub fn next_query(&mut self) -> Option<ListQuery> {
         loop {
             let missing = self.query.limit - self.page.entries.len() - self.page.common_prefixes.len();
-            if let Some((prefix, LayerItem::Markers)) = self.pending.front() {
-                let after = self.searched_through.clone();
-                return Some(ListQuery { prefix: prefix.clone(), delimiter: None, after, limit: self.rows_min });
+            if let Some((prefix, item @ LayerItem::Markers)) = self.pending.front_mut() {
+                if self.searches_left != Some(0) {
+                    self.searches_left = self.searches_left.map(|left| left - 1);
+                    let after = self.searched_through.clone();
+                    return Some(ListQuery { prefix: prefix.clone(), delimiter: None, after, limit: self.rows_min });
+                }
+                *item = LayerItem::Folder;
             }
             match self.pending.pop_front() {
+                None if self.searches_left.is_some() && !self.is_exhausted => {
+                    self.page.truncated =
+                        missing == 0 || (self.pages >= REMOTE_PAGES_MAX && missing < self.query.limit);
+                    self.pages += 1;
+                    let limit = if self.pages == 1 { missing } else { LIST_PAGE_MAX };
+                    return (!self.page.truncated).then(|| ListQuery { limit, ..self.query.clone() });
+                }
                 None => {
                     // Keys are distributed by hash, so with this margin one query usually fills the page.
                     let share = (missing + 1).div_ceil(self.partitions);
@@ -115,6 +160,11 @@ impl LayeredListing {
     pub fn take(&mut self, layers: Vec<Vec<LayerPage>>) {
         let truncated = layers.iter().flatten().filter(|page| page.truncated);
         let end = truncated.filter_map(|page| page.items.keys().next_back()).min().cloned();
+        self.take_through(layers, end);
+    }
+
+    /// Like `take`, for pages that cover all names through `end`, or all names if that is `None`.
+    pub fn take_through(&mut self, layers: Vec<Vec<LayerPage>>, end: Option<String>) {
         let mut items = BTreeMap::new();
         for pages in layers.into_iter().rev() {
             let all = pages.into_iter().flat_map(|page| page.items);
@@ -122,7 +172,8 @@ impl LayeredListing {
             items.extend(doubtful.into_iter().chain(certain));
         }
         items.retain(|name, item| *item != LayerItem::Marker && end.as_ref().is_none_or(|end| name <= end));
-        self.rows_min = if items.is_empty() { (self.rows_min * 2).min(LIST_PAGE_MAX) } else { 1 };
+        let factor = if self.searches_left.is_some() { LIST_PAGE_MAX } else { 2 };
+        self.rows_min = if items.is_empty() { (self.rows_min * factor).min(LIST_PAGE_MAX) } else { 1 };
         self.searched_through = None;
         match self.pending.front_mut() {
             None => {
@@ -148,7 +199,7 @@ mod tests {
         fn layers_list_like_one_bucket_with_the_same_writes(
             writes in prop::collection::vec(prop::collection::vec(("[ab/]{1,3}", any::<bool>()), 0..24), 1..4),
             (prefix, delimiter) in ("[ab/]{0,1}", prop::option::of("[b/]")),
-            (after, limit) in (prop::option::of("[ab/]{1,2}"), 1..12_usize),
+            (after, limit, is_remote) in (prop::option::of("[ab/]{1,2}"), 1..12_usize, any::<bool>()),
         ) {
             let (mut flat, mut layers) = (Group::new(1), Vec::new());
             for (depth, writes) in (0..).zip(&writes) {
@@ -161,7 +212,10 @@ mod tests {
                 layers.insert(0, (partitions, depth > 0));
             }
             let query = ListQuery { prefix, delimiter, after, limit };
-            let mut listing = LayeredListing::new(query.clone(), 2);
+            let mut listing = match is_remote {
+                true => LayeredListing::over_remote(query.clone(), 1000),
+                false => LayeredListing::new(query.clone(), 2),
+            };
             while let Some(query) = listing.next_query() {
                 let page = |group: &Group, hides| list_layer(&group.kv, BUCKET, &query, hides).unwrap();
                 let pages = layers.iter().map(|(all, hides)| all.iter().map(|it| page(it, *hides)).collect());
@@ -171,7 +225,10 @@ mod tests {
                 let entries: Vec<_> = page.entries.into_iter().map(|it| (it.key, it.etag)).collect();
                 (entries, page.common_prefixes, page.truncated)
             };
-            assert_eq!(shown(listing.page), shown(list(&flat.kv, BUCKET, &query).unwrap()));
+            let (found, mut expected) = (shown(listing.page), shown(list(&flat.kv, BUCKET, &query).unwrap()));
+            // A full page costs no further request to a remote.
+            expected.2 |= is_remote && found.2 && found.0.len() + found.1.len() == limit;
+            assert_eq!(found, expected);
         }
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::blocks::{BLOCK_BYTES, Check, SUMMED_BYTES_MAX, Sums};
 use super::store::DriveStore;
 use crate::objects::Objects;
-use crate::objects::old_store::OldBytes;
+use crate::objects::base::BaseBytes;
 use crate::objects::read_row::{ReadRow, read_row};
 
 /// A read waits until an object of up to this size is cached. A larger one is cached in the background.
@@ -45,7 +45,7 @@ pub(super) struct DriveBytes {
 }
 
 #[async_trait]
-impl OldBytes for Arc<DriveBytes> {
+impl BaseBytes for Arc<DriveBytes> {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         Ok(self.row.info.parts.clone())
     }

@@ -120,10 +120,10 @@ impl ForkUpkeep {
         let copies = ancestors.len() > UNCOPIED_DEPTH_MAX && !progress.is_copied;
         let after = if copies { progress.copied_through.clone() } else { progress.covered_through.clone() };
         let next = ListQuery { after, limit: STEP_KEYS_MAX, ..ListQuery::default() };
-        let page = self.objects.buckets.list_layers(ancestors, next, arrived.unix_ms()).await?;
+        let page = self.objects.buckets.list_layers(ancestors, next, arrived.unix_ms()).await?.page;
         for object in page.entries {
             if copies {
-                match self.objects.copy_up(row, &object.key).await {
+                match self.objects.copy_inherited(row, &object.key).await {
                     // An object with SSE-C stays inherited.
                     Ok(()) | Err(ObjectError::Refused { code: RefusalCode::InvalidRequest, .. }) => {}
                     Err(error) => return Err(error),
