@@ -225,12 +225,17 @@ async fn every_kind_with_every_capability(scene: Scene<'_>) -> Result<()> {
                 refusal = trial.take(step, bucket).await?;
             }
         }
-        let names_kind = |text: &String| ["does not support", "is read-only"].iter().any(|words| text.contains(words));
+        // No look-up for a change finds a past name.
+        let of_past =
+            ["is read-only", "there is no bucket", "is reserved"].into_iter().filter(|_| *kind == BucketKind::Past);
+        let names_kind = |text: &String| of_past.clone().chain(["does not support"]).any(|words| text.contains(words));
         if if kind.supports(*capability) { refusal.is_some() } else { !refusal.as_ref().is_some_and(names_kind) } {
             wrong.push(format!("{kind:?} with {capability:?}: {refusal:?}"));
         }
     }
     ensure!(wrong.is_empty(), "these cells of the table are not true:\n{}", wrong.join("\n"));
+    // The final checks wait for every backup, and that of an import is complete only after it.
+    scene.run("dc-a", "import cut-over import-backups").await?;
     let versions = scene.insist("dc-a", Request::s3("GET", "/formerfork-versioning?versions")).await?.text();
     ensure!(!versions.contains("DeleteMarker"), "a marker of the fork has become visible: {versions}");
     Ok(())

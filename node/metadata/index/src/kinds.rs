@@ -72,7 +72,7 @@ capabilities! {
     TimeToLive        [Y, Y, N, Y, Y, N, N] "objects with a time to live"
 
     Listed            [Y, Y, Y, Y, Y, N, N] "an entry in ListBuckets"
-    Delete            [Y, Y, Y, Y, Y, N, N] "DeleteBucket"
+    Delete            [Y, N, Y, Y, Y, N, N] "DeleteBucket"
     History           [Y, N, N, Y, Y, Y, N] "history and snapshots"
     Fork              [Y, N, N, Y, Y, N, N] "forks"
     Restore           [Y, N, N, Y, Y, N, N] "restores"

@@ -8,7 +8,6 @@ use meridian_index::{
 };
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp, partition_of};
 use serde::Deserialize;
-use utoipa::ToSchema;
 
 use super::Datacenters;
 use super::forgetting::ROWS_IN_STEP;
