@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_blobs::{BLOB_START_SIZE, blob_expiry};
 use meridian_env::Backoff;
 use meridian_index::{HORIZON_STEP, horizon_before, queries, query};
-use meridian_object::{BLOB_START_SIZE, blob_expiry};
 use meridian_replicas::Replicas;
 use meridian_replication::{Local, in_words};
 use meridian_types::{Incarnation, NeedleKey, Timestamp, VolumeId};

@@ -39,6 +39,7 @@ pub(crate) use write::ttl;
 #[derive(Clone)]
 pub(crate) struct BlobState {
     pub(crate) objects: Objects,
+    pub(crate) blobs: Arc<meridian_blobs::Blobs>,
     pub(crate) keys: Arc<dyn AdminKeys>,
     pub(crate) view: Arc<dyn NodeView>,
     pub(crate) verifier: Arc<Verifier>,
@@ -52,6 +53,7 @@ pub(crate) struct BlobState {
 impl BlobState {
     pub(crate) fn new(
         objects: Objects,
+        blobs: Arc<meridian_blobs::Blobs>,
         keys: Arc<dyn AdminKeys>,
         view: Arc<dyn NodeView>,
         auth: BlobAuth,
@@ -60,7 +62,7 @@ impl BlobState {
         // Clients can protect an unsigned body with Content-MD5.
         let verifier = Arc::new(Verifier::new(SIGV4_SERVICE).allow_unsigned_payload());
         let scheme = if secure { "https" } else { "http" };
-        Self { objects, keys, view, verifier, auth, scheme, pictures: picture::Pictures::default() }
+        Self { objects, blobs, keys, view, verifier, auth, scheme, pictures: picture::Pictures::default() }
     }
 }
 

@@ -77,6 +77,7 @@ pub struct RestConfig {
     /// Passes the S3 requests of the web console to the S3 gateway.
     pub s3: S3Handler,
     pub imports: Arc<Imports>,
+    pub blobs: Arc<meridian_blobs::Blobs>,
     /// Runs the background work of the gateway, until this group stops.
     pub workers: Workers,
     pub proxies: Option<Arc<TrustedProxies>>,
@@ -154,7 +155,14 @@ struct Gateway {
 impl Gateway {
     fn new(config: &RestConfig, history: &Arc<History>) -> Self {
         let (keys, view) = (Arc::clone(&config.keys), Arc::clone(&config.view));
-        let blobs = BlobState::new(config.objects.clone(), keys, view, config.blob_auth, config.tls.is_some());
+        let blobs = BlobState::new(
+            config.objects.clone(),
+            Arc::clone(&config.blobs),
+            keys,
+            view,
+            config.blob_auth,
+            config.tls.is_some(),
+        );
         Self { router: router(config, &blobs, history), blobs, metrics: Arc::clone(&config.metrics) }
     }
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use meridian_blobs::{BLOB_START_SIZE, blob_expiry};
 use meridian_index::query;
-use meridian_object::{BLOB_START_SIZE, blob_expiry};
 use meridian_types::{PartitionId, Planted, ReplicaCode, VolumeId};
 use meridian_workers::WorkError;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 //! group of the key's partition.
 //!
 //! `objects` has these operations. They use the parts `buckets`, `encryption`, `quotas` and `acks`, which own their
-//! state and do not use each other. `blobs` stores bytes without rows. This crate does not parse protocols or
+//! state and do not use each other. This crate does not parse protocols or
 //! authenticate clients. It reaches bytes through `meridian-chunks`, and rows through `meridian-rows`.
 //!
 //! Invariants: an operation that returns `Ok` is durable. An operation that returns an error other than `Unavailable`
@@ -12,7 +12,6 @@
 
 mod acks;
 pub mod backup_format;
-mod blobs;
 mod buckets;
 mod checksum;
 mod encryption;
@@ -23,13 +22,6 @@ mod quotas;
 
 pub use acks::{AckTurn, Acks};
 pub use backup_format::{holds, plain_path, restore_backup_headers};
-pub use blobs::capability::{BlobAddress, BlobGrant, COUNT_MAX, TOKEN_LIFETIME_MS};
-pub use blobs::envelope::{BLOB_START_SIZE, blob_expiry};
-pub use blobs::error::BlobError;
-pub use blobs::open::{BlobBody, BlobInfo, OpenBlob};
-pub use blobs::places::{BlobNode, VolumeLocations};
-pub use blobs::put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
-pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
 pub use buckets::backup_keys::{BackupKey, BackupKeyPage};
 pub use buckets::backups::{Backup, BackupRequest, Destination, allowed_destinations, backups};
 pub use buckets::classes::{CLASSES_MAX, TransitionTarget};

@@ -49,7 +49,6 @@ use meridian_workers::Workers;
 
 use self::rename::loans::finish_left_renames;
 use crate::acks::Acks;
-use crate::blobs::Blobs;
 use crate::buckets::Buckets;
 use crate::buckets::held_space::HistoryScans;
 use crate::buckets::left_write_freezes::LeftWriteFreezes;
@@ -106,7 +105,6 @@ struct Parts {
     control: Control,
     accounts: Accounts,
     acks: Acks,
-    blobs: Blobs,
     data_keys: DataKeys,
     drives: drive::Drives,
     kms: Kms,
@@ -153,7 +151,6 @@ impl Objects {
         let buckets = Buckets::new(rows.clone(), control.clone(), of_buckets);
         let parts = Parts {
             acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
-            blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone()),
             data_keys: DataKeys::new(kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone(), buckets.clone()),
             drives: drive::Drives::default(),
@@ -198,10 +195,6 @@ impl Objects {
         &self.parts.acks
     }
 
-    pub fn blobs(&self) -> &Blobs {
-        &self.parts.blobs
-    }
-
     pub fn buckets(&self) -> &Buckets {
         &self.buckets
     }
@@ -220,6 +213,11 @@ impl Objects {
 
     pub fn quotas(&self) -> &Quotas {
         &self.parts.quotas
+    }
+
+    /// For the other crates of the object layer.
+    pub fn chunks(&self) -> &Arc<ChunkStore> {
+        &self.parts.chunks
     }
 
     /// For the workers of the object layer. Gateways do not use it.

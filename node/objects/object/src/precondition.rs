@@ -56,7 +56,7 @@ impl Preconditions {
     ///
     /// # Errors
     /// `PreconditionFailed` (412) or `NotModified` (304).
-    pub(crate) fn check(&self, etag: &str, last_modified_unix_ms: u64) -> Result<(), ObjectError> {
+    pub fn check(&self, etag: &str, last_modified_unix_ms: u64) -> Result<(), ObjectError> {
         let modified_after = |unix_ms: u64| last_modified_unix_ms / 1000 > unix_ms / 1000;
         match (&self.if_match, self.if_unmodified_since_unix_ms) {
             (Some(wanted), _) if !wanted.matches(etag) => {
@@ -103,7 +103,7 @@ impl RangeSpec {
     ///
     /// # Errors
     /// `InvalidRange` when the range contains no byte of the object.
-    pub(crate) fn resolve(self, size: u64) -> Result<Range<u64>, ObjectError> {
+    pub fn resolve(self, size: u64) -> Result<Range<u64>, ObjectError> {
         let range = match self {
             RangeSpec::FromTo(first, None) => first..size,
             RangeSpec::FromTo(first, Some(last)) => first..last.saturating_add(1).min(size),

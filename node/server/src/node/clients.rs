@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Result;
+use meridian_blobs::Blobs;
 use meridian_env::local_disk;
 use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
 use meridian_import::Imports;
@@ -41,6 +42,14 @@ pub(super) fn serve(
     let objects = objects(&config, storage, consensus, replication)?;
     consensus.secrets.attach(SealedSearch::new(objects.clone(), serving.clone()));
     consensus.replicas.layouts().attach_remotes(objects.buckets().remotes(), consensus.secrets.keeper().cluster_keys());
+    let blobs = Arc::new(Blobs::new(
+        objects.rows().clone(),
+        Arc::clone(objects.chunks()),
+        consensus.replicas.clone(),
+        consensus.control.clone(),
+        replication.remote.clone(),
+        consensus.secrets.keeper().cluster_keys(),
+    ));
     let imports = Imports::new(&objects);
     imports.start_worker(serving);
     let lifecycle = Arc::new(LifecycleCounts::default());
@@ -126,6 +135,7 @@ pub(super) fn serve(
         unauthenticated: Arc::clone(&ports.unauthenticated),
         s3: forwarding::of_console(consensus.forwarded.clone()),
         imports,
+        blobs,
         workers: serving.clone(),
         webdav: view.config.rest.webdav.unwrap_or(true),
         blob_auth: match view.config.rest.blob_auth {

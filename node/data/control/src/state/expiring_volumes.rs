@@ -7,7 +7,7 @@
 //! datacenters then drop their mirrors (`dropped_volumes`).
 //!
 //! Invariants:
-//! - No blob expires after its volume. `node/objects/object` refuses a write that would violate this, so the guarantee
+//! - No blob expires after its volume. `node/objects/blobs` refuses a write that would violate this, so the guarantee
 //!   does not depend on synchronized clocks.
 //! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The leader gets the
 //!   current time by issuing a new timestamp. A node whose clock is not trusted can't issue timestamps, so it drops

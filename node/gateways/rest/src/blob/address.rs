@@ -8,7 +8,7 @@
 
 use std::borrow::Cow;
 
-use meridian_object::BlobAddress;
+use meridian_blobs::BlobAddress;
 use meridian_sigv4::percent_decoded;
 use meridian_types::Fid;
 

@@ -10,7 +10,7 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
 use futures::future::OptionFuture;
 use http_body_util::{BodyExt, Limited};
-use meridian_object::{BlobError, BlobNode};
+use meridian_blobs::{BlobError, BlobNode};
 use meridian_types::{Fid, NodeId, ReplicaCode, VolumeId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -157,7 +157,7 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
     let count = arguments.parsed("count", "a number")?.unwrap_or(1);
     let ttl_ms = arguments.text("ttl").map(ttl_ms).transpose();
     let ttl_ms = ttl_ms.map_err(|reason| BlobError::InvalidArgument { argument: "ttl", reason })?;
-    let own = state.objects.blobs().node_id();
+    let own = state.blobs.node_id();
     let node = chosen_node(state, arguments, own)?;
     if node.id != own {
         if arguments.text(SENT_ON).is_some() {
@@ -165,7 +165,7 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
         }
         return Ok(sent_on(state.scheme, uri, &node, arguments));
     }
-    let grant = state.objects.blobs().assign_blobs(count, code, ttl_ms).await?;
+    let grant = state.blobs.assign_blobs(count, code, ttl_ms).await?;
     let response = Assigned {
         fid: grant.first.to_string(),
         url: node.rest.clone(),
@@ -178,13 +178,13 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
 
 /// Chooses the node that assigns the fid. This node is preferred if it matches the requested rack and node.
 fn chosen_node(state: &BlobState, arguments: &Arguments, own: NodeId) -> Result<BlobNode, BlobError> {
-    let (_, region) = state.objects.blobs().placement_defaults();
+    let (_, region) = state.blobs.placement_defaults();
     if let Some(datacenter) = arguments.text("dataCenter").filter(|name| *name != region.as_str()) {
         let text = format!("this is a node of datacenter {region}: send the request to a node of {datacenter}");
         return Err(BlobError::Impossible(text));
     }
     let (rack, name) = (arguments.text("rack"), arguments.text("dataNode"));
-    let mut nodes = state.objects.blobs().blob_nodes();
+    let mut nodes = state.blobs.blob_nodes();
     nodes.retain(|node| {
         rack.is_none_or(|rack| node.rack == rack)
             && name.is_none_or(|name| node.name == name || node.rest == name || node.id.0.to_string() == name)
@@ -223,7 +223,7 @@ pub(crate) async fn lookup(State(state): State<BlobState>, request: Request) -> 
     let volume = volume_text.split([',', '/']).next().unwrap_or_default();
     let is_named = arguments.text("volumeId").is_some() || volume_text.parse::<Fid>().is_ok();
     let known = volume.parse().ok().filter(|_| is_named).and_then(|raw| VolumeId::from_raw(raw).ok());
-    let nodes = OptionFuture::from(known.map(|known| state.objects.blobs().volume_nodes(known))).await;
+    let nodes = OptionFuture::from(known.map(|known| state.blobs.volume_nodes(known))).await;
     match nodes {
         None => {
             let response =
@@ -236,7 +236,7 @@ pub(crate) async fn lookup(State(state): State<BlobState>, request: Request) -> 
             json_response(&parts.uri, StatusCode::NOT_FOUND, &response)
         }
         Some(Ok(holders)) => {
-            let nodes = state.objects.blobs().blob_nodes();
+            let nodes = state.blobs.blob_nodes();
             let held = nodes.iter().filter(|node| holders.contains(&node.id));
             let locations =
                 held.map(|node| Location { public_url: node.rest.clone(), url: node.rest.clone() }).collect();
@@ -257,7 +257,7 @@ pub(crate) async fn grow(State(state): State<BlobState>, request: Request) -> Re
     let grown = async {
         let code = arguments.parsed("replication", "a code such as 000 or 110")?;
         let _: Option<u32> = arguments.parsed("count", "a number")?;
-        state.objects.blobs().grow_volumes(code).await
+        state.blobs.grow_volumes(code).await
     };
     match grown.await {
         Ok(count) => json_response(&parts.uri, StatusCode::OK, &Grown { count }),

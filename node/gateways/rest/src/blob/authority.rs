@@ -13,8 +13,8 @@
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
+use meridian_blobs::{BlobAddress, BlobError};
 use meridian_http_api::{Caller, TooMany};
-use meridian_object::{BlobAddress, BlobError};
 use meridian_sigv4::{Claim, PayloadClaim, PayloadHash, VerifyError};
 
 use super::BlobState;
@@ -72,7 +72,7 @@ impl BlobState {
             return Ok(Authority::default());
         }
         if let Some(token) = token(parts) {
-            if !self.objects.blobs().is_blob_token(address, &token)? {
+            if !self.blobs.is_blob_token(address, &token)? {
                 return Err(NotAllowed::Unknown);
             }
             Caller::authenticated(parts, Some("holders of tokens"))?;

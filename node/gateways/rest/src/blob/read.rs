@@ -9,8 +9,9 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
+use meridian_blobs::{BlobBody, BlobError, BlobInfo, OpenBlob};
 use meridian_http_api::{http_date, preconditions, range, type_of};
-use meridian_object::{BlobBody, BlobError, BlobInfo, ObjectError, OpenBlob};
+use meridian_object::ObjectError;
 
 use super::BlobState;
 use super::address::NamedBlob;
@@ -43,7 +44,7 @@ pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Re
     let (parts, _) = request.into_parts();
     let uri = &parts.uri;
     let Some(blob) = NamedBlob::parse(uri.path()) else { return no_such_path(uri) };
-    let opened = match state.objects.blobs().open_blob(blob.address).await {
+    let opened = match state.blobs.open_blob(blob.address).await {
         Ok(opened) => opened,
         Err(error) => return refuse_blob(uri, &error),
     };

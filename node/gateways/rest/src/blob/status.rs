@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use meridian_object::{BlobNode, VolumeLocations};
+use meridian_blobs::{BlobNode, VolumeLocations};
 use serde_json::{Map, Value, json};
 
 use super::BlobState;
@@ -32,10 +32,10 @@ fn by_rack(nodes: Vec<BlobNode>) -> BTreeMap<String, Vec<BlobNode>> {
 }
 
 pub(crate) async fn directory(State(state): State<BlobState>, request: Request) -> Response {
-    let (_, region) = state.objects.blobs().placement_defaults();
-    let volumes = state.objects.blobs().volume_locations();
+    let (_, region) = state.blobs.placement_defaults();
+    let volumes = state.blobs.volume_locations();
     let held = |node: &BlobNode| volumes.iter().filter(|volume| volume.nodes.contains(&node.id)).count();
-    let racks: Vec<Value> = by_rack(state.objects.blobs().blob_nodes())
+    let racks: Vec<Value> = by_rack(state.blobs.blob_nodes())
         .into_iter()
         .map(|(rack, nodes)| {
             let nodes: Vec<Value> = nodes
@@ -69,8 +69,8 @@ pub(crate) async fn directory(State(state): State<BlobState>, request: Request) 
 }
 
 pub(crate) async fn volumes(State(state): State<BlobState>, request: Request) -> Response {
-    let (_, region) = state.objects.blobs().placement_defaults();
-    let volumes = state.objects.blobs().volume_locations();
+    let (_, region) = state.blobs.placement_defaults();
+    let volumes = state.blobs.volume_locations();
     let listing = |volume: &VolumeLocations| {
         json!({
             "Id": volume.volume.get(),
@@ -84,7 +84,7 @@ pub(crate) async fn volumes(State(state): State<BlobState>, request: Request) ->
         })
     };
     let mut racks = Map::new();
-    for (rack, nodes) in by_rack(state.objects.blobs().blob_nodes()) {
+    for (rack, nodes) in by_rack(state.blobs.blob_nodes()) {
         let held = nodes.iter().map(|node| {
             let of_node = volumes.iter().filter(|volume| volume.nodes.contains(&node.id)).map(listing).collect();
             (node.rest.clone(), Value::Array(of_node))
@@ -98,7 +98,7 @@ pub(crate) async fn volumes(State(state): State<BlobState>, request: Request) ->
 pub(crate) async fn cluster(State(state): State<BlobState>, request: Request) -> Response {
     // Clients of other fid-based blob stores look for a leader that assigns fids. In Meridian every node assigns fids,
     // so each node reports itself as the leader.
-    let (own, nodes) = (state.objects.blobs().node_id(), state.objects.blobs().blob_nodes());
+    let (own, nodes) = (state.blobs.node_id(), state.blobs.blob_nodes());
     let leader = nodes.iter().find(|node| node.id == own).map(|node| node.rest.clone());
     let peers: Vec<&String> = nodes.iter().filter(|node| node.id != own).map(|node| &node.rest).collect();
     json_response(request.uri(), StatusCode::OK, &json!({ "IsLeader": true, "Leader": leader, "Peers": peers }))

@@ -3,7 +3,8 @@
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
-use meridian_object::{ACK_HEADER, BLOB_SIZE_MAX, PutBlob};
+use meridian_blobs::{BLOB_SIZE_MAX, PutBlob};
+use meridian_object::ACK_HEADER;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -87,7 +88,7 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
         content_md5,
         sha256: authority.sha256,
     };
-    match state.objects.blobs().put_blob(put).await {
+    match state.blobs.put_blob(put).await {
         Ok(stored) => {
             let response = Stored { name: &name, size: stored.size, etag: &stored.etag };
             json_response(uri, StatusCode::CREATED, &response)
@@ -103,7 +104,7 @@ pub(crate) async fn delete(State(state): State<BlobState>, request: Request) -> 
     if let Err(error) = state.may_write(&parts, blob.address).await {
         return error.response(uri);
     }
-    match state.objects.blobs().delete_blob(blob.address).await {
+    match state.blobs.delete_blob(blob.address).await {
         Ok(size) => json_response(uri, StatusCode::ACCEPTED, &Deleted { size }),
         Err(error) => refuse_blob(uri, &error),
     }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::{StreamExt, stream};
-use meridian_object::{BlobAddress, BlobBody, ByteStream, PutBlob, PutRequest, RequestedEncryption, StreamError};
+use meridian_blobs::{BlobAddress, BlobBody, PutBlob};
+use meridian_object::{ByteStream, PutRequest, RequestedEncryption, StreamError};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use tempfile::tempdir;
 
@@ -56,21 +57,16 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
     let free = stack.objects.transfer_memory_free_bytes();
     let data = pattern(CHUNK_SIZE_MAX + 300_000, 1);
     let (begun, rest) = data.split_at(CHUNK_SIZE_MAX - 500_000);
-    let blob = BlobAddress { first: stack.objects.blobs().assign_blobs(1, None, None).await.unwrap().first, delta: 0 };
+    let blob = BlobAddress { first: stack.blobs.assign_blobs(1, None, None).await.unwrap().first, delta: 0 };
     let mut uploads = Vec::new();
     for number in 0..UPLOADS {
-        let (sender, body) = unbounded();
+        let ((sender, body), blobs) = (unbounded(), stack.blobs.clone());
         let (objects, body, length) = (stack.objects.clone(), body.boxed(), Some(data.len() as u64));
         let put = PutRequest { body, length, ..put_request(&bucket, &format!("slow-{number}"), b"") };
         let upload = tokio::spawn(async move {
             let stored = match number {
                 0 => {
-                    objects
-                        .blobs()
-                        .put_blob(blob_request(blob, put.body, length))
-                        .await
-                        .map_err(|error| error.to_string())?
-                        .size
+                    blobs.put_blob(blob_request(blob, put.body, length)).await.map_err(|error| error.to_string())?.size
                 }
                 _ => {
                     let requested =
@@ -105,7 +101,7 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
     for number in 1..UPLOADS {
         assert!(stack.get(&bucket, &format!("slow-{number}")).await.unwrap() == data, "{number}");
     }
-    let opened = stack.objects.blobs().open_blob(blob).await.unwrap();
+    let opened = stack.blobs.open_blob(blob).await.unwrap();
     let BlobBody::Stream(read) = opened.body(0..data.len() as u64).await.unwrap() else { panic!("not streamed") };
     assert!(collect(read).await.unwrap() == data);
     until("memory is not given back", || stack.objects.transfer_memory_free_bytes() == free).await;

@@ -46,6 +46,7 @@ pub fn here() -> DatacenterId {
 
 pub struct Stack {
     pub objects: Objects,
+    pub blobs: Arc<meridian_blobs::Blobs>,
     pub meta: Meta,
     pub control: Control,
     pub volumes: Arc<VolumeSet>,
@@ -142,9 +143,20 @@ impl Stack {
         };
         let elsewhere = Arc::new(Elsewhere::default());
 
-        let objects =
-            Objects::new(config, meta.clone(), replicas, control.clone(), clock, elsewhere.clone(), elsewhere.clone());
-        Stack { objects, meta, control, volumes, elsewhere, host }
+        let objects = Objects::new(
+            config,
+            meta.clone(),
+            replicas.clone(),
+            control.clone(),
+            clock,
+            elsewhere.clone(),
+            elsewhere.clone(),
+        );
+        let (rows, chunks, keys) =
+            (objects.rows().clone(), Arc::clone(objects.chunks()), meridian_sigv4::ClusterKey::new([7; 32]).into());
+        let blobs =
+            Arc::new(meridian_blobs::Blobs::new(rows, chunks, replicas, control.clone(), elsewhere.clone(), keys));
+        Stack { objects, blobs, meta, control, volumes, elsewhere, host }
     }
 
     pub async fn bucket(&self, name: &str) -> BucketName {

@@ -1,16 +1,4 @@
-//! Blobs: byte strings that clients address by id instead of by name. Each blob is one needle, a record in a volume
-//! file. Its id is called a fid, and consists of the volume id, the needle's key and a 32-bit cookie. Blobs have no row
-//! in the object index.
-//!
-//! This module assigns fids. It also stores, reads and deletes blobs, anywhere in the cluster. URLs and forms are
-//! parsed in `node/gateways/rest`. A blob is never overwritten: a fid names the same content for ever.
-//!
-//! Invariants:
-//! - A blob is acknowledged when its needle is durable on every copy that the replica code requires in this datacenter.
-//! - Only fids that this cluster assigned can be written. The cookie of a fid is a MAC (see `capability`), so a client
-//!   can't forge a fid to replace a chunk (a needle that holds data of an S3 object).
-//! - Only needles that begin with a blob header (see `envelope`) are read or deleted here. An object's chunk has no
-//!   such header (docs/formats/blob.md).
+//! `Blobs`, the handle of all operations on blobs. Each module below adds one of them.
 
 pub(crate) mod capability;
 mod delete;
@@ -47,7 +35,8 @@ pub struct Blobs {
 }
 
 impl Blobs {
-    pub(crate) fn new(
+    /// `rows` and `chunks` are those of `Objects`.
+    pub fn new(
         rows: Rows,
         chunks: Arc<ChunkStore>,
         replicas: Replicas,

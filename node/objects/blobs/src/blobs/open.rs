@@ -21,7 +21,7 @@ use super::Blobs;
 use super::capability::BlobAddress;
 use super::envelope::{HEAD_SIZE_MAX, Head, etag};
 use super::error::BlobError;
-use crate::precondition::{Preconditions, RangeSpec};
+use meridian_object::{Preconditions, RangeSpec};
 
 /// The size of the first read. It covers most blobs completely, and does not exceed the memory allowed for a slow
 /// client.
@@ -64,7 +64,7 @@ impl Blobs {
     }
 
     #[boxed]
-    pub(super) async fn open_needle(&self, fid: Fid) -> Result<OpenBlob, BlobError> {
+    pub(crate) async fn open_needle(&self, fid: Fid) -> Result<OpenBlob, BlobError> {
         let mut permit = self.chunks.reserve_small().await?;
         let (bytes, needle_size) = self.read_first(fid).await?;
         trim(&mut permit, bytes.len());
@@ -94,7 +94,7 @@ impl Blobs {
     }
 
     /// Returns the first bytes and the size of a needle. The needle does not have to be a blob.
-    pub(super) async fn read_first(&self, fid: Fid) -> Result<(Bytes, u32), BlobError> {
+    pub(crate) async fn read_first(&self, fid: Fid) -> Result<(Bytes, u32), BlobError> {
         self.check_volume(fid.volume).await?;
         let error = match self.replicas.read_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => return Ok(found),
@@ -129,7 +129,7 @@ impl Blobs {
 }
 
 impl OpenBlob {
-    pub(super) fn fid(&self) -> Fid {
+    pub(crate) fn fid(&self) -> Fid {
         self.fid
     }
 

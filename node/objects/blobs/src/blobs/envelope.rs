@@ -27,28 +27,28 @@ const FIXED_SIZE: usize = 32;
 /// A blob can be recognised from this many bytes at the start of a needle's data.
 pub const BLOB_START_SIZE: usize = FIXED_SIZE;
 /// Largest head, in bytes.
-pub(super) const HEAD_SIZE_MAX: usize = FIXED_SIZE + 2 * BLOB_WORD_LENGTH_MAX;
+pub(crate) const HEAD_SIZE_MAX: usize = FIXED_SIZE + 2 * BLOB_WORD_LENGTH_MAX;
 const CHECKSUM_AT: usize = 24;
 
 /// The metadata of a blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Head {
-    pub(super) modified_unix_ms: u64,
+pub(crate) struct Head {
+    pub(crate) modified_unix_ms: u64,
     /// 0: never.
-    pub(super) expires_unix_ms: u64,
-    pub(super) checksum: u64,
-    pub(super) name: String,
-    pub(super) content_type: String,
+    pub(crate) expires_unix_ms: u64,
+    pub(crate) checksum: u64,
+    pub(crate) name: String,
+    pub(crate) content_type: String,
 }
 
 impl Head {
     /// The size of the encoded head in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         FIXED_SIZE + self.name.len() + self.content_type.len()
     }
 
     /// Name and type have at most `BLOB_WORD_LENGTH_MAX` bytes each.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let word = |word: &str| {
             u8::try_from(word.len()).expect("the lengths of name and type were checked to fit into a byte")
         };
@@ -66,7 +66,7 @@ impl Head {
     }
 
     /// `None` for bytes that do not begin with a head.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let fixed: &[u8; FIXED_SIZE] = bytes.first_chunk()?;
         let u64_at = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
         let (size, name, content_type) =
@@ -98,12 +98,12 @@ pub fn blob_expiry(first: &[u8]) -> Option<u64> {
 }
 
 /// Writes the data's checksum into an encoded head. The checksum is known only once all data has arrived.
-pub(super) fn set_checksum(bytes: &mut [u8], checksum: u64) {
+pub(crate) fn set_checksum(bytes: &mut [u8], checksum: u64) {
     bytes[CHECKSUM_AT..CHECKSUM_AT + 8].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// The entity tag of a checksum, without quotes.
-pub(super) fn etag(checksum: u64) -> String {
+pub(crate) fn etag(checksum: u64) -> String {
     format!("{checksum:016x}")
 }
 

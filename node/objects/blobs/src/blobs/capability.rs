@@ -70,7 +70,7 @@ fn row_bits(count: u64) -> u32 {
 }
 
 /// Creates and checks cookies and tokens.
-pub(super) struct Capabilities {
+pub(crate) struct Capabilities {
     keys: ClusterKeys,
     /// A cache of the derived keys, with the value of `keys.changes()` at which they were derived.
     derived: RwLock<(u64, Arc<Derived>)>,
@@ -221,7 +221,7 @@ impl Blobs {
     /// # Errors
     /// `NotAssigned`; `Unavailable`: this node can't decide now, because it may be missing a version of the cluster
     /// key.
-    pub(super) fn assigned(&self, address: BlobAddress) -> Result<Fid, BlobError> {
+    pub(crate) fn assigned(&self, address: BlobAddress) -> Result<Fid, BlobError> {
         let capabilities = &self.capabilities;
         match address.fid().filter(|_| capabilities.is_ours(address)) {
             Some(fid) => Ok(fid),

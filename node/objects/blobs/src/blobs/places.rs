@@ -109,7 +109,7 @@ impl Blobs {
     }
 
     /// Fails with `NotFound` if the id belongs to this datacenter, which certainly has no such volume.
-    pub(super) async fn check_volume(&self, volume: VolumeId) -> Result<(), BlobError> {
+    pub(crate) async fn check_volume(&self, volume: VolumeId) -> Result<(), BlobError> {
         if volume.datacenter() != self.rows.datacenter() {
             return Ok(());
         }
