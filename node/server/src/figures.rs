@@ -14,6 +14,7 @@ mod usage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_drives::Drives;
 use meridian_lifecycle::LifecycleCounts;
 use meridian_maintenance::Maintenance;
 use meridian_object::Objects;
@@ -38,6 +39,7 @@ pub struct Figures {
     lifecycle: Arc<LifecycleCounts>,
     ports: ClientPorts,
     objects: Objects,
+    drives: Drives,
     /// When the usage of buckets may be read again.
     usage_due: Mutex<Option<Instant>>,
 }
@@ -48,8 +50,9 @@ impl Figures {
         lifecycle: Arc<LifecycleCounts>,
         ports: ClientPorts,
         objects: Objects,
+        drives: Drives,
     ) -> Self {
-        Self { metrics, lifecycle, ports, objects, usage_due: Mutex::default() }
+        Self { metrics, lifecycle, ports, objects, drives, usage_due: Mutex::default() }
     }
 
     pub fn metrics(&self) -> &NodeMetrics {
@@ -60,7 +63,7 @@ impl Figures {
         lifecycle::show(&self.lifecycle, &self.metrics);
         self.ports.show(&self.metrics);
         remotes::show(&self.objects, &self.metrics);
-        drives::show(self.objects.drives(), &self.metrics);
+        drives::show(self.drives.state(), &self.metrics);
         if let Some(cache) = self.objects.cache_figures() {
             for (outcome, bytes) in [("hit", cache.hit_bytes), ("miss", cache.missed_bytes)] {
                 let labels = vec![Label::new("outcome", outcome)];

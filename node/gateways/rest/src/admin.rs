@@ -157,6 +157,7 @@ pub(crate) struct AdminState {
     /// The recent history of replication.
     pub history: Arc<History>,
     pub imports: Arc<Imports>,
+    pub drives: meridian_drives::Drives,
     pub audit: Option<Arc<meridian_events::Audit>>,
 }
 

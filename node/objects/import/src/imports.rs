@@ -180,7 +180,7 @@ impl BaseBytes for OldBody {
         }
     }
 
-    async fn open(&self, range: Range<u64>) -> Result<ByteStream, ObjectError> {
+    async fn open(self: Arc<Self>, range: Range<u64>) -> Result<ByteStream, ObjectError> {
         if range.is_empty() {
             return Ok(no_bytes());
         }

@@ -278,7 +278,7 @@ impl Buckets {
     }
 
     #[boxed]
-    pub(crate) async fn bucket_row_linearizable(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+    pub async fn bucket_row_linearizable(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await?;
         self.existing(name, row)
     }

@@ -7,16 +7,13 @@ mod commit;
 pub(crate) mod copy;
 pub(crate) mod delete;
 pub(crate) mod disks;
-pub(crate) mod drive;
-mod drive_list;
-pub(crate) mod drive_upkeep;
 pub(crate) mod edit;
 mod forks;
 pub(crate) mod get;
 pub(crate) mod head;
 pub(crate) mod import;
 pub(crate) mod list;
-mod merge;
+pub mod merge;
 pub(crate) mod old_store;
 pub(crate) mod put;
 mod read_lease;
@@ -106,7 +103,6 @@ struct Parts {
     accounts: Accounts,
     acks: Acks,
     data_keys: DataKeys,
-    drives: drive::Drives,
     kms: Kms,
     quotas: Quotas,
     /// By `BaseKind`.
@@ -153,7 +149,6 @@ impl Objects {
             acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
             data_keys: DataKeys::new(kms.clone(), keys, config.transit),
             quotas: Quotas::new(rows.clone(), accounts.clone(), buckets.clone()),
-            drives: drive::Drives::default(),
             bases: Default::default(),
             read_grace: config.read_grace,
             chunks,
@@ -163,7 +158,6 @@ impl Objects {
         };
         let objects = Self { rows, buckets, parts: Arc::new(parts), is_here_only: false };
         objects.set_base(BaseKind::History, Arc::new(forks::HistoryBase));
-        objects.set_base(BaseKind::Remote, Arc::new(drive::RemoteBase));
         objects
     }
 
@@ -173,7 +167,6 @@ impl Objects {
         workers.spawn(Schedules(self.buckets.clone()));
         workers.spawn(HistoryScans(self.buckets.clone()));
         workers.spawn(FormerHomes::new(self.buckets.clone()));
-        drive_upkeep::start(self, workers);
         restore::worker::start(self.restores(), workers);
         workers.spawn(forks::upkeep::ForkUpkeep::new(self.clone()));
         finish_left_renames(self.rows.clone(), workers);
@@ -296,7 +289,7 @@ impl Objects {
     /// Those of `Buckets::storage` and `ChunkStore::store_body`.
     /// `InvalidArgument`, before any byte is received: the client sent
     /// `x-meridian-ack: remote`, but the replica code keeps no copy in another datacenter.
-    async fn store_body(
+    pub async fn store_body(
         &self,
         bucket: &BucketRow,
         attributes: &mut meridian_index::Attributes,

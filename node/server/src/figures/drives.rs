@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use meridian_object::Drives;
+use meridian_drives::DriveState;
 use meridian_rest::NodeMetrics;
 use metrics::Label;
 
-pub fn show(drives: &Drives, metrics: &NodeMetrics) {
+pub fn show(drives: &DriveState, metrics: &NodeMetrics) {
     for (from, count) in [("cache", &drives.hits), ("remote", &drives.misses)] {
         metrics.counter("meridian_drive_reads_total", vec![Label::new("from", from)]).absolute(count.load(Relaxed));
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_blobs::Blobs;
+use meridian_drives::Drives;
 use meridian_env::local_disk;
 use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
 use meridian_import::Imports;
@@ -50,6 +51,7 @@ pub(super) fn serve(
         replication.remote.clone(),
         consensus.secrets.keeper().cluster_keys(),
     ));
+    let drives = Drives::start(&objects, serving);
     let imports = Imports::new(&objects);
     imports.start_worker(serving);
     let lifecycle = Arc::new(LifecycleCounts::default());
@@ -87,7 +89,7 @@ pub(super) fn serve(
         replication: replication.clone(),
         maintenance: maintenance.clone(),
         storage: storage.clone(),
-        figures: Figures::new(Arc::clone(&metrics), lifecycle, ports.clone(), objects.clone()),
+        figures: Figures::new(Arc::clone(&metrics), lifecycle, ports.clone(), objects.clone(), drives.clone()),
         gossip: Arc::clone(&consensus.gossip),
         secrets: consensus.secrets.clone(),
         events,
@@ -135,6 +137,7 @@ pub(super) fn serve(
         unauthenticated: Arc::clone(&ports.unauthenticated),
         s3: forwarding::of_console(consensus.forwarded.clone()),
         imports,
+        drives,
         blobs,
         workers: serving.clone(),
         webdav: view.config.rest.webdav.unwrap_or(true),

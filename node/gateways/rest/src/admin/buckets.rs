@@ -198,7 +198,7 @@ async fn create(
         (Some(remote), settings) => {
             let DriveSettings { cache_size_bytes, opaque_etags } = settings.unwrap_or_default();
             let size = cache_size_bytes.unwrap_or(CACHE_SIZE_BYTES_DEFAULT);
-            Some(objects.drive_document(&remote, size, opaque_etags.unwrap_or(false)).await?)
+            Some(state.drives.drive_document(&remote, size, opaque_etags.unwrap_or(false)).await?)
         }
     };
     let documents = class.map(|name| (DocumentKind::StorageClass, name)).into_iter().chain(drive).collect();
@@ -207,7 +207,7 @@ async fn create(
     if outcome.existed {
         return Err(ObjectError::BucketAlreadyOwnedByYou(name).into());
     }
-    Ok(Json(reply(objects, &outcome.bucket).await?.0.seen_by(&permit)))
+    Ok(Json(reply(&state, &outcome.bucket).await?.0.seen_by(&permit)))
 }
 
 async fn show(
@@ -224,7 +224,7 @@ async fn show(
         (hidden.owner, hidden.settings) = Default::default();
         return Ok(Json(BucketInfo::new(&state.objects, &row, None)));
     }
-    Ok(Json(reply(&state.objects, &row).await?.0.seen_by(&permit)))
+    Ok(Json(reply(&state, &row).await?.0.seen_by(&permit)))
 }
 
 async fn duplicates(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Duplicates> {
@@ -240,7 +240,7 @@ async fn change_code(
     let code = checked_code(&state.objects, request.replication.as_deref())?;
     state.objects.buckets().change_bucket(&name, SettingChange::Code(code)).await?;
     let row = state.objects.buckets().head_bucket(&name).await?;
-    reply(&state.objects, &row).await
+    reply(&state, &row).await
 }
 
 async fn change_class(
@@ -250,7 +250,7 @@ async fn change_class(
 ) -> Reply<BucketInfo> {
     let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_default_class(&name, &request.class).await?;
-    reply(&state.objects, &row).await
+    reply(&state, &row).await
 }
 
 async fn change_drive(
@@ -259,8 +259,8 @@ async fn change_drive(
     request: Sent<DriveSettings>,
 ) -> Reply<BucketInfo> {
     let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
-    let row = state.objects.buckets().change_drive(&name, request.cache_size_bytes, request.opaque_etags).await?;
-    reply(&state.objects, &row).await
+    let row = state.drives.change_drive(&name, request.cache_size_bytes, request.opaque_etags).await?;
+    reply(&state, &row).await
 }
 
 pub(super) async fn account_named(objects: &Objects, user: &str) -> Result<String, ObjectError> {
@@ -282,7 +282,7 @@ async fn change_owner(
 ) -> Reply<BucketInfo> {
     let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_owner(&name, account_named(&state.objects, &request.owner).await?).await?;
-    reply(&state.objects, &row).await
+    reply(&state, &row).await
 }
 
 async fn change_home(
@@ -298,7 +298,7 @@ async fn change_home(
         }
         error => error.into(),
     })?;
-    reply(&state.objects, &row).await
+    reply(&state, &row).await
 }
 
 async fn take_over(
@@ -325,7 +325,7 @@ async fn take_over(
             old_home,
         }
     });
-    let Json(bucket) = reply(&state.objects, &*buckets.head_bucket(&name).await?).await?;
+    let Json(bucket) = reply(&state, &*buckets.head_bucket(&name).await?).await?;
     Ok(Json(TakenOver { bucket, at_risk }))
 }
 
@@ -336,7 +336,7 @@ async fn change_quota(
 ) -> Reply<BucketInfo> {
     let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_bucket_quota(&name, quota.into()).await?;
-    reply(&state.objects, &row).await
+    reply(&state, &row).await
 }
 
 async fn limits(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<OwnerLimits> {
@@ -370,13 +370,13 @@ async fn change_max_loss(
     let budget =
         budget.map(|max_loss_ms| LossBudget { max_loss_ms, when_unreachable: when_unreachable.unwrap_or_default() });
     let row = state.objects.buckets().set_loss_budget(&name, budget).await?;
-    reply(&state.objects, &row).await
+    reply(&state, &row).await
 }
 
-async fn reply(objects: &Objects, row: &BucketRow) -> Reply<BucketInfo> {
+async fn reply(AdminState { objects, drives, .. }: &AdminState, row: &BucketRow) -> Reply<BucketInfo> {
     let mut info = BucketInfo::new(objects, row, known_usage(objects).await.as_ref());
     if let Some(drive) = &mut info.drive {
-        drive.usage = objects.drive_usage(row).await.ok();
+        drive.usage = drives.drive_usage(row).await.ok();
     }
     Ok(Json(info))
 }

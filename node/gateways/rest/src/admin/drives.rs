@@ -1,6 +1,7 @@
 //! What the administration of buckets adds for cloud drives.
 
-use meridian_object::{BucketRow, Drive, DriveUsage};
+use meridian_drives::DriveUsage;
+use meridian_object::{BucketRow, Drive};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

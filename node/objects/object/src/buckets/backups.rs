@@ -388,7 +388,7 @@ impl Buckets {
     }
 
     /// The remotes with the same provider and address as `store`.
-    pub(crate) async fn remotes_of_store(&self, store: &RemoteLocation) -> Result<Vec<RemoteRow>, ObjectError> {
+    pub async fn remotes_of_store(&self, store: &RemoteLocation) -> Result<Vec<RemoteRow>, ObjectError> {
         let (mut rows, scheme) = (self.remote_rows().await?, store.url.split(':').next());
         rows.retain(|it| it.location.endpoint == store.endpoint && it.location.url.split(':').next() == scheme);
         Ok(rows)

@@ -85,7 +85,7 @@ pub trait BaseBytes: Send + Sync {
 
     /// # Errors
     /// `Unavailable` when the base does not respond, or the object was replaced there.
-    async fn open(&self, range: Range<u64>) -> Result<ByteStream, ObjectError>;
+    async fn open(self: Arc<Self>, range: Range<u64>) -> Result<ByteStream, ObjectError>;
 }
 
 impl Objects {

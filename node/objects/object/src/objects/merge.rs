@@ -20,9 +20,9 @@ const SHARE_EXTRA_ROOTS: usize = 2;
 
 /// An entry, or a common prefix when `value` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Item<K, T> {
-    pub(super) at: K,
-    pub(super) value: Option<T>,
+pub struct Item<K, T> {
+    pub at: K,
+    pub value: Option<T>,
 }
 
 /// The next items of a lane, in order, and whether more follow them.
@@ -34,7 +34,7 @@ struct Lane<K, T, E> {
     pieces: Pieces<K, T, E>,
 }
 
-type Pieces<K, T, E> = BoxStream<'static, Result<Vec<Item<K, T>>, E>>;
+pub type Pieces<K, T, E> = BoxStream<'static, Result<Vec<Item<K, T>>, E>>;
 
 impl<K: Ord, T, E> Lane<K, T, E> {
     /// Must not be called again after it has returned `None`.
@@ -49,7 +49,7 @@ impl<K: Ord, T, E> Lane<K, T, E> {
 }
 
 /// The number of rows that one lane reads at a time. `limit` is the page size, and `lanes` is the number of lanes.
-pub(super) fn share_of(limit: usize, lanes: usize) -> usize {
+pub fn share_of(limit: usize, lanes: usize) -> usize {
     let all = limit + 1; // one more, to detect truncation
     let share = all.div_ceil(lanes.max(1));
     (share + (SHARE_EXTRA_ROOTS.pow(2) * share).isqrt() + 1).min(all)
@@ -86,10 +86,7 @@ impl<K: Ord, T> Eq for Head<K, T> {}
 ///
 /// # Errors
 /// The first error of any lane. A partial page is never returned (listing-complete-or-error).
-pub(super) async fn merge<K: Ord, T, E>(
-    lanes: Vec<Pieces<K, T, E>>,
-    limit: usize,
-) -> Result<(Vec<Item<K, T>>, bool), E> {
+pub async fn merge<K: Ord, T, E>(lanes: Vec<Pieces<K, T, E>>, limit: usize) -> Result<(Vec<Item<K, T>>, bool), E> {
     let mut lanes: Vec<_> = lanes.into_iter().map(|pieces| Lane { items: VecDeque::new(), pieces }).collect();
     let mut page: Vec<Item<K, T>> = Vec::new();
     if limit == 0 {

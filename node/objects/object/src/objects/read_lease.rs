@@ -25,7 +25,7 @@ const CHECKS_IN_GRACE: u32 = 3;
 
 /// Identifies the row that a download reads, and records when that row was last found.
 #[derive(Clone)]
-pub(super) struct RowLease {
+pub struct RowLease {
     pub(super) rows: Rows,
     pub(super) grace: Duration,
     pub(super) partition: PartitionId,

@@ -24,14 +24,14 @@ use crate::encryption::CustomerKey;
 
 /// An object that was read from a single row, so its metadata and its chunks belong to the same version.
 pub struct ReadRow {
-    pub(super) info: ObjectInfo,
-    pub(super) chunks: Vec<ChunkRef>,
+    pub info: ObjectInfo,
+    pub chunks: Vec<ChunkRef>,
     /// See `ChunkList::first_fids`.
-    pub(super) first_fids: Vec<Fid>,
+    pub first_fids: Vec<Fid>,
     /// Limits how long a download may use this row.
-    pub(super) lease: Option<RowLease>,
+    pub lease: Option<RowLease>,
     /// Set if the base serves the bytes. `chunks` is then empty.
-    pub(super) there: Option<Arc<dyn BaseBytes>>,
+    pub there: Option<Arc<dyn BaseBytes>>,
 }
 
 impl ReadRow {
@@ -56,14 +56,17 @@ impl ReadRow {
     }
 
     /// The bytes of `range`, from here or from the base.
-    pub(super) async fn open(
+    ///
+    /// # Errors
+    /// `Unavailable` if the first bytes can't be read.
+    pub async fn open(
         &self,
         chunks: &Arc<ChunkStore>,
         key: Option<Arc<DataKey>>,
         range: Range<u64>,
     ) -> Result<ByteStream, ObjectError> {
         match &self.there {
-            Some(there) => there.open(range).await,
+            Some(there) => Arc::clone(there).open(range).await,
             None => {
                 let lease = self.lease.clone().map(|lease| Box::new(lease) as Box<dyn ReadLease>);
                 Ok(chunks.open_stream(&self.source(key), range, lease).await?)
@@ -108,7 +111,7 @@ impl Objects {
     }
 
     /// The lease of a row without a transition that was read just after `found_at`.
-    pub(super) fn lease_of(&self, bucket: BucketId, row: &ReadRow, found_at: Instant) -> RowLease {
+    pub fn lease_of(&self, bucket: BucketId, row: &ReadRow, found_at: Instant) -> RowLease {
         let (info, first_fid) = (&row.info, row.chunks.first().map(|chunk| chunk.fid));
         let (rows, grace, partition) =
             (self.rows.clone(), self.parts.read_grace, self.rows.partition(bucket, &info.key));
@@ -193,7 +196,7 @@ impl Objects {
 }
 
 /// Converts a version to a `ReadRow`. Returns `None` for a delete marker or a tombstone.
-pub(super) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow> {
+pub fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow> {
     let (stamp, id, last_modified_unix_ms) = (version.stamp, version.version, version.modified_ms());
     let VersionKind::Object(body) = version.kind else { return None };
     let ObjectBody { size, etag, attributes, chunks, parts, checksums, annotations } = body;

@@ -179,7 +179,7 @@ impl BaseBytes for LargeBytes {
         Ok([3, 2].into_iter().zip(1..).map(|(size, number)| PartSize { number, size, checksum: None }).collect())
     }
 
-    async fn open(&self, range: Range<u64>) -> Result<ByteStream, ObjectError> {
+    async fn open(self: Arc<Self>, range: Range<u64>) -> Result<ByteStream, ObjectError> {
         Ok(body(&b"large"[range.start as usize..range.end as usize]))
     }
 }

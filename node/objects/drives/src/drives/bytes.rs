@@ -2,6 +2,9 @@
 //!
 //! Invariant: a download continues from the remote if its object is evicted, or if the cached bytes can't be reached.
 
+use super::Drives;
+use super::blocks::{BLOCK_BYTES, Check, SUMMED_BYTES_MAX, Sums};
+use super::store::DriveStore;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,16 +15,11 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::query::Which;
 use meridian_index::{BucketRow, DriveStep, ObjectVersion, Operation, PartSize, RemoteCopy};
+use meridian_object::{BaseBytes, ReadRow, read_row};
 use meridian_rows::ObjectError;
 use meridian_types::Timestamp;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-
-use super::blocks::{BLOCK_BYTES, Check, SUMMED_BYTES_MAX, Sums};
-use super::store::DriveStore;
-use crate::objects::Objects;
-use crate::objects::base::BaseBytes;
-use crate::objects::read_row::{ReadRow, read_row};
 
 /// A read waits until an object of up to this size is cached. A larger one is cached in the background.
 const AWAITED_BYTES_MAX: u64 = 16 << 20;
@@ -31,30 +29,30 @@ const OBJECTS_IN_CACHE_MIN: u64 = 4;
 const FILLS_MAX: usize = 32;
 
 /// Completes when an attempt to cache an object has ended. Only a failure of the remote is an error.
-pub(super) type Fill = Shared<oneshot::Receiver<Result<(), String>>>;
+pub(crate) type Fill = Shared<oneshot::Receiver<Result<(), String>>>;
 
-pub(super) struct DriveBytes {
-    pub(super) objects: Objects,
-    pub(super) bucket: BucketRow,
-    pub(super) store: DriveStore,
-    pub(super) row: ReadRow,
+pub(crate) struct DriveBytes {
+    pub(crate) drives: Drives,
+    pub(crate) bucket: BucketRow,
+    pub(crate) store: DriveStore,
+    pub(crate) row: ReadRow,
     /// `None` for an unconfirmed write.
-    pub(super) copy: Option<RemoteCopy>,
+    pub(crate) copy: Option<RemoteCopy>,
     /// Whether `row` is stored.
-    pub(super) is_recorded: bool,
+    pub(crate) is_recorded: bool,
 }
 
 #[async_trait]
-impl BaseBytes for Arc<DriveBytes> {
+impl BaseBytes for DriveBytes {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         Ok(self.row.info.parts.clone())
     }
 
-    async fn open(&self, range: Range<u64>) -> Result<ByteStream, ObjectError> {
+    async fn open(self: Arc<Self>, range: Range<u64>) -> Result<ByteStream, ObjectError> {
         if range.is_empty() {
             return Ok(Box::pin(stream::empty()));
         }
-        let (drives, info) = (self.objects.drives(), &self.row.info);
+        let (drives, info) = (&self.drives.state, &self.row.info);
         let Some(copy) = self.copy.as_ref().filter(|_| self.row.chunks.is_empty()) else {
             drives.hits.fetch_add(u64::from(self.copy.is_some()), Ordering::Relaxed);
             return self.read_here(&self.row, range).await;
@@ -65,7 +63,7 @@ impl BaseBytes for Arc<DriveBytes> {
             let found_at = Instant::now();
             let row = self.row_now().await.and_then(|row| read_row(info.key.clone(), row));
             if let Some(mut row) = row.filter(|row| !row.chunks.is_empty()) {
-                row.lease = Some(self.objects.lease_of(self.bucket.id, &row, found_at));
+                row.lease = Some(self.drives.objects.lease_of(self.bucket.id, &row, found_at));
                 return self.read_here(&row, range).await;
             }
         }
@@ -77,12 +75,12 @@ impl DriveBytes {
     /// The key's row, if it still has the same content.
     async fn row_now(&self) -> Option<ObjectVersion> {
         let info = &self.row.info;
-        let row = self.objects.rows.row(self.bucket.id, &info.key, Which::Current).await.ok()?;
+        let row = self.drives.objects.rows().row(self.bucket.id, &info.key, Which::Current).await.ok()?;
         row.filter(|row| row.body().is_some_and(|body| body.etag == info.etag && body.size == info.size))
     }
 
     async fn read_here(self: &Arc<Self>, row: &ReadRow, range: Range<u64>) -> Result<ByteStream, ObjectError> {
-        let local = match row.open(&self.objects.parts.chunks, None, range.clone()).await {
+        let local = match row.open(self.drives.objects.chunks(), None, range.clone()).await {
             Ok(local) => local,
             Err(error) => return self.resume(range).await.ok_or(error),
         };
@@ -115,7 +113,7 @@ impl DriveBytes {
         let range = wanted.start / BLOCK_BYTES * BLOCK_BYTES..wanted.end.next_multiple_of(BLOCK_BYTES).min(size);
         let source = self.store.read(key, &copy.etag, range.clone()).await.map_err(|error| {
             // The object may have changed, which the client's retry must notice.
-            self.objects.drives().trusted.lock().remove(&(self.bucket.id, key.clone()));
+            self.drives.state.trusted.lock().remove(&(self.bucket.id, key.clone()));
             if let ObjectError::Unavailable { reason, .. } = error { reason } else { error.to_string() }
         })?;
         let md5 = self.store.md5_in(&copy.etag).filter(|_| copy.sums.is_empty() && range == (0..size));
@@ -127,7 +125,7 @@ impl DriveBytes {
 
     /// Begins to cache the object, or joins a running attempt. `None` if the object is not to be cached.
     fn start_fill(self: &Arc<Self>, copy: &RemoteCopy) -> Option<Fill> {
-        let (drives, name) = (self.objects.drives(), (self.bucket.id, self.row.info.key.clone()));
+        let (drives, name) = (&self.drives.state, (self.bucket.id, self.row.info.key.clone()));
         let size_max = (self.store.drive.cache_size_bytes / OBJECTS_IN_CACHE_MIN).min(SUMMED_BYTES_MAX);
         if !self.is_recorded || self.row.info.size > size_max {
             return None;
@@ -141,14 +139,14 @@ impl DriveBytes {
         fills.insert(name.clone(), fill.clone());
         workers.task("cache an object of a cloud drive", async move {
             let outcome = this.fill(&copy).await;
-            this.objects.drives().fills.lock().remove(&name);
+            this.drives.state.fills.lock().remove(&name);
             done.send(outcome).ok();
         });
         Some(fill)
     }
 
     async fn fill(&self, copy: &RemoteCopy) -> Result<(), String> {
-        let (Self { objects, bucket, .. }, info) = (self, &self.row.info);
+        let (Self { drives: Drives { objects, .. }, bucket, .. }, info) = (self, &self.row.info);
         let (body, sums) = self.read_there(copy, 0..info.size).await?;
         let mut attributes = info.attributes.clone();
         let chunks = match objects.store_body(bucket, &mut attributes, body, Some(info.size), info.size, None).await {
@@ -163,7 +161,7 @@ impl DriveBytes {
         let step = DriveStep::Fill { chunks: chunks.references().to_vec(), sums: sums.lock().clone() };
         let operation = Operation::Drive { bucket: bucket.id, key: info.key.clone(), read: Some(info.stamp), step };
         // After a failure, the next read tries again.
-        objects.commit(objects.rows.partition(bucket.id, &info.key), operation, chunks, Timestamp::ZERO).await.ok();
+        objects.commit(objects.rows().partition(bucket.id, &info.key), operation, chunks, Timestamp::ZERO).await.ok();
         Ok(())
     }
 }

@@ -4,22 +4,28 @@
 //! Invariants: an unconfirmed row decides alone. For every other key the remote decides, and the row is a cache. The
 //! row is always read before the remote is asked, so a write that moves to the remote meanwhile is not missed.
 
-pub(super) mod blocks;
+mod blocks;
 mod bytes;
-pub(super) mod store;
+mod list;
+mod store;
+pub(crate) mod upkeep;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use self::upkeep::DriveUsage;
 use async_trait::async_trait;
 use meridian_boxed::boxed;
+use meridian_index::BaseKind;
 use meridian_index::query::{self, Which};
 use meridian_index::{
     BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
+use meridian_object::{Base, Drive, ListPage, ListRequest, Objects, Place, ReadRow, read_row};
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
+use meridian_types::BucketName;
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
@@ -27,12 +33,6 @@ use tokio::time::Instant;
 
 use self::bytes::{DriveBytes, Fill};
 use self::store::{DriveStore, Found};
-use super::Objects;
-use super::base::{Base, Place};
-use super::drive_upkeep::DriveUsage;
-use super::list::{ListPage, ListRequest};
-use super::read_row::{ReadRow, read_row};
-use crate::buckets::drives::Drive;
 
 /// For this long after a comparison with the remote, a node trusts a row.
 const TRUST: Duration = Duration::from_secs(10);
@@ -45,19 +45,19 @@ const ATTEMPTS_MAX: usize = 3;
 
 /// What a node keeps in memory for all cloud drives.
 #[derive(Default)]
-pub struct Drives {
+pub struct DriveState {
     /// Reads of confirmed objects whose bytes were cached, and reads that needed the remote.
     pub hits: AtomicU64,
     pub misses: AtomicU64,
     pub evicted_bytes: AtomicU64,
     /// The remote's ETag of a key, and when it was seen.
-    pub(super) trusted: Mutex<HashMap<(BucketId, ObjectKey), (String, Instant)>>,
+    pub(crate) trusted: Mutex<HashMap<(BucketId, ObjectKey), (String, Instant)>>,
     fills: Mutex<HashMap<(BucketId, ObjectKey), Fill>>,
-    pub(super) usage: Mutex<BTreeMap<BucketId, DriveUsage>>,
-    pub(super) workers: OnceLock<Workers>,
+    pub(crate) usage: Mutex<BTreeMap<BucketId, DriveUsage>>,
+    pub(crate) workers: OnceLock<Workers>,
 }
 
-impl Drives {
+impl DriveState {
     /// The sum over all drives. It is zero unless this node leads the catalog.
     pub fn usage(&self) -> DriveUsage {
         self.usage.lock().values().fold(DriveUsage::default(), |sum, usage| sum.plus(*usage))
@@ -84,9 +84,47 @@ enum State {
     Unrecorded(Option<Box<Found>>),
 }
 
-impl Objects {
-    pub fn drives(&self) -> &Drives {
-        &self.parts.drives
+/// The cloud drives of a node. Cheap to clone.
+#[derive(Clone)]
+pub struct Drives {
+    objects: Objects,
+    state: Arc<DriveState>,
+}
+
+impl Drives {
+    /// Becomes the base of the cloud drives in `objects`, and starts their workers.
+    pub fn start(objects: &Objects, workers: &Workers) -> Self {
+        let drives = Self { objects: objects.clone(), state: Arc::default() };
+        objects.set_base(BaseKind::Remote, Arc::new(RemoteBase(Arc::clone(&drives.state))));
+        upkeep::start(&drives, workers);
+        drives
+    }
+
+    pub fn state(&self) -> &DriveState {
+        &self.state
+    }
+
+    /// Changes the given settings of a cloud drive.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for an ordinary bucket; `NoSuchBucket`, `Busy`, `Unavailable`.
+    pub async fn change_drive(
+        &self,
+        name: &BucketName,
+        cache_size_bytes: Option<u64>,
+        opaque_etags: Option<bool>,
+    ) -> Result<Arc<BucketRow>, ObjectError> {
+        let revised = self.objects.buckets().revise_document(name, DocumentKind::Drive, |text| {
+            let Some(mut drive) = text.and_then(|text| serde_json::from_str::<Drive>(text).ok()) else {
+                let reason = format!("{name} is no cloud drive: create one with `meridian bucket create --remote`");
+                return Err(ObjectError::InvalidArgument { argument: "bucket", reason });
+            };
+            drive.cache_size_bytes = cache_size_bytes.unwrap_or(drive.cache_size_bytes);
+            drive.opaque_etags = opaque_etags.unwrap_or(drive.opaque_etags);
+            Ok(Some(drive.document()))
+        });
+        revised.await??;
+        self.objects.buckets().bucket_row_linearizable(name).await
     }
 
     /// The setting for a new bucket that shows `location`, which is `REMOTE/BUCKET`.
@@ -109,8 +147,8 @@ impl Objects {
         let Some((remote, bucket)) = location.split_once('/').filter(|(_, bucket)| is_name(bucket)) else {
             return Err(invalid(format!("{location:?} does not have the form REMOTE/BUCKET")));
         };
-        let place = self.buckets.usable_remote(remote).await?.location;
-        let aliases = self.buckets.remotes_of_store(&place).await?;
+        let place = self.objects.buckets().usable_remote(remote).await?.location;
+        let aliases = self.objects.buckets().remotes_of_store(&place).await?;
         if let Some(own) = aliases.iter().find(|it| it.location.bucket() == bucket) {
             return Err(invalid(format!(
                 "the remote {} keeps tiers and backups in {bucket}, and clients of a drive could delete them: \
@@ -118,29 +156,30 @@ impl Objects {
                 own.name
             )));
         }
-        for row in self.buckets.list_buckets().await? {
-            let mut targets = crate::buckets::backups::backups(&row)
+        for row in self.objects.buckets().list_buckets().await? {
+            let mut targets = meridian_object::backups(&row)
                 .into_iter()
                 .map(|backup| backup.to)
-                .chain(crate::buckets::backups::allowed_destinations(&row));
+                .chain(meridian_object::allowed_destinations(&row));
             if targets.any(|to| to.bucket.as_deref() == Some(bucket) && aliases.iter().any(|it| it.name == to.remote)) {
                 return Err(invalid(format!("the bucket {} writes to {location} already", row.name)));
             }
         }
         let (remote, bucket, backup) = (remote.to_owned(), bucket.to_owned(), meridian_env::entropy::below(u64::MAX));
-        let drive = Drive { remote, bucket, cache_size_bytes, opaque_etags, backup, datacenter: self.datacenter() };
-        DriveStore::new(self.buckets.remotes(), drive.clone()).list("", false, "", 1).await?;
+        let drive =
+            Drive { remote, bucket, cache_size_bytes, opaque_etags, backup, datacenter: self.objects.datacenter() };
+        DriveStore::new(self.objects.buckets().remotes(), drive.clone()).list("", false, "", 1).await?;
         Ok((DocumentKind::Drive, drive.document()))
     }
 
-    pub(super) fn drive_store(&self, bucket: &BucketRow) -> Result<DriveStore, ObjectError> {
+    pub(crate) fn drive_store(&self, bucket: &BucketRow) -> Result<DriveStore, ObjectError> {
         let damaged = || ObjectError::Storage(format!("the settings of the cloud drive {} can't be read", bucket.name));
-        Ok(DriveStore::new(self.buckets.remotes(), Drive::of(bucket).ok_or_else(damaged)?))
+        Ok(DriveStore::new(self.objects.buckets().remotes(), Drive::of(bucket).ok_or_else(damaged)?))
     }
 
     /// `row_in` for a cloud drive.
     #[boxed]
-    pub(super) async fn drive_row(
+    pub(crate) async fn drive_row(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -157,22 +196,17 @@ impl Objects {
         let copy = row.as_ref().and_then(|row| row.remote_copy().cloned());
         let missing = || ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: key.clone() };
         let mut row = row.and_then(|row| read_row(key.clone(), row)).ok_or_else(missing)?;
-        self.rows.trace().check_authorized((&bucket.name, key, version), &row.info.attributes)?;
-        row.lease = Some(self.lease_of(bucket.id, &row, found_at));
-        let (objects, info) = (self.traced(&RequestTrace::default()), row.info.clone());
-        let bytes = DriveBytes { objects, bucket: bucket.clone(), store, row, copy, is_recorded };
-        Ok(ReadRow {
-            info,
-            chunks: Vec::new(),
-            first_fids: Vec::new(),
-            lease: None,
-            there: Some(Arc::new(Arc::new(bytes))),
-        })
+        self.objects.rows().trace().check_authorized((&bucket.name, key, version), &row.info.attributes)?;
+        row.lease = Some(self.objects.lease_of(bucket.id, &row, found_at));
+        let (drives, info) =
+            (Self { objects: self.objects.traced(&RequestTrace::default()), ..self.clone() }, row.info.clone());
+        let bytes = DriveBytes { drives, bucket: bucket.clone(), store, row, copy, is_recorded };
+        Ok(ReadRow { info, chunks: Vec::new(), first_fids: Vec::new(), lease: None, there: Some(Arc::new(bytes)) })
     }
 
     /// Brings the row of a key up to date, so that the partition can evaluate a condition. It trusts no cache.
     #[boxed]
-    pub(super) async fn update_drive_row(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
+    pub(crate) async fn update_drive_row(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
         let store = self.drive_store(bucket)?;
         match self.drive_state(&store, bucket, key, false).await? {
             State::Recorded(_) => Ok(()),
@@ -187,14 +221,14 @@ impl Objects {
         key: &ObjectKey,
         may_be_stale: bool,
     ) -> Result<State, ObjectError> {
-        let (partition, name) = (self.rows.partition(bucket.id, key), (bucket.id, key.clone()));
+        let (partition, name) = (self.objects.rows().partition(bucket.id, key), (bucket.id, key.clone()));
         let mut last = None;
         for _ in 0..ATTEMPTS_MAX {
             let read = query::Row { bucket: bucket.id, key: key.clone(), which: Which::Version(VersionId::Null) };
-            let (row, stable) = self.rows.query_noted(partition, (read, query::StableMeta {})).await?;
+            let (row, stable) = self.objects.rows().query_noted(partition, (read, query::StableMeta {})).await?;
             let (copy, read) = (row.as_ref().and_then(|it| it.remote_copy().cloned()), row.as_ref().map(|it| it.stamp));
             let is_current = match &copy {
-                Some(copy) => may_be_stale && self.drives().trusts(&name, &copy.etag),
+                Some(copy) => may_be_stale && self.state.trusts(&name, &copy.etag),
                 None => row.as_ref().is_some_and(|row| row.kind != VersionKind::Tombstone),
             };
             let is_cached =
@@ -208,13 +242,13 @@ impl Objects {
                 None => finding.await?,
                 Some(copy) => {
                     let Ok(Ok(found)) = tokio::time::timeout(CACHED_WAIT, finding).await else {
-                        self.drives().trust(name, &copy.etag);
+                        self.state.trust(name, &copy.etag);
                         return Ok(State::Recorded(row));
                     };
                     found
                 }
             };
-            found.iter().for_each(|found| self.drives().trust(name.clone(), &found.body.etag));
+            found.iter().for_each(|found| self.state.trust(name.clone(), &found.body.etag));
             if found.as_ref().map_or(copy.is_none(), |found| row.as_ref().is_some_and(|row| found.is_in(row))) {
                 return Ok(State::Recorded(row));
             }
@@ -230,7 +264,7 @@ impl Objects {
     }
 
     /// Returns false if the row no longer has the stamp `read`, or if the step is not allowed yet.
-    pub(super) async fn drive_step(
+    pub(crate) async fn drive_step(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -238,7 +272,7 @@ impl Objects {
         step: DriveStep,
     ) -> Result<bool, ObjectError> {
         // The step is no write of the client, whose response must not wait for its replication.
-        let rows = self.rows.traced(&RequestTrace::default());
+        let rows = self.objects.rows().traced(&RequestTrace::default());
         let operation = Operation::Drive { bucket: bucket.id, key: key.clone(), read, step };
         match rows.propose(rows.partition(bucket.id, key), operation, Timestamp::ZERO).await.outcome? {
             Outcome::DriveChanged => Ok(true),
@@ -249,20 +283,26 @@ impl Objects {
 }
 
 /// The base of cloud drives.
-pub(super) struct RemoteBase;
+struct RemoteBase(Arc<DriveState>);
+
+impl RemoteBase {
+    fn of_request(&self, objects: &Objects) -> Drives {
+        Drives { objects: objects.clone(), state: Arc::clone(&self.0) }
+    }
+}
 
 #[async_trait]
 impl Base for RemoteBase {
     async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
-        objects.drive_row(bucket, key, version).await
+        self.of_request(objects).drive_row(bucket, key, version).await
     }
 
     async fn list(&self, objects: &Objects, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
-        objects.list_drive(bucket, request).await
+        self.of_request(objects).list_drive(bucket, request).await
     }
 
     async fn copy_up(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<(), ObjectError> {
-        objects.update_drive_row(bucket, key).await
+        self.of_request(objects).update_drive_row(bucket, key).await
     }
 
     fn accepts_key(&self, key: &ObjectKey) -> bool {

@@ -14,22 +14,22 @@ use meridian_chunks::{ByteStream, StreamError};
 use parking_lot::Mutex;
 
 /// This size is part of the format of `RemoteCopy`.
-pub(in crate::objects) const BLOCK_BYTES: u64 = 1 << 20;
+pub(crate) const BLOCK_BYTES: u64 = 1 << 20;
 /// A larger object has no checksums of blocks, because its row would be too large.
-pub(in crate::objects) const SUMMED_BYTES_MAX: u64 = 16 << 30;
+pub(crate) const SUMMED_BYTES_MAX: u64 = 16 << 30;
 
 /// What is known about the bytes of a stream.
-pub(in crate::objects) struct Check {
-    pub(in crate::objects) remote: String,
+pub(crate) struct Check {
+    pub(crate) remote: String,
     /// The part of the object that the stream has. If there are `sums`, it consists of whole blocks.
-    pub(in crate::objects) range: Range<u64>,
+    pub(crate) range: Range<u64>,
     /// The checksums of all blocks of the object, or none.
-    pub(in crate::objects) sums: Vec<u32>,
-    pub(in crate::objects) md5: Option<[u8; 16]>,
+    pub(crate) sums: Vec<u32>,
+    pub(crate) md5: Option<[u8; 16]>,
 }
 
 /// The checksums of the blocks that have passed. Empty beyond `SUMMED_BYTES_MAX`.
-pub(in crate::objects) type Sums = Arc<Mutex<Vec<u32>>>;
+pub(crate) type Sums = Arc<Mutex<Vec<u32>>>;
 
 struct Reader {
     check: Check,
@@ -41,7 +41,7 @@ struct Reader {
 
 impl Check {
     /// The part `wanted` of the object, from the verified `source`.
-    pub(in crate::objects) fn apply(self, source: ByteStream, wanted: Range<u64>) -> (ByteStream, Sums) {
+    pub(crate) fn apply(self, source: ByteStream, wanted: Range<u64>) -> (ByteStream, Sums) {
         let (sums, Range { start, end }) = (Sums::default(), wanted);
         let reader = Reader { check: self, source, held: Bytes::new(), md5: Md5::new(), sums: Arc::clone(&sums) };
         let blocks = stream::try_unfold(reader, move |mut reader| async move {

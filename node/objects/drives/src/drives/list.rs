@@ -3,31 +3,27 @@
 //! Invariant: the listing fails if the remote fails, or if it lists nothing and still has a known object
 //! (listing-complete-or-error).
 
+use super::Drives;
+use super::store::{DriveStore, Page, REQUESTS_MAX};
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::Capability;
 use meridian_index::{BucketRow, DriveStep, ListedChecksum, ListedObject, ObjectVersion, VersionListQuery, query};
 use meridian_index::{LayerItem, LayerPage, LayeredListing};
+use meridian_object::backup_format::LOST;
+use meridian_object::merge::{Item, merge, share_of};
+use meridian_object::{ListPage, ListRequest, ObjectInfo, read_row};
 use meridian_rows::ObjectError;
 use meridian_rows::require;
 use meridian_types::ObjectKey;
 use meridian_types::limits::LIST_PAGE_MAX;
 
-use super::drive::store::{DriveStore, Page, REQUESTS_MAX};
-use crate::backup_format::LOST;
-
-use crate::objects::Objects;
-use crate::objects::head::ObjectInfo;
-use crate::objects::list::{ListPage, ListRequest};
-use crate::objects::merge::{Item, merge, share_of};
-use crate::objects::read_row::read_row;
-
 /// The most queries with which one page searches for an object in folders that have only rows here.
 const SEARCHES_MAX: usize = 2 * LIST_PAGE_MAX;
 
-impl Objects {
+impl Drives {
     #[boxed]
-    pub(super) async fn list_drive(&self, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
+    pub(crate) async fn list_drive(&self, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError> {
         if request.delimiter.as_deref().is_some_and(|it| !["", "/"].contains(&it)) {
             require(bucket, Capability::AnyDelimiter)?;
         }
@@ -37,7 +33,7 @@ impl Objects {
             let request = ListRequest::of_query(bucket, query);
             let Page { items: mut rows, end } = self.rows_page(bucket, &request).await?;
             let occupied = match rows.values().any(Option::is_none) {
-                true => self.list_here(bucket.id, request.clone()).await?.common_prefixes,
+                true => self.objects.list_here(bucket.id, request.clone()).await?.common_prefixes,
                 false => Vec::new(),
             };
             let (has_folders, after) = (request.delimiter.as_deref() == Some("/"), request.after.unwrap_or_default());
@@ -90,7 +86,7 @@ impl Objects {
             }
             Some(found) if found.body.etag == copy.etag => Some(row),
             found => {
-                self.drives().trusted.lock().remove(&(bucket.id, key.clone()));
+                self.state.trusted.lock().remove(&(bucket.id, key.clone()));
                 if found.is_none() {
                     // After a failure, the next listing tries again.
                     self.drive_step(bucket, &key, Some(row.stamp), DriveStep::Forget).await.ok();
@@ -105,8 +101,9 @@ impl Objects {
     async fn rows_page(&self, bucket: &BucketRow, request: &ListRequest) -> Result<Page, ObjectError> {
         let ListRequest { prefix, delimiter, after, limit, .. } = request.clone();
         let after = after.filter(|key| !key.is_empty()).map(|key| (key, None));
-        let query = VersionListQuery { prefix, delimiter, after, limit: share_of(limit, self.partitions().into()) };
-        let lanes = self.rows.pages(query::ListVersions { bucket: bucket.id, query }, |list, page| {
+        let query =
+            VersionListQuery { prefix, delimiter, after, limit: share_of(limit, self.objects.partitions().into()) };
+        let lanes = self.objects.rows().pages(query::ListVersions { bucket: bucket.id, query }, |list, page| {
             let rows = page.versions.into_iter().filter(|it| it.is_latest);
             let mut items: Vec<_> =
                 rows.map(|it| Item { at: it.key.as_str().to_owned(), value: Some(it.row) }).collect();

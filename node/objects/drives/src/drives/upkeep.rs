@@ -4,6 +4,9 @@
 //! Invariant (cursor-follows-upload): a row is confirmed only if the backup has finished with it, and a request to the
 //! remote shows the result. The remote is asked once more before a write loses its bytes.
 
+use super::Drives;
+use super::blocks::{Check, SUMMED_BYTES_MAX};
+use super::store::{DriveStore, REQUESTS_MAX};
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,17 +17,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{BucketRow, BucketState, DriveRow, DriveStep, RemoteCopy};
+use meridian_object::backup_format::Mark;
+use meridian_object::read_row;
 use meridian_rows::{ObjectError, index_error, meta_error};
 use meridian_types::{BucketId, PartitionId, Planted, Stamp};
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-
-use super::drive::blocks::{Check, SUMMED_BYTES_MAX};
-use super::drive::store::{DriveStore, REQUESTS_MAX};
-use crate::backup_format::Mark;
-use crate::objects::Objects;
-use crate::objects::read_row::read_row;
 
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// A longer round is followed by a pause of its own length, up to this.
@@ -50,7 +49,7 @@ pub struct DriveUsage {
 }
 
 impl DriveUsage {
-    pub(super) fn plus(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             cached_bytes: self.cached_bytes + other.cached_bytes,
             unconfirmed_bytes: self.unconfirmed_bytes + other.unconfirmed_bytes,
@@ -73,7 +72,7 @@ enum Job {
 }
 
 struct Upkeep {
-    objects: Objects,
+    all: Drives,
     job: Job,
     /// The number of applied catalog entries when `drives` was read.
     applied: Option<u64>,
@@ -86,10 +85,10 @@ struct Watched {
     done_at: Option<Vec<Vec<Stamp>>>,
 }
 
-pub(super) fn start(objects: &Objects, workers: &Workers) {
-    objects.drives().workers.get_or_init(|| workers.clone());
+pub(crate) fn start(all: &Drives, workers: &Workers) {
+    all.state.workers.get_or_init(|| workers.clone());
     for job in [Job::Confirm, Job::Evict] {
-        workers.spawn(Upkeep { objects: objects.clone(), job, applied: None, drives: BTreeMap::new() });
+        workers.spawn(Upkeep { all: all.clone(), job, applied: None, drives: BTreeMap::new() });
     }
 }
 
@@ -99,14 +98,14 @@ impl Worker for Upkeep {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        if !self.objects.buckets.leads_catalog() {
-            self.objects.drives().usage.lock().clear();
+        if !self.all.objects.buckets().leads_catalog() {
+            self.all.state.usage.lock().clear();
             self.applied = None;
             return Ok(Next::After(ROUND_PAUSE));
         }
         self.read_catalog()?;
-        let (objects, job, began) = (&self.objects, self.job, Instant::now());
-        let rounds: Vec<_> = self.drives.values_mut().map(|drive| drive.round(objects, job)).collect();
+        let (all, job, began) = (&self.all, self.job, Instant::now());
+        let rounds: Vec<_> = self.drives.values_mut().map(|drive| drive.round(all, job)).collect();
         join_all(rounds).await.into_iter().collect::<Result<(), _>>()?;
         Ok(Next::After(began.elapsed().clamp(ROUND_PAUSE, ROUND_PAUSE_MAX)))
     }
@@ -114,11 +113,11 @@ impl Worker for Upkeep {
 
 impl Upkeep {
     fn read_catalog(&mut self) -> Result<(), ObjectError> {
-        let applied = Some(self.objects.rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?);
+        let applied = Some(self.all.objects.rows().meta().applied(PartitionId::CATALOG).map_err(meta_error)?);
         if applied == self.applied {
             return Ok(());
         }
-        let view = self.objects.rows.local_view(PartitionId::CATALOG)?;
+        let view = self.all.objects.rows().local_view(PartitionId::CATALOG)?;
         let mut names = meridian_index::drives(&view).map_err(index_error)?;
         // An ordinary bucket may have taken the name of a drive.
         for known in self.drives.values().filter(|known| known.bucket.is_active()) {
@@ -145,25 +144,25 @@ impl Upkeep {
 }
 
 impl Watched {
-    async fn round(&mut self, objects: &Objects, job: Job) -> Result<(), ObjectError> {
+    async fn round(&mut self, all: &Drives, job: Job) -> Result<(), ObjectError> {
         let bucket = &self.bucket;
         if !bucket.is_active() {
-            objects.drives().usage.lock().remove(&bucket.id);
+            all.state.usage.lock().remove(&bucket.id);
             if job == Job::Evict && self.done_at.is_none() {
-                self.done_at = objects.purge(bucket).await?.then(Vec::new);
+                self.done_at = all.purge(bucket).await?.then(Vec::new);
             }
             return Ok(());
         }
-        let store = objects.drive_store(bucket)?;
-        if job == Job::Confirm && !objects.buckets.runs_job_of(store.drive.datacenter, bucket) {
+        let store = all.drive_store(bucket)?;
+        if job == Job::Confirm && !all.objects.buckets().runs_job_of(store.drive.datacenter, bucket) {
             return Ok(());
         }
-        let ends = vec![query::LastStamps { own: objects.datacenter() }; objects.partitions().into()];
-        let ends = Some(objects.rows.query_all(ends).await?);
+        let ends = vec![query::LastStamps { own: all.objects.datacenter() }; all.objects.partitions().into()];
+        let ends = Some(all.objects.rows().query_all(ends).await?);
         if ends != self.done_at {
             let is_done = match job {
-                Job::Confirm => objects.confirm_all(&store, bucket).await?,
-                Job::Evict => objects.shrink_cache(&store, bucket).await?,
+                Job::Confirm => all.confirm_all(&store, bucket).await?,
+                Job::Evict => all.shrink_cache(&store, bucket).await?,
             };
             self.done_at = ends.filter(|_| is_done);
         }
@@ -171,7 +170,7 @@ impl Watched {
     }
 }
 
-impl Objects {
+impl Drives {
     /// Counts the rows of a cloud drive in this datacenter. It takes longer with each key that was ever used.
     ///
     /// # Errors
@@ -188,7 +187,7 @@ impl Objects {
         with_evicted: bool,
     ) -> Result<BoxStream<'static, Result<DriveRow, ObjectError>>, ObjectError> {
         let first = query::DriveRows { bucket: bucket.id, from: None, with_evicted };
-        let lanes = self.rows.pages(first, |query, (rows, next)| {
+        let lanes = self.objects.rows().pages(first, |query, (rows, next)| {
             query.from = next;
             Ok((rows, query.from.is_some()))
         });
@@ -204,12 +203,14 @@ impl Objects {
 
     #[boxed]
     async fn confirm(&self, store: &DriveStore, bucket: &BucketRow, row: DriveRow) -> Result<bool, ObjectError> {
-        let (key, own, found_at) = (row.key, self.datacenter(), Instant::now());
+        let (key, own, found_at) = (row.key, self.objects.datacenter(), Instant::now());
         if Planted::UnconfirmedDeleteForgotten.is_enabled() {
             self.drive_step(bucket, &key, Some(row.stamp), DriveStep::Forget).await?;
         }
         let sent = query::BackedUp { own, backup: store.drive.backup, bucket: bucket.id, key: key.clone() };
-        let Some(row) = self.rows.query(self.rows.partition(bucket.id, &key), sent).await? else { return Ok(false) };
+        let Some(row) = self.objects.rows().query(self.objects.rows().partition(bucket.id, &key), sent).await? else {
+            return Ok(false);
+        };
         let step = match (store.find(&key, None).await?, read_row(key.clone(), row.clone())) {
             (None, None) => DriveStep::Forget,
             // A backup has written the key, so the delete was not sent.
@@ -222,13 +223,13 @@ impl Objects {
                 DriveStep::Forget
             }
             (Some(found), Some(mut local))
-                if found.body.size == local.info.size && crate::holds(&found.headers, &row) =>
+                if found.body.size == local.info.size && meridian_object::holds(&found.headers, &row) =>
             {
                 let (range, etag) = (0..local.info.size, found.body.etag);
                 let mut copy = RemoteCopy { etag, written_ms: Some(found.modified_ms), sums: Vec::new() };
                 if range.end <= SUMMED_BYTES_MAX {
-                    local.lease = Some(self.lease_of(bucket.id, &local, found_at));
-                    let source = local.open(&self.parts.chunks, None, range.clone()).await?;
+                    local.lease = Some(self.objects.lease_of(bucket.id, &local, found_at));
+                    let source = local.open(self.objects.chunks(), None, range.clone()).await?;
                     let md5 = store.md5_in(&copy.etag).filter(|_| copy.etag != local.info.etag);
                     let check = Check { remote: store.drive.remote.clone(), range, sums: Vec::new(), md5 };
                     let (mut blocks, sums) = check.apply(source, 0..0);
@@ -262,7 +263,7 @@ impl Objects {
                 oldest.pop();
             }
         }
-        self.drives().usage.lock().insert(bucket.id, usage);
+        self.state.usage.lock().insert(bucket.id, usage);
         let mut excess = usage.cached_bytes.saturating_sub(store.drive.cache_size_bytes);
         let (mut oldest, began, mut outcome) = (oldest.into_sorted_vec().into_iter(), Instant::now(), Ok(excess == 0));
         while began.elapsed() < FAILING_ROUND_MAX {
@@ -292,7 +293,11 @@ impl Objects {
     async fn evict(&self, store: &DriveStore, bucket: &BucketRow, row: DriveRow) -> Result<u64, ObjectError> {
         let DriveRow { key, stamp, local_bytes, .. } = row;
         let read = query::Row { bucket: bucket.id, key: key.clone(), which: Which::Current };
-        let (row, stable) = self.rows.query(self.rows.partition(bucket.id, &key), (read, query::StableMeta {})).await?;
+        let (row, stable) = self
+            .objects
+            .rows()
+            .query(self.objects.rows().partition(bucket.id, &key), (read, query::StableMeta {}))
+            .await?;
         let Some(row) = row.filter(|row| row.stamp == stamp) else { return Ok(local_bytes) };
         if let Some(copy) = row.remote_copy().filter(|copy| copy.written_ms.is_some()) {
             if stamp.timestamp > stable {
@@ -301,7 +306,7 @@ impl Objects {
             store.find(&key, Some(copy)).await?;
         }
         if self.drive_step(bucket, &key, Some(stamp), DriveStep::Evict).await? {
-            self.drives().evicted_bytes.fetch_add(local_bytes, Ordering::Relaxed);
+            self.state.evicted_bytes.fetch_add(local_bytes, Ordering::Relaxed);
         }
         Ok(local_bytes)
     }

@@ -13,6 +13,8 @@ use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::{
     ObjectBody, ObjectVersion, Original, RemoteCopy, Stamped, VersionId, VersionKind, imported_place,
 };
+use meridian_object::Drive;
+use meridian_object::backup_format::{LOST, attributes_of, request_path};
 use meridian_remote::object_store::list::{PaginatedListOptions, PaginatedListResult};
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, GetOptions, GetResult, ObjectMeta};
@@ -21,9 +23,6 @@ use meridian_rows::ObjectError;
 use meridian_types::ObjectKey;
 use meridian_types::limits::{LIST_PAGE_MAX, OBJECT_SIZE_MAX};
 
-use crate::backup_format::{LOST, attributes_of, request_path};
-use crate::buckets::drives::Drive;
-
 /// How long the remote may take to begin a response.
 const RESPONSE_WAIT: Duration = Duration::from_secs(8);
 /// A store may refuse a key with more bytes, and then has no such object.
@@ -31,34 +30,34 @@ const SAFE_KEY_LENGTH: usize = 255;
 /// The most pages without a new key that one listing reads.
 const PAGES_MAX: usize = 100;
 /// The most concurrent requests of one listing or worker.
-pub(in crate::objects) const REQUESTS_MAX: usize = 16;
+pub(crate) const REQUESTS_MAX: usize = 16;
 
 #[derive(Clone)]
-pub(in crate::objects) struct DriveStore {
+pub(crate) struct DriveStore {
     remotes: Arc<dyn Remotes>,
-    pub(in crate::objects) drive: Drive,
+    pub(crate) drive: Drive,
 }
 
 /// An object of the remote.
-pub(in crate::objects) struct Found {
+pub(crate) struct Found {
     /// It has no chunks, and in a listing no attributes.
-    pub(in crate::objects) body: ObjectBody,
-    pub(in crate::objects) modified_ms: u64,
-    pub(in crate::objects) headers: object_store::Attributes,
+    pub(crate) body: ObjectBody,
+    pub(crate) modified_ms: u64,
+    pub(crate) headers: object_store::Attributes,
 }
 
 /// A page of a listing.
 #[derive(Default)]
-pub(in crate::objects) struct Page {
+pub(crate) struct Page {
     /// `None` is a folder.
-    pub(in crate::objects) items: BTreeMap<String, Option<ObjectVersion>>,
+    pub(crate) items: BTreeMap<String, Option<ObjectVersion>>,
     /// If more may follow, the last name that the page covers.
-    pub(in crate::objects) end: Option<String>,
+    pub(crate) end: Option<String>,
 }
 
 impl Found {
     /// Whether `row` stands for this object. A change of the metadata keeps the ETag.
-    pub(super) fn is_in(&self, row: &ObjectVersion) -> bool {
+    pub(crate) fn is_in(&self, row: &ObjectVersion) -> bool {
         let Some((copy, body)) = row.remote_copy().zip(row.body()) else { return false };
         let has_same_headers = match copy.written_ms {
             Some(written_ms) => self.modified_ms <= written_ms,
@@ -68,7 +67,7 @@ impl Found {
     }
 
     /// A row that describes the object, and is not stored.
-    pub(in crate::objects) fn into_row(self) -> ObjectVersion {
+    pub(crate) fn into_row(self) -> ObjectVersion {
         let (mut body, stamp) = (self.body, imported_place(self.modified_ms, 0));
         let value = RemoteCopy { etag: body.etag.clone(), ..RemoteCopy::default() };
         body.annotations.get_or_insert_default().remote = Some(Stamped { stamp, value });
@@ -88,16 +87,16 @@ impl Found {
 }
 
 /// Backups keep lost writes of any key in the folder `LOST`, so clients must not reach it.
-pub(in crate::objects) fn path_of(key: &str) -> Option<Path> {
-    crate::plain_path("", key).filter(|_| !key.starts_with(LOST))
+pub(crate) fn path_of(key: &str) -> Option<Path> {
+    meridian_object::plain_path("", key).filter(|_| !key.starts_with(LOST))
 }
 
 impl DriveStore {
-    pub(in crate::objects) fn new(remotes: Arc<dyn Remotes>, drive: Drive) -> Self {
+    pub(crate) fn new(remotes: Arc<dyn Remotes>, drive: Drive) -> Self {
         Self { remotes, drive }
     }
 
-    pub(in crate::objects) fn failure(&self, cause: &str) -> ObjectError {
+    pub(crate) fn failure(&self, cause: &str) -> ObjectError {
         unavailable(RemoteError { remote: self.drive.remote.clone(), cause: cause.to_owned() })
     }
 
@@ -144,11 +143,7 @@ impl DriveStore {
     }
 
     /// The object with this key. `known` is what the remote had before.
-    pub(in crate::objects) async fn find(
-        &self,
-        key: &ObjectKey,
-        known: Option<&RemoteCopy>,
-    ) -> Result<Option<Found>, ObjectError> {
+    pub(crate) async fn find(&self, key: &ObjectKey, known: Option<&RemoteCopy>) -> Result<Option<Found>, ObjectError> {
         let key = key.as_str();
         let mut found = self.head(key).await?;
         if found.is_none() && path_of(key).is_some() {
@@ -170,12 +165,7 @@ impl DriveStore {
     }
 
     /// A range of the object with this ETag. The bytes are not verified.
-    pub(in crate::objects) async fn read(
-        &self,
-        key: &ObjectKey,
-        etag: &str,
-        range: Range<u64>,
-    ) -> Result<ByteStream, ObjectError> {
+    pub(crate) async fn read(&self, key: &ObjectKey, etag: &str, range: Range<u64>) -> Result<ByteStream, ObjectError> {
         let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
         let result = self.get(key.as_str(), options).await?;
         let is_same =
@@ -187,7 +177,7 @@ impl DriveStore {
     }
 
     /// The MD5 that an ETag of the remote stands for.
-    pub(in crate::objects) fn md5_in(&self, etag: &str) -> Option<[u8; 16]> {
+    pub(crate) fn md5_in(&self, etag: &str) -> Option<[u8; 16]> {
         hex::decode(etag).ok().filter(|_| !self.drive.opaque_etags)?.try_into().ok()
     }
 
@@ -198,7 +188,7 @@ impl DriveStore {
     }
 
     /// About `limit` names after `after`. The page is empty only if there are none.
-    pub(in crate::objects) async fn list(
+    pub(crate) async fn list(
         &self,
         prefix: &str,
         has_folders: bool,
