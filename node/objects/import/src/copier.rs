@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::versions::{ImportOutcome, ImportedRow, ImportedSlot, ImportedVersion};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderName, StatusCode};
@@ -17,9 +18,9 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use meridian_object::backup_format::encode_words;
 use meridian_object::{
-    Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, EncryptionMethod, GetRequest, Hasher,
-    ImportOutcome, ImportedBody, ImportedRow, ImportedSlot, ImportedVersion, ListVersionsRequest, MANAGED_KEY_ID,
-    ObjectError, Objects, PartSize, RefusalCode, RetentionMode, VersionId, VersionInfo, VersionName, key_name,
+    Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, CopiedBody, EncryptionMethod, GetRequest, Hasher,
+    ListVersionsRequest, MANAGED_KEY_ID, ObjectError, Objects, PartSize, RefusalCode, RetentionMode, VersionId,
+    VersionInfo, VersionName, key_name,
 };
 use meridian_types::ObjectKey;
 
@@ -29,6 +30,7 @@ use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{HereVersion, SourceVersion, Step, is_current_marker, reconcile};
 use crate::source::{Source, SourceError};
 use crate::verified::{Expected, verified};
+use crate::versions;
 
 /// Maximum number of versions on one page of a local listing (S3).
 const PAGE_MAX: usize = 1000;
@@ -40,7 +42,7 @@ const WRITE_BACK_SIZE_MAX: u64 = 5 << 30;
 /// What the source returns for a version.
 enum Opened {
     /// The body, and a flag that says whether its bytes are verified. The flag is final only after the last byte.
-    Body(Box<ImportedBody>, Arc<AtomicBool>),
+    Body(Box<CopiedBody>, Arc<AtomicBool>),
     Gone,
     /// This import wrote the version to the source.
     WrittenBack,
@@ -146,7 +148,7 @@ impl Copier {
         let (id, etag, modified_ms) = (version.id.as_deref(), version.etag.as_deref(), version.modified_ms);
         let version_id = id.and_then(ImportedVersion::kept_id);
         let row = ImportedRow { key, slot, modified_ms, version_id: version_id.as_deref(), etag };
-        if self.objects.free_row(&self.bucket, row).await?.is_none() {
+        if versions::free_row(&self.objects, &self.bucket, row).await?.is_none() {
             return Ok(Done::Kept);
         }
         let (body, is_verified) = match etag {
@@ -164,7 +166,7 @@ impl Copier {
         };
         let bytes = body.as_ref().map_or(0, |body| body.size);
         let imported = ImportedVersion { key: key.clone(), slot, modified_ms, version_id, body };
-        Ok(match self.objects.import_version(&self.bucket, imported).await? {
+        Ok(match versions::import_version(&self.objects, &self.bucket, imported).await? {
             ImportOutcome::Stored => Done::Imported { bytes, is_verified: is_verified.load(Ordering::Relaxed) },
             ImportOutcome::Kept => Done::Kept,
         })
@@ -201,7 +203,7 @@ impl Copier {
         let (bytes, finish) = verified(bytes, expected);
         let finish = if is_guess { lenient(finish, Arc::clone(&is_checked)) } else { finish };
         let sizes = parts.filter(|_| !is_guess).map(|parts| parts.sizes).unwrap_or_default();
-        let body = ImportedBody {
+        let body = CopiedBody {
             attributes,
             bytes,
             size: head.size,
@@ -259,7 +261,7 @@ impl Copier {
                 _ => return Err(CopyError::Skipped("it stays: the source has it, but does not list it".to_owned())),
             }
         }
-        match self.objects.remove_import(&self.bucket, key, version).await {
+        match versions::remove_import(&self.objects, &self.bucket, key, version).await {
             Ok(true) => Ok(Done::Removed),
             Ok(false) => Ok(Done::Unneeded),
             Err(ObjectError::Locked) => {

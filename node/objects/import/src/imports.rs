@@ -11,18 +11,23 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::source_version;
+use crate::base::{Here, OldObject, OldStore, There};
+use crate::versions::{ImportedSlot, ImportedVersion};
 use async_trait::async_trait;
 use meridian_object::{
-    BaseBytes, BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, Here, ImportedSlot, ImportedVersion,
-    ListPage, ListRequest, ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, OldObject, OldStore,
-    PartSize, There, VersionId, VersionInfo, VersionName, Versioning, VersionsPage, imported_place,
+    BaseBytes, BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, ListPage, ListRequest,
+    ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, PartSize, VersionId, VersionInfo, VersionName,
+    Versioning, VersionsPage, imported_place,
 };
 use meridian_types::{BucketName, ObjectKey, Stamp};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::base;
 use crate::copier::{Copier, no_bytes, part_sizes};
+use crate::document;
 use crate::link::{ImportLink, ImportProgress};
 use crate::listing;
 use crate::object_head::ObjectHead;
@@ -30,6 +35,7 @@ use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{SourceVersion, slots};
 use crate::source::{Source, SourceError};
 use crate::verified::{Expected, verified_to_the_end};
+use crate::versions;
 
 /// A read of an object up to this size waits until the object is imported. Larger objects are streamed from the source.
 const WAIT_SIZE_MAX: u64 = 8 << 20;
@@ -72,7 +78,7 @@ impl Imports {
             linked: Mutex::default(),
             reads_importing: Semaphore::new(READS_IMPORTING_MAX),
         });
-        objects.set_old_store(Arc::clone(&imports) as Arc<dyn OldStore>);
+        base::set_old_store(objects, Arc::clone(&imports) as Arc<dyn OldStore>);
         imports
     }
 
@@ -89,7 +95,7 @@ impl Imports {
         if let Some(known) = self.linked.lock().get(&bucket.name).filter(|known| known.document == document) {
             return Ok(Some(Arc::clone(known)));
         }
-        let Some((secret, text)) = self.objects.buckets().import_of(bucket)? else { return Ok(None) };
+        let Some((secret, text)) = document::import_of(&self.objects, bucket)? else { return Ok(None) };
         let link: ImportLink = serde_json::from_str(text)
             .map_err(|error| ObjectError::Storage(format!("the import of bucket {}: {error}", bucket.name)))?;
         let source = Arc::new(Source::new(&link, &secret).map_err(unavailable)?);
@@ -241,7 +247,7 @@ impl Imports {
             return Ok(Some(Found { id, head }));
         }
         // A client may have removed the newest version here. The previous version is then current.
-        let removed = self.objects.removed_versions(bucket, key).await?;
+        let removed = versions::removed_versions(&self.objects, bucket, key).await?;
         let is_removed = |id: Option<&str>| removed.iter().any(|removed| removed == id.unwrap_or("null"));
         if !is_removed(head.version_id.as_deref()) {
             return Ok(Some(Found { id, head }));
@@ -438,7 +444,7 @@ fn versions_page(request: &ListVersionsRequest, there: VersionsThere) -> Version
             let name = version.id.as_deref().and_then(ImportedVersion::kept_id);
             let name = name.map_or(VersionName::Own(id), VersionName::Original);
             let object = version.etag.is_some().then(|| listed_info(&key, version, id, place));
-            versions.push(VersionInfo::of_old_store(key.clone(), id, place, name, version.modified_ms, object));
+            versions.push(source_version(key.clone(), id, place, name, version.modified_ms, object));
         }
     }
     VersionsPage { versions, common_prefixes, truncated: next.is_some(), next_key: next, next_version: None }

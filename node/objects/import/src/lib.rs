@@ -9,7 +9,10 @@
 //! copier     one version: read, verify, store
 //! parts      the sizes of parts, to verify ETags
 //! source     the requests to the source
-//! imports    reads and listings of objects that are not imported yet, on every node
+//! versions   the rows of imported versions
+//! document   the setting that has the link and the sealed secret key
+//! base       which side a read or a listing shows: the rows here, or the source
+//! imports    asks the source for objects that are not imported yet, on every node
 //! listing    pages of the source in byte order
 //! report     the status of imports, and the changes that operators can request
 //! minio      users, groups, policies and quotas from the files that MinIO exports
@@ -24,7 +27,9 @@
 
 mod archive;
 mod bandwidth;
+pub mod base;
 mod copier;
+pub mod document;
 mod imports;
 mod job;
 mod link;
@@ -36,6 +41,7 @@ mod reconcile;
 mod report;
 mod source;
 mod verified;
+pub mod versions;
 mod worker;
 
 pub use imports::Imports;

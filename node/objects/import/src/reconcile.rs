@@ -6,7 +6,8 @@
 //! another call returns no steps (checked by a property test). Imported versions have the same order as in the source's
 //! listing.
 
-use meridian_object::{ImportedSlot, ImportedVersion, VersionId, imported_place};
+use crate::versions::{ImportedSlot, ImportedVersion};
+use meridian_object::{VersionId, imported_place};
 
 /// A version or delete marker at the source.
 #[derive(Debug, Clone, PartialEq, Eq)]

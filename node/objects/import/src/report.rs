@@ -14,9 +14,11 @@ use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::document;
 use crate::imports::{Imports, progress_of};
 use crate::link::{Amount, ImportFailure, ImportLink, ImportProgress};
 use crate::source::Source;
+use crate::versions;
 use crate::worker::NODES_LAG_MAX;
 
 /// An import with all of its buckets.
@@ -157,7 +159,7 @@ impl Imports {
             match self.linked(&row)? {
                 None => {
                     // Clients write under the bucket's default encryption, even if no imported object uses its key.
-                    self.objects.create_source_key(&row, None).await?;
+                    versions::create_source_key(&self.objects, &row, None).await?;
                     new.push((there, bucket, expected, row.settings.home));
                 }
                 Some(linked) if linked.link.name == request.name && linked.link.endpoint == request.endpoint => {
@@ -171,7 +173,7 @@ impl Imports {
                     let source = source.map_err(|error| invalid(error.to_string()))?;
                     source.has_bucket().await.map_err(|error| invalid(error.to_string()))?;
                     let revise = |text: &str| text_of(&with_new_key(serde_json::from_str(text).ok()?)).ok();
-                    if !self.objects.buckets().revise_import(&bucket, Some(&request.secret_key), revise).await? {
+                    if !document::revise_import(&self.objects, &bucket, Some(&request.secret_key), revise).await? {
                         return Err(invalid(format!("the import of bucket {name} has ended meanwhile")));
                     }
                 }
@@ -208,7 +210,8 @@ impl Imports {
                 .buckets()
                 .change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None))
                 .await?;
-            let row = self.objects.buckets().set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
+            let row =
+                document::set_import(&self.objects, &bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
             // Create a progress document now. An operator may end the import before the worker has stored any progress,
             // and ending an import removes its `ImportLink`. Without the progress document, such an import would leave
             // no record, and would be neither reported nor cleaned up.
@@ -224,7 +227,7 @@ impl Imports {
         // and its deletes leave no delete markers.
         let known = async {
             for row in &begun {
-                while !self.objects.buckets().knows_import_everywhere(row).await? {
+                while !document::knows_import_everywhere(&self.objects, row).await? {
                     tokio::time::sleep(KNOWN_PAUSE).await;
                 }
             }
@@ -246,11 +249,11 @@ impl Imports {
         let mut is_there = false;
         for row in self.objects.buckets().list_buckets().await? {
             let is_named = |text: &str| serde_json::from_str(text).ok().filter(|link: &ImportLink| link.name == name);
-            if self.objects.buckets().import_of(&row)?.and_then(|(_, text)| is_named(text)).is_none() {
+            if document::import_of(&self.objects, &row)?.and_then(|(_, text)| is_named(text)).is_none() {
                 continue;
             }
             if request.without_source {
-                self.objects.buckets().set_import(&row.name, None).await?;
+                document::set_import(&self.objects, &row.name, None).await?;
                 is_there = true;
                 continue;
             }
@@ -270,7 +273,7 @@ impl Imports {
                 }
                 text_of(&link).ok()
             };
-            is_there |= self.objects.buckets().revise_import(&row.name, None, revise).await?;
+            is_there |= document::revise_import(&self.objects, &row.name, None, revise).await?;
         }
         match is_there {
             true => Ok(()),
@@ -290,7 +293,7 @@ impl Imports {
         let mut reports: BTreeMap<String, ImportReport> = BTreeMap::new();
         let now_ms = self.objects.now_unix_ms();
         for row in self.objects.buckets().list_buckets().await? {
-            let link = match self.objects.buckets().import_of(&row)? {
+            let link = match document::import_of(&self.objects, &row)? {
                 Some((_, text)) => serde_json::from_str::<ImportLink>(text).ok(),
                 None => None,
             };

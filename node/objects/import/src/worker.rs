@@ -21,11 +21,13 @@ use meridian_workers::{Health, Workers, contain_panics};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::copier::Copier;
+use crate::document;
 use crate::imports::{Imports, Linked, progress_of};
 use crate::job::{Done, Effect, Event, Job, KeyState, Page};
 use crate::link::ImportProgress;
 use crate::reconcile::{HereVersion, SourceVersion, Step};
 use crate::source::SourcePage;
+use crate::versions;
 
 /// How often the worker checks which buckets are to be imported.
 const LOOK: Duration = Duration::from_secs(1);
@@ -178,7 +180,7 @@ impl Imports {
     /// these markers; otherwise the import could restore a deleted object (import-yields).
     async fn wait_until_known(&self, bucket: &BucketRow, progress: &ImportProgress) -> Result<(), ObjectError> {
         let mut waited = Duration::ZERO;
-        while !self.objects.buckets().knows_import_everywhere(bucket).await? {
+        while !document::knows_import_everywhere(&self.objects, bucket).await? {
             tokio::time::sleep(RETRY).await;
             waited += RETRY;
             if waited == SHOW_WAIT {
@@ -344,7 +346,7 @@ impl Imports {
     async fn clean(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
         let mut row = self.objects.buckets().head_bucket(name).await?;
         if row.settings.document(DocumentKind::Import).is_some() {
-            row = self.objects.buckets().set_import(name, None).await?;
+            row = document::set_import(&self.objects, name, None).await?;
         }
         self.wait_until_known(&row, progress).await?;
         self.unescape(name).await?;
@@ -366,7 +368,7 @@ impl Imports {
                 let of_key = self.objects.list_versions(versions(marker.key.as_str(), 2)).await?.versions;
                 // Keep a marker that hides an imported version. Otherwise the object would be visible again.
                 if of_key.iter().filter(|version| version.key == marker.key).count() == 1 {
-                    self.objects.remove_import_marker(&row, &marker.key).await?;
+                    versions::remove_import_marker(&self.objects, &row, &marker.key).await?;
                 }
             }
             if !page.truncated {

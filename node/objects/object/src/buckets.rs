@@ -16,7 +16,7 @@ pub(crate) mod event_rules;
 pub(crate) mod forks;
 pub(crate) mod held_space;
 mod home;
-pub(crate) mod import_document;
+pub(crate) mod jobs;
 pub(crate) mod layers;
 pub(crate) mod left_write_freezes;
 pub(crate) mod limits;
@@ -219,6 +219,11 @@ impl Buckets {
             |error: ControlError| ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() };
         self.rows.check_writable()?;
         self.node.control.check_code(code).map_err(missing)
+    }
+
+    /// They seal the secrets in the settings of buckets.
+    pub fn cluster_keys(&self) -> &ClusterKeys {
+        &self.node.cluster_keys
     }
 
     /// All buckets, sorted by name.

@@ -102,8 +102,8 @@ impl CustomerKey {
 
 /// The encryption settings and the data key of a new object or upload.
 #[derive(Debug, Clone)]
-pub(crate) struct NewEncryption {
-    pub(crate) encryption: Box<Encryption>,
+pub struct NewEncryption {
+    pub encryption: Box<Encryption>,
     pub(crate) key: Arc<DataKey>,
 }
 

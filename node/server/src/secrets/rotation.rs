@@ -221,7 +221,9 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
             behind.join(", ")
         );
     }
-    exchange.search().map_err(anyhow::Error::msg)?.objects().reseal_access_keys(version).await?;
+    let objects = exchange.search().map_err(anyhow::Error::msg)?.objects().clone();
+    objects.reseal_access_keys(version).await?;
+    meridian_import::document::reseal_imports(&objects, version).await?;
     let mut sealed = BTreeMap::new();
     for (datacenter, found) in exchange.sealed_texts(version).await {
         match found {

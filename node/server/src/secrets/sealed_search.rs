@@ -72,7 +72,9 @@ impl SealedSearch {
     /// # Errors
     /// Returns the error if the last search failed. The next request starts a new search.
     pub fn progress(&self, version: u32) -> Result<SealedTexts, String> {
-        let access_keys = self.objects.access_keys_under(version).map_err(|error| error.to_string())?;
+        let of_imports = meridian_import::document::secrets_under(&self.objects, version);
+        let access_keys = of_imports.and_then(|count| Ok(count + self.objects.access_keys_under(version)?));
+        let access_keys = access_keys.map_err(|error| error.to_string())?;
         let mut running = self.running.lock();
         let found = match running.as_mut().filter(|search| search.version == version && search.is_valid()) {
             Some(search) => {

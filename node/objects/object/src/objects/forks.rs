@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use super::Objects;
 use super::base::{Base, Place};
+use super::copy_up::CopiedBody;
 use super::head::ObjectInfo;
-use super::import::ImportedBody;
 use super::list::{ListPage, ListRequest};
 use super::read_lease::RowLease;
 use super::read_row::{ReadRow, read_row};
@@ -168,7 +168,7 @@ impl Objects {
         let data_key = self.parts.data_keys.data_key(row.stored_in(bucket.id), &key, &attributes, None).await?;
         let new = self.parts.data_keys.new_encryption(bucket, &key, &requested).await?;
         let bytes = row.open(&self.parts.chunks, data_key, 0..size).await?;
-        let body = ImportedBody {
+        let body = CopiedBody {
             attributes,
             bytes,
             encryption: None,
@@ -178,6 +178,6 @@ impl Objects {
             parts,
             finish: Box::new(move || Ok(checksums)),
         };
-        self.store_imported(bucket, new, body).await
+        self.store_copy(bucket, new, body).await
     }
 }

@@ -133,7 +133,10 @@ impl Objects {
     }
 
     /// Like `row_in`, but ignores the base.
-    pub(super) async fn row_here(
+    ///
+    /// # Errors
+    /// Those of `get`.
+    pub async fn row_here(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,

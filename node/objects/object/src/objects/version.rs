@@ -142,7 +142,7 @@ impl Objects {
 
     /// Lists one page of the versions that Meridian itself stores. While the bucket is being imported from another
     /// store, the page omits the versions that have not been imported yet.
-    pub(super) async fn list_versions_here(
+    pub async fn list_versions_here(
         &self,
         bucket: BucketId,
         request: ListVersionsRequest,
@@ -188,7 +188,7 @@ impl Objects {
     }
 
     /// The position of a version among the versions of its key.
-    pub(super) async fn place_of(
+    pub async fn place_of(
         &self,
         bucket: BucketId,
         key: &str,

@@ -6,11 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use meridian_import::base;
+use meridian_import::base::{Here, OldObject, OldStore, There};
+use meridian_import::document;
+use meridian_import::versions;
+use meridian_import::versions::{ImportOutcome, ImportedSlot, ImportedVersion};
 use meridian_index::{BucketRow, imported_place};
 use meridian_object::{
-    Attributes, BaseBytes, ByteStream, Condition, DefaultMethod, DeleteItem, GetRequest, Here, ImportOutcome,
-    ImportedBody, ImportedSlot, ImportedVersion, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo,
-    Objects, OldObject, OldStore, PartSize, PutRequest, There, VersionId, VersionName, VersionsPage,
+    Attributes, BaseBytes, ByteStream, Condition, CopiedBody, DefaultMethod, DeleteItem, GetRequest, ListPage,
+    ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, Objects, PartSize, PutRequest, VersionId, VersionName,
+    VersionsPage,
 };
 use meridian_types::{BucketName, ObjectKey};
 use tempfile::tempdir;
@@ -21,7 +26,7 @@ const MODIFIED_MS: u64 = 1_500_000_000_000;
 const ID: &str = "0a1b6c1e-24a5-4b4f-9c4e-1de1a4bd5f6c";
 
 fn version(name: &str, slot: ImportedSlot, modified_ms: u64, data: &[u8]) -> ImportedVersion {
-    let body = ImportedBody {
+    let body = CopiedBody {
         attributes: Attributes::default(),
         bytes: body(data),
         encryption: None,
@@ -36,7 +41,7 @@ fn version(name: &str, slot: ImportedSlot, modified_ms: u64, data: &[u8]) -> Imp
 
 async fn importing(stack: &Stack, name: &str) -> (BucketName, Arc<BucketRow>) {
     let bucket = stack.bucket(name).await;
-    let row = stack.objects.buckets().set_import(&bucket, Some(("secret", "{}"))).await.unwrap();
+    let row = document::set_import(&stack.objects, &bucket, Some(("secret", "{}"))).await.unwrap();
     (bucket, row)
 }
 
@@ -45,10 +50,10 @@ async fn an_import_preserves_metadata_and_never_overwrites_client_changes() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let (bucket, row) = importing(&stack, "imported").await;
-    assert_eq!(stack.objects.buckets().import_of(&row).unwrap().unwrap(), ("secret".to_owned(), "{}"));
+    assert_eq!(document::import_of(&stack.objects, &row).unwrap().unwrap(), ("secret".to_owned(), "{}"));
     let import = async |name, modified_ms, data: &[u8]| {
         let version = version(name, ImportedSlot::Null, modified_ms, data);
-        stack.objects.import_version(&row, version).await.unwrap()
+        versions::import_version(&stack.objects, &row, version).await.unwrap()
     };
     assert_eq!(import("a", MODIFIED_MS, b"old").await, ImportOutcome::Stored);
     let info = stack.objects.head(get_request(&bucket, "a")).await.unwrap().info;
@@ -65,10 +70,14 @@ async fn an_import_preserves_metadata_and_never_overwrites_client_changes() {
     assert!(stack.objects.head(get_request(&bucket, "b")).await.is_err());
 
     let wrong = ImportedVersion { body: None, ..version("c", ImportedSlot::Null, MODIFIED_MS, b"") };
-    assert_eq!(stack.objects.import_version(&row, wrong).await.unwrap(), ImportOutcome::Stored, "a delete marker");
+    assert_eq!(
+        versions::import_version(&stack.objects, &row, wrong).await.unwrap(),
+        ImportOutcome::Stored,
+        "a delete marker"
+    );
     let mut damaged = version("d", ImportedSlot::Null, MODIFIED_MS, b"data");
     damaged.body.as_mut().unwrap().md5 = Some([0; 16]);
-    assert!(matches!(stack.objects.import_version(&row, damaged).await, Err(ObjectError::BadDigest)));
+    assert!(matches!(versions::import_version(&stack.objects, &row, damaged).await, Err(ObjectError::BadDigest)));
     stack.stop().await;
 }
 
@@ -79,12 +88,12 @@ async fn an_import_keeps_encryption_and_never_drops_a_lock() {
     let (bucket, row) = importing(&stack, "protected").await;
     let mut encrypted = version("a", ImportedSlot::Null, MODIFIED_MS, b"secret");
     encrypted.body.as_mut().unwrap().encryption = Some(DefaultMethod::Managed);
-    stack.objects.import_version(&row, encrypted).await.unwrap();
+    versions::import_version(&stack.objects, &row, encrypted).await.unwrap();
     assert!(stack.objects.head(get_request(&bucket, "a")).await.unwrap().info.attributes.encryption.is_some());
     assert_eq!(stack.get(&bucket, "a").await.unwrap(), b"secret");
     let mut held = version("b", ImportedSlot::Null, MODIFIED_MS, b"held");
     held.body.as_mut().unwrap().attributes.legal_hold = Some(true);
-    assert!(matches!(stack.objects.import_version(&row, held).await, Err(ObjectError::Refused { .. })));
+    assert!(matches!(versions::import_version(&stack.objects, &row, held).await, Err(ObjectError::Refused { .. })));
     stack.stop().await;
 }
 
@@ -94,12 +103,12 @@ async fn resealing_keeps_the_newest_import_and_restarts_none() {
     let stack = Stack::start(directory.path()).await;
     let (bucket, _) = importing(&stack, "resealed").await;
     for import in [Some(("newer", "{ }")), None] {
-        let changed = stack.objects.buckets().set_import(&bucket, import);
-        let (resealed, changed) = tokio::join!(stack.objects.buckets().reseal_import(&bucket), changed);
+        let changed = document::set_import(&stack.objects, &bucket, import);
+        let (resealed, changed) = tokio::join!(document::reseal_import(&stack.objects, &bucket), changed);
         resealed.and(changed).unwrap();
-        stack.objects.buckets().reseal_import(&bucket).await.unwrap();
+        document::reseal_import(&stack.objects, &bucket).await.unwrap();
         let row = stack.objects.buckets().list_buckets().await.unwrap().remove(0);
-        let found = stack.objects.buckets().import_of(&row).unwrap();
+        let found = document::import_of(&stack.objects, &row).unwrap();
         assert_eq!(found, import.map(|(secret, text)| (secret.to_owned(), text)));
     }
     stack.stop().await;
@@ -111,7 +120,8 @@ async fn a_version_that_a_client_removes_does_not_return() {
     let stack = Stack::start(directory.path()).await;
     let (bucket, row) = importing(&stack, "removed").await;
     let slot = ImportedSlot::Version { rank: 1 };
-    let import = async || stack.objects.import_version(&row, version("a", slot, MODIFIED_MS, b"x")).await.unwrap();
+    let import =
+        async || versions::import_version(&stack.objects, &row, version("a", slot, MODIFIED_MS, b"x")).await.unwrap();
     assert_eq!(import().await, ImportOutcome::Stored);
     assert_eq!(slot.version_id(MODIFIED_MS), VersionId::Stamp(imported_place(MODIFIED_MS, 1)));
     let removal = DeleteItem { version: Some(VersionName::Original(ID.to_owned())), ..delete_item("a") };
@@ -128,21 +138,22 @@ async fn an_object_deleted_at_the_source_is_removed_and_can_be_imported_again() 
     let (bucket, row) = importing(&stack, "gone").await;
     let import = async || {
         let version = version("a", ImportedSlot::Null, MODIFIED_MS, b"old");
-        stack.objects.import_version(&row, version).await.unwrap()
+        versions::import_version(&stack.objects, &row, version).await.unwrap()
     };
     for _ in 0..2 {
         assert_eq!(import().await, ImportOutcome::Stored);
-        stack.objects.remove_import(&row, &key("a"), VersionId::Null).await.unwrap();
+        versions::remove_import(&stack.objects, &row, &key("a"), VersionId::Null).await.unwrap();
         assert!(matches!(stack.get(&bucket, "a").await, Err(ObjectError::NoSuchKey { .. })));
     }
     stack.put(&bucket, "a", b"client").await.unwrap();
-    stack.objects.remove_import(&row, &key("a"), VersionId::Null).await.unwrap();
+    versions::remove_import(&stack.objects, &row, &key("a"), VersionId::Null).await.unwrap();
     assert_eq!(stack.get(&bucket, "a").await.unwrap(), b"client");
     // During an import, a delete leaves a delete marker. These markers are removed when the import ends.
     stack.objects.delete(&bucket, delete_item("a")).await.unwrap();
-    let ended = stack.objects.buckets().set_import(&bucket, None).await.unwrap();
-    stack.objects.remove_import_marker(&ended, &key("a")).await.unwrap();
-    let late = stack.objects.import_version(&row, version("b", ImportedSlot::Null, MODIFIED_MS, b"old")).await;
+    let ended = document::set_import(&stack.objects, &bucket, None).await.unwrap();
+    versions::remove_import_marker(&stack.objects, &ended, &key("a")).await.unwrap();
+    let late =
+        versions::import_version(&stack.objects, &row, version("b", ImportedSlot::Null, MODIFIED_MS, b"old")).await;
     assert!(matches!(late, Err(ObjectError::Unavailable { .. })), "a version was not refused after the import ended");
     stack.objects.buckets().delete_bucket(&bucket).await.unwrap();
     stack.stop().await;
@@ -157,7 +168,7 @@ async fn versions_with_the_same_time_and_rank_are_stored_separately() {
     let import = async |id: char| {
         let version_id = Some(id.to_string().repeat(32));
         let version = ImportedVersion { version_id, ..version("a", slot, MODIFIED_MS, &[id as u8]) };
-        stack.objects.import_version(&row, version).await.unwrap()
+        versions::import_version(&stack.objects, &row, version).await.unwrap()
     };
     assert_eq!((import('x').await, import('x').await), (ImportOutcome::Stored, ImportOutcome::Kept));
     assert_eq!(import('y').await, ImportOutcome::Stored, "y must be stored although it has the same rank as x");
@@ -200,7 +211,7 @@ impl OldStore for Fake {
         match key.as_str() {
             "small" if *here == Here::Nothing => {
                 let version = version("small", ImportedSlot::Null, MODIFIED_MS, b"small");
-                self.objects.import_version(bucket, version).await?;
+                versions::import_version(&self.objects, bucket, version).await?;
                 Ok(There::Arrived)
             }
             "large" => {
@@ -241,7 +252,7 @@ async fn objects_not_yet_imported_are_read_from_the_old_store() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let fake = Arc::new(Fake { objects: stack.objects.here_only(), is_down: AtomicBool::new(false) });
-    stack.objects.set_old_store(Arc::clone(&fake) as Arc<dyn OldStore>);
+    base::set_old_store(&stack.objects, Arc::clone(&fake) as Arc<dyn OldStore>);
     let (bucket, _) = importing(&stack, "reads").await;
     let read = async |name: &str| {
         let found = stack.objects.get(get_request(&bucket, name)).await?;

@@ -4,7 +4,7 @@ use meridian_index::imported_place;
 use meridian_types::{DatacenterId, Timestamp};
 
 use super::*;
-use crate::ListedObject;
+use meridian_index::ListedObject;
 
 const WRITTEN_MS: u64 = 1_790_000_000_000;
 
@@ -72,7 +72,7 @@ fn a_merged_page_ends_no_later_than_a_truncated_input_page() {
 fn version(key: &str, modified_ms: u64) -> VersionInfo {
     let place = imported_place(modified_ms, 1);
     let (key, id) = (key.parse().unwrap(), VersionId::Stamp(place));
-    VersionInfo::of_old_store(key, id, place, VersionName::Own(id), modified_ms, None)
+    source_version(key, id, place, VersionName::Own(id), modified_ms, None)
 }
 
 fn versions(versions: Vec<VersionInfo>, truncated: bool) -> VersionsPage {

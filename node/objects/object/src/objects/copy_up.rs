@@ -1,0 +1,116 @@
+//! Stores the bytes of an object of a base, and keeps its ETag and its parts.
+
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use meridian_chunks::{BodyCipher, ByteStream};
+use meridian_index::{Attributes, BucketRow, ObjectBody, PartSize};
+use meridian_rows::ObjectError;
+use meridian_types::ObjectKey;
+use meridian_types::limits::OBJECT_SIZE_MAX;
+use parking_lot::Mutex;
+
+use super::Objects;
+use super::put::check_md5;
+use crate::checksum::BodyFinish;
+use crate::encryption::bucket_default::DefaultMethod;
+use crate::encryption::{NewEncryption, RequestedEncryption, invalid_request};
+
+/// The content of an object of a base, which is called the source here.
+pub struct CopiedBody {
+    pub attributes: Attributes,
+    pub bytes: ByteStream,
+    /// How the source encrypts the object. With `None`, the bucket's default applies.
+    pub encryption: Option<DefaultMethod>,
+    /// The size in bytes.
+    pub size: u64,
+    /// The ETag at the source, without quotes. It is stored unchanged.
+    pub etag: String,
+    /// The MD5 of all bytes, if the source reports it.
+    pub md5: Option<[u8; 16]>,
+    /// Empty unless the object was uploaded in parts.
+    pub parts: Vec<PartSize>,
+    /// Called after the last byte. Verifies the data, and returns the checksums that the source reports.
+    pub finish: BodyFinish,
+}
+
+impl Objects {
+    /// Chooses the encryption of a new object, and makes its data key.
+    ///
+    /// # Errors
+    /// `Refused` if the KMS key is missing or disabled; `Unavailable`.
+    pub async fn new_encryption(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        requested: &RequestedEncryption,
+    ) -> Result<Option<NewEncryption>, ObjectError> {
+        self.parts.data_keys.new_encryption(bucket, key, requested).await
+    }
+
+    /// Stores the bytes with the encryption `new`, and keeps the ETag and the parts.
+    /// The caller must commit the chunks.
+    ///
+    /// # Errors
+    /// Those of `put`; `Refused` for a lock in a bucket without object lock.
+    pub async fn store_copy(
+        &self,
+        bucket: &BucketRow,
+        new: Option<NewEncryption>,
+        body: CopiedBody,
+    ) -> Result<ObjectBody, ObjectError> {
+        let CopiedBody { mut attributes, bytes, size, etag, md5, parts, finish, .. } = body;
+        attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
+        if bucket.settings.object_lock.is_none() {
+            let is_retained = attributes.retention.is_some_and(|it| it.until_unix_ms > self.now_unix_ms());
+            if is_retained || attributes.legal_hold == Some(true) {
+                return Err(invalid_request("it is locked at the source: enable Object Lock for the bucket here"));
+            }
+            (attributes.retention, attributes.legal_hold) = (None, None);
+        }
+        // In an encrypted object, the chunks are numbered from the start of their part. So each part is stored as a
+        // body of its own. That yields no MD5 of all bytes, but the ETag of a multipart object is none.
+        let is_divisible = md5.is_none() && parts.iter().map(|part| part.size).sum::<u64>() == size;
+        let parts = if new.is_some() && !is_divisible { Vec::new() } else { parts };
+        let bodies: Vec<(u16, u64)> = match new.is_some() && !parts.is_empty() {
+            true => parts.iter().map(|part| (part.number, part.size)).collect(),
+            false => vec![(0, size)],
+        };
+        let (rest, count) = (Arc::new(Mutex::new((bytes, Bytes::new()))), bodies.len());
+        let mut stored = Vec::with_capacity(count);
+        for (part, length) in bodies {
+            // The last body takes all remaining bytes, so that a transfer that is too long is detected.
+            let bytes = next_bytes(Arc::clone(&rest), if stored.len() + 1 == count { u64::MAX } else { length });
+            let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part });
+            let body = self.store_body(bucket, &mut attributes, bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
+            check_md5(md5, body.md5)?;
+            stored.push(body);
+        }
+        let checksums = finish()?;
+        let chunks = stored.into_iter().flat_map(|body| body.chunks.release()).collect();
+        Ok(ObjectBody { size, etag, attributes, chunks, parts, checksums, annotations: None })
+    }
+}
+
+/// The next `left` bytes of a stream, or fewer at its end. `rest` holds the stream, and the bytes that were read from
+/// it and are not used yet.
+fn next_bytes(rest: Arc<Mutex<(ByteStream, Bytes)>>, mut left: u64) -> ByteStream {
+    Box::pin(futures::stream::poll_fn(move |context| {
+        if left == 0 {
+            return Poll::Ready(None);
+        }
+        let mut rest = rest.lock();
+        let (body, held) = &mut *rest;
+        while held.is_empty() {
+            match ready!(body.poll_next_unpin(context)) {
+                Some(Ok(piece)) => *held = piece,
+                end => return Poll::Ready(end),
+            }
+        }
+        let length = usize::try_from(left).unwrap_or(usize::MAX).min(held.len());
+        left -= length as u64;
+        Poll::Ready(Some(Ok(held.split_to(length))))
+    }))
+}
