@@ -45,7 +45,6 @@ pub use objects::change::{ChangeOutcome, ChangeRequest};
 pub use objects::copy::{CopyDigest, CopyRequest, CopySource, Directive};
 pub use objects::copy_up::CopiedBody;
 pub use objects::delete::{DELETES_IN_REQUEST_MAX, DeleteItem, DeleteOutcome};
-pub use objects::disks::{DiskBuckets, DiskDescriptor};
 pub use objects::edit::{ContentChange, EditRequest, invalid_write_offset};
 pub use objects::get::{GetOutcome, GetRequest};
 pub use objects::head::{HeadOutcome, ObjectInfo};

@@ -7,7 +7,6 @@ mod commit;
 pub(crate) mod copy;
 pub(crate) mod copy_up;
 pub(crate) mod delete;
-pub(crate) mod disks;
 pub(crate) mod edit;
 mod forks;
 pub(crate) mod get;

@@ -314,7 +314,7 @@ impl Quotas {
 
     /// Checks that the disks of an account can reserve `bytes` more.
     #[boxed]
-    pub(crate) async fn check_reservation(&self, owner: &str, bytes: u64) -> Result<(), ObjectError> {
+    pub async fn check_reservation(&self, owner: &str, bytes: u64) -> Result<(), ObjectError> {
         for limit in self.limits_of_account(owner)?.into_iter().filter(|_| bytes > 0) {
             let (added, known) = (Stored { count: 0, bytes }, self.known_usage.of(&limit.subject));
             // Another node may just have reserved a whole disk.

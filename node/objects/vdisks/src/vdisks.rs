@@ -7,10 +7,11 @@ mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::buckets::{DiskBuckets, DiskDescriptor};
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
-use meridian_object::{Buckets, DiskBucket, DiskBuckets, DiskDescriptor, ObjectError, Objects, Past, RefusalCode};
+use meridian_object::{Buckets, DiskBucket, ObjectError, Objects, Past, RefusalCode};
 use meridian_types::{DatacenterId, PartitionId, Timestamp, VolumeId};
 use meridian_vdisk_api::{RecoveryPoint, Vdisk, VdiskState};
 
@@ -45,7 +46,8 @@ struct Reading {
 impl Vdisks {
     /// `is_by_admin` as for `Buckets::by_admin`.
     pub fn new(objects: &Objects, is_by_admin: bool) -> Self {
-        let (buckets, disks) = (objects.buckets().by_admin(is_by_admin), objects.disks().by_admin(is_by_admin));
+        let (buckets, disks) =
+            (objects.buckets().by_admin(is_by_admin), DiskBuckets::new(objects).by_admin(is_by_admin));
         Self { objects: objects.clone(), buckets, disks, missing: BTreeMap::new() }
     }
 

@@ -17,7 +17,7 @@ use crate::Past;
 impl Buckets {
     /// Returns the name of the bucket.
     #[boxed]
-    pub(crate) async fn create_disk(
+    pub async fn create_disk(
         &self,
         label: DiskLabel,
         settings: BucketSettings,
@@ -36,7 +36,7 @@ impl Buckets {
 
     /// Returns the name of the bucket.
     #[boxed]
-    pub(crate) async fn fork_disk(
+    pub async fn fork_disk(
         &self,
         parent: &BucketRow,
         label: DiskLabel,

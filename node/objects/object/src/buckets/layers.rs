@@ -17,7 +17,7 @@ use super::forks::DEPTH_MAX;
 use crate::Past;
 
 /// The rows of one bucket, now or at a moment.
-pub(crate) struct Layer {
+pub struct Layer {
     bucket: BucketId,
     at: Option<Past>,
     /// Set if another layer is below this one.
@@ -36,7 +36,7 @@ pub struct ShownRow {
 }
 
 impl Layer {
-    pub(crate) fn bucket(&self) -> BucketId {
+    pub fn bucket(&self) -> BucketId {
         self.bucket
     }
 
@@ -153,7 +153,7 @@ impl Buckets {
     }
 
     /// The bucket, and then the ancestors from which it inherits.
-    pub(crate) async fn layers(&self, bucket: &BucketRow, at: Option<Past>) -> Result<Vec<Layer>, ObjectError> {
+    pub async fn layers(&self, bucket: &BucketRow, at: Option<Past>) -> Result<Vec<Layer>, ObjectError> {
         let mut layers = vec![Layer::top(bucket, at)];
         for depth in 0..=DEPTH_MAX {
             let Some(fork) = &layers[depth].fork else { return Ok(layers) };
@@ -181,7 +181,7 @@ impl Buckets {
     /// One page of what the layers show together. No worker deletes an inherited object when it expires, so those that
     /// have expired at `unix_ms` are left out. `wanted.limit` is at least 1.
     #[boxed]
-    pub(crate) async fn list_layers(
+    pub async fn list_layers(
         &self,
         layers: &[Layer],
         wanted: ListQuery,

@@ -102,7 +102,7 @@ impl Restores {
 
     /// See `DiskBuckets::restore`.
     #[boxed]
-    pub(crate) async fn restore_disk(
+    pub async fn restore_disk(
         &self,
         disk: &BucketRow,
         generation: u64,

@@ -13,10 +13,9 @@ use meridian_index::{
     DiskLabel, DiskOperation, DiskPass, DiskWriter, DocumentKind, Draft, HoldRow, ListQuery, ObjectBody,
     ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
 };
+use meridian_object::{Objects, Past, RestoreReport, RestoreState};
 use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VolumeId};
-
-use crate::{Objects, Past, RestoreReport, RestoreState};
 
 const DESCRIPTOR_BYTES_MAX: usize = 4096;
 /// The user metadata that has the descriptor, in hexadecimal.
@@ -45,13 +44,11 @@ pub struct DiskDescriptor {
     pub is_inherited: bool,
 }
 
-impl Objects {
-    pub fn disks(&self) -> DiskBuckets {
-        DiskBuckets { objects: self.clone(), is_by_admin: false }
-    }
-}
-
 impl DiskBuckets {
+    pub fn new(objects: &Objects) -> Self {
+        Self { objects: objects.clone(), is_by_admin: false }
+    }
+
     /// See `Buckets::by_admin`.
     #[must_use]
     pub fn by_admin(&self, is_by_admin: bool) -> Self {
@@ -281,7 +278,7 @@ impl DiskBuckets {
         let check = async |key: &ObjectKey| {
             let Some(shown) = buckets.shown_row(disk, key, None).await? else { return Ok(None) };
             let chunks = shown.row.body().map_or(&[][..], |body| &body.chunks);
-            let present = self.objects.parts.chunks.check_present(chunks).await;
+            let present = self.objects.chunks().check_present(chunks).await;
             Ok::<_, ObjectError>(present.err().map(|error| format!("{key}: {error}")))
         };
         loop {
