@@ -4,9 +4,9 @@
 //! allowed it. It is deleted only if this bucket wrote it, a client has deleted the key since, and deletes are passed
 //! on. A cloud drive changes any object but those of a backup.
 
+use crate::Backup;
+use crate::format::{Mark, holds, is_copy, is_copy_from};
 use meridian_index::{BackupRemoval, EncryptionMethod, ObjectBody, ObjectVersion};
-use meridian_object::Backup;
-use meridian_object::backup_format::{Mark, holds, is_copy, is_copy_from};
 use meridian_remote::object_store::Attributes;
 use meridian_types::Planted;
 
@@ -95,9 +95,9 @@ pub(crate) fn decide(
 
 #[cfg(test)]
 mod tests {
+    use crate::Destination;
+    use crate::format::headers;
     use meridian_index::{Original, VersionId, VersionKind};
-    use meridian_object::Destination;
-    use meridian_object::backup_format::headers;
     use meridian_replicator::OriginCursor;
     use meridian_types::{DatacenterId, Stamp, Timestamp};
 

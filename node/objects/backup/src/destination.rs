@@ -2,9 +2,10 @@
 //!
 //! Invariant: a key has at most one name, and keeps it for as long as its copy exists.
 
+use crate::Destination;
+use crate::format::{escaped_name, name_of, plain_path, request_path};
 use futures::future::try_join_all;
-use meridian_object::backup_format::{escaped_name, name_of, plain_path, request_path};
-use meridian_object::{Destination, ObjectError, Objects};
+use meridian_object::{ObjectError, Objects};
 use meridian_remote::object_store::list::PaginatedListOptions;
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, GetOptions};

@@ -4,9 +4,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::format::source_of;
+use crate::{Backup, backups};
 use meridian_index::{BucketRow, ObjectVersion};
-use meridian_object::backup_format::source_of;
-use meridian_object::{Backup, Objects, backups};
+use meridian_object::Objects;
 use meridian_types::ObjectKey;
 
 use crate::decision::{Decision, decide, reason_to_skip};

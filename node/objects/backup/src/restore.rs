@@ -2,12 +2,13 @@
 //!
 //! Invariant: no object of the bucket is replaced, so a restore can be repeated.
 
+use crate::Destination;
+use crate::format::{LOST, Mark, attributes_of, key_of, part_sizes};
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_index::{Condition, query};
-use meridian_object::backup_format::{LOST, Mark, attributes_of, key_of, part_sizes};
 use meridian_object::{
-    BucketRow, ByteStream, ChosenPart, CompleteRequest, CreateUploadRequest, Destination, ObjectError, Objects,
-    PutPartRequest, PutRequest, StreamError,
+    BucketRow, ByteStream, ChosenPart, CompleteRequest, CreateUploadRequest, ObjectError, Objects, PutPartRequest,
+    PutRequest, StreamError,
 };
 use meridian_remote::RemoteError;
 use meridian_remote::object_store::list::PaginatedListOptions;

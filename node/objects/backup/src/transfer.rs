@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Backup;
+use crate::format::{Mark, escaped_name, headers, lost_name, part_sizes, source_of};
 use bytes::Bytes;
 use futures::StreamExt;
 use meridian_index::{BackupEntry, BackupScope, BackupState, BucketRow, ObjectVersion, query};
-use meridian_object::backup_format::{Mark, escaped_name, headers, lost_name, part_sizes, source_of};
-use meridian_object::{Backup, ByteStream, GetOutcome, GetRequest, ListRequest, ObjectError, Objects, Preconditions};
+use meridian_object::{ByteStream, GetOutcome, GetRequest, ListRequest, ObjectError, Objects, Preconditions};
 use meridian_remote::ErrorResponse;
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, TagSet};

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::{Backup, backups};
 use meridian_index::{BackupProgress, BucketRow, all_backup_progress, queries, query};
-use meridian_object::{Backup, Objects, backups};
+use meridian_object::Objects;
 use meridian_replicator::CursorVector;
 use meridian_types::{PartitionId, Sequence};
 use meridian_workers::{Next, WorkError, Worker, Workers};

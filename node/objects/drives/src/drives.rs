@@ -17,13 +17,14 @@ use std::time::Duration;
 
 use self::upkeep::DriveUsage;
 use async_trait::async_trait;
+use meridian_backup::Drive;
 use meridian_boxed::boxed;
 use meridian_index::BaseKind;
 use meridian_index::query::{self, Which};
 use meridian_index::{
     BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
-use meridian_object::{Base, Drive, ListPage, ListRequest, Objects, Place, ReadRow, read_row};
+use meridian_object::{Base, ListPage, ListRequest, Objects, Place, ReadRow, read_row};
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
 use meridian_types::BucketName;
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
@@ -157,10 +158,10 @@ impl Drives {
             )));
         }
         for row in self.objects.buckets().list_buckets().await? {
-            let mut targets = meridian_object::backups(&row)
+            let mut targets = meridian_backup::backups(&row)
                 .into_iter()
                 .map(|backup| backup.to)
-                .chain(meridian_object::allowed_destinations(&row));
+                .chain(meridian_backup::allowed_destinations(&row));
             if targets.any(|to| to.bucket.as_deref() == Some(bucket) && aliases.iter().any(|it| it.name == to.remote)) {
                 return Err(invalid(format!("the bucket {} writes to {location} already", row.name)));
             }

@@ -16,7 +16,7 @@ use futures::StreamExt;
 use http::{HeaderName, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use meridian_object::backup_format::encode_words;
+use meridian_backup::format::encode_words;
 use meridian_object::{
     Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, CopiedBody, EncryptionMethod, GetRequest, Hasher,
     ListVersionsRequest, MANAGED_KEY_ID, ObjectError, Objects, PartSize, RefusalCode, RetentionMode, VersionId,

@@ -3,7 +3,6 @@
 //! Invariants (import-yields): a row that clients have written or deleted is never changed; the same version can be
 //! imported any number of times, and is stored only once; nothing is stored after the import has ended.
 
-use futures::StreamExt;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use meridian_object::backup_format::{ESCAPED, key_of};
+use meridian_backup::format::{ESCAPED, key_of};
 use meridian_object::{
     BucketRow, Condition, DocumentKind, ListRequest, ListVersionsRequest, ObjectError, RenameRequest, SettingChange,
     VersionName, Versioning,

@@ -4,13 +4,10 @@
 //! The lookup does not protect a write against a concurrent deletion of the bucket. Instead, a deletion first blocks
 //! the bucket's writes in every partition, with a write freeze (freeze-bucket-everywhere).
 
-pub(crate) mod backup_keys;
-pub(crate) mod backups;
 mod cache;
 pub(crate) mod classes;
 mod delete;
 pub(crate) mod disks;
-pub(crate) mod drives;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;
 pub(crate) mod forks;
@@ -23,7 +20,7 @@ pub(crate) mod limits;
 pub(crate) mod moments;
 mod past_names;
 mod remote_clients;
-mod remotes;
+pub(crate) mod remotes;
 pub(crate) mod schedules;
 mod snapshots;
 pub(crate) mod takeover;

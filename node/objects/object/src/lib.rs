@@ -11,7 +11,6 @@
 //! verified before they are sent.
 
 mod acks;
-pub mod backup_format;
 mod buckets;
 mod checksum;
 mod encryption;
@@ -21,11 +20,7 @@ mod precondition;
 mod quotas;
 
 pub use acks::{AckTurn, Acks};
-pub use backup_format::{holds, plain_path, restore_backup_headers};
-pub use buckets::backup_keys::{BackupKey, BackupKeyPage};
-pub use buckets::backups::{Backup, BackupRequest, Destination, allowed_destinations, backups};
 pub use buckets::classes::{CLASSES_MAX, TransitionTarget};
-pub use buckets::drives::Drive;
 pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
 pub use buckets::held_space::{ActivityStep, BucketHistory, EndingWindow, HistorySpace, HoldInfo, SnapshotSchedule};
@@ -33,6 +28,7 @@ pub use buckets::jobs::job_runner;
 pub use buckets::layers::ShownRow;
 pub use buckets::limits::UsageReport;
 pub use buckets::moments::{Past, compact_time, parse_time};
+pub use buckets::remotes::RemoteUsers;
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use buckets::{Buckets, CreateBucketOutcome};
 pub use checksum::{BodyFinish, Hasher, computed_checksum};
@@ -47,7 +43,7 @@ pub use objects::copy_up::CopiedBody;
 pub use objects::delete::{DELETES_IN_REQUEST_MAX, DeleteItem, DeleteOutcome};
 pub use objects::edit::{ContentChange, EditRequest, invalid_write_offset};
 pub use objects::get::{GetOutcome, GetRequest};
-pub use objects::head::{HeadOutcome, ObjectInfo};
+pub use objects::head::{CONTENT_TYPE_DEFAULT, HeadOutcome, ObjectInfo};
 pub use objects::list::{ListPage, ListRequest};
 pub use objects::merge;
 pub use objects::put::{PutOutcome, PutRequest};

@@ -1,8 +1,8 @@
 //! The backlog of all backups in `/metrics`, in the partitions that this node leads.
 
+use meridian_backup::backups;
 use meridian_index::query::{BacklogOfBackup, Query};
 use meridian_index::{BackupBacklog, IndexError, all_backup_progress, queries};
-use meridian_object::backups;
 use meridian_partitions::Meta;
 use meridian_rest::NodeMetrics;
 use meridian_types::{DatacenterId, PartitionId, Timestamp};

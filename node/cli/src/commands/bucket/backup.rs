@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use indicatif::ProgressBar;
-use meridian_object::{BackupKeyPage, BackupRequest};
+use meridian_backup::{BackupKeyPage, BackupRequest};
 use meridian_replication::{BackupStatus, ReplicationStatus, short_bytes};
 use meridian_rest::{BackupDestinations, BackupRestoreRequest, BucketInfo, BucketRequest, RestoredPage};
 use tokio::time::{Instant, sleep};

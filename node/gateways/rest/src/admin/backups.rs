@@ -2,8 +2,8 @@
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use meridian_backup::{BackupKeyPage, BackupRequest, allowed_destinations, backups};
 use meridian_backup::{RestoredPage, restore_page};
-use meridian_object::{BackupKeyPage, BackupRequest, allowed_destinations, backups};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -75,7 +75,7 @@ async fn add(
     request: Sent<BackupRequest>,
 ) -> Reply<BackupDestinations> {
     let name = bucket_named(&bucket)?;
-    state.objects.buckets().add_backup(&name, request.read_as("request")?).await?;
+    meridian_backup::add_backup(&state.objects, &name, request.read_as("request")?).await?;
     destinations(&state, &name).await
 }
 
@@ -85,7 +85,7 @@ async fn remove(
     query: QueryResult<To>,
 ) -> Reply<BackupDestinations> {
     let (name, Query(To { to })) = (bucket_named(&bucket)?, query?);
-    state.objects.buckets().remove_backup(&name, &to).await?;
+    meridian_backup::remove_backup(&state.objects, &name, &to).await?;
     destinations(&state, &name).await
 }
 
@@ -95,19 +95,19 @@ async fn allow(
     query: QueryResult<To>,
 ) -> Reply<BackupDestinations> {
     let (name, Query(To { to })) = (bucket_named(&bucket)?, query?);
-    state.objects.buckets().allow_backup(&name, to).await?;
+    meridian_backup::allow_backup(&state.objects, &name, to).await?;
     destinations(&state, &name).await
 }
 
 async fn verify(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
     let name = bucket_named(&bucket)?;
-    state.objects.buckets().verify_backups(&name).await?;
+    meridian_backup::verify_backups(&state.objects, &name).await?;
     destinations(&state, &name).await
 }
 
 async fn acknowledge(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
     let name = bucket_named(&bucket)?;
-    state.objects.buckets().acknowledge_misses(&name).await?;
+    meridian_backup::acknowledge_misses(&state.objects, &name).await?;
     destinations(&state, &name).await
 }
 
@@ -118,7 +118,8 @@ async fn restore(
 ) -> Reply<RestoredPage> {
     let (BackupRestoreRequest { from, of, after }, buckets) = (request.read_as("request")?, state.objects.buckets());
     let row = buckets.head_bucket(&bucket_named(&bucket)?).await?;
-    let from = buckets.destination(&from, &bucket_named(of.as_ref().unwrap_or(&bucket))?).await?;
+    let from =
+        meridian_backup::destination(&state.objects, &from, &bucket_named(of.as_ref().unwrap_or(&bucket))?).await?;
     Ok(Json(Box::pin(restore_page(&state.objects, &row, &from, after)).await?))
 }
 
@@ -128,5 +129,5 @@ async fn keys(
     query: QueryResult<After>,
 ) -> Reply<BackupKeyPage> {
     let (name, Query(After { after })) = (bucket_named(&bucket)?, query?);
-    Ok(Json(state.objects.buckets().backup_keys(&name, after).await?))
+    Ok(Json(meridian_backup::backup_keys(&state.objects, &name, after).await?))
 }

@@ -1,7 +1,8 @@
 //! What the administration of buckets adds for cloud drives.
 
+use meridian_backup::Drive;
 use meridian_drives::DriveUsage;
-use meridian_object::{BucketRow, Drive};
+use meridian_object::BucketRow;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -4,6 +4,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use meridian_backup::BackupUses;
 use meridian_object::{RemoteRow, RemoteSettings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -83,7 +84,11 @@ async fn list(State(state): State<AdminState>) -> Reply<Vec<RemoteInfo>> {
 
 async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RemoteInfo> {
     let request = request.read()?;
-    let row = state.objects.buckets().add_remote(&request.name, request.over(RemoteSettings::default())).await?;
+    let row = state
+        .objects
+        .buckets()
+        .add_remote(&request.name, request.over(RemoteSettings::default()), &BackupUses(&state.objects))
+        .await?;
     info(&state, &row).await.map(Json)
 }
 
@@ -101,7 +106,7 @@ async fn check(State(state): State<AdminState>, request: Sent<RemoteName>) -> Re
 }
 
 async fn remove(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RightsChanged> {
-    state.objects.buckets().remove_remote(&request.read()?.name).await?;
+    state.objects.buckets().remove_remote(&request.read()?.name, &BackupUses(&state.objects)).await?;
     Ok(Json(RightsChanged::now(&state).await))
 }
 
@@ -122,7 +127,7 @@ impl RemoteRequest {
 }
 
 async fn info(state: &AdminState, row: &RemoteRow) -> Result<RemoteInfo, Refusal> {
-    let (buckets, name) = (state.objects.buckets(), row.name.clone());
+    let (buckets, name, users) = (state.objects.buckets(), row.name.clone(), BackupUses(&state.objects));
     let RemoteSettings { url: location, endpoint: url, region, storage_class, access_key, quirks, .. } =
         buckets.remote_settings(row)?;
     let state = match buckets.is_remote_confirmed(row)? {
@@ -130,6 +135,6 @@ async fn info(state: &AdminState, row: &RemoteRow) -> Result<RemoteInfo, Refusal
         true => "active",
         false => "unconfirmed",
     };
-    let (used_by, quirks) = (buckets.uses_of_remote(&name).await?, quirks.in_words());
+    let (used_by, quirks) = (buckets.uses_of_remote(&name, &users).await?, quirks.in_words());
     Ok(RemoteInfo { name, location, url, region, storage_class, access_key, state: state.to_owned(), used_by, quirks })
 }

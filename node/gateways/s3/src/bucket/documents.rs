@@ -9,7 +9,8 @@ use std::collections::HashSet;
 
 use http::StatusCode;
 use md5::{Digest, Md5};
-use meridian_object::{BackupRequest, BucketRow, DefaultEncryption, DocumentKind};
+use meridian_backup::BackupRequest;
+use meridian_object::{BucketRow, DefaultEncryption, DocumentKind};
 use s3s::dto;
 use s3s::xml::Deserialize;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
@@ -103,15 +104,15 @@ impl BucketGateway {
             return Err(invalid_request("A replication configuration that names a remote is limited to 16 KiB."));
         }
         let is_admin = principal_of(&extensions).is_ok_and(|sender| sender.is_unlimited());
-        self.objects.buckets().set_backup_rules(&row.name, backups, is_admin).await.map_err(
-            |failure| match failure {
+        meridian_backup::set_backup_rules(&self.objects, &row.name, backups, is_admin).await.map_err(|failure| {
+            match failure {
                 meridian_object::ObjectError::InvalidArgument { reason, .. } => invalid_request(format!(
                     "The destination must be this bucket (arn:aws:s3:::{}) or a registered remote: {reason}",
                     row.name
                 )),
                 failure => failed(&extensions)(failure),
-            },
-        )?;
+            }
+        })?;
         self.set_document(&extensions, &row.name, DocumentKind::Replication, Some(text)).await?;
         Ok(S3Response::new(dto::PutBucketReplicationOutput::default()))
     }
@@ -122,7 +123,9 @@ impl BucketGateway {
     ) -> S3Result<S3Response<dto::DeleteBucketReplicationOutput>> {
         let S3Request { input, extensions, .. } = request;
         let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
-        self.objects.buckets().set_backup_rules(&row.name, Vec::new(), false).await.map_err(failed(&extensions))?;
+        meridian_backup::set_backup_rules(&self.objects, &row.name, Vec::new(), false)
+            .await
+            .map_err(failed(&extensions))?;
         self.set_document(&extensions, &row.name, DocumentKind::Replication, None).await?;
         Ok(S3Response::new(dto::DeleteBucketReplicationOutput::default()))
     }

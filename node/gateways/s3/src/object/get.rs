@@ -9,7 +9,7 @@ use http::header::{EXPIRES, IF_MODIFIED_SINCE, IF_RANGE, IF_UNMODIFIED_SINCE, RA
 use http::{HeaderMap, HeaderValue, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use meridian_object::backup_format::CONTENT_TYPE_DEFAULT;
+use meridian_object::CONTENT_TYPE_DEFAULT;
 use meridian_object::{ByteStream, Checksum, CustomerKey, GetOutcome, GetRequest, ObjectError, ObjectInfo};
 use meridian_sigv4::form_decoded;
 use s3s::dto;

@@ -14,7 +14,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use meridian_object::backup_format::CONTENT_TYPE_DEFAULT;
+use meridian_object::CONTENT_TYPE_DEFAULT;
 use meridian_object::{Attributes, BucketRow, ByteStream, DocumentKind, ObjectInfo};
 use s3s::{Body, S3Result, dto};
 

@@ -6,11 +6,11 @@
 use super::Drives;
 use super::store::{DriveStore, Page, REQUESTS_MAX};
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_backup::format::LOST;
 use meridian_boxed::boxed;
 use meridian_index::Capability;
 use meridian_index::{BucketRow, DriveStep, ListedChecksum, ListedObject, ObjectVersion, VersionListQuery, query};
 use meridian_index::{LayerItem, LayerPage, LayeredListing};
-use meridian_object::backup_format::LOST;
 use meridian_object::merge::{Item, merge, share_of};
 use meridian_object::{ListPage, ListRequest, ObjectInfo, read_row};
 use meridian_rows::ObjectError;

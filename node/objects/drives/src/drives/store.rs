@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_backup::Drive;
+use meridian_backup::format::{LOST, attributes_of, request_path};
 use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::{
     ObjectBody, ObjectVersion, Original, RemoteCopy, Stamped, VersionId, VersionKind, imported_place,
 };
-use meridian_object::Drive;
-use meridian_object::backup_format::{LOST, attributes_of, request_path};
 use meridian_remote::object_store::list::{PaginatedListOptions, PaginatedListResult};
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, GetOptions, GetResult, ObjectMeta};
@@ -88,7 +88,7 @@ impl Found {
 
 /// Backups keep lost writes of any key in the folder `LOST`, so clients must not reach it.
 pub(crate) fn path_of(key: &str) -> Option<Path> {
-    meridian_object::plain_path("", key).filter(|_| !key.starts_with(LOST))
+    meridian_backup::format::plain_path("", key).filter(|_| !key.starts_with(LOST))
 }
 
 impl DriveStore {

@@ -14,10 +14,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_backup::format::Mark;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{BucketRow, BucketState, DriveRow, DriveStep, RemoteCopy};
-use meridian_object::backup_format::Mark;
 use meridian_object::read_row;
 use meridian_rows::{ObjectError, index_error, meta_error};
 use meridian_types::{BucketId, PartitionId, Planted, Stamp};
@@ -223,7 +223,7 @@ impl Drives {
                 DriveStep::Forget
             }
             (Some(found), Some(mut local))
-                if found.body.size == local.info.size && meridian_object::holds(&found.headers, &row) =>
+                if found.body.size == local.info.size && meridian_backup::format::holds(&found.headers, &row) =>
             {
                 let (range, etag) = (0..local.info.size, found.body.etag);
                 let mut copy = RemoteCopy { etag, written_ms: Some(found.modified_ms), sums: Vec::new() };

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_index::Capability;
 use meridian_index::{BucketOperation, BucketOutcome, BucketRow, Outcome, WriteFreezeOutcome};
+use meridian_rows::RefusalCode;
 use meridian_rows::require;
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::BucketName;
@@ -31,7 +32,7 @@ impl Buckets {
         let row = self.bucket_row_linearizable(name).await?;
         require(&row, Capability::Delete)?;
         self.delete_if_empty(name, Arc::clone(&row)).await.map_err(|error| match error {
-            ObjectError::BucketNotEmpty(_) if row.kind().traits().is_cache => super::drives::not_written_back(name),
+            ObjectError::BucketNotEmpty(_) if row.kind().traits().is_cache => not_written_back(name),
             error => error,
         })
     }
@@ -120,4 +121,13 @@ impl Deleting {
         }
         Ok(())
     }
+}
+
+/// Replaces `BucketNotEmpty`. Clients react to that by deleting all objects, which would empty the remote bucket.
+fn not_written_back(name: &BucketName) -> ObjectError {
+    let message = format!(
+        "the cloud drive {name} has changes that its remote has not confirmed: wait until `meridian bucket show \
+         {name}` shows none, and try again"
+    );
+    ObjectError::Refused { code: RefusalCode::InvalidBucketState, message }
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use meridian_boxed::boxed;
 use meridian_env::block_in_place;
 use meridian_index::{
@@ -33,21 +34,31 @@ fn unknown(name: &str) -> ObjectError {
     refused(format!("there is no remote {name}; see `meridian remote list`"))
 }
 
+/// What writes to remotes, apart from the tiers of storage classes.
+#[async_trait]
+pub trait RemoteUsers: Sync {
+    /// The uses of a remote, in words.
+    async fn uses(&self, remote: &str) -> Result<Vec<String>, ObjectError>;
+
+    /// Refuses a new remote whose folder for tiers is in use.
+    async fn check_tier_folder(&self, remote: &str, location: &RemoteLocation) -> Result<(), ObjectError>;
+}
+
 impl Buckets {
     /// What uses a remote, as far as this datacenter knows, in words such as "class COLD".
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
     #[boxed]
-    pub async fn uses_of_remote(&self, name: &str) -> Result<Vec<String>, ObjectError> {
-        let mut uses = self.tiers_in(name).await?;
-        for bucket in self.list_buckets().await? {
-            if let Some(backup) = super::backups::backups(&bucket).iter().find(|backup| backup.to.remote == name) {
-                let kind = if backup.is_write_back { "cloud drive" } else { "backup of" };
-                uses.push(format!("{kind} {}", bucket.name));
-            }
-        }
-        Ok(uses)
+    pub async fn uses_of_remote(&self, name: &str, users: &dyn RemoteUsers) -> Result<Vec<String>, ObjectError> {
+        Ok([self.tiers_in(name).await?, users.uses(name).await?].concat())
+    }
+
+    /// The remotes with the same provider and address as `store`.
+    pub async fn remotes_of_store(&self, store: &RemoteLocation) -> Result<Vec<RemoteRow>, ObjectError> {
+        let (mut rows, scheme) = (self.remote_rows().await?, store.url.split(':').next());
+        rows.retain(|it| it.location.endpoint == store.endpoint && it.location.url.split(':').next() == scheme);
+        Ok(rows)
     }
 
     /// The value of `SENDER_HEADER` in this cluster's requests to remotes.
@@ -131,7 +142,12 @@ impl Buckets {
     /// # Errors
     /// `Refused` says what is wrong with the settings or the store; `Busy`; `Unavailable`.
     #[boxed]
-    pub async fn add_remote(&self, name: &str, settings: RemoteSettings) -> Result<RemoteRow, ObjectError> {
+    pub async fn add_remote(
+        &self,
+        name: &str,
+        settings: RemoteSettings,
+        users: &dyn RemoteUsers,
+    ) -> Result<RemoteRow, ObjectError> {
         if !is_remote_name(name) {
             return Err(refused("the name of a remote has up to 32 letters, digits, `-` and `_`"));
         }
@@ -147,7 +163,7 @@ impl Buckets {
             Some(row) if !row.is_removed => return Err(refused(format!("{name} exists; use `meridian remote set`"))),
             None if rows.len() >= REMOTES_MAX => return Err(refused(format!("{REMOTES_MAX} remotes are the limit"))),
             known => {
-                self.check_tier_folder(name, &location).await?;
+                users.check_tier_folder(name, &location).await?;
                 let sealed = self.probe_and_seal(name, &location, settings).await?;
                 self.put_remote(name, known, RemoteChange::Add { location: location.clone(), sealed }).await?;
             }
@@ -206,8 +222,8 @@ impl Buckets {
     /// # Errors
     /// `Refused` if it is unknown or in use; `Busy`, `Unavailable`.
     #[boxed]
-    pub async fn remove_remote(&self, name: &str) -> Result<(), ObjectError> {
-        let (row, uses) = (self.remote_row(name).await?, self.uses_of_remote(name).await?);
+    pub async fn remove_remote(&self, name: &str, users: &dyn RemoteUsers) -> Result<(), ObjectError> {
+        let (row, uses) = (self.remote_row(name).await?, self.uses_of_remote(name, users).await?);
         if !uses.is_empty() {
             return Err(refused(format!("the remote {name} is in use; first end these uses: {}", uses.join(", "))));
         }

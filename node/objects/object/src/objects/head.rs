@@ -14,6 +14,9 @@ use super::get::GetRequest;
 use super::read_row::{ReadRow, requested_range};
 use crate::encryption::CustomerKey;
 
+/// What S3 shows for an object without a type.
+pub const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectInfo {
     pub key: ObjectKey,

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderName, HeaderValue};
 use meridian_index::{Attributes, BucketRow, ObjectVersion, PartSize};
+use meridian_object::CONTENT_TYPE_DEFAULT;
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, Attribute, TagSet};
 use meridian_sigv4::percent_decoded;
@@ -12,8 +13,6 @@ use meridian_types::{ObjectKey, Stamp};
 /// The user metadata that a backup adds (docs/formats/backup.md).
 const BACKUP_MARK: &str = "meridianbackup";
 const BACKUP_HEADERS: &str = "meridianheaders";
-/// What S3 shows for an object without a type. It is sent, because some stores would guess another.
-pub const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
 const TAGS: &str = "x-amz-tagging";
 /// Names below this folder belong to the backup itself.
 const RESERVED: &str = ".meridian/";

@@ -1,11 +1,10 @@
 //! The setting that makes a bucket a cloud drive (docs/cloud-drive.md).
 
 use meridian_index::{BucketRow, DocumentKind};
-use meridian_rows::{ObjectError, RefusalCode};
-use meridian_types::{BucketName, DatacenterId};
+use meridian_types::DatacenterId;
 use serde::{Deserialize, Serialize};
 
-use super::backups::{Backup, Destination};
+use super::{Backup, Destination};
 
 /// The content of `DocumentKind::Drive`, as JSON (docs/formats/object-rows.md).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,17 +33,8 @@ impl Drive {
 }
 
 /// The backup that writes the changes of a cloud drive to its remote.
-pub(super) fn write_back(bucket: &BucketRow) -> Option<Backup> {
+pub(crate) fn write_back(bucket: &BucketRow) -> Option<Backup> {
     let drive = Drive::of(bucket)?;
     let to = Destination { remote: drive.remote, bucket: Some(drive.bucket), prefix: String::new() };
     Some(Backup::write_back(drive.backup, to, drive.datacenter))
-}
-
-/// Replaces `BucketNotEmpty`. Clients react to that by deleting all objects, which would empty the remote bucket.
-pub(super) fn not_written_back(name: &BucketName) -> ObjectError {
-    let message = format!(
-        "the cloud drive {name} has changes that its remote has not confirmed: wait until `meridian bucket show \
-         {name}` shows none, and try again"
-    );
-    ObjectError::Refused { code: RefusalCode::InvalidBucketState, message }
 }
