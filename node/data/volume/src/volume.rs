@@ -31,6 +31,7 @@ pub(crate) mod repair;
 pub(crate) mod replica_file;
 pub(crate) mod sorting;
 
+use std::collections::BTreeSet;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -524,7 +525,7 @@ impl Volume {
             let tail = self.tail.lock();
             (tail.committed, tail.damaged.clone())
         };
-        let mut new = Vec::new();
+        let (mut new, mut absent) = (Vec::new(), BTreeSet::new());
         for (key, at) in deletes {
             // A needle in a damaged range may be missing from the index, and a repair would add the needle to the index
             // again. So the delete of such a needle is always recorded.
@@ -532,7 +533,14 @@ impl Volume {
             let is_new = if at < committed { self.is_live(key, at) } else { !self.index.read().is_early(key, at) };
             if is_new || is_hidden {
                 new.push((key, at));
+            } else if at < committed {
+                absent.insert((key, at));
             }
+        }
+        // A copy has a gap for a needle that was deleted before it was read. Mirrors still need that delete from here.
+        if !absent.is_empty() {
+            self.deletes.read()?.iter().for_each(|known| _ = absent.remove(known));
+            new.extend(absent);
         }
         if new.is_empty() { Ok(()) } else { self.delete(new) }
     }

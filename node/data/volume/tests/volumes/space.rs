@@ -114,6 +114,21 @@ async fn deletes_may_arrive_before_their_needles_and_more_than_once() {
     assert_eq!((ours.live_bytes, ours.deleted_bytes), (theirs.live_bytes, theirs.deleted_bytes));
 }
 
+/// A copy has a gap in place of a needle that was deleted while the copy was made. Mirrors read their deletes from it.
+#[tokio::test]
+async fn the_delete_of_a_needle_that_a_copy_never_had_is_passed_on() {
+    let set = open(&SimulatedDisk::new(), &clock());
+    set.create(header(1)).unwrap();
+    let first_end = append(&set, 1, 1, 100).await.unwrap().end_offset;
+    append(&set, 1, 3, 100).await.unwrap();
+    let deletes = [(meridian_types::NeedleKey(2), first_end)];
+    for _ in 0..2 {
+        set.delete_all(volume(1), &deletes).await.unwrap();
+        assert_eq!(set.deletes(volume(1), GENERATION, 0, 10).await.unwrap(), deletes);
+    }
+    assert_reads(&set, 1, 3, 100).await;
+}
+
 #[tokio::test]
 async fn a_deleted_needle_is_not_reported_as_damaged_after_its_space_is_freed() {
     let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
