@@ -274,6 +274,24 @@ def test_a_change_never_reaches_another_file_of_the_same_name(cluster, bucket, d
         assert (after["ETag"], after["Metadata"]) == (before["ETag"], before["Metadata"])
 
 
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_a_mount_reports_a_lost_write_unless_close_has_reported_it(cluster, bucket, s3, tmp_path, is_closed):
+    cluster.settle()
+    s3.put_object(Bucket=bucket, Key="file", Body=b"first")
+    mount = Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a")
+    file = os.open(mount.directory / "file", os.O_WRONLY)
+    os.write(file, b"lost")
+    s3.put_object(Bucket=bucket, Key="file", Body=b"second")
+    if is_closed:
+        with pytest.raises(OSError):
+            os.close(file)
+    mount.process.send_signal(signal.SIGTERM)
+    assert mount.process.wait(DEADLINE_S) == (0 if is_closed else 1)
+    if not is_closed:
+        with pytest.raises(OSError):
+            os.close(file)
+
+
 @pytest.mark.parametrize("size", [9, 9 * MIB])
 def test_a_rewrite_keeps_the_attributes_of_the_object(disk, s3, bucket, size):
     def attributes(key):

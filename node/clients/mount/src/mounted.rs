@@ -50,6 +50,8 @@ struct OpenFile {
     has_offsets: bool,
     /// Set once a program has locked the file. Such programs expect to see the writes of other holders.
     is_locked: bool,
+    /// Whether the last `close` has returned an error to its program.
+    has_failed_close: bool,
     /// The reserved key, once the file is deleted.
     deleted: Option<String>,
 }
@@ -438,6 +440,9 @@ impl Mounted {
     /// requires.
     pub async fn flush(&self, number: u64, lock_owner: u64) -> Result<(), FileError> {
         let committed = self.commit(number).await;
+        if let Some(file) = self.open.lock().get_mut(&number) {
+            file.has_failed_close = committed.is_err();
+        }
         let range = LockRange { start: 0, end: u64::MAX };
         let unlocked = match self.key(number) {
             Ok(key) => self.locks.unlock(&key, lock_owner, range).await,
@@ -670,6 +675,12 @@ impl Mounted {
                 tokio::time::sleep(RELIEVE_EVERY).await;
             }
         }
+    }
+
+    /// Forgets the files whose programs got an error from `close`. Called when the kernel has ended the session. The
+    /// kernel releases a handle after `close` has returned, so an unmount can overtake the release.
+    pub(crate) fn forget_failed_closes(&self) {
+        self.open.lock().retain(|_, file| !file.has_failed_close);
     }
 
     /// Commits all open files before an unmount. Returns the files that could not be stored.

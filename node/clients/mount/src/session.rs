@@ -105,6 +105,9 @@ impl MountSession {
             ended = tokio::time::timeout(USERS_DEADLINE, &mut running).await.ok();
         }
         tasks.close();
+        if ended.is_some() {
+            mounted.forget_failed_closes();
+        }
         let mut failed = mounted.commit_all().await;
         if tokio::time::timeout(USERS_DEADLINE, tasks.wait()).await.is_err() {
             failed.extend(mounted.commit_all().await);

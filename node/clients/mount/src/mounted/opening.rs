@@ -95,7 +95,17 @@ impl Mounted {
             return Some(Arc::clone(&file.content));
         }
         if let Some(content) = new {
-            open.insert(number, OpenFile { content, handles: 1, has_offsets: false, is_locked: false, deleted: None });
+            open.insert(
+                number,
+                OpenFile {
+                    content,
+                    handles: 1,
+                    has_offsets: false,
+                    is_locked: false,
+                    has_failed_close: false,
+                    deleted: None,
+                },
+            );
         }
         None
     }
