@@ -131,10 +131,11 @@ impl<'o> Operator<'o> {
             Operation::StopAnAttacker => crate::attackers::attack(cluster, &node, pause).await,
             Operation::FillDisks => crate::protection::convert_beside_full_disks(cluster, &node, pause).await,
             Operation::LoseTwoNodes => {
-                let (mut others, objects) = (self.inside(), self.workloads.archive.certain(cluster, cluster.now()));
+                let (mut others, asked) = (self.inside(), cluster.now());
                 others.retain(|other| !Rc::ptr_eq(other, &node));
                 let lost = [Rc::clone(&node), Rc::clone(pick(&mut self.random, &others))];
-                crate::protection::lose_two_nodes(cluster, &lost, &objects).await
+                crate::protection::lose_two_nodes(cluster, &lost, || self.workloads.archive.certain(cluster, asked))
+                    .await
             }
             Operation::RecoverMajority => self.recover_majority(pause).await,
             Operation::FlipBit => self.flip_bit().await,

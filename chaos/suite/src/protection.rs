@@ -82,8 +82,13 @@ pub async fn convert_beside_full_disks(cluster: &Cluster, node: &Node, pause: Du
 }
 
 /// Stops two nodes of a datacenter: at once if the replica code survives that, and otherwise the second when the
-/// first was repaired. The others must serve `objects`, and accept writes (C26).
-pub async fn lose_two_nodes(cluster: &Cluster, lost: &[Rc<Node>], objects: &[(String, Value)]) -> Result<()> {
+/// first was repaired. The others must serve `objects`, and accept writes (C26). `objects` returns those that no client
+/// has deleted so far.
+pub async fn lose_two_nodes(
+    cluster: &Cluster,
+    lost: &[Rc<Node>],
+    objects: impl Fn() -> Vec<(String, Value)>,
+) -> Result<()> {
     let (is_at_once, others) = (cluster.settings.local_copies() > 2, cluster.nodes_except(lost));
     cluster.hold(&lost[..1], Stop::PowerCut).await?;
     if !is_at_once {
@@ -93,9 +98,10 @@ pub async fn lose_two_nodes(cluster: &Cluster, lost: &[Rc<Node>], objects: &[(St
     let node = others.iter().find(|it| Rc::ptr_eq(&it.datacenter, &lost[0].datacenter)).context("none is left")?;
     // Repair must not be what makes them readable, so a failure is final after the elections.
     sleep(Duration::from_secs(15)).await;
-    for (path, value) in objects {
+    for (path, value) in &objects() {
         let read = Request::s3("GET", path).send(cluster, node).await;
-        check!(cluster, "C26", path, read.body == value.bytes(), "{} without two nodes", read.summary());
+        let is_deleted = read.status == 404 && objects().iter().all(|(kept, _)| kept != path);
+        check!(cluster, "C26", path, is_deleted || read.body == value.bytes(), "{} without two nodes", read.summary());
         let written = Request::put(&format!("{path}-written"), *value).send(cluster, node).await;
         check!(cluster, "C26", path, written.status == 200, "a write gets {} without two nodes", written.summary());
         Request::s3("DELETE", format!("{path}-written")).insist(cluster, node).await?;

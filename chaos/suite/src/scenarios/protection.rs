@@ -53,13 +53,13 @@ async fn write_objects(scene: Scene<'_>) -> Result<Vec<(String, Value)>> {
 
 async fn second_node_lost_after_the_repair_of_the_first(scene: Scene<'_>) -> Result<()> {
     let objects = write_objects(scene).await?;
-    lose_two_nodes(&scene, &scene.at("dc-a-1,dc-a-2"), &objects).await
+    lose_two_nodes(&scene, &scene.at("dc-a-1,dc-a-2"), || objects.clone()).await
 }
 
 async fn two_of_seven_coded_nodes_lost_at_once(scene: Scene<'_>) -> Result<()> {
     let objects = write_objects(scene).await?;
     convert(scene, "4+2").await?;
-    lose_two_nodes(&scene, &scene.at("dc-a-1,dc-a-2"), &objects).await
+    lose_two_nodes(&scene, &scene.at("dc-a-1,dc-a-2"), || objects.clone()).await
 }
 
 /// The volume keeps its file until each segment can have a disk.
