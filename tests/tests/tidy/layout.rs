@@ -331,9 +331,9 @@ fn only_the_table_and_the_files_of_a_kind_test_for_that_kind() {
     let kinds: [(&[&str], &[&str]); 5] = [
         (&["import"], &["BucketKind :: Import", "DocumentKind :: Import"]),
         (&["drive"], &["BucketKind :: Drive", "DocumentKind :: Drive", " Drive :: of"]),
-        (&["fork", "layers"], &["BucketKind :: For", "DocumentKind :: Fork", " Fork :: of"]),
-        (&["disk"], &["BucketKind :: Vdisk", "DocumentKind :: Disk", ". is_disk (", "DiskLabel :: of"]),
-        (&["past", "fork"], &["BucketKind :: Past", ". past_name ("]),
+        (&["fork", "objects/history/"], &["BucketKind :: For", "DocumentKind :: Fork", " Fork :: of"]),
+        (&["disk"], &["BucketKind :: Vdisk", "DocumentKind :: Vdisk", ". is_vdisk (", "VdiskLabel :: of"]),
+        (&["past", "fork", "objects/history/"], &["BucketKind :: Past", ". past_name ("]),
     ];
     // The table, the names of the settings, and the claims of names, which forks and disks share.
     let shared = ["index/src/kinds.rs", "index/src/rows/catalog_rows.rs", "index/src/apply/catalog/forks.rs"];

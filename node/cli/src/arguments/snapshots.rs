@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use meridian_env::{Clock, SystemClock};
-use meridian_object::{compact_time, parse_time};
+use meridian_history::{compact_time, parse_time};
 
 use crate::arguments::{Limit, parse_duration};
 

@@ -7,27 +7,22 @@
 mod cache;
 pub(crate) mod classes;
 mod delete;
-pub(crate) mod disks;
+mod disks;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;
-pub(crate) mod forks;
-pub(crate) mod held_space;
 mod home;
 pub(crate) mod jobs;
-pub(crate) mod layers;
 pub(crate) mod left_write_freezes;
 pub(crate) mod limits;
-pub(crate) mod moments;
-mod past_names;
+pub(crate) mod past_names;
 mod remote_clients;
 pub(crate) mod remotes;
-pub(crate) mod schedules;
-mod snapshots;
+pub(crate) mod retainer;
 pub(crate) mod takeover;
 pub(crate) mod write_freezing;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
@@ -35,14 +30,14 @@ use meridian_index::{
     BucketOperation, BucketOutcome, BucketRow, BucketSettings, DocumentKind, Outcome, SettingChange,
     WriteFreezeAttempt, queries, query,
 };
-use meridian_rows::require;
-use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, unexpected};
+use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, require, unexpected};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketId, BucketName, PartitionId, ReplicaCode, Timestamp};
 use parking_lot::Mutex;
 
 use self::cache::BucketCache;
 use self::remote_clients::RemoteClients;
+use self::retainer::{BucketEvent, Retainer};
 
 /// The maximum number of attempts at a change that conflicts with concurrent changes.
 const REVISIONS_MAX: usize = 64;
@@ -52,7 +47,6 @@ const REVISIONS_MAX: usize = 64;
 pub struct Buckets {
     rows: Rows,
     node: Arc<Node>,
-    is_by_admin: bool,
 }
 
 /// A part of `ObjectsConfig`.
@@ -61,7 +55,6 @@ pub(crate) struct BucketsConfig {
     pub owner_limits: crate::OwnerLimits,
     pub cluster_keys: ClusterKeys,
     pub webhooks: event_rules::Webhooks,
-    pub read_grace: std::time::Duration,
 }
 
 /// What all requests of a node share.
@@ -70,11 +63,9 @@ struct Node {
     cluster_keys: ClusterKeys,
     webhooks: event_rules::Webhooks,
     cache: BucketCache,
-    grace_ms: u64,
     /// For the buckets that have none of their own.
     owner_limits: crate::OwnerLimits,
-    moments: moments::MomentCache,
-    scans: held_space::Scans,
+    retainer: OnceLock<Arc<dyn Retainer>>,
     /// The rows of `bucket_or_past` for names with a moment.
     past_cache: BucketCache,
     remotes: Arc<RemoteClients>,
@@ -92,21 +83,18 @@ pub struct CreateBucketOutcome {
 
 impl Buckets {
     pub(crate) fn new(rows: Rows, control: Control, config: BucketsConfig) -> Self {
-        let BucketsConfig { cluster, owner_limits, cluster_keys, webhooks, read_grace } = config;
+        let BucketsConfig { cluster, owner_limits, cluster_keys, webhooks } = config;
         let (cache, write_freezing) = Default::default();
         let remotes = Arc::new(RemoteClients::new(rows.clone(), cluster_keys.clone(), cluster));
         Self {
             rows,
-            is_by_admin: false,
             node: Arc::new(Node {
                 control,
                 cluster_keys,
                 webhooks,
                 cache,
-                grace_ms: read_grace.as_millis() as u64,
                 owner_limits,
-                moments: Default::default(),
-                scans: Default::default(),
+                retainer: OnceLock::new(),
                 past_cache: BucketCache::default(),
                 remotes,
                 write_freezing,
@@ -115,14 +103,26 @@ impl Buckets {
     }
 
     pub(crate) fn traced(&self, trace: &RequestTrace) -> Self {
-        Self { rows: self.rows.traced(trace), node: Arc::clone(&self.node), is_by_admin: self.is_by_admin }
+        Self { rows: self.rows.traced(trace), node: Arc::clone(&self.node) }
     }
 
-    /// With `is_by_admin`, the holds, windows and schedules of the new handle are those of an administrator, who has no
-    /// ceilings.
-    #[must_use]
-    pub fn by_admin(&self, is_by_admin: bool) -> Self {
-        Self { is_by_admin, ..self.clone() }
+    /// Call this once, before the first request.
+    pub fn set_retainer(&self, retainer: Arc<dyn Retainer>) {
+        let _ = self.node.retainer.set(retainer);
+    }
+
+    pub fn retainer(&self) -> Option<&dyn Retainer> {
+        self.node.retainer.get().map(Arc::as_ref)
+    }
+
+    async fn announce(&self, bucket: &BucketRow, event: BucketEvent) -> Result<(), ObjectError> {
+        let Some(retainer) = self.retainer() else { return Ok(()) };
+        retainer.follow(self, bucket, event).await
+    }
+
+    /// For the other crates of the object layer. Gateways do not use it.
+    pub fn rows(&self) -> &Rows {
+        &self.rows
     }
 
     /// Creates a bucket. If it has a home datacenter, every datacenter must agree (home-takes-all-writes).
@@ -156,7 +156,7 @@ impl Buckets {
         };
         let bucket = self.bucket_row_linearizable(name).await?;
         if !existed && self.rows.trace().is_of_user() {
-            self.inherit_protection(&bucket).await?;
+            self.announce(&bucket, BucketEvent::Created).await?;
         }
         owned(CreateBucketOutcome { bucket, existed }, name, owner)
     }
@@ -279,6 +279,10 @@ impl Buckets {
         }
     }
 
+    /// The active bucket with this name, as the leader of the catalog has it.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, `Unavailable`.
     #[boxed]
     pub async fn bucket_row_linearizable(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await?;

@@ -366,7 +366,7 @@ fn sealing_context(bucket: BucketId, key: &ObjectKey, method: &EncryptionMethod)
     format!("{}\0{method}\0{}\0{key}", hex::encode(bucket.0), context.unwrap_or_default())
 }
 
-pub(crate) fn invalid_request(message: &str) -> ObjectError {
+pub fn invalid_request(message: &str) -> ObjectError {
     ObjectError::Refused { code: RefusalCode::InvalidRequest, message: message.to_owned() }
 }
 

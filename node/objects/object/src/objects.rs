@@ -8,7 +8,6 @@ pub(crate) mod copy;
 pub(crate) mod copy_up;
 pub(crate) mod delete;
 pub(crate) mod edit;
-mod forks;
 pub(crate) mod get;
 pub(crate) mod head;
 pub(crate) mod list;
@@ -17,7 +16,7 @@ pub(crate) mod put;
 mod read_lease;
 pub(crate) mod read_row;
 pub(crate) mod rename;
-pub(crate) mod restore;
+mod rewrite;
 mod sealed_texts;
 mod transition;
 pub(crate) mod upload;
@@ -31,13 +30,10 @@ use meridian_accounts::Accounts;
 use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
-use meridian_index::BaseKind;
-use meridian_index::Capability;
-use meridian_index::{BucketRow, DiskPass, DiskWriter, Draft, Operation};
+use meridian_index::{BucketRow, Capability, DiskPass, DiskWriter, Draft, Operation};
 use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
-use meridian_rows::require;
-use meridian_rows::{ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
+use meridian_rows::{ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, Rows, require};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketName, DatacenterId, DatacenterName, Planted, Timestamp};
 use meridian_workers::Workers;
@@ -45,9 +41,7 @@ use meridian_workers::Workers;
 use self::rename::loans::finish_left_renames;
 use crate::acks::Acks;
 use crate::buckets::Buckets;
-use crate::buckets::held_space::HistoryScans;
 use crate::buckets::left_write_freezes::LeftWriteFreezes;
-use crate::buckets::schedules::Schedules;
 use crate::buckets::takeover::FormerHomes;
 use crate::encryption::DataKeys;
 use crate::encryption::kms::{Kms, KmsKeys, ListedKeys};
@@ -137,10 +131,8 @@ impl Objects {
         let of_buckets = crate::buckets::BucketsConfig {
             cluster: config.cluster,
             owner_limits: config.owner_limits,
-
             cluster_keys: keys.clone(),
             webhooks: config.webhooks,
-            read_grace: config.read_grace,
         };
         let buckets = Buckets::new(rows.clone(), control.clone(), of_buckets);
         let parts = Parts {
@@ -154,19 +146,13 @@ impl Objects {
             accounts,
             kms,
         };
-        let objects = Self { rows, buckets, parts: Arc::new(parts), is_here_only: false };
-        objects.set_base(BaseKind::History, Arc::new(forks::HistoryBase));
-        objects
+        Self { rows, buckets, parts: Arc::new(parts), is_here_only: false }
     }
 
     /// Starts the workers that finish what failed nodes have left behind, and the one that follows `kms.toml`.
     pub fn start_workers(&self, workers: &Workers) {
         workers.spawn(LeftWriteFreezes::new(self.buckets.clone()));
-        workers.spawn(Schedules(self.buckets.clone()));
-        workers.spawn(HistoryScans(self.buckets.clone()));
         workers.spawn(FormerHomes::new(self.buckets.clone()));
-        restore::worker::start(self.restores(), workers);
-        workers.spawn(forks::upkeep::ForkUpkeep::new(self.clone()));
         finish_left_renames(self.rows.clone(), workers);
         workers.spawn(ListedKeys::new(self.kms()));
     }
@@ -228,6 +214,11 @@ impl Objects {
     /// The number of partitions of the object index.
     pub fn partitions(&self) -> u16 {
         self.rows.partitions()
+    }
+
+    /// See `ObjectsConfig::read_grace`.
+    pub fn read_grace(&self) -> Duration {
+        self.parts.read_grace
     }
 
     /// `None` if the cache is switched off.

@@ -42,16 +42,16 @@ impl OwnerLimits {
         }
     }
 
-    pub(crate) fn check_window(&self, window_ms: u64) -> Result<(), ObjectError> {
+    pub fn check_window(&self, window_ms: u64) -> Result<(), ObjectError> {
         check_ceiling("a window", window_ms, self.window_ms_max)
     }
 
-    pub(crate) fn check_snapshot_lock(&self, lock_ms: u64) -> Result<(), ObjectError> {
+    pub fn check_snapshot_lock(&self, lock_ms: u64) -> Result<(), ObjectError> {
         check_ceiling("the lock of a snapshot", lock_ms, self.snapshot_lock_ms_max)
     }
 
     /// `count` is the number of the owner's snapshots, with the new ones.
-    pub(crate) fn check_snapshots(&self, count: u64) -> Result<(), ObjectError> {
+    pub fn check_snapshots(&self, count: u64) -> Result<(), ObjectError> {
         let most = self.snapshots_max.filter(|most| count > *most);
         most.map_or(Ok(()), |most| Err(refused(format!("the owner may have at most {most} snapshots"))))
     }

@@ -218,7 +218,7 @@ impl Quotas {
 
     /// Like `check_room`, for an object that the restore of a user copies.
     #[boxed]
-    pub(crate) async fn check_restored(&self, bucket: &BucketRow, size: u64) -> Result<(), ObjectError> {
+    pub async fn check_restored(&self, bucket: &BucketRow, size: u64) -> Result<(), ObjectError> {
         let mut limits = self.limits(bucket)?;
         for Limit { quota, .. } in &mut limits {
             let raised = |most: Option<u64>| most.map(|most| most.saturating_mul(RESTORE_FACTOR));
@@ -309,7 +309,10 @@ impl Quotas {
     #[boxed]
     pub async fn owns_storage(&self, owner: &str) -> Result<bool, ObjectError> {
         let count = self.rows.query(PartitionId::CATALOG, query::BucketCount { owner: owner.to_owned() }).await?;
-        Ok(count > 0 || !self.buckets.held_buckets(&[], &[owner.to_owned()].into()).await?.is_empty())
+        match self.buckets.retainer() {
+            Some(retainer) if count == 0 => retainer.retains_for(&self.buckets, owner).await,
+            _ => Ok(count > 0),
+        }
     }
 
     /// Checks that the disks of an account can reserve `bytes` more.
@@ -442,7 +445,10 @@ impl Quotas {
                 rows.iter().filter(|row| owners.contains(&row.owner)).map(|row| (row.id, reserved(row))).unzip()
             }
         };
-        let held = Stored { count: 0, bytes: self.buckets.held_bytes(&buckets, &owners, is_exact).await? };
+        let mut used = Stored::default();
+        if let Some(retainer) = self.buckets.retainer() {
+            used.bytes = retainer.retained_bytes(&self.buckets, &buckets, &owners, is_exact).await?;
+        }
         let usages: &Vec<_> = &buckets.into_iter().map(|bucket| query::BucketUsage { bucket }).collect();
         let replies = (0..self.rows.partitions()).map(PartitionId).map(|partition| async move {
             match self.rows.meta().is_here(partition) && !is_exact {
@@ -450,7 +456,6 @@ impl Quotas {
                 false => self.rows.query(partition, usages.clone()).await,
             }
         });
-        let mut used = held;
         for reply in try_join_all(replies).await? {
             for (usage, unused) in reply.iter().zip(&mut unused) {
                 used = used + usage.stored();
@@ -479,7 +484,12 @@ impl Quotas {
         let row = self.rows.row(bucket.id, key, query::Which::Version(VersionId::Null)).await?;
         let Some((size, row)) = row.and_then(|row| Some((row.body()?.size, row))) else { return Ok(Stored::default()) };
         let shared = if let Addition::Edit { shared, .. } = addition { *shared } else { 0 };
-        Ok(Stored { count: 1, bytes: if self.buckets.would_keep(bucket.id, &row).await? { shared } else { size } })
+        match self.buckets.retainer() {
+            Some(it) if it.would_retain(&self.buckets, bucket.id, &row).await? => {
+                Ok(Stored { count: 1, bytes: shared })
+            }
+            _ => Ok(Stored { count: 1, bytes: size }),
+        }
     }
 }
 

@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 use futures::future::{join_all, try_join_all};
 use meridian_boxed::boxed;
 use meridian_env::entropy;
+use meridian_history::{History, NewFork, Past, RestoreReport, RestoreState, Restores};
 use meridian_index::{
     Attributes, BucketOperation, BucketOutcome, BucketRow, BucketSettings, Condition, DESCRIPTOR_KEY, DiskBucket,
     DiskLabel, DiskOperation, DiskPass, DiskWriter, DocumentKind, Draft, HoldRow, ListQuery, ObjectBody,
     ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
 };
-use meridian_object::{Objects, Past, RestoreReport, RestoreState};
+use meridian_object::Objects;
 use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
-use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VolumeId};
+use meridian_types::{BucketId, BucketName, ObjectKey, PartitionId, Stamp, Timestamp, VolumeId};
 
 const DESCRIPTOR_BYTES_MAX: usize = 4096;
 /// The user metadata that has the descriptor, in hexadecimal.
@@ -30,7 +31,7 @@ const CHECKED_KEYS_MAX: usize = 128;
 #[derive(Clone)]
 pub struct DiskBuckets {
     objects: Objects,
-    is_by_admin: bool,
+    history: History,
 }
 
 /// One version of a disk's descriptor.
@@ -45,14 +46,9 @@ pub struct DiskDescriptor {
 }
 
 impl DiskBuckets {
-    pub fn new(objects: &Objects) -> Self {
-        Self { objects: objects.clone(), is_by_admin: false }
-    }
-
-    /// See `Buckets::by_admin`.
-    #[must_use]
-    pub fn by_admin(&self, is_by_admin: bool) -> Self {
-        Self { is_by_admin, ..self.clone() }
+    /// `is_by_admin` as for `History::by_admin`.
+    pub fn new(objects: &Objects, is_by_admin: bool) -> Self {
+        Self { objects: objects.clone(), history: History::of(objects.buckets()).by_admin(is_by_admin) }
     }
 
     /// The disks that are not deleted, sorted by name.
@@ -85,15 +81,30 @@ impl DiskBuckets {
         owner: &str,
     ) -> Result<DiskBucket, ObjectError> {
         self.check_new(&label, owner).await?;
-        let name = self.objects.buckets().create_disk(label, settings, owner).await?;
-        self.find(&name).await?.ok_or(ObjectError::NoSuchBucket(name))
+        self.objects.buckets().check_new_disk(&label, &settings).await?;
+        let (name, own_name) = (label.name.clone(), BucketName::of_disk(entropy::secret()));
+        let (owner, deadline) = (owner.to_owned(), Timestamp::MAX);
+        let creation = Box::new(DiskOperation::Create { own_name: own_name.clone(), label, settings, owner, deadline });
+        match self
+            .objects
+            .rows()
+            .propose(PartitionId::CATALOG, Operation::Disk(creation), Timestamp::ZERO)
+            .await
+            .outcome?
+        {
+            Outcome::Bucket(BucketOutcome::Created { existed: false, .. }) => {
+                self.find(&own_name).await?.ok_or(ObjectError::NoSuchBucket(own_name))
+            }
+            Outcome::Bucket(BucketOutcome::Created { .. }) => Err(ObjectError::BucketAlreadyExists(name)),
+            outcome => Err(refusal(&outcome, &name).unwrap_or_else(|| unexpected("a creation", &outcome))),
+        }
     }
 
     /// Forks a disk. Without `at`, that is its `rescue`, or else the present with the other datacenters at their data
     /// watermarks.
     ///
     /// # Errors
-    /// Those of `create` and `Buckets::fork_bucket`.
+    /// Those of `create` and `History::fork_bucket`.
     #[boxed]
     pub async fn fork(
         &self,
@@ -104,8 +115,11 @@ impl DiskBuckets {
     ) -> Result<DiskBucket, ObjectError> {
         self.check_new(&label, &parent.owner).await?;
         let rescue = self.rescue(parent).await?.as_ref().map(Past::of);
-        let buckets = self.objects.buckets().by_admin(self.is_by_admin);
-        let name = buckets.fork_disk(parent, label, at.or(rescue.as_ref()), allow_incomplete).await?;
+        self.objects.buckets().check_new_disk(&label, &parent.settings).await?;
+        let own_name = BucketName::of_disk(entropy::secret());
+        let id = BucketId::of_disk(&own_name).expect("it is the name of a disk");
+        let new = NewFork { name: label.name.clone(), own_name, id, disk: Some(label) };
+        let name = self.history.create_fork(parent, new, at.or(rescue.as_ref()), allow_incomplete).await?.name.clone();
         self.find(&name).await?.ok_or(ObjectError::NoSuchBucket(name))
     }
 
@@ -136,10 +150,10 @@ impl DiskBuckets {
     /// The descriptor now, or at a moment.
     ///
     /// # Errors
-    /// Those of `Buckets::shown_row`.
+    /// Those of `History::shown_row`.
     #[boxed]
     pub async fn descriptor(&self, disk: &BucketRow, at: Option<&Past>) -> Result<Option<DiskDescriptor>, ObjectError> {
-        let Some(shown) = self.objects.buckets().shown_row(disk, &descriptor_key(), at).await? else { return Ok(None) };
+        let Some(shown) = self.history.shown_row(disk, &descriptor_key(), at).await? else { return Ok(None) };
         let (stamp, is_inherited) = (shown.row.stamp, shown.bucket != disk.id || shown.row.is_imported());
         let descriptor = shown.row.body().and_then(|body| {
             let (_, text) = body.attributes.user_metadata.iter().find(|(name, _)| name == DESCRIPTOR_METADATA)?;
@@ -234,10 +248,10 @@ impl DiskBuckets {
         generation: u64,
         snapshot: &str,
     ) -> Result<RestoreReport, ObjectError> {
-        let report = self.objects.restores().restore_disk(disk, generation, snapshot).await?;
+        let report = Restores::new(&self.objects).restore_disk(disk, generation, snapshot).await?;
         if report.state == RestoreState::Done {
             for hold in self.rescues(disk).await? {
-                self.objects.buckets().remove_hold(disk.id, hold.id).await?;
+                self.history.remove_hold(disk.id, hold.id).await?;
             }
         }
         Ok(report)
@@ -250,7 +264,7 @@ impl DiskBuckets {
     #[boxed]
     pub async fn uses_any(&self, disk: &BucketRow, volumes: &BTreeSet<VolumeId>) -> Result<bool, ObjectError> {
         let rows = self.objects.rows();
-        for layer in self.objects.buckets().layers(disk, None).await? {
+        for layer in self.history.layers(disk, None).await? {
             for partition in (0..rows.partitions()).map(PartitionId) {
                 let mut from = None;
                 loop {
@@ -273,16 +287,17 @@ impl DiskBuckets {
     /// `Unavailable` if the objects can't be listed.
     #[boxed]
     pub async fn first_unreadable(&self, disk: &BucketRow) -> Result<Option<String>, ObjectError> {
-        let (buckets, mut after) = (self.objects.buckets(), None);
-        let layers = buckets.layers(disk, None).await?;
+        let mut after = None;
+        let layers = self.history.layers(disk, None).await?;
         let check = async |key: &ObjectKey| {
-            let Some(shown) = buckets.shown_row(disk, key, None).await? else { return Ok(None) };
+            let Some(shown) = self.history.shown_row(disk, key, None).await? else { return Ok(None) };
             let chunks = shown.row.body().map_or(&[][..], |body| &body.chunks);
             let present = self.objects.chunks().check_present(chunks).await;
             Ok::<_, ObjectError>(present.err().map(|error| format!("{key}: {error}")))
         };
         loop {
-            let page = buckets
+            let page = self
+                .history
                 .list_layers(&layers, ListQuery { after, limit: CHECKED_KEYS_MAX, ..ListQuery::default() }, 0)
                 .await?
                 .page;
@@ -308,7 +323,7 @@ impl DiskBuckets {
     }
 
     async fn rescues(&self, disk: &BucketRow) -> Result<Vec<HoldRow>, ObjectError> {
-        let holds = self.objects.buckets().holds_of(disk.id).await?;
+        let holds = self.history.holds_of(disk.id).await?;
         Ok(holds
             .moments()
             .filter(|hold| hold.name().is_some_and(|name| name.starts_with(RESCUE_PREFIX)))
@@ -324,14 +339,14 @@ impl DiskBuckets {
     #[boxed]
     pub async fn purge(&self, disk: &BucketRow, generation: u64) -> Result<bool, ObjectError> {
         // A failed restore would keep its holds for ever.
-        self.objects.restores().cancel(disk.id, true).await?;
+        Restores::new(&self.objects).cancel(disk.id, true).await?;
         // What a clone inherits goes with its hold.
-        let (buckets, own) =
-            (self.objects.buckets(), BucketRow { settings: BucketSettings::default(), ..disk.clone() });
-        let layers = buckets.layers(&own, None).await?;
+        let own = BucketRow { settings: BucketSettings::default(), ..disk.clone() };
+        let layers = self.history.layers(&own, None).await?;
         let above = self.descriptor(&own, None).await?.map_or(Timestamp::ZERO, |it| it.stamp.timestamp);
         for _ in 0..PURGED_PAGES_MAX {
-            let page = buckets
+            let page = self
+                .history
                 .list_layers(&layers, ListQuery { limit: PURGED_KEYS_MAX, ..ListQuery::default() }, 0)
                 .await?
                 .page;

@@ -7,14 +7,15 @@ mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::buckets::{DiskBuckets, DiskDescriptor};
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
+use meridian_history::{History, Past};
 use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
-use meridian_object::{Buckets, DiskBucket, ObjectError, Objects, Past, RefusalCode};
+use meridian_object::{Buckets, DiskBucket, ObjectError, Objects, RefusalCode};
 use meridian_types::{DatacenterId, PartitionId, Timestamp, VolumeId};
 use meridian_vdisk_api::{RecoveryPoint, Vdisk, VdiskState};
 
+use crate::buckets::{DiskBuckets, DiskDescriptor};
 use crate::descriptor::{Descriptor, Origin, Source, State, conflict, decode, encode};
 
 /// How many disks a listing reads at once.
@@ -29,6 +30,7 @@ const READS_MAX: usize = 16;
 pub struct Vdisks {
     objects: Objects,
     buckets: Buckets,
+    history: History,
     disks: DiskBuckets,
     missing: MissingVolumes,
 }
@@ -44,11 +46,11 @@ struct Reading {
 }
 
 impl Vdisks {
-    /// `is_by_admin` as for `Buckets::by_admin`.
+    /// `is_by_admin` as for `History::by_admin`.
     pub fn new(objects: &Objects, is_by_admin: bool) -> Self {
-        let (buckets, disks) =
-            (objects.buckets().by_admin(is_by_admin), DiskBuckets::new(objects).by_admin(is_by_admin));
-        Self { objects: objects.clone(), buckets, disks, missing: BTreeMap::new() }
+        let (buckets, disks) = (objects.buckets().clone(), DiskBuckets::new(objects, is_by_admin));
+        let history = History::of(&buckets).by_admin(is_by_admin);
+        Self { objects: objects.clone(), buckets, history, disks, missing: BTreeMap::new() }
     }
 
     /// Makes the recovery points depend on the files that exist, and not only on the watermarks (`count-what-exists`).
@@ -225,7 +227,7 @@ impl Vdisks {
         let mut reading = self.read(disk).await?;
         if matches!(reading.descriptor.state, State::Moving { .. }) {
             // Another node may have shown the end of the move already.
-            self.buckets.data_watermarks().await?;
+            self.history.data_watermarks().await?;
             reading = self.read(disk).await?;
         }
         let owner = reading.descriptor.owner;

@@ -51,6 +51,7 @@ pub(super) fn serve(
         replication.remote.clone(),
         consensus.secrets.keeper().cluster_keys(),
     ));
+    meridian_history::start(&objects, consensus.control.clone(), serving);
     let drives = Drives::start(&objects, serving);
     let imports = Imports::new(&objects);
     imports.start_worker(serving);

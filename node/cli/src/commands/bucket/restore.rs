@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use indicatif::ProgressBar;
-use meridian_object::{DiffPage, RestoreReport, RestoreRequest, RestoreState};
+use meridian_history::{DiffPage, RestoreReport, RestoreRequest, RestoreState};
 use meridian_replication::short_duration;
 use meridian_rest::BucketInfo;
 use meridian_types::short_bytes;

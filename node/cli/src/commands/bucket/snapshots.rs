@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use http::Method;
-use meridian_object::{BucketHistory, HoldInfo, SnapshotSchedule};
+use meridian_history::{BucketHistory, HoldInfo, SnapshotSchedule};
 use meridian_rest::{Done, SnapshotLockRequest, SnapshotRequest, WindowRequest};
 use meridian_types::short_bytes;
 

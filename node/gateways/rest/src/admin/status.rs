@@ -9,10 +9,10 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Query, State};
 use meridian_boxed::boxed;
+use meridian_history::{BucketHistory, History};
 use meridian_maintenance::{
     Check, CheckKind, DatacenterLayouts, DiskListing, HealthEvent, HealthLog, VerificationListing,
 };
-use meridian_object::BucketHistory;
 use meridian_replication::{RebuildListing, StableStatus};
 use meridian_vdisk_api::Vdisk;
 use meridian_vdisks::Vdisks;
@@ -21,11 +21,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use self::checks::Facts;
-pub use self::checks::disk_checks;
-pub(crate) use self::watch::HealthWatch;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::{AdminState, Readiness};
 use crate::openapi::QueryResult;
+
+pub use self::checks::disk_checks;
+pub(crate) use self::watch::HealthWatch;
 
 /// The status must also respond without a quorum.
 const VDISKS_WAIT: Duration = Duration::from_secs(3);
@@ -186,7 +187,7 @@ async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>
     let is_whole = volumes != Some(false);
     let mut status = examined(&state, is_whole).await;
     if is_whole {
-        status.histories = state.objects.buckets().histories().await.ok();
+        status.histories = History::of(state.objects.buckets()).histories().await.ok();
     } else {
         status.volumes = None;
     }

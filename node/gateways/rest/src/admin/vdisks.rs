@@ -160,7 +160,7 @@ async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal>
 }
 
 async fn list(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<Vdisk>> {
-    let all = meridian_vdisks::DiskBuckets::new(&state.objects).list().await?;
+    let all = meridian_vdisks::DiskBuckets::new(&state.objects, false).list().await?;
     let disks = permitted(&state, &permit, all, SHOW).await?;
     let vdisks = Vdisks::new(&state.objects, permit.is_admin());
     Ok(Json(with_files(&state, vdisks, &disks).await.show_all(&disks).await?))

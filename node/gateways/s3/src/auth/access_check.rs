@@ -6,6 +6,7 @@
 //! its checks are repeated afterwards, and all policies are searched for statements that apply.
 
 use http::{HeaderMap, Uri};
+use meridian_history::History;
 use meridian_http_api::{AccessExplanation, AccessQuestion, AccessStatement};
 use meridian_http_listener::TlsVersion;
 use meridian_object::{ADMINISTRATOR, ExplainedUser, ObjectError, Objects, present};
@@ -134,7 +135,7 @@ impl AccessCheck {
         user: Option<&ExplainedUser>,
         request: PolicyRequest<'_>,
     ) -> Result<AccessExplanation, ObjectError> {
-        let row = self.objects.buckets().bucket_with_history(&question.bucket).await?;
+        let row = History::of(self.objects.buckets()).bucket_with_history(&question.bucket).await?;
         let refused =
             |reason: &str| AccessExplanation { allowed: false, reason: reason.into(), statements: Vec::new() };
         if self.has_only_disabled_keys(question.user.as_deref()).await? {

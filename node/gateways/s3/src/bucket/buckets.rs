@@ -1,18 +1,15 @@
 //! Buckets: list, create, head, delete, location.
 
-use crate::protocol::target::host_of;
-use crate::protocol::xml::Document;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap};
-use meridian_object::Capability;
-use meridian_object::{BucketRow, BucketSettings, DocumentKind, ObjectError, ObjectLock, Objects, Quota, Versioning};
+use meridian_history::History;
+use meridian_object::{
+    BucketRow, BucketSettings, Capability, DocumentKind, ObjectError, ObjectLock, Objects, Quota, Versioning,
+};
 use meridian_types::{DatacenterId, DatacenterName, ReplicaCode};
-use s3s::dto;
-use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, dto};
 
-use crate::auth::authorized::bucket_row;
-use crate::auth::authorized::checked_bucket;
-use crate::auth::authorized::{failed, owner, principal_of};
+use crate::auth::authorized::{bucket_row, checked_bucket, failed, owner, principal_of};
 use crate::auth::extra_rules::BUCKET_CREATION;
 use crate::bucket::BucketGateway;
 use crate::bucket::documents::checked_tagging;
@@ -22,7 +19,9 @@ use crate::protocol::document_xml::{tags_in, to_text};
 use crate::protocol::errors::{already_owned, error, invalid_argument, invalid_value};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
+use crate::protocol::target::host_of;
 use crate::protocol::wire_values::{bucket_name, open_token, token};
+use crate::protocol::xml::Document;
 
 /// Prefixes and suffixes of names that S3 reserves.
 ///
@@ -164,7 +163,9 @@ impl BucketGateway {
         let output = dto::HeadBucketOutput { bucket_region, access_point_alias, ..Default::default() };
         let mut response = with_arn(output, &row.name);
         response.headers.insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/xml"));
-        if let Some(past) = self.objects.buckets().past_of(&row).await.map_err(failed(&request.extensions))? {
+        if let Some(past) =
+            History::of(self.objects.buckets()).past_of(&row).await.map_err(failed(&request.extensions))?
+        {
             response.headers.insert("x-meridian-moment-ms", past.moment.time.unix_ms().into());
         }
         // Computing the usage reads all partitions, so anonymous clients may not request it.

@@ -247,11 +247,7 @@ impl Buckets {
     ///
     /// # Errors
     /// `Refused` if the bytes may not be stored here; `Unavailable` if the bucket's class has not arrived yet.
-    pub(crate) async fn storage(
-        &self,
-        bucket: &BucketRow,
-        attributes: &mut Attributes,
-    ) -> Result<BodyStorage, ObjectError> {
+    pub async fn storage(&self, bucket: &BucketRow, attributes: &mut Attributes) -> Result<BodyStorage, ObjectError> {
         let name = Self::default_class(bucket);
         attributes.storage_class = attributes.storage_class.take().or_else(|| name.map(str::to_owned));
         let classes = match attributes.storage_class {

@@ -12,15 +12,13 @@
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_index::Capability;
-use meridian_index::{BucketOperation, BucketOutcome, BucketRow, Outcome, WriteFreezeOutcome};
-use meridian_rows::RefusalCode;
-use meridian_rows::require;
-use meridian_rows::{ObjectError, refusal, unexpected};
+use meridian_index::{BucketOperation, BucketOutcome, BucketRow, Capability, Outcome, WriteFreezeOutcome};
+use meridian_rows::{ObjectError, RefusalCode, refusal, require, unexpected};
 use meridian_types::BucketName;
 use tokio::time::Instant;
 
 use super::Buckets;
+use super::retainer::BucketEvent;
 use super::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator, is_empty};
 
 impl Buckets {
@@ -37,10 +35,14 @@ impl Buckets {
         })
     }
 
-    async fn has_no_objects(&self, bucket: &BucketRow) -> Result<bool, ObjectError> {
-        match bucket.settings.may_inherit() {
-            true => self.is_fork_empty(bucket).await,
-            false => is_empty(self.rows.meta(), bucket.id).await,
+    /// Whether a bucket shows no object in this datacenter.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn has_no_objects(&self, bucket: &BucketRow) -> Result<bool, ObjectError> {
+        match self.retainer().filter(|_| bucket.settings.may_inherit()) {
+            Some(retainer) => retainer.shows_nothing(self, bucket).await,
+            None => is_empty(self.rows.meta(), bucket.id).await,
         }
     }
 
@@ -50,7 +52,7 @@ impl Buckets {
             // Deleting a non-empty bucket is a common mistake, so detect it before blocking writes everywhere.
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
-        self.keep_settings(&bucket).await?;
+        self.announce(&bucket, BucketEvent::Deleting).await?;
         let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket.id) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };

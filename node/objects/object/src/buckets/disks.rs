@@ -1,56 +1,16 @@
-//! Creates the buckets of virtual disks, and keeps them out of classes that are coded across datacenters.
+//! Keeps the buckets of virtual disks out of classes that are coded across datacenters.
 
-use meridian_boxed::boxed;
-use meridian_env::entropy;
-use meridian_index::{
-    BucketOutcome, BucketRow, BucketSettings, ClassSettings, DiskLabel, DiskOperation, DocumentKind, Operation,
-    Outcome, STANDARD_CLASS,
-};
-use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
-use meridian_types::{BucketId, BucketName, PartitionId, Scope, Timestamp};
+use meridian_index::{BucketSettings, ClassSettings, DiskLabel, DocumentKind, STANDARD_CLASS};
+use meridian_rows::{ObjectError, RefusalCode};
+use meridian_types::{BucketName, Scope};
 
 use super::Buckets;
-use super::forks::NewFork;
 use super::past_names::check_new_name;
-use crate::Past;
 
 impl Buckets {
-    /// Returns the name of the bucket.
-    #[boxed]
-    pub async fn create_disk(
-        &self,
-        label: DiskLabel,
-        settings: BucketSettings,
-        owner: &str,
-    ) -> Result<BucketName, ObjectError> {
-        self.check_new_disk(&label, &settings).await?;
-        let (name, own_name) = (label.name.clone(), BucketName::of_disk(entropy::secret()));
-        let (owner, deadline) = (owner.to_owned(), Timestamp::MAX);
-        let creation = Box::new(DiskOperation::Create { own_name: own_name.clone(), label, settings, owner, deadline });
-        match self.rows.propose(PartitionId::CATALOG, Operation::Disk(creation), Timestamp::ZERO).await.outcome? {
-            Outcome::Bucket(BucketOutcome::Created { existed: false, .. }) => Ok(own_name),
-            Outcome::Bucket(BucketOutcome::Created { .. }) => Err(ObjectError::BucketAlreadyExists(name)),
-            outcome => Err(refusal(&outcome, &name).unwrap_or_else(|| unexpected("a creation", &outcome))),
-        }
-    }
-
-    /// Returns the name of the bucket.
-    #[boxed]
-    pub async fn fork_disk(
-        &self,
-        parent: &BucketRow,
-        label: DiskLabel,
-        at: Option<&Past>,
-        allow_incomplete: bool,
-    ) -> Result<BucketName, ObjectError> {
-        self.check_new_disk(&label, &parent.settings).await?;
-        let own_name = BucketName::of_disk(entropy::secret());
-        let id = BucketId::of_disk(&own_name).expect("it is the name of a disk");
-        let new = NewFork { name: label.name.clone(), own_name, id, disk: Some(label) };
-        Ok(self.create_fork(parent, new, at, allow_incomplete).await?.name.clone())
-    }
-
-    async fn check_new_disk(&self, label: &DiskLabel, settings: &BucketSettings) -> Result<(), ObjectError> {
+    /// # Errors
+    /// `Refused` for a reserved name, or a class across datacenters; `Unavailable`.
+    pub async fn check_new_disk(&self, label: &DiskLabel, settings: &BucketSettings) -> Result<(), ObjectError> {
         check_new_name(&label.name)?;
         let class = class_of(settings);
         match self.classes().await?.named(class) {

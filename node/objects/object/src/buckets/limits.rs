@@ -11,6 +11,7 @@ use meridian_rows::{BudgetOf, ObjectError};
 use meridian_types::{BucketId, BucketName};
 
 use super::Buckets;
+use super::retainer::BucketEvent;
 use crate::OwnerLimits;
 
 /// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
@@ -103,7 +104,7 @@ impl Buckets {
         }
         self.change_bucket(name, SettingChange::Document(DocumentKind::Owner, Some(owners.join("\n")))).await?;
         let row = self.bucket_row_linearizable(name).await?;
-        self.follow_owner(&row).await?;
+        self.announce(&row, BucketEvent::OwnerChanged).await?;
         Ok(row)
     }
 

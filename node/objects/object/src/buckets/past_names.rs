@@ -11,7 +11,6 @@ use meridian_rows::{ObjectError, RefusalCode, meta_error};
 use meridian_types::{BucketName, PartitionId};
 
 use super::Buckets;
-use crate::Past;
 
 impl Buckets {
     /// Like `head_bucket`, for a read. For `BUCKET--at-MOMENT`, returns the present row of `BUCKET` under that name
@@ -46,16 +45,6 @@ impl Buckets {
         }
         Ok(row)
     }
-
-    /// The moment that a row of `bucket_or_past` names; `None` for the present.
-    ///
-    /// # Errors
-    /// Those of `resolve_moment`.
-    #[boxed]
-    pub async fn past_of(&self, bucket: &BucketRow) -> Result<Option<Past>, ObjectError> {
-        let Some((_, moment)) = bucket.past_name() else { return Ok(None) };
-        self.resolve_moment(bucket, moment).await.map(Some)
-    }
 }
 
 /// The error for a name that no bucket has.
@@ -70,7 +59,7 @@ pub(super) fn missing(name: &BucketName) -> ObjectError {
 
 /// # Errors
 /// `Refused` for a name that a new bucket must not have.
-pub(super) fn check_new_name(name: &BucketName) -> Result<(), ObjectError> {
+pub fn check_new_name(name: &BucketName) -> Result<(), ObjectError> {
     let Some(part) = name.reserved_part() else { return Ok(()) };
     let message = format!("`{part}` is reserved in the names of buckets: choose another name than {name}");
     Err(ObjectError::Refused { code: RefusalCode::InvalidBucketName, message })

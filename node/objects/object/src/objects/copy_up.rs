@@ -6,17 +6,20 @@ use std::task::{Poll, ready};
 use bytes::Bytes;
 use futures::StreamExt;
 use meridian_chunks::{BodyCipher, ByteStream};
-use meridian_index::{Attributes, BucketRow, ObjectBody, PartSize};
+use meridian_index::{Attributes, BucketRow, Encryption, ObjectBody, PartSize};
 use meridian_rows::ObjectError;
-use meridian_types::ObjectKey;
 use meridian_types::limits::OBJECT_SIZE_MAX;
+use meridian_types::{BucketId, ObjectKey};
 use parking_lot::Mutex;
 
 use super::Objects;
+use super::head::ObjectInfo;
 use super::put::check_md5;
+use super::read_row::ReadRow;
 use crate::checksum::BodyFinish;
 use crate::encryption::bucket_default::DefaultMethod;
 use crate::encryption::{NewEncryption, RequestedEncryption, invalid_request};
+use crate::quotas::Addition;
 
 /// The content of an object of a base, which is called the source here.
 pub struct CopiedBody {
@@ -48,6 +51,48 @@ impl Objects {
         requested: &RequestedEncryption,
     ) -> Result<Option<NewEncryption>, ObjectError> {
         self.parts.data_keys.new_encryption(bucket, key, requested).await
+    }
+
+    /// Seals the data key of an object for the same key in another bucket. `None` for SSE-C.
+    ///
+    /// # Errors
+    /// `Refused` if the KMS key is missing or disabled; `Unavailable`.
+    pub async fn sealed_for_bucket(
+        &self,
+        from: BucketId,
+        to: BucketId,
+        key: &ObjectKey,
+        attributes: &Attributes,
+        encryption: &Encryption,
+    ) -> Result<Option<Encryption>, ObjectError> {
+        self.parts.data_keys.sealed_again((from, to), (key, key), attributes, encryption).await
+    }
+
+    /// Stores an object of another bucket of this cluster again, encrypted in the same way. The caller must commit the
+    /// chunks.
+    ///
+    /// # Errors
+    /// Those of `get` and `put`; `Refused` for SSE-C.
+    pub async fn store_copy_of(&self, bucket: &BucketRow, row: ReadRow) -> Result<ObjectBody, ObjectError> {
+        let (ObjectInfo { key, size, etag, parts, checksums, .. }, attributes) =
+            (row.info.clone(), row.info.attributes_to_keep());
+        let requested = RequestedEncryption::like(attributes.encryption.as_deref())?;
+        self.parts.quotas.check_quota(bucket, &key, Addition::Object { size }).await?;
+        self.mark_if_expiring(bucket, &attributes).await?;
+        let data_key = self.parts.data_keys.data_key(row.stored_in(bucket.id), &key, &attributes, None).await?;
+        let new = self.parts.data_keys.new_encryption(bucket, &key, &requested).await?;
+        let bytes = row.open(&self.parts.chunks, data_key, 0..size).await?;
+        let body = CopiedBody {
+            attributes,
+            bytes,
+            encryption: None,
+            size,
+            etag,
+            md5: None,
+            parts,
+            finish: Box::new(move || Ok(checksums)),
+        };
+        self.store_copy(bucket, new, body).await
     }
 
     /// Stores the bytes with the encryption `new`, and keeps the ETag and the parts.

@@ -174,13 +174,8 @@ impl Objects {
     /// such a file, or an object on which an S3 client has set the expiry metadata.
     ///
     /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs a release that
-    /// does not delete expired objects.
-    pub(super) async fn mark_if_expiring(
-        &self,
-        bucket: &BucketRow,
-        attributes: &Attributes,
-    ) -> Result<(), ObjectError> {
+    /// `NoSuchBucket`, `Busy`, `Unavailable`.
+    pub async fn mark_if_expiring(&self, bucket: &BucketRow, attributes: &Attributes) -> Result<(), ObjectError> {
         let is_marked = || bucket.settings.document(DocumentKind::ExpiringObjects).is_some();
         if expires_unix_ms(attributes).is_none() || is_marked() {
             return Ok(());

@@ -8,20 +8,21 @@
 //!
 //! Invariant: no byte is read later than the read grace after the row was last known to exist.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use meridian_chunks::{ChunkError, ReadLease};
 use meridian_index::{ObjectBody, ObjectVersion, VersionId, query};
 use meridian_rows::{ObjectError, Rows};
 use meridian_types::{BucketId, Fid, ObjectKey, PartitionId, Planted, Stamp};
 use tokio::time::Instant;
 
-use crate::Past;
-use crate::buckets::Buckets;
-
 /// How often a long download checks its row within the read grace.
 const CHECKS_IN_GRACE: u32 = 3;
+
+type KeptCheck = Arc<dyn Fn() -> BoxFuture<'static, Result<(), ObjectError>> + Send + Sync>;
 
 /// Identifies the row that a download reads, and records when that row was last found.
 #[derive(Clone)]
@@ -40,8 +41,8 @@ pub struct RowLease {
     pub(super) found_at: Instant,
     /// The row no longer exists.
     pub(super) is_replaced: bool,
-    /// The row is that of a past moment. It never changes, and exists as long as the moment is protected.
-    pub(super) past: Option<Box<(Buckets, Past)>>,
+    /// Set for a row that never changes. It exists as long as this check passes.
+    pub(super) is_kept: Option<KeptCheck>,
 }
 
 #[async_trait]
@@ -54,8 +55,8 @@ impl ReadLease for RowLease {
     async fn renew(&mut self) -> Result<Option<ObjectBody>, ChunkError> {
         let (now, mut moved) = (Instant::now(), None);
         let mut reason = "it was replaced or deleted meanwhile".to_owned();
-        if let Some((buckets, past)) = self.past.as_deref() {
-            match buckets.check_readable(self.bucket, past).await {
+        if let Some(is_kept) = &self.is_kept {
+            match is_kept().await {
                 Ok(()) => (self.found_at, reason) = (now, "its metadata took too long to read".to_owned()),
                 Err(error) => reason = error.to_string(),
             }
@@ -79,6 +80,12 @@ impl ReadLease for RowLease {
 }
 
 impl RowLease {
+    /// For a row that never changes: `is_kept` replaces reading it again.
+    #[must_use]
+    pub fn kept_while(self, is_kept: KeptCheck) -> Self {
+        Self { is_kept: Some(is_kept), ..self }
+    }
+
     async fn row(&self) -> Result<Option<ObjectVersion>, ObjectError> {
         let row = query::Row { bucket: self.bucket, key: self.key.clone(), which: query::Which::Version(self.version) };
         let row = self.rows.query(self.partition, row).await?;

@@ -128,7 +128,7 @@ impl Objects {
             transitioned: None,
             found_at,
             is_replaced: false,
-            past: None,
+            is_kept: None,
         }
     }
 
@@ -160,7 +160,7 @@ impl Objects {
     }
 
     /// What a client sees at `now_unix_ms` of a row that was read just after `found_at`.
-    pub(super) fn found_row(
+    pub fn found_row(
         &self,
         (bucket, key, version): (&BucketRow, &ObjectKey, Option<&VersionName>),
         found: Option<ObjectVersion>,

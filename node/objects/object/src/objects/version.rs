@@ -91,7 +91,7 @@ impl Objects {
 ///
 /// # Errors
 /// `NoObjectLock` for a lock in a bucket that was created without object lock.
-pub(super) fn with_default_lock(
+pub fn with_default_lock(
     bucket: &BucketRow,
     mut attributes: Attributes,
     now_unix_ms: u64,

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use meridian_boxed::boxed;
-use meridian_object::{Buckets, DiskBucket, DiskWriter, ObjectError, RefusalCode, RestoreState};
+use meridian_history::{RestoreState, Restores};
+use meridian_object::{Buckets, DiskBucket, DiskWriter, ObjectError, RefusalCode};
 use meridian_types::{CausalToken, DatacenterId, Timestamp};
 use meridian_vdisk_api::{AttachVdisk, Attachment, DetachVdisk, Vdisk};
 use tokio::time::Instant;
@@ -106,11 +107,11 @@ impl Vdisks {
     async fn begin_restore(&self, disk: &DiskBucket, name: &str, seen: Option<u64>) -> Result<Reading, ObjectError> {
         let (read, mut is_stuck) = (self.read_own(disk).await?, false);
         if let State::Restoring { snapshot, hold } = &read.descriptor.state {
-            let holds = self.buckets.holds_of(disk.row.id).await?;
+            let holds = self.history.holds_of(disk.row.id).await?;
             if snapshot == name && holds.snapshot(name).is_none_or(|named| named.id == *hold) {
                 return Ok(read);
             }
-            let job = self.objects.restores().report(disk.row.id).await?;
+            let job = Restores::new(&self.objects).report(disk.row.id).await?;
             is_stuck = holds.live(*hold).is_none() || job.is_some_and(|job| job.state == RestoreState::Failed);
             is_stuck |= self.disks.rescue(&disk.row).await?.is_some();
         }

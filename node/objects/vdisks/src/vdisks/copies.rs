@@ -3,8 +3,9 @@
 //! Invariant: no object of the source changes (`failover-overwrites-nothing`).
 
 use meridian_boxed::boxed;
+use meridian_history::Past;
 use meridian_index::query;
-use meridian_object::{DiskBucket, HoldKind, HoldRow, Moment, ObjectError, Past, RefusalCode};
+use meridian_object::{DiskBucket, HoldKind, HoldRow, Moment, ObjectError, RefusalCode};
 use meridian_types::{BucketName, DatacenterId, Timestamp};
 use meridian_vdisk_api::{CloneVdisk, FailedOver, Vdisk};
 
@@ -31,7 +32,7 @@ impl Vdisks {
             }
             (None, None) => {
                 self.check_copyable(parent).await?;
-                let hold = self.buckets.add_hold(&parent.row, HoldKind::Restore, None).await?;
+                let hold = self.history.add_hold(&parent.row, HoldKind::Restore, None).await?;
                 let forked = self.fork(parent, &hold, &name, &source, size).await;
                 self.release(&hold).await;
                 forked
@@ -67,7 +68,7 @@ impl Vdisks {
     #[boxed]
     async fn fork_remains(&self, parent: &DiskBucket, name: &BucketName) -> Result<DiskBucket, ObjectError> {
         // Read before the descriptor, which then knows every owner that has written below them.
-        let mut watermarks = self.buckets.data_watermarks().await?;
+        let mut watermarks = self.history.data_watermarks().await?;
         let (now, own) = (self.read(parent).await?.descriptor, self.objects.datacenter());
         self.check_membership_known(now.owner).await?;
         self.check_failover(parent, &now).await?;
@@ -86,7 +87,7 @@ impl Vdisks {
         let is_present = !self.is_member(now.owner) && now.has_needs(|writer| self.watermark(writer, own));
         watermarks.retain(|_, watermark| *watermark < time);
         let past = Past { moment: Moment { time, others: watermarks }, hold: None, is_incomplete: false };
-        let hold = match self.buckets.add_hold(&parent.row, HoldKind::Restore, (!is_present).then_some(&past)).await {
+        let hold = match self.history.add_hold(&parent.row, HoldKind::Restore, (!is_present).then_some(&past)).await {
             Err(ObjectError::Refused { code: RefusalCode::NoSuchBucket, .. }) => return Err(early()),
             held => held?,
         };
@@ -168,7 +169,7 @@ impl Vdisks {
 
     /// Nobody can choose another moment for a failover. So one within a restore gives the result of that restore.
     async fn read_for_failover(&self, disk: &DiskBucket, held: &HoldRow) -> Result<(Descriptor, Past), ObjectError> {
-        let past = self.buckets.held_past(disk.row.id, held.id).await?;
+        let past = self.history.held_past(disk.row.id, held.id).await?;
         let then = self.read_at(disk, &past).await?;
         match &then.state {
             State::Creating => Ok((then, past)),
@@ -178,7 +179,7 @@ impl Vdisks {
                         "the disk was being restored to {snapshot}, which is deleted: clone another snapshot"
                     ))
                 };
-                let holds = self.buckets.holds_of(disk.row.id).await?;
+                let holds = self.history.holds_of(disk.row.id).await?;
                 let (target, past) = self.read_whole(disk, holds.live(*hold).ok_or_else(gone)?).await?;
                 Ok((Descriptor { size: then.size, ..target }, past))
             }
@@ -188,7 +189,7 @@ impl Vdisks {
 
     /// The hold has the kind of a restore, because a worker removes those that no job uses.
     async fn release(&self, hold: &HoldRow) {
-        if let Err(error) = self.buckets.remove_hold(hold.bucket, hold.id).await {
+        if let Err(error) = self.history.remove_hold(hold.bucket, hold.id).await {
             tracing::info!(%error, "a temporary hold on a disk will be removed later");
         }
     }

@@ -82,7 +82,7 @@ impl Vdisks {
                 if read.descriptor.state == State::Creating {
                     if !origin.settings.sites.is_empty() {
                         // Otherwise writes could be acknowledged before a failover is possible.
-                        self.buckets.prepare_history(&disk.row).await?;
+                        self.history.prepare_history(&disk.row).await?;
                     }
                     let next = read.descriptor.with(State::Detached);
                     let above = next.needs.values().copied().fold(Timestamp::ZERO, Timestamp::max);

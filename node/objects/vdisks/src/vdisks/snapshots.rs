@@ -3,8 +3,9 @@
 //! Invariant: each use checks what the snapshot shows, because schedules take snapshots in any state of the disk.
 
 use meridian_boxed::boxed;
+use meridian_history::Past;
 use meridian_index::{RESCUE_PREFIX, query};
-use meridian_object::{DiskBucket, HoldRow, ObjectError, Past, RefusalCode};
+use meridian_object::{DiskBucket, HoldRow, ObjectError, RefusalCode};
 use meridian_types::PartitionId;
 use meridian_vdisk_api::VdiskSnapshot;
 
@@ -22,10 +23,10 @@ impl Vdisks {
             return Err(invalid("name", format!("names that begin with {RESCUE_PREFIX} are reserved")));
         }
         self.check_copyable(disk).await?;
-        let hold = self.buckets.create_snapshot(&disk.row, name, None).await?;
+        let hold = self.history.create_snapshot(&disk.row, name, None).await?;
         let read = self.read_whole(disk, &hold).await;
         if matches!(read, Err(ObjectError::Refused { .. })) {
-            self.buckets.remove_hold(hold.bucket, hold.id).await?;
+            self.history.remove_hold(hold.bucket, hold.id).await?;
         }
         Ok(shown(disk, &hold, read?.0.size))
     }
@@ -33,7 +34,7 @@ impl Vdisks {
     /// All snapshots, also the unusable ones, the oldest first. The disk may be deleted.
     #[boxed]
     pub async fn snapshots(&self, disk: &DiskBucket) -> Result<Vec<VdiskSnapshot>, ObjectError> {
-        let (holds, mut found) = (self.buckets.holds_of(disk.row.id).await?, Vec::new());
+        let (holds, mut found) = (self.history.holds_of(disk.row.id).await?, Vec::new());
         let named: Vec<&HoldRow> = holds.moments().filter(|hold| hold.name().is_some()).collect();
         for hold in named {
             let unusable = |reason: String| VdiskSnapshot { unusable: Some(reason), ..shown(disk, hold, 0) };
@@ -76,15 +77,15 @@ impl Vdisks {
                 self.check_intact(disk).await?;
             }
         }
-        match self.buckets.holds_of(disk.row.id).await?.live(id) {
-            Some(snapshot) => self.buckets.delete_snapshot(snapshot).await,
+        match self.history.holds_of(disk.row.id).await?.live(id) {
+            Some(snapshot) => self.history.delete_snapshot(snapshot).await,
             None => Ok(()),
         }
     }
 
     pub(super) async fn snapshot_named(&self, disk: &DiskBucket, name: &str) -> Result<HoldRow, ObjectError> {
         let message = format!("the disk {} has no snapshot {name:?}", disk.name);
-        let found = self.buckets.holds_of(disk.row.id).await?.snapshot(name).cloned();
+        let found = self.history.holds_of(disk.row.id).await?.snapshot(name).cloned();
         found.ok_or(ObjectError::Refused { code: RefusalCode::NoSuchBucket, message })
     }
 
@@ -105,7 +106,7 @@ impl Vdisks {
         disk: &DiskBucket,
         hold: &HoldRow,
     ) -> Result<(Descriptor, Past), ObjectError> {
-        let past = self.buckets.held_past(disk.row.id, hold.id).await?;
+        let past = self.history.held_past(disk.row.id, hold.id).await?;
         let then = self.read_at(disk, &past).await?;
         let rescue = self.disks.rescue(&disk.row).await?;
         let is_after_loss = rescue.is_some_and(|it| past.moment.of(then.owner) > it.moment.of(then.owner));

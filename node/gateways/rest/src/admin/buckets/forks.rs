@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
+use meridian_history::History;
 use meridian_object::{BucketRow, Fork};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
@@ -68,7 +69,7 @@ pub(super) async fn fork(
     if !permit.is_admin() {
         state.objects.quotas().check_bucket_count(&parent.owner).await?;
     }
-    let buckets = state.objects.buckets().by_admin(permit.is_admin());
-    let row = buckets.fork_bucket(&parent, &name, at.as_deref(), allow_incomplete).await?;
+    let history = History::of(state.objects.buckets()).by_admin(permit.is_admin());
+    let row = history.fork_bucket(&parent, &name, at.as_deref(), allow_incomplete).await?;
     Ok(Json(BucketInfo::new(&state.objects, &row, None)))
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::extract::MatchedPath;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use meridian_history::History;
 use meridian_object::BucketRow;
 
 use crate::admin::AdminState;
@@ -47,7 +48,7 @@ impl Permit {
         text: &str,
         action: &'static str,
     ) -> Result<Arc<BucketRow>, Refusal> {
-        let found = state.objects.buckets().bucket_with_history(text).await.map_err(Refusal::from);
+        let found = History::of(state.objects.buckets()).bucket_with_history(text).await.map_err(Refusal::from);
         match found {
             Ok(row) => self.check(state, &row, action).await.map(|()| row),
             Err(refusal) if refusal.status == StatusCode::NOT_FOUND && !self.is_admin() => Err(forbidden(action)),

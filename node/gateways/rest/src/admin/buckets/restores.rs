@@ -2,7 +2,7 @@
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
-use meridian_object::{DiffPage, RestoreReport, RestoreRequest};
+use meridian_history::{DiffPage, RestoreReport, RestoreRequest, Restores};
 use meridian_types::ObjectKey;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -58,7 +58,7 @@ async fn start(
     if !request.no_snapshot {
         permit.check(&state, &row, "meridian:CreateSnapshot").await?;
     }
-    Ok(Json(state.objects.restores().start(&row, request, permit.is_admin()).await?))
+    Ok(Json(Restores::new(&state.objects).start(&row, request, permit.is_admin()).await?))
 }
 
 async fn show(
@@ -67,7 +67,7 @@ async fn show(
     Path(bucket): Path<String>,
 ) -> Reply<RestoreReport> {
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
-    found(&state, state.objects.restores().report(row.id).await?)
+    found(&state, Restores::new(&state.objects).report(row.id).await?)
 }
 
 async fn cancel(
@@ -76,7 +76,7 @@ async fn cancel(
     Path(bucket): Path<String>,
 ) -> Reply<RestoreReport> {
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
-    found(&state, state.objects.restores().cancel(row.id, permit.is_admin()).await?)
+    found(&state, Restores::new(&state.objects).cancel(row.id, permit.is_admin()).await?)
 }
 
 async fn acknowledge(
@@ -85,7 +85,7 @@ async fn acknowledge(
     Path(bucket): Path<String>,
 ) -> Reply<RestoreReport> {
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
-    found(&state, state.objects.restores().acknowledge(row.id, permit.is_admin()).await?)
+    found(&state, Restores::new(&state.objects).acknowledge(row.id, permit.is_admin()).await?)
 }
 
 async fn diff(
@@ -97,7 +97,7 @@ async fn diff(
     let row = permit.bucket(&state, &bucket, READ_HISTORY).await?;
     let Query(Between { from, to, prefix, after }) = query?;
     let after = after.map(|after| after.parse::<ObjectKey>()).transpose().map_err(Refusal::bad_request)?;
-    Ok(Json(state.objects.restores().diff(&row, &from, to.as_deref(), &prefix.unwrap_or_default(), after).await?))
+    Ok(Json(Restores::new(&state.objects).diff(&row, &from, to.as_deref(), &prefix.unwrap_or_default(), after).await?))
 }
 
 fn found(state: &AdminState, report: Option<RestoreReport>) -> Reply<RestoreReport> {

@@ -2,7 +2,8 @@
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
-use meridian_object::{ActivityStep, BucketHistory, HoldInfo, Schedule, SnapshotSchedule};
+use meridian_history::{ActivityStep, BucketHistory, History, HoldInfo, SnapshotSchedule};
+use meridian_object::Schedule;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -64,7 +65,7 @@ pub(in crate::admin) fn routes(routes: AdminRoutes) -> AdminRoutes {
 
 /// Only for administrators.
 async fn list(State(state): State<AdminState>) -> Reply<Vec<BucketHistory>> {
-    Ok(Json(state.objects.buckets().histories().await?))
+    Ok(Json(History::of(state.objects.buckets()).histories().await?))
 }
 
 async fn show(
@@ -73,7 +74,7 @@ async fn show(
     Path(bucket): Path<String>,
 ) -> Reply<BucketHistory> {
     let row = permit.bucket(&state, &bucket, LIST).await?;
-    Ok(Json(state.objects.buckets().history_of(&row).await?))
+    Ok(Json(History::of(state.objects.buckets()).history_of(&row).await?))
 }
 
 async fn set_window(
@@ -82,9 +83,9 @@ async fn set_window(
     Path(bucket): Path<String>,
     request: Sent<WindowRequest>,
 ) -> Reply<BucketHistory> {
-    let (row, buckets) = (permit.bucket(&state, &bucket, CONFIGURE).await?, state.objects.buckets());
-    buckets.by_admin(permit.is_admin()).set_window(&row, request.read_as("request")?.window_ms).await?;
-    Ok(Json(buckets.history_of(&row).await?))
+    let (row, history) = (permit.bucket(&state, &bucket, CONFIGURE).await?, History::of(state.objects.buckets()));
+    history.by_admin(permit.is_admin()).set_window(&row, request.read_as("request")?.window_ms).await?;
+    Ok(Json(history.history_of(&row).await?))
 }
 
 async fn activity(
@@ -95,7 +96,7 @@ async fn activity(
 ) -> Reply<Vec<ActivityStep>> {
     let row = permit.bucket(&state, &bucket, LIST).await?;
     let Query(ActivityQuery { from_unix_ms, step_ms, steps }) = query?;
-    Ok(Json(state.objects.buckets().activity(&row, from_unix_ms, step_ms, steps).await?))
+    Ok(Json(History::of(state.objects.buckets()).activity(&row, from_unix_ms, step_ms, steps).await?))
 }
 
 async fn create(
@@ -104,13 +105,15 @@ async fn create(
     Path(bucket): Path<String>,
     request: Sent<SnapshotRequest>,
 ) -> Reply<HoldInfo> {
-    let (row, buckets) =
-        (permit.bucket(&state, &bucket, CREATE).await?, state.objects.buckets().by_admin(permit.is_admin()));
+    let (row, history) = (
+        permit.bucket(&state, &bucket, CREATE).await?,
+        History::of(state.objects.buckets()).by_admin(permit.is_admin()),
+    );
     let SnapshotRequest { name, locked_until_unix_ms } = request.read_as("request")?;
     if locked_until_unix_ms.is_some() {
         permit.bucket(&state, &bucket, LOCK).await?;
     }
-    Ok(Json(buckets.hold_info(&buckets.create_snapshot(&row, &name, locked_until_unix_ms).await?)))
+    Ok(Json(history.hold_info(&history.create_snapshot(&row, &name, locked_until_unix_ms).await?)))
 }
 
 async fn delete(
@@ -118,8 +121,8 @@ async fn delete(
     Extension(permit): Extension<Permit>,
     Path((bucket, name)): Path<(String, String)>,
 ) -> Reply<Done> {
-    let (row, buckets) = (permit.bucket(&state, &bucket, DELETE).await?, state.objects.buckets());
-    buckets.by_admin(permit.is_admin()).delete_snapshot(&buckets.snapshot_named(&row, &name).await?).await?;
+    let (row, history) = (permit.bucket(&state, &bucket, DELETE).await?, History::of(state.objects.buckets()));
+    history.by_admin(permit.is_admin()).delete_snapshot(&history.snapshot_named(&row, &name).await?).await?;
     Ok(Json(Done {}))
 }
 
@@ -129,10 +132,10 @@ async fn lock(
     Path((bucket, name)): Path<(String, String)>,
     request: Sent<SnapshotLockRequest>,
 ) -> Reply<HoldInfo> {
-    let (row, buckets) = (permit.bucket(&state, &bucket, LOCK).await?, state.objects.buckets());
-    let (request, snapshot) = (request.read_as("request")?, buckets.snapshot_named(&row, &name).await?);
-    Ok(Json(buckets.hold_info(
-        &buckets.by_admin(permit.is_admin()).lock_snapshot(&row, snapshot, request.locked_until_unix_ms).await?,
+    let (row, history) = (permit.bucket(&state, &bucket, LOCK).await?, History::of(state.objects.buckets()));
+    let (request, snapshot) = (request.read_as("request")?, history.snapshot_named(&row, &name).await?);
+    Ok(Json(history.hold_info(
+        &history.by_admin(permit.is_admin()).lock_snapshot(&row, snapshot, request.locked_until_unix_ms).await?,
     )))
 }
 
@@ -142,13 +145,13 @@ async fn set_schedule(
     Path(bucket): Path<String>,
     request: Sent<SnapshotSchedule>,
 ) -> Reply<BucketHistory> {
-    let (row, buckets) = (permit.bucket(&state, &bucket, CONFIGURE).await?, state.objects.buckets());
+    let (row, history) = (permit.bucket(&state, &bucket, CONFIGURE).await?, History::of(state.objects.buckets()));
     let SnapshotSchedule { every_ms, keep, lock: locks } = request.read_as("schedule")?;
     if locks {
         permit.bucket(&state, &bucket, LOCK).await?;
     }
-    buckets.by_admin(permit.is_admin()).set_schedule(&row, Some(Schedule { every_ms, keep, locks })).await?;
-    Ok(Json(buckets.history_of(&row).await?))
+    history.by_admin(permit.is_admin()).set_schedule(&row, Some(Schedule { every_ms, keep, locks })).await?;
+    Ok(Json(history.history_of(&row).await?))
 }
 
 async fn end_schedule(
@@ -156,7 +159,7 @@ async fn end_schedule(
     Extension(permit): Extension<Permit>,
     Path(bucket): Path<String>,
 ) -> Reply<BucketHistory> {
-    let (row, buckets) = (permit.bucket(&state, &bucket, CONFIGURE).await?, state.objects.buckets());
-    buckets.by_admin(permit.is_admin()).set_schedule(&row, None).await?;
-    Ok(Json(buckets.history_of(&row).await?))
+    let (row, history) = (permit.bucket(&state, &bucket, CONFIGURE).await?, History::of(state.objects.buckets()));
+    history.by_admin(permit.is_admin()).set_schedule(&row, None).await?;
+    Ok(Json(history.history_of(&row).await?))
 }

@@ -2,21 +2,25 @@
 //!
 //! Invariant: a job is stored only after its two holds, and replaces only the revision that was read.
 
+pub(crate) mod diff;
+mod key;
+pub(crate) mod report;
+pub(crate) mod worker;
+
 use meridian_boxed::boxed;
-use meridian_index::Capability;
 use meridian_index::{
-    BucketRow, HoldId, HoldKind, HoldRow, Operation, Outcome, Refusal, RestoreJob, RestoreOperation, RestoreOutcome,
-    RestorePhase, RestoreProgress, query,
+    BucketRow, Capability, HoldId, HoldKind, HoldRow, Operation, Outcome, Refusal, RestoreJob, RestoreOperation,
+    RestoreOutcome, RestorePhase, RestoreProgress, query,
 };
-use meridian_rows::require;
-use meridian_rows::{ObjectError, RefusalCode, unexpected};
+use meridian_object::Objects;
+use meridian_rows::{ObjectError, RefusalCode, require, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::report::RestoreReport;
-use crate::objects::Objects;
-use crate::{Past, compact_time};
+use self::report::RestoreReport;
+use crate::history::History;
+use crate::history::moments::{Past, compact_time};
 
 /// For this long, a repeated request gets the result that its interrupted predecessor has missed.
 const UNACKNOWLEDGED_MS_MAX: u64 = 24 * 3_600_000;
@@ -26,7 +30,8 @@ const CHANGES_MAX: usize = 32;
 /// The restores that this datacenter runs. Cheap to clone.
 #[derive(Clone)]
 pub struct Restores {
-    pub(super) objects: Objects,
+    objects: Objects,
+    history: History,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -53,6 +58,11 @@ pub struct RestoreRequest {
 }
 
 impl Restores {
+    /// The handle for the request of `objects`.
+    pub fn new(objects: &Objects) -> Self {
+        Self { objects: objects.clone(), history: History::of(objects.buckets()) }
+    }
+
     /// Starts a restore. If the same restore is running, it is only reported. If it has failed, it is tried again.
     /// The request of an administrator cancels the restore of a user instead.
     ///
@@ -88,16 +98,14 @@ impl Restores {
     ) -> Result<BucketRow, ObjectError> {
         let invalid = |error: _| ObjectError::InvalidArgument { argument: "into", reason: format!("{error}") };
         let name = request.into.as_deref().map_or(Ok(old.name.clone()), str::parse).map_err(invalid)?;
-        let buckets = &self.objects.buckets;
-
-        if let Ok(known) = buckets.bucket_row_linearizable(&name).await
+        if let Ok(known) = self.objects.buckets().bucket_row_linearizable(&name).await
             && known.owner == old.owner
             && self.job(known.id).await?.is_some_and(|job| job.source == Some(old.id))
         {
             return Ok(BucketRow::clone(&known));
         }
         self.target_of(old, request).await?; // a mistyped request creates nothing
-        Ok(BucketRow::clone(&*buckets.create_again(old, &name, is_admin).await?))
+        Ok(BucketRow::clone(&*self.history.create_again(old, &name, is_admin).await?))
     }
 
     /// See `DiskBuckets::restore`.
@@ -136,8 +144,7 @@ impl Restores {
         request: RestoreRequest,
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
-        let mut restores = self.clone();
-        restores.objects.buckets = self.objects.buckets.by_admin(is_admin);
+        let restores = Self { history: self.history.by_admin(is_admin), ..self.clone() };
         // Run in a separate task, so that a client disconnect can't leave holds without a job.
         meridian_env::spawn(async move { restores.begin((&bucket, source.as_ref()), request, is_admin).await })
             .await
@@ -151,7 +158,7 @@ impl Restores {
         request: RestoreRequest,
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {
-        let (rows, buckets) = (&self.objects.rows, &self.objects.buckets);
+        let (rows, history) = (self.objects.rows(), &self.history);
         self.check_restorable(bucket)?;
         let old = source.unwrap_or(bucket);
         if !request.prefix.is_empty() && request.prefix.parse::<ObjectKey>().is_err() {
@@ -187,7 +194,7 @@ impl Restores {
             }
         }
         let past = self.target_of(old, &request).await?;
-        let target = buckets.add_hold(old, HoldKind::Restore, Some(&past)).await?;
+        let target = history.add_hold(old, HoldKind::Restore, Some(&past)).await?;
         let (mut made, no_snapshot) = (Vec::new(), request.no_snapshot || source.is_some());
         let error = match self.hold_present(bucket, &target, no_snapshot, &mut made).await {
             Ok((began, undo)) => {
@@ -216,9 +223,9 @@ impl Restores {
             }
             Err(error) => error,
         };
-        buckets.remove_hold(old.id, target.id).await?;
+        history.remove_hold(old.id, target.id).await?;
         for id in made {
-            buckets.remove_hold(bucket.id, id).await?;
+            history.remove_hold(bucket.id, id).await?;
         }
         Err(error)
     }
@@ -228,9 +235,9 @@ impl Restores {
             request.to.split_once('@').filter(|_| bucket.kind().supports(Capability::FencedWrite))
         {
             // An incomplete snapshot of a disk is still a prefix, unless it has lost writes.
-            return self.objects.buckets.resolve_moment(bucket, snapshot).await;
+            return self.history.resolve_moment(bucket, snapshot).await;
         }
-        let past = self.objects.buckets.resolve_remains(bucket, &request.to, true).await?;
+        let past = self.history.resolve_remains(bucket, &request.to, true).await?;
         if past.is_incomplete && !request.allow_incomplete {
             let reason =
                 "this snapshot omits writes of a datacenter that was behind or lost; add --allow-incomplete".into();
@@ -325,27 +332,26 @@ impl Restores {
                 name = format!("u{}", hex::encode(target.id.0));
                 name.truncate(room);
             }
-            let snapshot =
-                self.objects.buckets.create_snapshot(bucket, &name, None).await.map_err(|error| match error {
-                    ObjectError::Refused { .. } | ObjectError::InvalidArgument { .. } => ObjectError::Refused {
-                        code: RefusalCode::OperationAborted,
-                        message: format!("the present can't be saved ({error}); --no-snapshot restores without that"),
-                    },
-                    error => error,
-                })?;
+            let snapshot = self.history.create_snapshot(bucket, &name, None).await.map_err(|error| match error {
+                ObjectError::Refused { .. } | ObjectError::InvalidArgument { .. } => ObjectError::Refused {
+                    code: RefusalCode::OperationAborted,
+                    message: format!("the present can't be saved ({error}); --no-snapshot restores without that"),
+                },
+                error => error,
+            })?;
             made.push(snapshot.id);
             (present, undo) = (Some(Past::of(&snapshot)), snapshot.name());
         }
-        let began = self.objects.buckets.add_hold(bucket, HoldKind::Restore, present.as_ref()).await?;
+        let began = self.history.add_hold(bucket, HoldKind::Restore, present.as_ref()).await?;
         made.push(began.id);
         Ok((began, undo))
     }
 
     /// # Errors
     /// `InvalidArgument` unless this datacenter can restore the bucket now.
-    pub(super) fn check_restorable(&self, bucket: &BucketRow) -> Result<(), ObjectError> {
+    fn check_restorable(&self, bucket: &BucketRow) -> Result<(), ObjectError> {
         require(bucket, Capability::History)?;
-        let rows = &self.objects.rows;
+        let rows = self.objects.rows();
         let reason = match bucket.settings.home.filter(|home| *home != rows.datacenter()) {
             _ if !bucket.is_active() => "it was deleted meanwhile".to_owned(),
             Some(home) => format!("only its home {} can restore it; use an endpoint there", rows.name_of(home)),
@@ -354,16 +360,16 @@ impl Restores {
         Err(ObjectError::InvalidArgument { argument: "bucket", reason })
     }
 
-    pub(super) async fn job(&self, bucket: BucketId) -> Result<Option<RestoreJob>, ObjectError> {
-        self.objects.rows.query(PartitionId::CATALOG, query::LastRestore { bucket }).await
+    async fn job(&self, bucket: BucketId) -> Result<Option<RestoreJob>, ObjectError> {
+        self.objects.rows().query(PartitionId::CATALOG, query::LastRestore { bucket }).await
     }
 
     /// Stores the next revision of the job. Returns false if the job has changed since it was read.
-    pub(super) async fn save(&self, job: &mut RestoreJob) -> Result<bool, ObjectError> {
+    async fn save(&self, job: &mut RestoreJob) -> Result<bool, ObjectError> {
         job.progress.updated_ms = self.objects.now_unix_ms();
         let next = RestoreJob { revision: job.revision + 1, ..job.clone() };
         let step = Operation::Restore(Box::new(RestoreOperation::Job(Box::new(next))));
-        match self.objects.rows.propose(PartitionId::CATALOG, step, Timestamp::ZERO).await.outcome? {
+        match self.objects.rows().propose(PartitionId::CATALOG, step, Timestamp::ZERO).await.outcome? {
             Outcome::Restore(RestoreOutcome::JobStored) => {
                 job.revision += 1;
                 Ok(true)
@@ -379,7 +385,7 @@ impl Restores {
 }
 
 /// The locks that a restore puts on the objects that it writes. Those that they had do not come back.
-pub(super) fn locks_in_words(bucket: &BucketRow) -> Option<String> {
+fn locks_in_words(bucket: &BucketRow) -> Option<String> {
     let meridian_index::DefaultRetention { mode, days, years } =
         bucket.settings.object_lock.filter(|_| bucket.is_active())?.default?;
     let (mode, length) =

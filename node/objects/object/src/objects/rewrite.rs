@@ -2,14 +2,6 @@
 //!
 //! Invariants: the new write is encrypted at least as strongly as the write that lost; a failure changes nothing; the
 //! new write replaces only the object that was current when the restore began (`derived-follows-read`).
-//!
-//! The modules below this one restore a whole bucket to a moment (docs/design/restores.md).
-
-pub(crate) mod diff;
-pub(crate) mod jobs;
-mod key;
-pub(crate) mod report;
-pub(super) mod worker;
 
 use meridian_boxed::boxed;
 use meridian_index::Capability;
@@ -28,10 +20,6 @@ use crate::checksum::{ALGORITHM_DEFAULT, computed_checksum};
 use crate::encryption::RequestedEncryption;
 
 impl Objects {
-    pub fn restores(&self) -> jobs::Restores {
-        jobs::Restores { objects: self.clone() }
-    }
-
     /// Restores the write that `loser` identifies by its timestamp and datacenter. The content and the attributes of
     /// that write are stored again as the current object of `key`.
     ///

@@ -20,10 +20,10 @@ use meridian_workers::{Next, WorkError, Worker, Workers};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::Restores;
 use super::diff::Span;
-use super::jobs::Restores;
 use super::key::{KeyOutcome, KeyWriter};
-use crate::Past;
+use crate::history::moments::Past;
 
 /// Further restores wait. Those of administrators go first, and then the accounts take turns.
 const RESTORES_MAX: usize = 8;
@@ -37,7 +37,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(3);
 const LEFT_HOLDS_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(in crate::objects) fn start(restores: Restores, workers: &Workers) {
+pub(crate) fn start(restores: Restores, workers: &Workers) {
     let (running, advanced) = (BTreeMap::new(), None);
     workers.spawn(Dispatcher { restores: restores.clone(), workers: workers.clone(), running, advanced });
     workers.every("holds of abandoned restores", LEFT_HOLDS_INTERVAL, move || {
@@ -61,7 +61,7 @@ impl Worker for Dispatcher {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        let meta = self.restores.objects.rows.meta();
+        let meta = self.restores.objects.rows().meta();
         self.advanced = meta.catalog_advanced();
         if let Some(advanced) = &mut self.advanced {
             advanced.mark_unchanged();
@@ -134,7 +134,7 @@ impl Restores {
     /// Counts or restores one page of keys.
     async fn next_page(&self, job: &mut RestoreJob) -> Result<(), ObjectError> {
         let objects = &self.objects;
-        let bucket = objects.rows.query(PartitionId::CATALOG, query::BucketById { id: job.bucket }).await?;
+        let bucket = objects.rows().query(PartitionId::CATALOG, query::BucketById { id: job.bucket }).await?;
         let Some(bucket) = bucket.filter(|bucket| bucket.id == job.bucket && bucket.is_active()) else {
             (job.phase, job.is_cancelled) = (RestorePhase::Ending, true);
             return Ok(());
@@ -149,11 +149,11 @@ impl Restores {
             return Ok(());
         }
         let (from, to) = (past_of(&job.target), past_of(&job.began));
-        objects.buckets.await_moment(&from.moment).await?;
-        objects.buckets.await_moment(&to.moment).await?;
+        self.history.await_moment(&from.moment).await?;
+        self.history.await_moment(&to.moment).await?;
         // The present of a deleted bucket is empty, so each of its objects differs.
         let source = match job.source {
-            Some(id) => Some(objects.buckets.bucket_with_history(&format!("{}~{id}", bucket.name)).await?),
+            Some(id) => Some(self.history.bucket_with_history(&format!("{}~{id}", bucket.name)).await?),
             None => None,
         };
         let (compared, to) = source.as_deref().map_or((&bucket, Some(&to)), |source| (source, None));
@@ -194,7 +194,7 @@ impl Restores {
     }
 
     pub(super) async fn end(&self, job: &mut RestoreJob) -> Result<(), ObjectError> {
-        let (rows, mut fences) = (&self.objects.rows, Vec::new());
+        let (rows, mut fences) = (self.objects.rows(), Vec::new());
         for partition in 0..rows.partitions() {
             let fence =
                 Operation::Restore(Box::new(RestoreOperation::Fence { bucket: job.bucket, started: job.started }));
@@ -206,15 +206,15 @@ impl Restores {
                 outcome => return Err(unexpected("the end of a restore", &outcome)),
             }
         }
-        self.objects.buckets.remove_hold(job.source.unwrap_or(job.bucket), job.target.0).await?;
-        self.objects.buckets.remove_hold(job.bucket, job.began.0).await?;
+        self.history.remove_hold(job.source.unwrap_or(job.bucket), job.target.0).await?;
+        self.history.remove_hold(job.bucket, job.began.0).await?;
         (job.phase, job.progress.problem) = (RestorePhase::Ended, None);
         Ok(())
     }
 
     /// Removes the holds whose job was never stored, or was lost with the disks of its datacenter.
     async fn remove_left_holds(&self) -> Result<(), ObjectError> {
-        let rows = &self.objects.rows;
+        let rows = self.objects.rows();
         if !rows.meta().serving(PartitionId::CATALOG) {
             return Ok(());
         }
@@ -229,7 +229,7 @@ impl Restores {
                 && hold.created.timestamp.unix_ms() + 2 * RESTORE_START_MS_MAX < now_ms
                 && jobs.iter().all(|job| job.target.0 != hold.id && job.began.0 != hold.id)
             {
-                self.objects.buckets.remove_hold(hold.bucket, hold.id).await?;
+                self.history.remove_hold(hold.bucket, hold.id).await?;
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::Buckets;
+use super::History;
 use super::moments::check_has_history;
 
 /// A measurement is reused for this many times as long as it took.
@@ -167,7 +167,7 @@ impl Scans {
     }
 }
 
-impl Buckets {
+impl History {
     /// # Errors
     /// `Unavailable`, `Storage`.
     #[boxed]
@@ -184,7 +184,7 @@ impl Buckets {
     #[boxed]
     pub(super) async fn predecessors(&self, bucket: &BucketRow) -> Result<Vec<String>, ObjectError> {
         let mut found = Vec::new();
-        for (name, id) in self.rows.query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
+        for (name, id) in self.rows().query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
             if name == bucket.name && id != bucket.id {
                 let holds = self.holds_of(id).await?;
                 let is_shown = keeps_history(&holds) && holds.latest().is_some_and(|row| row.owner == bucket.owner);
@@ -201,8 +201,8 @@ impl Buckets {
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn histories(&self) -> Result<Vec<BucketHistory>, ObjectError> {
-        let (meta, mut found) = (self.rows.meta(), Vec::new());
-        self.rows.local_view(PartitionId::CATALOG).map(drop)?;
+        let (meta, mut found) = (self.rows().meta(), Vec::new());
+        self.rows().local_view(PartitionId::CATALOG).map(drop)?;
         for (name, id) in meta.query_applied(PartitionId::CATALOG, query::HeldBuckets {}).await.map_err(meta_error)? {
             let both = (query::BucketById { id }, query::HoldsOf { bucket: id });
             let (row, holds) = meta.query_applied(PartitionId::CATALOG, both).await.map_err(meta_error)?;
@@ -225,7 +225,7 @@ impl Buckets {
         buckets: &[BucketId],
         owners: &BTreeSet<String>,
     ) -> Result<Vec<(BucketId, String)>, ObjectError> {
-        let (meta, mut found) = (self.rows.meta(), Vec::new());
+        let (meta, mut found) = (self.rows().meta(), Vec::new());
         for (_, id) in meta.query_applied(PartitionId::CATALOG, query::HeldBuckets {}).await.map_err(meta_error)? {
             let is_named = buckets.contains(&id);
             if !is_named {
@@ -263,7 +263,7 @@ impl Buckets {
     /// Whether a hold or a configured window would keep bytes of this version if it were replaced.
     #[boxed]
     pub(crate) async fn would_keep(&self, bucket: BucketId, version: &ObjectVersion) -> Result<bool, ObjectError> {
-        let holds = self.rows.meta().query_applied(PartitionId::CATALOG, query::HoldsOf { bucket }).await;
+        let holds = self.rows().meta().query_applied(PartitionId::CATALOG, query::HoldsOf { bucket }).await;
         let holds = holds.map_err(meta_error)?;
         Ok(holds.keepers().iter().any(|(_, it)| it.is_window || it.moment.includes_bytes(version)))
     }
@@ -305,18 +305,18 @@ impl Buckets {
     /// Describes a hold, without its space.
     pub fn hold_info(&self, hold: &HoldRow) -> HoldInfo {
         let name_of = |fork: BucketId| {
-            let view = self.rows.local_view(PartitionId::CATALOG).ok()?;
+            let view = self.rows().local_view(PartitionId::CATALOG).ok()?;
             Some(meridian_index::queries::bucket_by_id(&view, fork).ok()??.name.to_string())
         };
         HoldInfo {
             kind: hold.kind.word().to_owned(),
             name: if let HoldKind::Fork { fork } = hold.kind { name_of(fork) } else { hold.name() },
             time_unix_ms: hold.moment.time.unix_ms(),
-            datacenter: self.rows.name_of(hold.created.datacenter),
-            behind: hold.moment.others.iter().map(|(id, time)| (self.rows.name_of(*id), time.unix_ms())).collect(),
+            datacenter: self.rows().name_of(hold.created.datacenter),
+            behind: hold.moment.others.iter().map(|(id, time)| (self.rows().name_of(*id), time.unix_ms())).collect(),
             incomplete: hold.is_incomplete || hold.loss.is_some(),
             lost_writes: hold.has_lost_writes(),
-            locked_until_unix_ms: Some(hold.locked_until_unix_ms).filter(|until| *until > self.rows.now_unix_ms()),
+            locked_until_unix_ms: Some(hold.locked_until_unix_ms).filter(|until| *until > self.rows().now_unix_ms()),
             frees_bytes: None,
         }
     }
@@ -348,7 +348,7 @@ impl Buckets {
 
     #[boxed]
     async fn scan_activity(&self, wanted: query::Activity) -> Result<Vec<ActivityStep>, ObjectError> {
-        let replies = self.rows.query_all(vec![wanted.clone(); self.rows.partitions().into()]).await?;
+        let replies = self.rows().query_all(vec![wanted.clone(); self.rows().partitions().into()]).await?;
         let step = |number: u32| {
             let parts = || replies.iter().filter_map(|reply| reply.get(number as usize));
             ActivityStep {
@@ -364,13 +364,13 @@ impl Buckets {
     #[boxed]
     async fn scan_space(&self, bucket: BucketId) -> Result<(), ObjectError> {
         let (began, holds) = (Instant::now(), self.holds_of(bucket).await?);
-        let mut space = HistorySpace { measured_unix_ms: self.rows.now_unix_ms(), ..HistorySpace::default() };
+        let mut space = HistorySpace { measured_unix_ms: self.rows().now_unix_ms(), ..HistorySpace::default() };
         let mut protection = holds.protection(holds.closed, self.grace_ms());
         protection.holds.retain(|id, _| holds.live(*id).is_some());
         let mut of_hold: BTreeMap<HoldId, u64> = protection.holds.keys().map(|id| (*id, 0)).collect();
-        for partition in 0..self.rows.partitions() {
+        for partition in 0..self.rows().partitions() {
             let wanted = query::HeldSpace { bucket, protection: protection.clone() };
-            let part = self.rows.query(PartitionId(partition), wanted).await?;
+            let part = self.rows().query(PartitionId(partition), wanted).await?;
             space.total_bytes += part.total_bytes;
             space.window_bytes += part.window_bytes;
             part.of_hold.into_iter().for_each(|(id, bytes)| *of_hold.entry(id).or_default() += bytes);
@@ -393,7 +393,7 @@ pub(super) fn keeps_history(holds: &BucketHolds) -> bool {
 }
 
 /// The worker that runs the scans.
-pub(crate) struct HistoryScans(pub(crate) Buckets);
+pub(crate) struct HistoryScans(pub(crate) History);
 
 impl Worker for HistoryScans {
     fn name(&self) -> String {

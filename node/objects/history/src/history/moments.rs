@@ -15,7 +15,7 @@ use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Planted, T
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
-use super::Buckets;
+use super::History;
 
 /// How long a read waits for the logs to pass its moment. Idle logs advance every three seconds.
 const LOGS_WAIT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(super) struct MomentCache {
     passed: RwLock<BTreeMap<DatacenterId, Timestamp>>,
 }
 
-impl Buckets {
+impl History {
     /// The window that every bucket has, in milliseconds.
     pub fn grace_ms(&self) -> u64 {
         self.node.grace_ms
@@ -63,7 +63,7 @@ impl Buckets {
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn holds_of(&self, bucket: BucketId) -> Result<Arc<BucketHolds>, ObjectError> {
-        let (meta, cache) = (self.rows.meta(), &self.node.moments.holds);
+        let (meta, cache) = (self.rows().meta(), &self.node.moments.holds);
         let is_current = meta.is_current(PartitionId::CATALOG);
         let applied = meta.applied(PartitionId::CATALOG).ok().filter(|_| is_current);
         let cached = {
@@ -73,7 +73,7 @@ impl Buckets {
         if let Some(holds) = cached {
             return Ok(holds);
         }
-        let holds = Arc::new(self.rows.query(PartitionId::CATALOG, query::HoldsOf { bucket }).await?);
+        let holds = Arc::new(self.rows().query(PartitionId::CATALOG, query::HoldsOf { bucket }).await?);
         if let Some(applied) = applied {
             let mut known = cache.write();
             if known.0 != applied || known.1.len() >= CACHED_BUCKETS_MAX {
@@ -95,11 +95,11 @@ impl Buckets {
         let (name, id) = text.split_once('~').map_or((text, None), |(name, id)| (name, Some(id)));
         let name: BucketName = name.parse().map_err(|_| unknown())?;
         let Some(id) = id else {
-            let row = self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await?;
+            let row = self.rows().query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await?;
             return row.map(Arc::new).ok_or(ObjectError::NoSuchBucket(name));
         };
         let id = BucketId(hex::decode(id).ok().and_then(|bytes| bytes.try_into().ok()).ok_or_else(unknown)?);
-        if let Some(row) = self.rows.query(PartitionId::CATALOG, query::BucketById { id }).await? {
+        if let Some(row) = self.rows().query(PartitionId::CATALOG, query::BucketById { id }).await? {
             return Ok(Arc::new(row));
         }
         let holds = self.holds_of(id).await?;
@@ -161,6 +161,16 @@ impl Buckets {
         self.arrived(bucket.id, past, accepts_loss).await
     }
 
+    /// The moment that a row of `Buckets::bucket_or_past` names; `None` for the present.
+    ///
+    /// # Errors
+    /// Those of `resolve_moment`.
+    #[boxed]
+    pub async fn past_of(&self, bucket: &BucketRow) -> Result<Option<Past>, ObjectError> {
+        let Some((_, moment)) = bucket.past_name() else { return Ok(None) };
+        self.resolve_moment(bucket, moment).await.map(Some)
+    }
+
     /// Waits for the logs. The hold is read afterwards, because the loss of a log also ends that wait.
     async fn arrived(&self, bucket: BucketId, past: Past, accepts_loss: bool) -> Result<Past, ObjectError> {
         self.await_moment(&past.moment).await?;
@@ -184,7 +194,7 @@ impl Buckets {
         if holds.windows(holds.closed).next().is_none() {
             check_has_history(bucket)?;
         }
-        if unix_ms > self.rows.now_unix_ms() + LOGS_WAIT.as_millis() as u64 {
+        if unix_ms > self.rows().now_unix_ms() + LOGS_WAIT.as_millis() as u64 {
             return Err(missing(format!("{} is in the future; times are in UTC", compact_time(unix_ms))));
         }
         let since = self.history_since(bucket, holds);
@@ -238,8 +248,8 @@ impl Buckets {
     /// `Unavailable` after five seconds.
     #[boxed]
     pub async fn await_moment(&self, moment: &Moment) -> Result<(), ObjectError> {
-        let (cache, own) = (&self.node.moments.passed, self.rows.datacenter());
-        let behind = || self.rows.members().into_iter().find(|(id, _)| cache.read().get(id) < Some(&moment.of(*id)));
+        let (cache, own) = (&self.node.moments.passed, self.rows().datacenter());
+        let behind = || self.rows().members().into_iter().find(|(id, _)| cache.read().get(id) < Some(&moment.of(*id)));
         let (began, mut pause) = (Instant::now(), None);
         while let Some((_, name)) = behind() {
             if began.elapsed() > LOGS_WAIT {
@@ -251,9 +261,10 @@ impl Buckets {
             if let Some(pause) = pause.replace(POLL_PAUSE) {
                 tokio::time::sleep(pause).await;
             }
-            let replies = self.rows.query_all(vec![query::Passed { own }; self.rows.partitions().into()]).await?;
+            let replies = self.rows().query_all(vec![query::Passed { own }; self.rows().partitions().into()]).await?;
             let least = |id: DatacenterId| replies.iter().map(|passed| passed.get(&id).copied()).min().flatten();
-            let passed: Vec<_> = self.rows.members().into_iter().filter_map(|(id, _)| Some((id, least(id)?))).collect();
+            let passed: Vec<_> =
+                self.rows().members().into_iter().filter_map(|(id, _)| Some((id, least(id)?))).collect();
             for (id, time) in self.joining().await?.into_iter().chain(passed) {
                 cache.write().entry(id).and_modify(|known| *known = time.max(*known)).or_insert(time);
             }
@@ -263,7 +274,7 @@ impl Buckets {
 
     /// The datacenters that are joining, and when they were added. They have no earlier writes, and may not run yet.
     pub(super) async fn joining(&self) -> Result<BTreeMap<DatacenterId, Timestamp>, ObjectError> {
-        let rows = self.rows.query(PartitionId::CATALOG, query::Datacenters {}).await?;
+        let rows = self.rows().query(PartitionId::CATALOG, query::Datacenters {}).await?;
         let joining = rows.iter().filter(|row| row.state == DatacenterState::Joining);
         Ok(joining.map(|row| (row.id, row.changed.timestamp)).collect())
     }

@@ -12,9 +12,9 @@ use meridian_index::{
 use meridian_rows::{ObjectError, RefusalCode, expires_unix_ms, expiry_in};
 use meridian_types::{BucketId, ObjectKey, Planted};
 
-use super::Buckets;
+use super::History;
 use super::forks::DEPTH_MAX;
-use crate::Past;
+use super::moments::Past;
 
 /// The rows of one bucket, now or at a moment.
 pub struct Layer {
@@ -46,7 +46,7 @@ impl Layer {
     }
 }
 
-impl Buckets {
+impl History {
     /// The object that a key shows now, or showed at a moment. In a fork, it may be inherited.
     ///
     /// # Errors
@@ -82,7 +82,7 @@ impl Buckets {
 
     /// The time against which a read compares the expiry of objects, in milliseconds since 1970.
     pub(crate) fn unix_ms_at(&self, at: Option<&Past>) -> u64 {
-        at.map_or_else(|| self.rows.now_unix_ms(), |past| past.moment.time.unix_ms())
+        at.map_or_else(|| self.rows().now_unix_ms(), |past| past.moment.time.unix_ms())
     }
 
     /// The mode in which a key is deleted. A fork needs a delete marker only for an inherited key.
@@ -122,7 +122,7 @@ impl Buckets {
     #[boxed]
     async fn inherited_now(&self, fork: BucketId, key: &ObjectKey) -> Result<Option<ObjectVersion>, ObjectError> {
         let Some(fork) = Layer::top(&self.fork_row(fork).await?, None).fork else { return Ok(None) };
-        Ok(self.inherited(&fork, key).await?.filter(|object| !is_expired(object, self.rows.now_unix_ms())))
+        Ok(self.inherited(&fork, key).await?.filter(|object| !is_expired(object, self.rows().now_unix_ms())))
     }
 
     /// The object that a fork inherits under a key, whether or not the fork hides it.
@@ -136,10 +136,10 @@ impl Buckets {
         let mut layer = top;
         for _ in 0..=DEPTH_MAX {
             let (bucket, key, which) = (layer.bucket, key.clone(), which.clone());
-            let partition = self.rows.partition(bucket, &key);
+            let partition = self.rows().partition(bucket, &key);
             let row = match layer.at.as_ref().map(|past| past.moment.clone()) {
-                None => self.rows.query_noted(partition, query::Row { bucket, key, which }).await?,
-                Some(moment) => self.rows.query(partition, query::RowAt { bucket, key, which, moment }).await?,
+                None => self.rows().query_noted(partition, query::Row { bucket, key, which }).await?,
+                Some(moment) => self.rows().query(partition, query::RowAt { bucket, key, which, moment }).await?,
             };
             self.check_layer(&layer).await?;
             if let Some(row) = row.filter(|row| row.kind != VersionKind::Tombstone) {
@@ -153,6 +153,9 @@ impl Buckets {
     }
 
     /// The bucket, and then the ancestors from which it inherits.
+    ///
+    /// # Errors
+    /// Those of `held_past`.
     pub async fn layers(&self, bucket: &BucketRow, at: Option<Past>) -> Result<Vec<Layer>, ObjectError> {
         let mut layers = vec![Layer::top(bucket, at)];
         for depth in 0..=DEPTH_MAX {
@@ -180,6 +183,9 @@ impl Buckets {
 
     /// One page of what the layers show together. No worker deletes an inherited object when it expires, so those that
     /// have expired at `unix_ms` are left out. `wanted.limit` is at least 1.
+    ///
+    /// # Errors
+    /// Those of `check_readable`.
     #[boxed]
     pub async fn list_layers(
         &self,
@@ -187,14 +193,14 @@ impl Buckets {
         wanted: ListQuery,
         unix_ms: u64,
     ) -> Result<LayeredListing, ObjectError> {
-        let partitions = usize::from(self.rows.partitions());
+        let partitions = usize::from(self.rows().partitions());
         let mut listing = LayeredListing::new(wanted, partitions);
         while let Some(next) = listing.next_query() {
             let mut all = Vec::with_capacity(layers.len());
             for layer in layers {
                 let (at, hides) = (layer.at.as_ref().map(|past| past.moment.clone()), layer.fork.is_some());
                 let list = query::ListLayer { bucket: layer.bucket, query: next.clone(), at, hides };
-                let mut pages = self.rows.query_all(vec![list; partitions]).await?;
+                let mut pages = self.rows().query_all(vec![list; partitions]).await?;
                 if layer.is_inherited {
                     pages.iter_mut().flat_map(|page| page.items.values_mut()).for_each(|item| inherit(item, unix_ms));
                 }
@@ -209,7 +215,7 @@ impl Buckets {
     /// Whether a fork shows no object, neither its own nor an inherited one.
     pub(super) async fn is_fork_empty(&self, fork: &BucketRow) -> Result<bool, ObjectError> {
         let (layers, first) = (self.layers(fork, None).await?, ListQuery { limit: 1, ..ListQuery::default() });
-        Ok(self.list_layers(&layers, first, self.rows.trusted_unix_ms()).await?.page.entries.is_empty())
+        Ok(self.list_layers(&layers, first, self.rows().trusted_unix_ms()).await?.page.entries.is_empty())
     }
 }
 

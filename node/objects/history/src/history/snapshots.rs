@@ -12,16 +12,16 @@ use meridian_index::{
     BucketRow, HOLDS_MAX, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Moment,
     Operation, Outcome, Refusal, Schedule, is_snapshot_name, query, snapshot_name_length_max,
 };
+use meridian_object::OwnerLimits;
 use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
 use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
-use super::Buckets;
+use super::History;
 use super::forks::restored_settings;
 use super::held_space::keeps_history;
 use super::moments::{POLL_PAUSE, Past, check_has_history, compact_time, missing, no_longer_kept};
 use super::schedules::{SCHEDULED_PREFIX, scheduled_name};
-use crate::OwnerLimits;
 
 /// How long a new cluster may take until this datacenter has a watermark for each other one.
 const WATERMARKS_WAIT: Duration = Duration::from_secs(25);
@@ -34,7 +34,7 @@ const KEPT_MS_MAX: u64 = 3650 * 86_400_000;
 const INTERVAL_MS_MIN: u64 = 5000;
 const KEEP: RangeInclusive<u32> = 1..=500;
 
-impl Buckets {
+impl History {
     /// Takes a snapshot of the present.
     ///
     /// # Errors
@@ -115,7 +115,7 @@ impl Buckets {
             return Err(ObjectError::NoSuchBucket(bucket.name.clone()));
         }
         check_has_history(bucket)?;
-        self.rows.check_writable()?;
+        self.rows().check_writable()?;
         let began = Instant::now();
         while began.elapsed() < WATERMARKS_WAIT {
             if self.data_watermarks().await?.values().all(|time| *time > Timestamp::ZERO) {
@@ -130,7 +130,7 @@ impl Buckets {
 
     #[boxed]
     async fn present_moment(&self, bucket: BucketId) -> Result<Past, ObjectError> {
-        let time = self.rows.meta().cut(bucket).await.map_err(meta_error)?;
+        let time = self.rows().meta().cut(bucket).await.map_err(meta_error)?;
         let (began, mut past) = (Instant::now(), Past { moment: Moment::at(time), hold: None, is_incomplete: false });
         loop {
             let mut others = self.data_watermarks().await?;
@@ -139,7 +139,7 @@ impl Buckets {
                 past.moment.others = others;
                 let omits = query::OmitsWrite { bucket, moment: past.moment.clone() };
                 past.is_incomplete =
-                    self.rows.query_all(vec![omits; self.rows.partitions().into()]).await?.contains(&true);
+                    self.rows().query_all(vec![omits; self.rows().partitions().into()]).await?.contains(&true);
             }
             if !past.is_incomplete || began.elapsed() >= BYTES_WAIT {
                 return Ok(past);
@@ -153,8 +153,8 @@ impl Buckets {
     pub async fn data_watermarks(&self) -> Result<BTreeMap<DatacenterId, Timestamp>, ObjectError> {
         self.node.control.catch_up().await.map_err(|error| ObjectError::unavailable(error.to_string()))?;
         let mut watermarks = self.joining().await?;
-        watermarks.remove(&self.rows.datacenter());
-        for (id, time) in self.rows.others().data_watermarks() {
+        watermarks.remove(&self.rows().datacenter());
+        for (id, time) in self.rows().others().data_watermarks() {
             watermarks.entry(id).and_modify(|added| *added = time.max(*added)).or_insert(time);
         }
         Ok(watermarks)
@@ -165,9 +165,9 @@ impl Buckets {
     async fn reclaim_bound(&self) -> Result<Timestamp, ObjectError> {
         let least = self.data_watermarks().await?.into_values().min().unwrap_or(Timestamp::MAX);
         // The watermarks of a new or rebuilt datacenter begin below the stable times of the others.
-        let copy = self.rows.query(PartitionId::CATALOG, query::FullCopy {}).await?;
+        let copy = self.rows().query(PartitionId::CATALOG, query::FullCopy {}).await?;
         let filled = copy.filter(|copy| !copy.reason.is_served_meanwhile()).map_or(Timestamp::ZERO, |copy| copy.began);
-        Ok(least.max(filled).max(self.rows.others().holds_arrived()))
+        Ok(least.max(filled).max(self.rows().others().holds_arrived()))
     }
 
     /// Does nothing if the hold is removed already.
@@ -176,7 +176,7 @@ impl Buckets {
     /// `Refused` while it is locked; `Unavailable`.
     #[boxed]
     pub async fn remove_hold(&self, bucket: BucketId, id: HoldId) -> Result<(), ObjectError> {
-        let change = HoldChange::Remove { id, trusted_unix_ms: self.rows.trusted_unix_ms() };
+        let change = HoldChange::Remove { id, trusted_unix_ms: self.rows().trusted_unix_ms() };
         match self.change_holds(bucket, change).await? {
             Ok(()) | Err(HoldRefusal::NotFound) => Ok(()),
             Err(refusal) => Err(refused(refusal)),
@@ -218,7 +218,7 @@ impl Buckets {
     }
 
     fn ceilings(&self, bucket: &BucketRow) -> OwnerLimits {
-        if self.is_by_admin { OwnerLimits::default() } else { self.owner_limits(bucket) }
+        if self.is_by_admin { OwnerLimits::default() } else { self.buckets.owner_limits(bucket) }
     }
 
     /// Checks that the owner may have `more` snapshots than those that were taken by hand.
@@ -239,7 +239,7 @@ impl Buckets {
     }
 
     fn check_lock_end(&self, bucket: &BucketRow, until_unix_ms: u64) -> Result<(), ObjectError> {
-        match until_unix_ms.saturating_sub(self.rows.now_unix_ms()) {
+        match until_unix_ms.saturating_sub(self.rows().now_unix_ms()) {
             lock_ms @ 1..=KEPT_MS_MAX => self.ceilings(bucket).check_snapshot_lock(lock_ms),
             _ => Err(invalid("lock", "it must end within the next 3650 days")),
         }
@@ -313,7 +313,7 @@ impl Buckets {
     async fn change_holds(&self, bucket: BucketId, change: HoldChange) -> Result<Result<(), HoldRefusal>, ObjectError> {
         let (grace_ms, is_by_admin) = (self.grace_ms(), self.is_by_admin);
         let operation = Operation::Hold(Box::new(HoldOperation::Change { bucket, grace_ms, is_by_admin, change }));
-        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows().propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Hold(result) => Ok(result),
             Outcome::Refused(Refusal::NoSuchBucket) => Ok(Err(HoldRefusal::NotFound)),
             Outcome::Refused(Refusal::Incomplete) => {

@@ -15,13 +15,15 @@ use meridian_index::{
     HoldKind, HoldRow, ListQuery, Moment, Operation, Outcome, Refusal, SettingChange, SettingName, VersionKind,
     VersionListQuery,
 };
+use meridian_object::Objects;
 use meridian_rows::{ObjectError, RefusalCode, index_error, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
-use crate::buckets::forks::CREATION_MS_MAX;
-use crate::objects::Objects;
+use crate::base::copy_inherited;
+use crate::history::History;
+use crate::history::forks::CREATION_MS_MAX;
 
 /// A fork with more ancestors copies what it inherits.
 const UNCOPIED_DEPTH_MAX: usize = 8;
@@ -30,8 +32,9 @@ const STEP_KEYS_MAX: usize = 128;
 /// A fork without work is looked at once in each read grace, but not more often than this.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-pub(crate) struct ForkUpkeep {
+pub(crate) struct ForkHolds {
     objects: Objects,
+    history: History,
     forks: BTreeMap<HoldId, Progress>,
 }
 
@@ -48,28 +51,28 @@ struct Progress {
     dropped_through: (u16, Option<String>),
 }
 
-impl ForkUpkeep {
-    pub(crate) fn new(objects: Objects) -> Self {
-        Self { objects, forks: BTreeMap::new() }
+impl ForkHolds {
+    pub(crate) fn new(objects: &Objects) -> Self {
+        Self { objects: objects.clone(), history: History::of(objects.buckets()), forks: BTreeMap::new() }
     }
 
     /// Returns whether more can be done at once.
     async fn advance(&self, hold: &HoldRow, id: BucketId, progress: &mut Progress) -> Result<bool, ObjectError> {
-        let (rows, buckets) = (&self.objects.rows, &self.objects.buckets);
+        let (rows, history) = (self.objects.rows(), &self.history);
         // Read before the catalog, which then has everything up to this time.
         let arrived = rows.others().holds_arrived();
-        let protections = query::Protections { buckets: vec![id], at: arrived, grace_ms: buckets.grace_ms() };
+        let protections = query::Protections { buckets: vec![id], at: arrived, grace_ms: history.grace_ms() };
         let (row, protections) = rows.query(PartitionId::CATALOG, (query::BucketById { id }, protections)).await?;
         let Some(protection) = protections.and_then(|mut all| all.pop()) else { return Ok(false) };
         let Some(row) = row else {
             if protection.floor > hold.created.timestamp.plus_ms(CREATION_MS_MAX) {
-                buckets.remove_hold(hold.bucket, hold.id).await?;
+                history.remove_hold(hold.bucket, hold.id).await?;
             }
             return Ok(false);
         };
         if Fork::of(&row).is_some_and(|fork| fork.state == ForkState::Independent) && self.is_responsible(&row) {
             // Its delete markers are now those of clients.
-            return buckets.remove_hold(hold.bucket, hold.id).await.map(|()| false);
+            return history.remove_hold(hold.bucket, hold.id).await.map(|()| false);
         }
         let changed = row.changes.get(&SettingName::Document(DocumentKind::Fork)).filter(|_| row.is_active());
         let changed = changed.map_or(row.updated, |change| change.stamp).timestamp;
@@ -93,13 +96,14 @@ impl ForkUpkeep {
         if row.is_active() {
             return self.set_state(id, fork, ForkState::Independent).await.map(|()| true);
         }
-        buckets.remove_hold(hold.bucket, hold.id).await.map(|()| false)
+        history.remove_hold(hold.bucket, hold.id).await.map(|()| false)
     }
 
     fn is_responsible(&self, fork: &BucketRow) -> bool {
-        let (members, preferred) = (self.objects.rows.members(), fork.settings.home.unwrap_or(fork.created.datacenter));
+        let (members, preferred) =
+            (self.objects.rows().members(), fork.settings.home.unwrap_or(fork.created.datacenter));
         let chosen = members.iter().find(|(id, _)| *id == preferred).or(members.first());
-        chosen.is_some_and(|(id, _)| *id == self.objects.rows.datacenter())
+        chosen.is_some_and(|(id, _)| *id == self.objects.rows().datacenter())
     }
 
     /// Checks the next inherited keys, after copying all of them if the fork is deep.
@@ -115,15 +119,15 @@ impl ForkUpkeep {
         {
             return Ok(false);
         }
-        let layers = self.objects.buckets.layers(row, None).await?;
+        let layers = self.history.layers(row, None).await?;
         let ancestors = &layers[1..];
         let copies = ancestors.len() > UNCOPIED_DEPTH_MAX && !progress.is_copied;
         let after = if copies { progress.copied_through.clone() } else { progress.covered_through.clone() };
         let next = ListQuery { after, limit: STEP_KEYS_MAX, ..ListQuery::default() };
-        let page = self.objects.buckets.list_layers(ancestors, next, arrived.unix_ms()).await?.page;
+        let page = self.history.list_layers(ancestors, next, arrived.unix_ms()).await?.page;
         for object in page.entries {
             if copies {
-                match self.objects.copy_inherited(row, &object.key).await {
+                match copy_inherited(&self.objects, row, &object.key).await {
                     // An object with SSE-C stays inherited.
                     Ok(()) | Err(ObjectError::Refused { code: RefusalCode::InvalidRequest, .. }) => {}
                     Err(error) => return Err(error),
@@ -152,7 +156,7 @@ impl ForkUpkeep {
     /// Whether the fork has had its own row since `at`. A write whose bytes are lost does not count: it is reverted,
     /// which shows the inherited object again.
     async fn is_covered(&self, bucket: BucketId, key: &ObjectKey, at: Timestamp) -> Result<bool, ObjectError> {
-        let (rows, members) = (&self.objects.rows, self.objects.rows.members());
+        let (rows, members) = (self.objects.rows(), self.objects.rows().members());
         let then = query::RowAt { bucket, key: key.clone(), which: Which::Current, moment: Moment::at(at) };
         let now = query::Row { bucket, key: key.clone(), which: Which::Current };
         let (Some(then), Some(now)) = rows.query(rows.partition(bucket, key), (then, now)).await? else {
@@ -171,7 +175,7 @@ impl ForkUpkeep {
         let (read, text) = (Some(fork.document()), Some(Fork { state, ..fork.clone() }.document()));
         let change = SettingChange::Revision { kind: DocumentKind::Fork, read, text };
         let operation = BucketOperation::Change { bucket, change };
-        match self.objects.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+        match self.objects.rows().propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Bucket(BucketOutcome::Updated)
             | Outcome::Refused(Refusal::BucketGone | Refusal::PreconditionFailed) => Ok(()),
             outcome => Err(refusal(&outcome, &fork.name).unwrap_or_else(|| unexpected("a change", &outcome))),
@@ -185,7 +189,7 @@ impl ForkUpkeep {
         arrived: Timestamp,
         progress: &mut Progress,
     ) -> Result<(), ObjectError> {
-        let (rows, (partition, after)) = (&self.objects.rows, progress.dropped_through.clone());
+        let (rows, (partition, after)) = (self.objects.rows(), progress.dropped_through.clone());
         let after = after.map(|key| (key, None));
         let next = VersionListQuery { after, limit: STEP_KEYS_MAX, ..VersionListQuery::default() };
         let page = rows.query(PartitionId(partition), query::ListVersions { bucket, query: next }).await?;
@@ -206,19 +210,19 @@ impl ForkUpkeep {
     }
 }
 
-impl Worker for ForkUpkeep {
+impl Worker for ForkHolds {
     fn name(&self) -> String {
         "holds of forks".to_owned()
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        let pause = self.objects.parts.read_grace.max(PAUSE_MIN);
-        if !self.objects.rows.meta().serving(PartitionId::CATALOG) {
+        let pause = self.objects.read_grace().max(PAUSE_MIN);
+        if !self.objects.rows().meta().serving(PartitionId::CATALOG) {
             self.forks.clear();
             return Ok(Next::After(pause));
         }
         let holds = query::Holds { bucket: None }
-            .run(&self.objects.rows.local_view(PartitionId::CATALOG)?)
+            .run(&self.objects.rows().local_view(PartitionId::CATALOG)?)
             .map_err(index_error)?;
         let (mut known, mut next, mut failure) = (std::mem::take(&mut self.forks), Next::After(pause), None);
         for hold in holds {

@@ -6,18 +6,16 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
-use meridian_index::Capability;
 use meridian_index::{
-    BucketOutcome, BucketRow, BucketSettings, DiskLabel, DiskOperation, DocumentKind, Fork, ForkOperation, ForkState,
-    HoldKind, HoldRow, NameTurn, Operation, Outcome, SettingChange, query,
+    BucketOutcome, BucketRow, BucketSettings, Capability, DiskLabel, DiskOperation, DocumentKind, Fork, ForkOperation,
+    ForkState, HoldKind, HoldRow, NameTurn, Operation, Outcome, SettingChange, query,
 };
-use meridian_rows::require;
-use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
+use meridian_object::check_new_name;
+use meridian_rows::{ObjectError, RefusalCode, refusal, require, unexpected};
 use meridian_types::{BucketId, BucketName, PartitionId, Timestamp};
 
-use super::Buckets;
-use super::past_names::check_new_name;
-use crate::Past;
+use super::History;
+use super::moments::Past;
 
 /// A hold that has no fork after this time is removed.
 pub(crate) const CREATION_MS_MAX: u64 = 30_000;
@@ -42,14 +40,15 @@ pub(super) fn restored_settings(deleted: &BucketSettings) -> BucketSettings {
     settings
 }
 
-pub(super) struct NewFork {
-    pub(super) name: BucketName,
-    pub(super) own_name: BucketName,
-    pub(super) id: BucketId,
-    pub(super) disk: Option<DiskLabel>,
+/// `name` is what clients use, and `own_name` what the row is stored under.
+pub struct NewFork {
+    pub name: BucketName,
+    pub own_name: BucketName,
+    pub id: BucketId,
+    pub disk: Option<DiskLabel>,
 }
 
-impl Buckets {
+impl History {
     /// Creates the empty bucket `name` with the owner, the settings and the window of the deleted bucket `old`.
     /// Repeating the call succeeds.
     ///
@@ -64,12 +63,11 @@ impl Buckets {
     ) -> Result<Arc<BucketRow>, ObjectError> {
         let settings = restored_settings(&old.settings);
         let taken = || refused(format!("the name {name} is in use again: delete that bucket, or add --into NEW-NAME"));
-        let new = match self.create_bucket(name, settings.clone(), &old.owner).await {
+        let new = match self.buckets.create_bucket(name, settings.clone(), &old.owner).await {
             Err(ObjectError::BucketAlreadyExists(_)) => return Err(taken()),
             created => created?,
         };
-        let is_empty = super::write_freezing::is_empty(self.rows.meta(), new.bucket.id);
-        if new.existed && (new.bucket.settings != settings || !is_empty.await?) {
+        if new.existed && (new.bucket.settings != settings || !self.buckets.has_no_objects(&new.bucket).await?) {
             return Err(taken());
         }
         let holds = self.holds_of(old.id).await?;
@@ -78,7 +76,7 @@ impl Buckets {
         {
             // An owner can make any number of copies, so these get no more than the owner could set.
             let is_copy = !is_admin && *name != old.name;
-            let most = self.owner_limits(&new.bucket).window_ms_max.filter(|_| is_copy).unwrap_or(u64::MAX);
+            let most = self.buckets.owner_limits(&new.bucket).window_ms_max.filter(|_| is_copy).unwrap_or(u64::MAX);
             let window_ms = Some(window_ms.min(most)).filter(|ms| *ms >= self.grace_ms());
             self.by_admin(row.is_by_admin && !is_copy).set_window(&new.bucket, window_ms).await?;
         }
@@ -90,7 +88,7 @@ impl Buckets {
     #[boxed]
     pub(super) async fn inherit_protection(&self, new: &BucketRow) -> Result<(), ObjectError> {
         let mut earlier = Vec::new();
-        for (name, id) in self.rows.query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
+        for (name, id) in self.rows().query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
             if name == new.name && id != new.id {
                 earlier.push(self.holds_of(id).await?);
             }
@@ -102,7 +100,7 @@ impl Buckets {
         let admin = self.by_admin(true);
         if let Some(text) = holds.settings().and_then(|settings| settings.document(DocumentKind::OwnerLimits)) {
             let limits = SettingChange::Document(DocumentKind::OwnerLimits, Some(text.to_owned()));
-            admin.change_bucket(&new.name, limits).await?;
+            self.buckets.change_bucket(&new.name, limits).await?;
         }
         let windows = holds.windows(holds.closed).filter(|(row, _)| row.is_by_admin);
         if let Some((_, window_ms)) = windows.max_by_key(|(row, _)| row.created) {
@@ -136,7 +134,7 @@ impl Buckets {
         if !(allow_incomplete && name.is_of_disk()) {
             require(parent, Capability::Fork)?;
         }
-        match self.bucket_row_linearizable(name).await {
+        match self.buckets.bucket_row_linearizable(name).await {
             Err(ObjectError::NoSuchBucket(_)) => check_new_name(name)?,
             Err(error) => return check_new_name(name).and(Err(error)),
             Ok(row) => {
@@ -160,8 +158,12 @@ impl Buckets {
         .await
     }
 
+    /// Like `fork_bucket`, for a caller that has checked the name and chosen the id.
+    ///
+    /// # Errors
+    /// Those of `fork_bucket`.
     #[boxed]
-    pub(super) async fn create_fork(
+    pub async fn create_fork(
         &self,
         parent: &BucketRow,
         new: NewFork,
@@ -173,7 +175,7 @@ impl Buckets {
         stop_point("fork-held").await;
         let (outcome, is_certain) = match self.creation(parent, new, &hold, allow_incomplete).await {
             Ok(creation) => {
-                let proposed = self.rows.propose(PartitionId::CATALOG, creation, Timestamp::ZERO).await;
+                let proposed = self.rows().propose(PartitionId::CATALOG, creation, Timestamp::ZERO).await;
                 (proposed.outcome, proposed.certain)
             }
             Err(error) => (Err(error), true),
@@ -237,7 +239,7 @@ impl Buckets {
 
     /// The current row of a fork, which may be deleted.
     pub(crate) async fn fork_row(&self, id: BucketId) -> Result<BucketRow, ObjectError> {
-        let row = self.rows.query(PartitionId::CATALOG, query::BucketById { id }).await?;
+        let row = self.rows().query(PartitionId::CATALOG, query::BucketById { id }).await?;
         row.ok_or_else(|| ObjectError::unavailable(format!("the fork {id} has not arrived in this datacenter yet")))
     }
 }

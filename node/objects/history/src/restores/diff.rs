@@ -6,16 +6,14 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
-use meridian_index::Capability;
-use meridian_index::{BucketRow, ObjectBody, ObjectVersion, query};
-use meridian_rows::require;
-use meridian_rows::{ObjectError, expires_unix_ms};
+use meridian_index::{BucketRow, Capability, ObjectBody, ObjectVersion, query};
+use meridian_rows::{ObjectError, expires_unix_ms, require};
 use meridian_types::{BucketId, ObjectKey};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::jobs::Restores;
-use crate::Past;
+use super::Restores;
+use crate::history::moments::Past;
 
 /// The keys that one page reads from all partitions together, and from each one at least and at most.
 const PAGE_KEYS: usize = 4096;
@@ -84,12 +82,12 @@ impl Restores {
         after: Option<ObjectKey>,
     ) -> Result<DiffPage, ObjectError> {
         require(bucket, Capability::History)?;
-        let from = self.objects.buckets.resolve_remains(bucket, from, true).await?;
+        let from = self.history.resolve_remains(bucket, from, true).await?;
         let to = match to {
-            Some(to) => Some(self.objects.buckets.resolve_remains(bucket, to, true).await?),
+            Some(to) => Some(self.history.resolve_remains(bucket, to, true).await?),
             None => None,
         };
-        let span = Span { bucket, prefix, from: &from, to: to.as_ref(), now_ms: self.objects.rows.trusted_unix_ms() };
+        let span = Span { bucket, prefix, from: &from, to: to.as_ref(), now_ms: self.objects.rows().trusted_unix_ms() };
         let (found, next) = self.differences(span, after).await?;
         let shown = |row: ObjectVersion| {
             let body = row.body()?;
@@ -105,7 +103,7 @@ impl Restores {
             keys: keys.collect(),
             next: next.map(|key| key.as_str().to_owned()),
             is_incomplete,
-            locks: super::jobs::locks_in_words(bucket),
+            locks: super::locks_in_words(bucket),
         })
     }
 
@@ -115,7 +113,7 @@ impl Restores {
         span: Span<'_>,
         after: Option<ObjectKey>,
     ) -> Result<(Vec<Difference>, Option<ObjectKey>), ObjectError> {
-        let (rows, bucket, prefix) = (&self.objects.rows, span.bucket.id, span.prefix.to_owned());
+        let (rows, bucket, prefix) = (self.objects.rows(), span.bucket.id, span.prefix.to_owned());
         let (count, is_fork) = (usize::from(rows.partitions()), span.bucket.settings.may_inherit());
         let limit = (PAGE_KEYS / count).clamp(PARTITION_KEYS_MIN, PARTITION_KEYS_MAX);
         let (mut sides, mut ends) = (BTreeMap::new(), Vec::new());
@@ -135,9 +133,9 @@ impl Restores {
             sides.into_iter().map(|(key, (from, to))| Difference { key, from, stored_in: bucket, to }).collect()
         };
         // Rows may be missing from a moment that was no longer protected.
-        self.objects.buckets.check_readable(bucket, span.from).await?;
+        self.history.check_readable(bucket, span.from).await?;
         if let Some(to) = span.to {
-            self.objects.buckets.check_readable(bucket, to).await?;
+            self.history.check_readable(bucket, to).await?;
         }
         let is_expired =
             |body: &ObjectBody| expires_unix_ms(&body.attributes_now()).is_some_and(|at| at <= span.now_ms);
@@ -151,8 +149,8 @@ impl Restores {
     }
 
     async fn difference_in_fork(&self, span: Span<'_>, key: ObjectKey) -> Result<Difference, ObjectError> {
-        let from = self.objects.buckets.shown_row(span.bucket, &key, Some(span.from)).await?;
-        let to = self.objects.buckets.shown_row(span.bucket, &key, span.to).await?;
+        let from = self.history.shown_row(span.bucket, &key, Some(span.from)).await?;
+        let to = self.history.shown_row(span.bucket, &key, span.to).await?;
         let stored_in = from.as_ref().map_or(span.bucket.id, |from| from.bucket);
         Ok(Difference { key, from: from.map(|from| from.row), stored_in, to: to.map(|to| to.row) })
     }

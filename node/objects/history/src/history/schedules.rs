@@ -11,7 +11,7 @@ use meridian_rows::{ObjectError, index_error};
 use meridian_types::{BucketId, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 
-use super::Buckets;
+use super::History;
 use super::moments::compact_time;
 
 /// The names of scheduled snapshots begin with it, and no others.
@@ -24,7 +24,7 @@ const REMOVALS_IN_ROUND_MAX: usize = 32;
 /// How long a datacenter waits for the snapshot of each datacenter before it.
 const TAKEOVER_MS: u64 = 10_000;
 
-pub(crate) struct Schedules(pub(crate) Buckets);
+pub(crate) struct Schedules(pub(crate) History);
 
 impl Worker for Schedules {
     fn name(&self) -> String {
@@ -36,14 +36,14 @@ impl Worker for Schedules {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        let (buckets, meta) = (&self.0, self.0.rows.meta());
-        if !meta.serving(PartitionId::CATALOG) || buckets.rows.check_writable().is_err() {
+        let (history, meta) = (&self.0, self.0.rows().meta());
+        if !meta.serving(PartitionId::CATALOG) || history.rows().check_writable().is_err() {
             return Ok(Next::After(ROUND_INTERVAL));
         }
         let held = meta.query_applied(PartitionId::CATALOG, query::HeldBuckets {}).await?;
         let mut rounds = Vec::new();
         for (name, bucket) in held {
-            rounds.push(async move { buckets.tend(bucket).await.map_err(|error| format!("bucket {name}: {error}")) });
+            rounds.push(async move { history.tend(bucket).await.map_err(|error| format!("bucket {name}: {error}")) });
         }
         let results: Vec<_> = futures::stream::iter(rounds).buffer_unordered(BUCKETS_AT_ONCE_MAX).collect().await;
         let rows = results.into_iter().sum::<Result<usize, String>>()?;
@@ -55,18 +55,18 @@ impl Worker for Schedules {
     }
 }
 
-impl Buckets {
+impl History {
     /// Does what is due in one bucket. Returns the number of its rows.
     #[boxed]
     async fn tend(&self, bucket: BucketId) -> Result<usize, ObjectError> {
-        let (at, grace_ms) = (self.rows.others().holds_arrived(), self.grace_ms());
+        let (at, grace_ms) = (self.rows().others().holds_arrived(), self.grace_ms());
         let holds = self.holds_of(bucket).await?;
-        let unneeded = [holds.abandoned(at), holds.expired(self.rows.trusted_unix_ms())].concat();
+        let unneeded = [holds.abandoned(at), holds.expired(self.rows().trusted_unix_ms())].concat();
         for id in unneeded.into_iter().take(REMOVALS_IN_ROUND_MAX) {
             self.remove_hold(bucket, id).await?;
         }
         let (settled, is_deleted, row) = {
-            let view = self.rows.local_view(PartitionId::CATALOG)?;
+            let view = self.rows().local_view(PartitionId::CATALOG)?;
             let row = queries::bucket_by_id(&view, bucket).map_err(index_error)?;
             let is_deleted = queries::is_deleted(&view, bucket).map_err(index_error)?;
             (queries::stable(&view).map_err(index_error)?.settled, is_deleted, row)
@@ -74,7 +74,7 @@ impl Buckets {
         if holds.rows.iter().any(|row| !row.counts(at.min(holds.closed), grace_ms) && row.updated.timestamp <= settled)
         {
             let purge = Operation::Hold(Box::new(HoldOperation::Purge { bucket, grace_ms, at }));
-            self.rows.propose(PartitionId::CATALOG, purge, Timestamp::ZERO).await.outcome?;
+            self.rows().propose(PartitionId::CATALOG, purge, Timestamp::ZERO).await.outcome?;
         }
         for setting in holds.rows.iter().filter(|row| row.is_live() && !row.kind.has_moment()) {
             let is_over = match setting.kind {
@@ -97,9 +97,9 @@ impl Buckets {
 
     async fn take_due_snapshot(&self, bucket: &BucketRow, holds: &BucketHolds) -> Result<(), ObjectError> {
         let order = |id| (Some(id) != bucket.settings.home, id);
-        let rank = self.rows.members().iter().filter(|(id, _)| order(*id) < order(self.rows.datacenter())).count();
+        let rank = self.rows().members().iter().filter(|(id, _)| order(*id) < order(self.rows().datacenter())).count();
         // Not the trusted time, which falls back when a node restarts during a cut.
-        let Some(turn) = holds.due_turn(self.rows.now_unix_ms(), rank as u64 * TAKEOVER_MS) else { return Ok(()) };
+        let Some(turn) = holds.due_turn(self.rows().now_unix_ms(), rank as u64 * TAKEOVER_MS) else { return Ok(()) };
         let locks = holds.schedule().is_some_and(|(schedule, _)| schedule.locks);
         let kind = HoldKind::Snapshot { name: scheduled_name(turn.began_unix_ms), turn: Some(turn) };
         let taker = self.by_admin(holds.schedule_row().is_some_and(|row| row.is_by_admin));

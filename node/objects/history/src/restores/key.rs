@@ -11,15 +11,13 @@ use meridian_index::{
     Attributes, BucketRow, DiskPass, DiskWriter, DocumentKind, Draft, ObjectBody, ObjectOutcome, Operation, Outcome,
     Refusal, RestoreContent, RestoreJob, RestoreOperation, RestoreOutcome, RestoreWrite, query,
 };
+use meridian_object::{Objects, invalid_request, with_default_lock};
 use meridian_policy::Acl;
 use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::ObjectKey;
 use tokio::sync::Semaphore;
 
 use super::diff::{Difference, are_equivalent};
-use crate::encryption::invalid_request;
-use crate::objects::Objects;
-use crate::objects::version::with_default_lock;
 
 /// How many objects one restore copies at once.
 const COPIES_MAX: usize = 8;
@@ -72,7 +70,7 @@ impl<'w> KeyWriter<'w> {
             Some((stamp, body)) => {
                 let (mut outcome, mut copied_bytes) = (Outcome::Refused(Refusal::NoSuchVersion), 0);
                 let is_own = wanted.stored_in == self.bucket.id && stamp.datacenter == objects.datacenter();
-                if is_own && objects.parts.chunks.check_present(&body.chunks).await.is_ok() {
+                if is_own && objects.chunks().check_present(&body.chunks).await.is_ok() {
                     outcome = self.write(wanted, RestoreContent::Held(self.job.target.1.clone())).await?;
                 }
                 if outcome == Outcome::Refused(Refusal::NoSuchVersion) {
@@ -88,7 +86,7 @@ impl<'w> KeyWriter<'w> {
             Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(done),
             // The change may be an earlier attempt of this restore.
             Outcome::Refused(Refusal::PreconditionFailed) => {
-                let now = objects.rows.row(self.bucket.id, key, query::Which::Current).await;
+                let now = objects.rows().row(self.bucket.id, key, query::Which::Current).await;
                 let now = now.map_err(CopyError::Target)?;
                 Ok(if are_equivalent(wanted.from.as_ref(), now.as_ref()) { done } else { KeyOutcome::Kept })
             }
@@ -110,30 +108,29 @@ impl<'w> KeyWriter<'w> {
         let (objects, bucket, key) = (self.objects, self.bucket, &wanted.key);
         let _turn = self.copies.acquire().await;
         let changed = query::ChangedSince { bucket: bucket.id, key: key.clone(), moment: self.job.began.1.clone() };
-        if objects.rows.query(objects.rows.partition(bucket.id, key), changed).await.map_err(CopyError::Target)? {
+        if objects.rows().query(objects.rows().partition(bucket.id, key), changed).await.map_err(CopyError::Target)? {
             return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
         if !self.job.is_by_admin {
-            objects.parts.quotas.check_restored(bucket, body.size).await.map_err(CopyError::Source)?;
+            objects.quotas().check_restored(bucket, body.size).await.map_err(CopyError::Source)?;
         }
         if let Some(encryption) = body.attributes.encryption.clone().filter(|_| wanted.stored_in != bucket.id) {
-            let (keys, buckets) = (&objects.parts.data_keys, (wanted.stored_in, bucket.id));
-            let sealed = keys.sealed_again(buckets, (key, key), &body.attributes, &encryption).await;
+            let sealed =
+                objects.sealed_for_bucket(wanted.stored_in, bucket.id, key, &body.attributes, &encryption).await;
             let needs_key = || invalid_request("an inherited object with SSE-C needs its key: copy it with a client");
             let sealed = sealed.and_then(|sealed| sealed.ok_or_else(needs_key)).map_err(CopyError::Source)?;
             body.attributes.encryption = Some(Box::new(sealed));
         }
         let mut attributes = body.attributes_now();
         objects.mark_if_expiring(bucket, &attributes).await.map_err(CopyError::Target)?;
-        let mut storage = objects.buckets.storage(bucket, &mut attributes).await;
+        let mut storage = objects.buckets().storage(bucket, &mut attributes).await;
         if matches!(storage, Err(ObjectError::Refused { .. } | ObjectError::InvalidArgument { .. })) {
             // A transition may have moved the object to a class that only other datacenters store.
             attributes.storage_class.clone_from(&body.attributes.storage_class);
-            storage = objects.buckets.storage(bucket, &mut attributes).await;
+            storage = objects.buckets().storage(bucket, &mut attributes).await;
         }
         let code = storage.map_err(CopyError::Source)?.code;
-        let list = match objects.parts.chunks.copy_chunks(&body, code).await.map_err(CopyError::convert::<ObjectError>)
-        {
+        let list = match objects.chunks().copy_chunks(&body, code).await.map_err(CopyError::convert::<ObjectError>) {
             // The replica code of this one class can't be met.
             Err(CopyError::Target(error @ ObjectError::InvalidArgument { .. })) => {
                 return Err(CopyError::Source(error));
@@ -145,9 +142,9 @@ impl<'w> KeyWriter<'w> {
     }
 
     async fn write(&self, wanted: &Difference, content: RestoreContent) -> Result<Outcome, Failure> {
-        let (rows, bucket, key) = (&self.objects.rows, self.bucket, &wanted.key);
+        let (rows, bucket, key) = (self.objects.rows(), self.bucket, &wanted.key);
         let acl = wanted.from.as_ref().and_then(|row| row.body()?.attributes_now().acl);
-        let chunks = self.objects.parts.chunks.uncommitted(match &content {
+        let chunks = self.objects.chunks().uncommitted(match &content {
             RestoreContent::Copy { list, .. } => list.chunks.clone(),
             RestoreContent::Absent | RestoreContent::Held(_) => Vec::new(),
         });
