@@ -347,13 +347,11 @@ fn described(mutation: Mutation, mut name_of: impl FnMut(BucketId) -> String) ->
             write("change", name_of(bucket), key.to_string())
         }
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),
-        Mutation::User(row) => write("user", String::new(), row.name),
-        Mutation::Group(row) => write("group", String::new(), row.name),
-        Mutation::Class(row) => write("class", String::new(), row.name),
-        Mutation::Remote(row) => write("remote", String::new(), row.name),
+        Mutation::Table(row) => {
+            let (kind, name) = row.kind_and_name();
+            write(kind, String::new(), name.to_owned())
+        }
         Mutation::Holds(rows) => write("hold", String::new(), meridian_index::holds_in_words(&rows)),
-        Mutation::KmsKey(row) => write("kms-key", String::new(), row.id),
-        _ => write("datacenter", String::new(), String::new()),
     }
 }
 

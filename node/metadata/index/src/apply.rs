@@ -7,14 +7,11 @@
 
 mod adopt;
 mod catalog;
-mod classes;
 mod correct;
-mod datacenters;
 mod derived;
 mod events;
 mod fall_backs;
 mod imports;
-mod kms_keys;
 mod local;
 mod locks;
 mod log_cut;

@@ -30,7 +30,7 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp
 use serde::{Deserialize, Serialize};
 
 pub use self::buckets::{BucketOperation, BucketOutcome};
-pub use self::catalog::{CatalogOperation, KmsKeyRefusal, RowRefusal};
+pub use self::catalog::CatalogOperation;
 pub use self::disks::DiskOperation;
 pub use self::forks::ForkOperation;
 pub use self::holds::HoldOperation;

@@ -27,12 +27,13 @@ use serde::{Deserialize, Serialize};
 use crate::apply::machine::IndexMachine;
 use crate::command::Correction;
 use crate::error::IndexError;
-use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::log::logged::logged_row;
 use crate::queries::compared_rows::{ComparedRow, Stored, Verdict, judge};
 use crate::queries::{self, decode, scan};
 use crate::rows::{ObjectVersion, ReclaimRow, Row, row};
+use crate::{TableRow, keys};
+
 pub use past::PastComparison;
 
 /// The number of rows in each range that is compared.
@@ -177,20 +178,8 @@ enum PendingRequest {
 
 /// The parts of a partition's state that are compared.
 fn compared_ranges(partition: PartitionId) -> Vec<KeyRange> {
-    let prefixes: &[&[u8]] = if partition.is_catalog() {
-        &[
-            keys::DATACENTERS,
-            keys::KMS_KEYS,
-            keys::REMOTES,
-            keys::CLASSES,
-            keys::BUCKETS,
-            keys::HOLDS,
-            keys::GROUPS,
-            keys::USERS,
-        ]
-    } else {
-        &[keys::OBJECTS]
-    };
+    let of_catalog = [&[keys::BUCKETS, keys::HOLDS], TableRow::PREFIXES].concat();
+    let prefixes = if partition.is_catalog() { &of_catalog[..] } else { &[keys::OBJECTS] };
     prefixes.iter().map(|prefix| KeyRange { start: prefix.to_vec(), end: keys::successor(prefix.to_vec()) }).collect()
 }
 
@@ -254,19 +243,10 @@ impl Difference {
             _ if self.row.starts_with(keys::HOLDS) => {
                 (None, format!("hold {}", hex::encode(&self.row[keys::HOLDS.len()..])))
             }
-            _ if self.row.starts_with(keys::REMOTES) => {
-                (None, format!("remote {}", String::from_utf8_lossy(&self.row[keys::REMOTES.len()..])))
+            _ => {
+                let name = || String::from_utf8_lossy(self.row.get(1..).unwrap_or_default()).into_owned();
+                (None, TableRow::key_in_words(&self.row).unwrap_or_else(name))
             }
-            _ if self.row.starts_with(keys::CLASSES) => {
-                (None, format!("storage class {}", String::from_utf8_lossy(&self.row[keys::CLASSES.len()..])))
-            }
-            _ if self.row.starts_with(keys::KMS_KEYS) => {
-                (None, format!("KMS key {}", String::from_utf8_lossy(&self.row[keys::KMS_KEYS.len()..])))
-            }
-            _ if self.row.starts_with(keys::DATACENTERS) => {
-                (None, format!("datacenter {}", self.row.last().copied().unwrap_or_default()))
-            }
-            _ => (None, String::from_utf8_lossy(self.row.get(1..).unwrap_or_default()).into_owned()),
         }
     }
 }

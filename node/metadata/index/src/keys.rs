@@ -380,32 +380,12 @@ pub(crate) fn parse_bucket_name(row: &[u8]) -> Option<BucketName> {
     std::str::from_utf8(row.get(BUCKET_PREFIX_LENGTH..)?).ok()?.parse().ok()
 }
 
-pub(crate) fn user(name: &str) -> Vec<u8> {
-    join(USERS, &[name.as_bytes()])
-}
-
-pub(crate) fn group(name: &str) -> Vec<u8> {
-    join(GROUPS, &[name.as_bytes()])
-}
-
-pub(crate) fn remote(name: &str) -> Vec<u8> {
-    join(REMOTES, &[name.as_bytes()])
-}
-
 pub(crate) fn holds(bucket: BucketId) -> Vec<u8> {
     join(HOLDS, &[&bucket.0])
 }
 
 pub(crate) fn hold(bucket: BucketId, id: HoldId) -> Vec<u8> {
     join(HOLDS, &[&bucket.0, &id.0])
-}
-
-pub(crate) fn class(name: &str) -> Vec<u8> {
-    join(CLASSES, &[name.as_bytes()])
-}
-
-pub(crate) fn kms_key(id: &str) -> Vec<u8> {
-    join(KMS_KEYS, &[id.as_bytes()])
 }
 
 /// `configuration` is an id that is unique in its bucket.

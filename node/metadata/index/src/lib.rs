@@ -37,10 +37,9 @@ pub use apply::machine::{
 pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX};
 pub use command::{
     BucketOperation, BucketOutcome, CatalogOperation, Command, Condition, Correction, DiskOperation, Draft, Edit,
-    ForkOperation, HoldOperation, ImportOperation, KmsKeyRefusal, LoanOutcome, Mutation, MutationError,
-    ObjectOperation, ObjectOutcome, Operation, Outcome, PartChoice, Proposal, RecoveryOperation, Refusal, RemoteBatch,
-    RemoteOutcome, RenameOperation, Response, RestoreOperation, RestoreOutcome, RowRefusal, UploadOperation,
-    UploadOutcome, Wanted,
+    ForkOperation, HoldOperation, ImportOperation, LoanOutcome, Mutation, MutationError, ObjectOperation,
+    ObjectOutcome, Operation, Outcome, PartChoice, Proposal, RecoveryOperation, Refusal, RemoteBatch, RemoteOutcome,
+    RenameOperation, Response, RestoreOperation, RestoreOutcome, UploadOperation, UploadOutcome, Wanted,
 };
 pub use comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, PastComparison, decode_corrections,
@@ -62,7 +61,7 @@ pub use queries::derived::drive::{DriveRow, drives};
 pub use queries::derived::{copy_of_renamed, directly_after};
 pub use queries::event_rows::{EventMove, EventTarget, all_backup_progress};
 pub use queries::history::{Activity, DifferencePage, HeldSpace, Keeper, KeyDifference};
-pub use queries::kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
+pub use queries::kms_rows::{KmsKeyChange, KmsKeyRefusal, KmsKeyRow, is_kms_key_id, kms_key_row};
 pub use queries::list::layers::{LayerItem, LayerPage, LayeredListing, list_layer};
 pub use queries::list::{ListPage, ListQuery, list};
 pub use queries::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
@@ -112,6 +111,8 @@ pub use rows::moment::restore::{
     RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,
 };
 pub use rows::moment::{HoldId, Moment, Protection};
+pub use rows::table::RowRefusal;
+pub use rows::tables::TableRow;
 pub use rows::transition::{ChunkList, ListChange, NewList, Transition};
 pub use rows::user_rows::{
     ACCOUNT_SIZE_MAX, AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers,

@@ -41,15 +41,24 @@ use meridian_types::{
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
+use crate::queries::copy_rows::CopyPhase;
+use crate::queries::moves::OldMoves;
+use crate::rows::datacenter_rows::DatacenterRow;
+use crate::rows::locks::SHARES_CHUNKS;
+use crate::rows::table::Table;
+use crate::rows::user_rows::{GroupRow, UserRow};
+use crate::rows::{
+    ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,
+    WriteFreezeRow, imported_place, row,
+};
+
 pub(crate) use crate::queries::bucket_rows::stored_bucket;
 pub use crate::queries::bucket_rows::{bucket, bucket_by_id, buckets};
 pub use crate::queries::conflict_losers::kept_loser;
-use crate::queries::copy_rows::CopyPhase;
 pub use crate::queries::copy_rows::{copied_logs, copied_rows, copy_row};
 pub use crate::queries::event_rows::event_progress;
 pub use crate::queries::list::{ListPage, ListQuery, list};
 pub use crate::queries::members::{account, members_of, users, users_of_administrator};
-use crate::queries::moves::OldMoves;
 pub use crate::queries::moves::{loan, open_loans};
 pub use crate::queries::old_names::{has_renames_before, old_names, open_renames, removed_at, removed_names};
 pub use crate::queries::reclaim::{
@@ -59,13 +68,6 @@ pub use crate::queries::reclaim::{
 pub use crate::queries::usage::{bucket_usage, miscounted, usage};
 pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
 pub use crate::queries::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
-use crate::rows::datacenter_rows::DatacenterRow;
-use crate::rows::locks::SHARES_CHUNKS;
-use crate::rows::user_rows::{GroupRow, UserRow};
-use crate::rows::{
-    ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,
-    WriteFreezeRow, imported_place, row,
-};
 
 row!(Cursor, Cursor, 1);
 
@@ -402,7 +404,7 @@ pub fn uploads(
 }
 
 pub(crate) fn user_row(kv: &dyn KvRead, name: &str) -> Result<Option<UserRow>, IndexError> {
-    read(kv, &keys::user(name))
+    UserRow::named(kv, name)
 }
 
 /// An active user by name.
@@ -447,7 +449,7 @@ pub fn all_members(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
 }
 
 pub(crate) fn group_row(kv: &dyn KvRead, name: &str) -> Result<Option<GroupRow>, IndexError> {
-    read(kv, &keys::group(name))
+    GroupRow::named(kv, name)
 }
 
 /// An active group by name.
@@ -483,8 +485,7 @@ pub fn datacenter(kv: &dyn KvRead, id: DatacenterId) -> Result<Option<Datacenter
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn datacenters(kv: &dyn KvRead) -> Result<Vec<DatacenterRow>, IndexError> {
-    let end = keys::successor(keys::DATACENTERS.to_vec());
-    collect(kv, keys::DATACENTERS, &end, usize::MAX, |key, value| decode(key, value).map(Some))
+    DatacenterRow::all(kv)
 }
 
 /// How often users and groups have changed here: cached rows are valid while this number stays the same.

@@ -25,6 +25,8 @@ pub(crate) mod listed;
 pub(crate) mod locks;
 pub(crate) mod merge;
 pub(crate) mod moment;
+pub(crate) mod table;
+pub(crate) mod tables;
 pub(crate) mod transition;
 pub(crate) mod user_rows;
 

@@ -105,13 +105,8 @@ fn entries_after(
 fn name_of(mutation: &Mutation) -> Option<String> {
     match mutation {
         Mutation::Bucket(row) => Some(format!("bucket {}", row.name)),
-        Mutation::User(row) => Some(format!("user {}", row.name)),
-        Mutation::Group(row) => Some(format!("group {}", row.name)),
-        Mutation::Class(row) => Some(format!("storage class {}", row.name)),
-        Mutation::Remote(row) => Some(format!("remote {}", row.name)),
+        Mutation::Table(row) => Some(row.in_words()),
         Mutation::Holds(rows) => Some(meridian_index::holds_in_words(rows)),
-        Mutation::KmsKey(row) => Some(format!("KMS key {}", row.id)),
-        Mutation::Datacenter(row) => Some(format!("datacenter {}", row.name)),
         Mutation::Object { .. }
         | Mutation::Removed { .. }
         | Mutation::Annotated { .. }

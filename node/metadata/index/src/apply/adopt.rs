@@ -21,24 +21,18 @@ use meridian_types::{BucketId, ObjectKey, Planted, Sequence, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::supersede::history::CopiedHistory;
-use crate::apply::users::{is_valid_group, is_valid_user};
 use crate::command::Response;
 use crate::kv::KvRead;
-use crate::queries::class_rows::{ClassRow, is_class_name};
 use crate::queries::copy_rows::{
     CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copied_prefixes, copy_row,
 };
-use crate::queries::kms_rows::KmsKeyRow;
 use crate::queries::moves::MovedRow;
 use crate::queries::old_names::{RenameRow, are_valid};
-use crate::queries::remote_rows::{RemoteRow, is_remote_name};
 use crate::rows::catalog_rows::StoredBucket;
-use crate::rows::datacenter_rows::DatacenterRow;
 use crate::rows::holds::HoldRow;
 use crate::rows::merge::{Merge, merge};
-use crate::rows::user_rows::{GroupRow, UserRow};
 use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, WriteFreezeRow};
-use crate::{keys, queries};
+use crate::{TableRow, keys, queries};
 
 /// A row of another datacenter, decoded.
 enum Copied {
@@ -76,13 +70,8 @@ enum Copied {
     Bucket(Box<StoredBucket>),
     /// Maps the id of a bucket to its name. The row stays after the bucket is deleted, even if the name is used again.
     BucketName(Bytes),
-    User(Box<UserRow>),
-    Group(Box<GroupRow>),
-    KmsKey(Box<KmsKeyRow>),
-    Class(Box<ClassRow>),
-    Remote(Box<RemoteRow>),
     Hold(Box<HoldRow>),
-    Datacenter(Box<DatacenterRow>),
+    Table(TableRow),
 }
 
 impl Copied {
@@ -92,13 +81,8 @@ impl Copied {
         match self {
             Self::Version { row, .. } => row.stamp.timestamp,
             Self::Bucket(stored) => stored.row.updated.timestamp,
-            Self::User(user) => user.updated.timestamp,
-            Self::Group(group) => group.updated.timestamp,
-            Self::Class(row) => row.updated.timestamp,
-            Self::Remote(row) => row.updated().timestamp,
+            Self::Table(row) => row.updated().timestamp,
             Self::Hold(row) => row.updated.timestamp,
-            Self::KmsKey(row) => row.updated.timestamp,
-            Self::Datacenter(row) => row.changed.timestamp,
             Self::Superseded { .. }
             | Self::Conflict { .. }
             | Self::WriteFreeze { .. }
@@ -287,35 +271,14 @@ impl Apply<'_, '_> {
             keys::BUCKET_NAMES => {
                 keys::parse_bucket_name(place).map(|_| Copied::BucketName(place.clone())).ok_or_else(misplaced)
             }
-            keys::USERS => {
-                let user: UserRow = decoded(value)?;
-                is_valid_user(&user).then(|| Copied::User(Box::new(user))).ok_or_else(misplaced)
-            }
             keys::HOLDS => {
                 let row: HoldRow = decoded(value)?;
                 row.is_valid().then(|| Copied::Hold(Box::new(row))).ok_or_else(misplaced)
             }
-            keys::REMOTES => {
-                let row: RemoteRow = decoded(value)?;
-                is_remote_name(&row.name).then(|| Copied::Remote(Box::new(row))).ok_or_else(misplaced)
+            _ => {
+                let row = TableRow::decode(place, value).map_err(|error| error.to_string())?;
+                row.is_valid().then_some(Copied::Table(row)).ok_or_else(misplaced)
             }
-            keys::CLASSES => {
-                let row: ClassRow = decoded(value)?;
-                is_class_name(&row.name).then(|| Copied::Class(Box::new(row))).ok_or_else(misplaced)
-            }
-            keys::KMS_KEYS => {
-                let row: KmsKeyRow = decoded(value)?;
-                row.is_valid().then(|| Copied::KmsKey(Box::new(row))).ok_or_else(misplaced)
-            }
-            keys::GROUPS => {
-                let group: GroupRow = decoded(value)?;
-                is_valid_group(&group).then(|| Copied::Group(Box::new(group))).ok_or_else(misplaced)
-            }
-            keys::DATACENTERS => {
-                let row: DatacenterRow = decoded(value)?;
-                row.is_valid().then(|| Copied::Datacenter(Box::new(row))).ok_or_else(misplaced)
-            }
-            _ => Err(misplaced()),
         }
     }
 
@@ -409,13 +372,8 @@ impl Apply<'_, '_> {
                 self.view.put(place.to_vec(), Vec::new());
                 Ok(())
             }
-            Copied::User(user) => self.place_user(*user),
-            Copied::Group(group) => self.place_group(*group),
-            Copied::Class(row) => self.place_class(&row),
-            Copied::Remote(row) => self.place_remote(*row),
+            Copied::Table(row) => Ok(row.place(self.view)?),
             Copied::Hold(row) => self.place_hold(*row),
-            Copied::KmsKey(row) => self.place_kms_key(*row),
-            Copied::Datacenter(row) => self.place_datacenter(&row),
         }
     }
 }

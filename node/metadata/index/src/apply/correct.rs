@@ -44,14 +44,9 @@ impl Apply<'_, '_> {
                     self.correct_version(&place, (bucket, &key), *version, (stored, settled))?;
                 }
                 ComparedRow::Bucket(stored) => self.place_bucket(*stored)?,
-                ComparedRow::User(user) => self.place_user(*user)?,
-                ComparedRow::Group(group) => self.place_group(*group)?,
-                ComparedRow::Class(row) => self.place_class(&row)?,
-                ComparedRow::Remote(row) => self.place_remote(*row)?,
                 ComparedRow::Hold(row) if stored == Stored::Damaged => self.view.put(place, row.to_record()),
                 ComparedRow::Hold(row) => self.place_hold(*row)?,
-                ComparedRow::KmsKey(row) => self.place_kms_key(*row)?,
-                ComparedRow::Datacenter(datacenter) => self.place_datacenter(&datacenter)?,
+                ComparedRow::Table(row) => row.place(self.view)?,
             }
         }
         Ok(())

@@ -18,7 +18,6 @@ use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
-use crate::apply::users::{is_valid_group, is_valid_user};
 use crate::command::{Mutation, RemoteOutcome};
 use crate::keys;
 use crate::log::logged::version_of;
@@ -151,34 +150,15 @@ impl Apply<'_, '_> {
             Mutation::Bucket(row) if !row.is_valid() => {
                 Err(format!("bucket {} has an id that does not derive from its name", row.name))
             }
-            Mutation::User(user) if user.updated != entry.stamp => Err(stamped_otherwise(user.updated)),
-            Mutation::User(user) if !is_valid_user(user) => Err("a user has an invalid name or access key".to_owned()),
             Mutation::Bucket(row) if row.changes.values().any(|change| change.stamp > row.updated) => {
                 Err(format!("a setting of bucket {} is newer than the bucket's row", row.name))
             }
-            Mutation::Group(group) if group.updated != entry.stamp => Err(stamped_otherwise(group.updated)),
-            Mutation::Group(group) if !is_valid_group(group) => Err("a group has an invalid name".to_owned()),
-            Mutation::Class(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
-            Mutation::Class(row) if !crate::is_class_name(&row.name) => Err("a class has an invalid name".to_owned()),
-            Mutation::Remote(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
-            Mutation::Remote(row) if !crate::is_remote_name(&row.name) => Err("a remote has an invalid name".into()),
             Mutation::Holds(rows) if rows.iter().any(|row| row.updated != entry.stamp || !row.is_valid()) => {
                 Err("a hold is invalid or has a different stamp".to_owned())
             }
-            Mutation::KmsKey(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
-            Mutation::KmsKey(row) if !row.is_valid() => Err("a KMS key has an invalid id or no version".to_owned()),
-            Mutation::Datacenter(row) if row.changed != entry.stamp => Err(stamped_otherwise(row.changed)),
-            Mutation::Datacenter(row) if !row.is_valid() => {
-                Err(format!("the row of datacenter {} has too many nodes", row.name))
-            }
-            Mutation::Bucket(_)
-            | Mutation::User(_)
-            | Mutation::Group(_)
-            | Mutation::Datacenter(_)
-            | Mutation::KmsKey(_)
-            | Mutation::Remote(_)
-            | Mutation::Holds(_)
-            | Mutation::Class(_) => Ok(mutation),
+            Mutation::Table(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
+            Mutation::Table(row) if !row.is_valid() => Err(format!("the row of {:?} is invalid", row.in_words())),
+            Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => Ok(mutation),
         }
     }
 
@@ -221,13 +201,8 @@ impl Apply<'_, '_> {
                 self.place_moved(stamp, bucket, &key, version, *row, chunks)
             }
             Mutation::Bucket(row) => self.place_bucket(StoredBucket { row, origin, cursors: entry.cursors }),
-            Mutation::User(user) => self.place_user(user),
-            Mutation::Group(group) => self.place_group(group),
-            Mutation::Class(row) => self.place_class(&row),
-            Mutation::Remote(row) => self.place_remote(row),
+            Mutation::Table(row) => Ok(row.place(self.view)?),
             Mutation::Holds(rows) => rows.into_iter().try_for_each(|row| self.place_hold(row)),
-            Mutation::KmsKey(row) => self.place_kms_key(row),
-            Mutation::Datacenter(row) => self.place_datacenter(&row),
             mutation => match version_of(entry, mutation) {
                 Some((bucket, key, row)) => {
                     self.record_if_late(stamp, (bucket, &key), &row.kind)?;

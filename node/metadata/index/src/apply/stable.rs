@@ -236,13 +236,8 @@ fn target(entry: &LogEntry) -> Target {
             | Mutation::Derived { .. }
             | Mutation::Stranded { .. }
             | Mutation::Annotated { .. }
-            | Mutation::User(_)
-            | Mutation::Group(_)
-            | Mutation::KmsKey(_)
-            | Mutation::Remote(_)
-            | Mutation::Holds(_)
-            | Mutation::Class(_)
-            | Mutation::Datacenter(_),
+            | Mutation::Table(_)
+            | Mutation::Holds(_),
         )
         | Err(_) => Target::Nothing,
     }

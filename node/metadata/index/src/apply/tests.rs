@@ -2,6 +2,7 @@
 
 mod adopt;
 mod catalog;
+mod classes;
 mod datacenters;
 mod derived;
 mod disks;
@@ -17,6 +18,7 @@ mod locks;
 mod moves;
 mod reclaim;
 mod remote;
+mod remote_stores;
 mod stable;
 mod transitions;
 mod uploads;

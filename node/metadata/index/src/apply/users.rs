@@ -12,14 +12,14 @@ use meridian_types::Stamp;
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Outcome};
-use crate::queries::members::{entry_of, has_room};
+use crate::queries;
+use crate::queries::members::has_room;
 use crate::rows::Row;
-use crate::rows::merge::{merge_group, merge_user};
+use crate::rows::table::Table;
 use crate::rows::user_rows::{
     AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, Standing, UserChange,
-    UserRefusal, UserRow, UserState, present,
+    UserRefusal, UserRow, UserState,
 };
-use crate::{keys, queries};
 
 type Refused<T> = Result<Result<T, UserRefusal>, MachineError>;
 
@@ -44,16 +44,14 @@ impl Apply<'_, '_> {
             Ok(row) => row,
             Err(refusal) => return Ok(Outcome::User(Err(refusal))),
         };
-        if !is_valid_user(&row) {
+        if !row.is_valid() {
             return Ok(Outcome::User(Err(UserRefusal::Malformed)));
         }
         if may_grow && row.profile.is_member() && !has_room(self.view, &row, row.to_record().len() as u64)? {
             return Ok(Outcome::User(Err(UserRefusal::AccountFull)));
         }
-        let mutation = Mutation::User(row);
-        self.append_log(stamp, mutation.encode());
-        let Mutation::User(row) = mutation else { unreachable!("made above") };
-        self.place_user(row)?;
+        row.place(self.view)?;
+        self.append_log(stamp, Mutation::Table(row.into()).encode());
         Ok(Outcome::User(Ok(())))
     }
 
@@ -246,49 +244,13 @@ impl Apply<'_, '_> {
             }
         };
         let row = match changed {
-            Ok(row) if is_valid_group(&row) => row,
+            Ok(row) if row.is_valid() => row,
             Ok(_) => return Ok(Outcome::User(Err(UserRefusal::Malformed))),
             Err(refusal) => return Ok(Outcome::User(Err(refusal))),
         };
-        let mutation = Mutation::Group(row);
-        self.append_log(stamp, mutation.encode());
-        let Mutation::Group(row) = mutation else { unreachable!("made above") };
-        self.place_group(row)?;
+        row.place(self.view)?;
+        self.append_log(stamp, Mutation::Table(row.into()).encode());
         Ok(Outcome::User(Ok(())))
-    }
-
-    /// Merges a user row, local or remote, and updates the look-up by access key.
-    pub(super) fn place_user(&mut self, incoming: UserRow) -> Result<(), MachineError> {
-        let existing = queries::user_row(self.view, &incoming.name)?;
-        let merged = merge_user(existing.as_ref(), &incoming);
-        for (access_key, _) in existing.iter().flat_map(|user| present(&user.access_keys)) {
-            self.view.delete(keys::access_key(access_key, &incoming.name));
-        }
-        for (access_key, _) in present(&merged.access_keys) {
-            self.view.put(keys::access_key(access_key, &merged.name), Vec::new());
-        }
-        let record = merged.to_record();
-        if let Some(existing) = &existing {
-            self.view.delete(entry_of(existing));
-        }
-        if merged.is_active() {
-            self.view.put(entry_of(&merged), (record.len() as u64).to_be_bytes().to_vec());
-        }
-        self.view.put(keys::user(&merged.name), record);
-        self.count_user_change()
-    }
-
-    pub(super) fn place_group(&mut self, incoming: GroupRow) -> Result<(), MachineError> {
-        let existing = queries::group_row(self.view, &incoming.name)?;
-        let merged = merge_group(existing.as_ref(), &incoming);
-        self.view.put(keys::group(&merged.name), merged.to_record());
-        self.count_user_change()
-    }
-
-    fn count_user_change(&mut self) -> Result<(), MachineError> {
-        let count = queries::user_changes(self.view)? + 1;
-        self.view.put(keys::USER_CHANGES.to_vec(), count.to_be_bytes().to_vec());
-        Ok(())
     }
 }
 
@@ -307,20 +269,4 @@ fn set<T>(registers: &mut Registers<T>, stamp: Stamp, name: String, value: Optio
 /// Marks all values in `registers` as removed at `stamp`. A register is a value with the stamp of its last change.
 fn cleared<T>(registers: Registers<T>, stamp: Stamp) -> Registers<T> {
     registers.into_keys().map(|name| (name, Register { value: None, changed: stamp })).collect()
-}
-
-fn is_valid_text(text: &str) -> bool {
-    !text.is_empty() && !text.contains('\0')
-}
-
-/// Whether a user's name and access keys may be parts of row keys.
-pub(super) fn is_valid_user(user: &UserRow) -> bool {
-    is_valid_text(&user.name)
-        && is_valid_text(&user.profile.id)
-        && is_valid_text(user.account())
-        && user.access_keys.keys().all(|key| is_valid_text(key))
-}
-
-pub(super) fn is_valid_group(group: &GroupRow) -> bool {
-    is_valid_text(&group.name)
 }

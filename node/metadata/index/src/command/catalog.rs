@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClassSettings, DatacenterRow, GroupChange, KmsKeyChange, RemoteChange, UserChange};
 
-/// Each kind of row has an outcome of its own. Groups share that of users.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum CatalogOperation {
     ChangeUser {
@@ -38,22 +37,4 @@ pub enum CatalogOperation {
         row: Box<DatacenterRow>,
         before: Option<Stamp>,
     },
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KmsKeyRefusal {
-    Exists,
-    NotFound,
-    /// There are too many keys, or too many versions of the key.
-    TooMany,
-    Malformed,
-}
-
-/// Why the row of a storage class or of a remote store was not stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RowRefusal {
-    /// The row has changed since it was read.
-    Changed,
-    /// The name is invalid, or the change does not suit the row.
-    Malformed,
 }

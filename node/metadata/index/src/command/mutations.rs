@@ -5,8 +5,7 @@ use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BucketRow, ChunkRef, ClassRow, DatacenterRow, GroupRow, HoldRow, KmsKeyRow, ObjectBody, ObjectVersion, OldName,
-    Original, RemoteRow, UserRow, VersionKind, VersionMode,
+    BucketRow, ChunkRef, HoldRow, ObjectBody, ObjectVersion, OldName, Original, TableRow, VersionKind, VersionMode,
 };
 
 /// The newest known version of an encoded mutation.
@@ -90,12 +89,8 @@ pub enum Mutation {
     },
     Bucket(BucketRow),
     Holds(Vec<HoldRow>),
-    User(UserRow),
-    Group(GroupRow),
-    KmsKey(KmsKeyRow),
-    Class(ClassRow),
-    Remote(RemoteRow),
-    Datacenter(DatacenterRow),
+
+    Table(TableRow),
 }
 
 /// The first fields of an encoded `Mutation::Object`, which must be the first variant, up to and including `kind`.
@@ -134,17 +129,7 @@ impl Mutation {
 
     /// Whether the mutation belongs to the catalog's log rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
-        matches!(
-            self,
-            Self::Bucket(_)
-                | Self::User(_)
-                | Self::Group(_)
-                | Self::Datacenter(_)
-                | Self::KmsKey(_)
-                | Self::Class(_)
-                | Self::Remote(_)
-                | Self::Holds(_)
-        )
+        matches!(self, Self::Bucket(_) | Self::Holds(_) | Self::Table(_))
     }
 
     /// Whether an encoded mutation writes an object or a delete marker. Such a row stays until it is superseded.

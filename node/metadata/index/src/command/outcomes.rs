@@ -4,8 +4,8 @@ use meridian_replicator::Cursor;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{BucketOutcome, KmsKeyRefusal, LoanOutcome, ObjectOutcome, RestoreOutcome, RowRefusal, UploadOutcome};
-use crate::{CopyRow, DatacenterRefusal, HoldRefusal, UserRefusal};
+use super::{BucketOutcome, LoanOutcome, ObjectOutcome, RestoreOutcome, UploadOutcome};
+use crate::{CopyRow, DatacenterRefusal, HoldRefusal, KmsKeyRefusal, RowRefusal, UserRefusal};
 
 /// The result of `apply`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -47,8 +47,8 @@ pub enum Outcome {
     Hold(Result<(), HoldRefusal>),
     User(Result<(), UserRefusal>),
     KmsKey(Result<(), KmsKeyRefusal>),
-    Class(Result<(), RowRefusal>),
-    RemoteStore(Result<(), RowRefusal>),
+    /// Of a table that has no refusals of its own.
+    Row(Result<(), RowRefusal>),
     Datacenter(Result<(), DatacenterRefusal>),
 }
 

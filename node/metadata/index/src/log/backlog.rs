@@ -64,13 +64,8 @@ pub fn unarrived(
             None => {
                 let key = match Mutation::decode(&mutation) {
                     Ok(Mutation::Bucket(row)) => row.name.to_string(),
-                    Ok(Mutation::User(user)) => user.name,
-                    Ok(Mutation::Group(group)) => group.name,
-                    Ok(Mutation::Class(row)) => row.name,
-                    Ok(Mutation::Remote(row)) => row.name,
+                    Ok(Mutation::Table(row)) => row.kind_and_name().1.to_owned(),
                     Ok(Mutation::Holds(rows)) => crate::holds_in_words(&rows),
-                    Ok(Mutation::KmsKey(row)) => row.id,
-                    Ok(Mutation::Datacenter(row)) => row.name.to_string(),
                     _ => String::new(),
                 };
                 Unarrived { stamp, bucket: None, key, is_delete: false, bytes: 0 }

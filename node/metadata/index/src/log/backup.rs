@@ -91,12 +91,7 @@ impl Cause {
             | Mutation::Stranded { .. }
             | Mutation::Bucket(_)
             | Mutation::Holds(_)
-            | Mutation::User(_)
-            | Mutation::Group(_)
-            | Mutation::KmsKey(_)
-            | Mutation::Class(_)
-            | Mutation::Remote(_)
-            | Mutation::Datacenter(_) => Self::Other,
+            | Mutation::Table(_) => Self::Other,
         }
     }
 

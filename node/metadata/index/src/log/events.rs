@@ -269,15 +269,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let body = row.kind.body()?;
             Some(ObjectEvent { size: body.size, etag: body.etag.clone(), ..event(kind, bucket, key, version)? })
         }
-        Mutation::Stranded { .. }
-        | Mutation::Bucket(_)
-        | Mutation::User(_)
-        | Mutation::Group(_)
-        | Mutation::Datacenter(_)
-        | Mutation::KmsKey(_)
-        | Mutation::Remote(_)
-        | Mutation::Holds(_)
-        | Mutation::Class(_) => None,
+        Mutation::Stranded { .. } | Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => None,
     }
 }
 

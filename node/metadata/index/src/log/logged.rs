@@ -239,15 +239,7 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         Mutation::Annotated { bucket, key, row }
         | Mutation::Moved { bucket, key, row, .. }
         | Mutation::Derived { bucket, key, row, .. } => Some((bucket, key, *row)),
-        Mutation::Stranded { .. }
-        | Mutation::Bucket(_)
-        | Mutation::User(_)
-        | Mutation::Group(_)
-        | Mutation::Datacenter(_)
-        | Mutation::KmsKey(_)
-        | Mutation::Remote(_)
-        | Mutation::Holds(_)
-        | Mutation::Class(_) => None,
+        Mutation::Stranded { .. } | Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => None,
     }
 }
 

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::{collect, decode};
 use crate::rows::row;
+use crate::rows::table::{RowRefusal, Table};
 
 /// The class of data for which no other is named. It exists without a row.
 pub const STANDARD_CLASS: &str = "STANDARD";
@@ -65,9 +65,35 @@ impl ClassSettings {
 }
 
 impl ClassRow {
+    /// Checks that this row may replace `known`, which the caller has seen with the stamp `seen`.
+    pub(crate) fn replacing(self, known: Option<Self>, seen: Option<Stamp>) -> Result<Self, RowRefusal> {
+        if !self.is_valid() {
+            return Err(RowRefusal::Malformed);
+        }
+        if known.map(|known| known.updated) == seen { Ok(self) } else { Err(RowRefusal::Changed) }
+    }
+
     /// What the volumes of the class are marked with.
     pub fn id(&self) -> Option<ClassId> {
         (self.name != STANDARD_CLASS).then(|| ClassId::derive(&self.name))
+    }
+}
+
+impl Table for ClassRow {
+    const PREFIX: &'static [u8] = keys::CLASSES;
+    const NAME: &'static str = "class";
+    const NOUN: &'static str = "storage class";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn updated(&self) -> Stamp {
+        self.updated
+    }
+
+    fn is_valid(&self) -> bool {
+        is_class_name(&self.name)
     }
 }
 
@@ -79,8 +105,7 @@ impl ClassList {
     /// # Errors
     /// `IndexError` when the store fails or a row is damaged.
     pub fn read(kv: &dyn KvRead) -> Result<Self, IndexError> {
-        let end = keys::successor(keys::CLASSES.to_vec());
-        collect(kv, keys::CLASSES, &end, usize::MAX, |key, value| decode(key, value).map(Some)).map(Self)
+        ClassRow::all(kv).map(Self)
     }
 
     pub fn named(&self, name: &str) -> Option<&ClassRow> {

@@ -1,6 +1,6 @@
 //! The rows that replication keeps equal in all datacenters, and the parts of them that are compared.
 //!
-//! Versions of objects, tombstones, buckets, users, groups and datacenters are compared. Uploads, conflicts, usage, the
+//! Versions of objects, tombstones, buckets, holds and the rows of tables are compared. Uploads, conflicts, usage, the
 //! reclaim queue (old versions that wait for deletion), logs and cursors (positions in the logs) are local to each
 //! datacenter and are not compared. Within a row, only the fields that replication keeps equal are compared. The
 //! comparison ignores the cursors that are stored in a row, because a datacenter may already have removed these
@@ -15,30 +15,20 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
-use crate::keys;
-use crate::queries::class_rows::ClassRow;
 use crate::queries::decode;
-use crate::queries::kms_rows::KmsKeyRow;
-use crate::queries::remote_rows::RemoteRow;
 use crate::rows::catalog_rows::StoredBucket;
-use crate::rows::datacenter_rows::{DatacenterRow, merge_datacenter};
 use crate::rows::holds::HoldRow;
-use crate::rows::merge::{Merge, merge, merge_bucket, merge_group, merge_user};
-use crate::rows::user_rows::{GroupRow, Registers, UserRow};
+use crate::rows::merge::{Merge, merge, merge_bucket};
 use crate::rows::{ObjectVersion, VersionKind};
+use crate::{TableRow, keys};
 
 /// A row that is equal in all datacenters once they have applied the same entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComparedRow {
     Version { bucket: BucketId, key: ObjectKey, version: Box<ObjectVersion> },
     Bucket(Box<StoredBucket>),
-    User(Box<UserRow>),
-    Group(Box<GroupRow>),
-    Datacenter(Box<DatacenterRow>),
-    KmsKey(Box<KmsKeyRow>),
-    Class(Box<ClassRow>),
-    Remote(Box<RemoteRow>),
     Hold(Box<HoldRow>),
+    Table(TableRow),
 }
 
 /// The value that a datacenter stores under the key of a row.
@@ -70,14 +60,8 @@ impl ComparedRow {
                 Ok(Self::Version { bucket, key, version: Box::new(decode(row, value)?) })
             }
             Some(keys::BUCKETS) => decode(row, value).map(|bucket| Self::Bucket(Box::new(bucket))),
-            Some(keys::USERS) => decode(row, value).map(|user| Self::User(Box::new(user))),
             Some(keys::HOLDS) => decode(row, value).map(|it| Self::Hold(Box::new(it))),
-            Some(keys::REMOTES) => decode(row, value).map(|it| Self::Remote(Box::new(it))),
-            Some(keys::CLASSES) => decode(row, value).map(|it| Self::Class(Box::new(it))),
-            Some(keys::KMS_KEYS) => decode(row, value).map(|key| Self::KmsKey(Box::new(key))),
-            Some(keys::GROUPS) => decode(row, value).map(|group| Self::Group(Box::new(group))),
-            Some(keys::DATACENTERS) => decode(row, value).map(|datacenter| Self::Datacenter(Box::new(datacenter))),
-            _ => Err(IndexError::key(row)),
+            _ => TableRow::decode(row, value).map(Self::Table),
         }
     }
 
@@ -90,13 +74,8 @@ impl ComparedRow {
         match self {
             Self::Version { bucket, key, version } => keys::object_row(*bucket, key, version.version),
             Self::Bucket(stored) => keys::bucket(&stored.row.name),
-            Self::User(user) => keys::user(&user.name),
-            Self::Group(group) => keys::group(&group.name),
-            Self::Class(class) => keys::class(&class.name),
-            Self::Remote(remote) => keys::remote(&remote.name),
+            Self::Table(row) => row.key(),
             Self::Hold(hold) => keys::hold(hold.bucket, hold.id),
-            Self::KmsKey(key) => keys::kms_key(&key.id),
-            Self::Datacenter(datacenter) => keys::datacenter(datacenter.id),
         }
     }
 
@@ -114,22 +93,14 @@ impl ComparedRow {
                 let name = (&row.name, row.id, row.deletions, row.created, row.updated);
                 postcard::to_extend(&(name, &row.owner, row.state, &row.settings, changes), bytes)
             }
-            Self::User(user) => postcard::to_extend(user, bytes),
-            Self::Group(group) => postcard::to_extend(group, bytes),
-            Self::Class(class) => postcard::to_extend(class, bytes),
-            Self::Remote(remote) => postcard::to_extend(remote, bytes),
+            Self::Table(row) => postcard::to_extend(row, bytes),
             Self::Hold(hold) => postcard::to_extend(hold, bytes),
-            Self::KmsKey(key) => postcard::to_extend(key, bytes),
-            Self::Datacenter(datacenter) => postcard::to_extend(datacenter, bytes),
         };
         encoded.expect("our types serialise into memory")
     }
 
     /// The stamps (timestamp and datacenter) of all writes that the row contains.
     fn stamps(&self) -> Vec<Stamp> {
-        fn of<T>(registers: &Registers<T>) -> impl Iterator<Item = Stamp> + '_ {
-            registers.values().map(|register| register.changed)
-        }
         match self {
             Self::Version { version, .. } => {
                 let annotations = version.body().and_then(|body| body.annotations.as_deref());
@@ -140,19 +111,8 @@ impl ComparedRow {
                 let changes = stored.row.changes.values().map(|change| change.stamp);
                 changes.chain([stored.row.created, stored.row.updated]).collect()
             }
-            Self::User(user) => {
-                let keys = of(&user.access_keys).chain(of(&user.policies));
-                keys.chain(of(&user.attached))
-                    .chain(of(&user.groups))
-                    .chain([user.profile_changed, user.updated])
-                    .collect()
-            }
-            Self::Group(group) => of(&group.policies).chain([group.state_changed, group.updated]).collect(),
-            Self::Class(class) => [class.updated].into(),
-            Self::Remote(remote) => [remote.added, remote.sealed_at.0, remote.sealed_at.1, remote.decided].into(),
+            Self::Table(row) => row.stamps(),
             Self::Hold(hold) => hold.changes.iter().map(|(by, at)| Stamp::new(*at, *by)).collect(),
-            Self::KmsKey(key) => key.decided.into_iter().chain([key.updated]).collect(),
-            Self::Datacenter(datacenter) => vec![datacenter.changed],
         }
     }
 
@@ -193,17 +153,8 @@ impl ComparedRow {
             (Self::Bucket(one), Self::Bucket(other)) => {
                 Some(Self::Bucket(Box::new(merge_bucket(Some(one), other).merged)))
             }
-            (Self::User(one), Self::User(other)) => Some(Self::User(Box::new(merge_user(Some(one), other)))),
-            (Self::Group(one), Self::Group(other)) => Some(Self::Group(Box::new(merge_group(Some(one), other)))),
-            (Self::Class(one), Self::Class(other)) => {
-                Some(Self::Class(if one.updated < other.updated { other } else { one }.clone()))
-            }
-            (Self::Remote(one), Self::Remote(other)) => Some(Self::Remote(Box::new(one.merged(other)))),
+            (Self::Table(one), Self::Table(other)) => one.merged(other).map(Self::Table),
             (Self::Hold(one), Self::Hold(other)) => Some(Self::Hold(Box::new(one.merged(other)))),
-            (Self::KmsKey(one), Self::KmsKey(other)) => Some(Self::KmsKey(Box::new(one.merged(other)))),
-            (Self::Datacenter(one), Self::Datacenter(other)) => {
-                Some(Self::Datacenter(Box::new(merge_datacenter(Some(one), other))))
-            }
             _ => None,
         };
         // Intact rows merge to the same result in either order. Different results mean that one row is wrong.

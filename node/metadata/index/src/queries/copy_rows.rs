@@ -11,16 +11,18 @@
 //! Invariants: `CopyRow::after` only increases within a copy; every view that was read contains all writes up to the
 //! positions in `CopyRow::logs`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
 use meridian_types::{DatacenterId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
-use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::queries::{cursors, decode, entry_stamp_at, log_head, read, scan};
 use crate::rows::{ReclaimRow, row};
+use crate::{TableRow, keys};
 
 /// Why a datacenter copies the state of another datacenter. Variants are stored by their index, so add new ones at the
 /// end.
@@ -182,24 +184,18 @@ enum Kept {
     Both,
 }
 
-/// The prefixes of the rows that are copied, in ascending order. All other rows are local to a datacenter, or are
+/// The prefixes of the rows that are copied besides those of tables. All other rows are local to a datacenter, or are
 /// derived from the copied rows.
 const COPIED: &[(&[u8], Kept)] = &[
-    (keys::CLASSES, Kept::Catalog),
-    (keys::DATACENTERS, Kept::Catalog),
     (keys::MOVED, Kept::Partitions),
-    (keys::KMS_KEYS, Kept::Catalog),
     (keys::RENAMES, Kept::Partitions),
-    (keys::REMOTES, Kept::Catalog),
     (keys::BUCKETS, Kept::Catalog),
     (keys::BUCKET_NAMES, Kept::Catalog),
     (keys::WRITE_FREEZES, Kept::Both),
-    (keys::GROUPS, Kept::Catalog),
     (keys::HOLDS, Kept::Catalog),
     (keys::CONFLICTS, Kept::Both),
     (keys::OBJECTS, Kept::Partitions),
     (keys::RECLAIM, Kept::Partitions),
-    (keys::USERS, Kept::Catalog),
     (keys::TOMBSTONES, Kept::Partitions),
     (keys::CHANGES, Kept::Partitions),
     (keys::RETIRED, Kept::Partitions),
@@ -208,7 +204,11 @@ const COPIED: &[(&[u8], Kept)] = &[
 /// The prefixes of the rows that a copy of the catalog, or of another partition, may bring.
 pub(crate) fn copied_prefixes(is_catalog: bool) -> impl Iterator<Item = &'static [u8]> {
     let other = if is_catalog { Kept::Partitions } else { Kept::Catalog };
-    COPIED.iter().filter(move |(_, kept)| *kept != other).map(|(prefix, _)| *prefix)
+    COPIED
+        .iter()
+        .filter(move |(_, kept)| *kept != other)
+        .map(|(prefix, _)| *prefix)
+        .chain(TableRow::PREFIXES.iter().copied().filter(move |_| is_catalog))
 }
 
 /// The last copy of this partition, finished or not; `None` if it was never copied.
@@ -227,7 +227,8 @@ pub fn copy_row(kv: &dyn KvRead) -> Result<Option<CopyRow>, IndexError> {
 /// `IndexError` when the store fails or a row is damaged.
 pub fn copied_rows(kv: &dyn KvRead, after: &[u8], size_max: usize) -> Result<(Vec<CopiedRow>, Bytes), IndexError> {
     let (mut rows, mut size, mut is_full) = (Vec::new(), 0, false);
-    for &(prefix, _) in COPIED.iter().filter(|(prefix, _)| after.get(..1) <= Some(*prefix)) {
+    let prefixes: BTreeSet<&[u8]> = copied_prefixes(true).chain(copied_prefixes(false)).collect();
+    for prefix in prefixes.into_iter().filter(|prefix| after.get(..1) <= Some(*prefix)) {
         let end = keys::successor(prefix.to_vec());
         let start = if after.starts_with(prefix) { [after, &[0]].concat() } else { prefix.to_vec() };
         scan(kv, &start, &end, |key, value| {

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::{collect, decode, read};
 use crate::rows::row;
+use crate::rows::table::Table;
 
 /// The maximum length of the id of a KMS key, in bytes.
 const KMS_KEY_ID_LENGTH_MAX: usize = 256;
@@ -42,13 +42,60 @@ pub enum KmsKeyChange {
     },
 }
 
-impl KmsKeyRow {
-    pub(crate) fn is_valid(&self) -> bool {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KmsKeyRefusal {
+    Exists,
+    NotFound,
+    /// There are too many keys, or too many versions of the key.
+    TooMany,
+    Malformed,
+}
+
+impl KmsKeyChange {
+    /// The row of the key `id` after this change.
+    pub(crate) fn applied(self, stamp: Stamp, id: &str, known: Option<KmsKeyRow>) -> Result<KmsKeyRow, KmsKeyRefusal> {
+        let new =
+            |versions, disabled| KmsKeyRow { id: id.to_owned(), versions, disabled, decided: None, updated: stamp };
+        let row = match (self, known) {
+            (Self::Create, None) => new(1, false),
+            (Self::Create, Some(_)) => return Err(KmsKeyRefusal::Exists),
+            (Self::Adopt { versions, disabled }, None) => new(versions, disabled),
+            (Self::Adopt { versions, disabled }, Some(row)) => row.merged(&new(versions, disabled)),
+            (_, None) => return Err(KmsKeyRefusal::NotFound),
+            (Self::Rotate, Some(row)) => match row.versions.checked_add(1) {
+                Some(versions) => KmsKeyRow { versions, ..row },
+                None => return Err(KmsKeyRefusal::TooMany),
+            },
+            (Self::SetDisabled(disabled), Some(row)) => KmsKeyRow { disabled, decided: Some(stamp), ..row },
+        };
+        let row = KmsKeyRow { updated: stamp, ..row };
+        if row.is_valid() { Ok(row) } else { Err(KmsKeyRefusal::Malformed) }
+    }
+}
+
+impl Table for KmsKeyRow {
+    const PREFIX: &'static [u8] = keys::KMS_KEYS;
+    const NAME: &'static str = "kms-key";
+    const NOUN: &'static str = "KMS key";
+
+    fn name(&self) -> &str {
+        &self.id
+    }
+
+    fn updated(&self) -> Stamp {
+        self.updated
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        self.decided.into_iter().chain([self.updated]).collect()
+    }
+
+    fn is_valid(&self) -> bool {
         is_kms_key_id(&self.id) && self.versions > 0
     }
 
     /// Merges two rows of one key. The later decision wins. Without any decision, a disabled key stays disabled.
-    pub(crate) fn merged(&self, other: &Self) -> Self {
+    fn merged(&self, other: &Self) -> Self {
         let (decided, disabled) = (self.decided, self.disabled).max((other.decided, other.disabled));
         let (versions, updated) = (self.versions.max(other.versions), self.updated.max(other.updated));
         Self { id: self.id.clone(), versions, disabled, decided, updated }
@@ -64,17 +111,7 @@ pub fn is_kms_key_id(id: &str) -> bool {
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn kms_key_row(kv: &dyn KvRead, id: &str) -> Result<Option<KmsKeyRow>, IndexError> {
-    read(kv, &keys::kms_key(id))
-}
-
-/// The first `limit` KMS keys, sorted by id.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn kms_key_rows(kv: &dyn KvRead, limit: usize) -> Result<Vec<KmsKeyRow>, IndexError> {
-    collect(kv, keys::KMS_KEYS, &keys::successor(keys::KMS_KEYS.to_vec()), limit, |key, value| {
-        decode(key, value).map(Some)
-    })
+    KmsKeyRow::named(kv, id)
 }
 
 row!(KmsKeyRow, KmsKeyRow, 1);

@@ -2,11 +2,16 @@
 //!
 //! Invariant: `MEMBERS` has one entry for each active row of `USERS`.
 
+use meridian_types::Stamp;
+
 use crate::error::IndexError;
 use crate::keys;
-use crate::kv::KvRead;
-use crate::queries::{collect, user};
-use crate::rows::user_rows::{MemberKind, UserRow};
+use crate::kv::{KvRead, Overlay};
+use crate::queries::{collect, user, user_changes};
+use crate::rows::Row;
+use crate::rows::merge::{merge_group, merge_user};
+use crate::rows::table::Table;
+use crate::rows::user_rows::{GroupRow, MemberKind, Registers, UserRow, present};
 
 /// The classes of rows that were not made through IAM. No class is zero, which would end the account in a key.
 const ACCOUNT: u8 = 1;
@@ -102,4 +107,87 @@ pub(crate) fn has_room(kv: &dyn KvRead, row: &UserRow, size: u64) -> Result<bool
     }
     let is_counted = before.is_some() || others < row.profile.kind.in_account_max();
     Ok(before >= Some(size) || (is_counted && total <= crate::ACCOUNT_SIZE_MAX))
+}
+
+impl Table for UserRow {
+    const PREFIX: &'static [u8] = keys::USERS;
+    const NAME: &'static str = "user";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn updated(&self) -> Stamp {
+        self.updated
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        let keys = stamps_of(&self.access_keys).chain(stamps_of(&self.policies));
+        let all = keys.chain(stamps_of(&self.attached)).chain(stamps_of(&self.groups));
+        all.chain([self.profile_changed, self.updated]).collect()
+    }
+
+    fn is_valid(&self) -> bool {
+        [&self.name, &self.profile.id, self.account()].into_iter().all(is_valid_text)
+            && self.access_keys.keys().all(|key| is_valid_text(key))
+    }
+
+    fn merged(&self, incoming: &Self) -> Self {
+        merge_user(Some(self), incoming)
+    }
+
+    fn index(&self, before: Option<&Self>, view: &mut Overlay<'_>) -> Result<(), IndexError> {
+        if let Some(before) = before {
+            present(&before.access_keys).for_each(|(key, _)| view.delete(keys::access_key(key, &before.name)));
+            view.delete(entry_of(before));
+        }
+        present(&self.access_keys).for_each(|(key, _)| view.put(keys::access_key(key, &self.name), Vec::new()));
+        if self.is_active() {
+            view.put(entry_of(self), (self.to_record().len() as u64).to_be_bytes().to_vec());
+        }
+        count_user_change(view)
+    }
+}
+
+impl Table for GroupRow {
+    const PREFIX: &'static [u8] = keys::GROUPS;
+    const NAME: &'static str = "group";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn updated(&self) -> Stamp {
+        self.updated
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        stamps_of(&self.policies).chain([self.state_changed, self.updated]).collect()
+    }
+
+    fn is_valid(&self) -> bool {
+        is_valid_text(&self.name)
+    }
+
+    fn merged(&self, incoming: &Self) -> Self {
+        merge_group(Some(self), incoming)
+    }
+
+    fn index(&self, _before: Option<&Self>, view: &mut Overlay<'_>) -> Result<(), IndexError> {
+        count_user_change(view)
+    }
+}
+
+fn stamps_of<T>(registers: &Registers<T>) -> impl Iterator<Item = Stamp> + '_ {
+    registers.values().map(|register| register.changed)
+}
+
+fn count_user_change(view: &mut Overlay<'_>) -> Result<(), IndexError> {
+    let count = user_changes(view)? + 1;
+    view.put(keys::USER_CHANGES.to_vec(), count.to_be_bytes().to_vec());
+    Ok(())
+}
+
+pub(crate) fn is_valid_text(text: &str) -> bool {
+    !text.is_empty() && !text.contains('\0')
 }

@@ -10,8 +10,8 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
 use crate::queries::class_rows::is_class_name;
-use crate::queries::{collect, decode, read};
 use crate::rows::row;
+use crate::rows::table::{RowRefusal, Table};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteRow {
@@ -66,14 +66,64 @@ impl RemoteRow {
     pub fn updated(&self) -> Stamp {
         self.sealed_at.1.max(self.decided)
     }
+}
 
-    pub(crate) fn merged(&self, other: &Self) -> Self {
+impl Table for RemoteRow {
+    const PREFIX: &'static [u8] = keys::REMOTES;
+    const NAME: &'static str = "remote";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn updated(&self) -> Stamp {
+        Self::updated(self)
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        vec![self.added, self.sealed_at.0, self.sealed_at.1, self.decided]
+    }
+
+    fn is_valid(&self) -> bool {
+        is_remote_name(&self.name)
+    }
+
+    fn merged(&self, other: &Self) -> Self {
         if self.added != other.added {
             return if self.added < other.added { self } else { other }.clone();
         }
         let (decided, is_removed) = (self.decided, self.is_removed).max((other.decided, other.is_removed));
         let later = if self.sealed_at < other.sealed_at { other } else { self };
         Self { decided, is_removed, ..later.clone() }
+    }
+}
+
+impl RemoteChange {
+    /// The row after this change. The caller has seen `known` with the stamp `seen`.
+    pub(crate) fn applied(
+        self,
+        stamp: Stamp,
+        name: String,
+        known: Option<RemoteRow>,
+        seen: Option<Stamp>,
+    ) -> Result<RemoteRow, RowRefusal> {
+        if known.as_ref().map(RemoteRow::updated) != seen {
+            return Err(RowRefusal::Changed);
+        }
+        let sealed_at = (stamp, stamp);
+        let row = match (self, known) {
+            (Self::Add { location, sealed }, None) if is_remote_name(&name) => {
+                RemoteRow { name, location, added: stamp, sealed, sealed_at, is_removed: false, decided: stamp }
+            }
+            (Self::Add { location, sealed }, Some(row)) if row.location == location => {
+                RemoteRow { sealed, sealed_at, is_removed: false, decided: stamp, ..row }
+            }
+            (Self::Set(sealed), Some(row)) => RemoteRow { sealed, sealed_at, ..row },
+            (Self::Reseal(sealed), Some(row)) => RemoteRow { sealed, sealed_at: (row.sealed_at.0, stamp), ..row },
+            (Self::Remove, Some(row)) => RemoteRow { is_removed: true, decided: stamp, ..row },
+            _ => return Err(RowRefusal::Malformed),
+        };
+        Ok(row)
     }
 }
 
@@ -85,7 +135,7 @@ pub fn is_remote_name(name: &str) -> bool {
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn remote_row(kv: &dyn KvRead, name: &str) -> Result<Option<RemoteRow>, IndexError> {
-    read(kv, &keys::remote(name))
+    RemoteRow::named(kv, name)
 }
 
 /// All remotes, also the removed ones, sorted by name.
@@ -93,8 +143,7 @@ pub fn remote_row(kv: &dyn KvRead, name: &str) -> Result<Option<RemoteRow>, Inde
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn remote_rows(kv: &dyn KvRead) -> Result<Vec<RemoteRow>, IndexError> {
-    let end = keys::successor(keys::REMOTES.to_vec());
-    collect(kv, keys::REMOTES, &end, usize::MAX, |key, value| decode(key, value).map(Some))
+    RemoteRow::all(kv)
 }
 
 /// Whether a remote was added in this time. The catalog must then store its stable time, so that the remote can be

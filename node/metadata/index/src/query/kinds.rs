@@ -14,16 +14,19 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::kv::KvRead;
+use crate::queries;
 use crate::queries::derived::restore;
-pub use crate::queries::history::Which;
 use crate::queries::history::{self, PastView};
 use crate::query::{Effort, Query, appended, run_as};
+use crate::rows::table::Table;
 use crate::{
     BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow,
     IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent,
     ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId,
-    VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, keys, present, queries,
+    VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, keys, present,
 };
+
+pub use crate::queries::history::Which;
 
 macro_rules! queries {
     ($kv:ident; $(
@@ -284,7 +287,7 @@ queries! { kv;
         queries::read(kv, &keys::write_freeze(*bucket)).map(Option::unwrap_or_default);
     64 Lookup Datacenters {} -> Vec<DatacenterRow> = queries::datacenters(kv);
     65 Lookup KmsKey { id: String } -> Option<KmsKeyRow> = crate::kms_key_row(kv, id);
-    66 Range KmsKeys {} -> Vec<KmsKeyRow> = crate::kms_key_rows(kv, usize::MAX);
+    66 Range KmsKeys {} -> Vec<KmsKeyRow> = KmsKeyRow::all(kv);
     74 Lookup Classes {} -> crate::ClassList = crate::ClassList::read(kv);
     77 Range Remotes {} -> Vec<crate::RemoteRow> = crate::remote_rows(kv);
     /// The live snapshots, forks and restores.

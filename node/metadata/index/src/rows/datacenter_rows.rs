@@ -13,6 +13,8 @@ use meridian_replicator::OriginCursor;
 use meridian_types::{DatacenterId, DatacenterName, Incarnation, NodeId, NodeName, PartitionId, RecordError, Stamp};
 use serde::{Deserialize, Serialize};
 
+use crate::keys;
+use crate::rows::table::Table;
 use crate::rows::{Row, row};
 
 /// The maximum number of initial nodes that a row lists. Other datacenters only need to find one node that responds,
@@ -116,6 +118,29 @@ pub struct DatacenterRow {
 }
 
 impl DatacenterRow {
+    /// Why this row can't replace the one with the stamp `before`. The commands decide when a datacenter joins, leaves
+    /// or is forgotten, so this refuses only changes that would be invalid in any order.
+    pub(crate) fn refusal(&self, rows: &[Self], before: Option<Stamp>) -> Option<DatacenterRefusal> {
+        let existing = rows.iter().find(|other| other.id == self.id);
+        let is_final = |existing: &DatacenterRow| match existing.state {
+            DatacenterState::Forgotten => true,
+            DatacenterState::Lost => self.state.is_accepted(),
+            _ => false,
+        };
+        if existing.is_some_and(is_final) {
+            Some(DatacenterRefusal::Forgotten)
+        } else if existing.map(|existing| existing.changed) != before {
+            Some(DatacenterRefusal::Changed)
+        } else if !self.is_valid() || existing.is_some_and(|existing| existing.name != self.name) {
+            Some(DatacenterRefusal::Malformed)
+        } else if rows.iter().any(|other| other.id != self.id && other.name == self.name) {
+            // Names must be unique, because certificates identify a datacenter by name (identity-by-certificate).
+            Some(DatacenterRefusal::NameTaken)
+        } else {
+            None
+        }
+    }
+
     /// Encodes the row, so that it can be sent to another datacenter that requests it.
     pub fn encode(&self) -> Vec<u8> {
         self.to_record()
@@ -126,11 +151,36 @@ impl DatacenterRow {
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         Self::from_record(bytes)
     }
+}
+
+impl Table for DatacenterRow {
+    const PREFIX: &'static [u8] = keys::DATACENTERS;
+    const NAME: &'static str = "datacenter";
+
+    fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    fn updated(&self) -> Stamp {
+        self.changed
+    }
+
+    fn key(&self) -> Vec<u8> {
+        keys::datacenter(self.id)
+    }
+
+    fn name_in_key(rest: &[u8]) -> String {
+        rest.last().copied().unwrap_or_default().to_string()
+    }
 
     /// Whether the index state machine (`apply`) may store this row.
-    pub fn is_valid(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.nodes.len() <= DATACENTER_NODES_MAX
             && (self.forgotten.is_none() || self.state == DatacenterState::Forgotten)
+    }
+
+    fn merged(&self, incoming: &Self) -> Self {
+        merge_datacenter(Some(self), incoming)
     }
 }
 

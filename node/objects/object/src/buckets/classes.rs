@@ -105,8 +105,8 @@ impl Buckets {
         let (name, seen) = (name.to_owned(), known.map(|row| row.updated));
         let operation = CatalogOperation::PutClass { name, settings: settings.clone(), seen };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Class(Ok(())) => Ok(settings),
-            Outcome::Class(Err(_)) => Err(ObjectError::Busy("the class was changed at the same time")),
+            Outcome::Row(Ok(())) => Ok(settings),
+            Outcome::Row(Err(_)) => Err(ObjectError::Busy("the class was changed at the same time")),
             outcome => Err(unexpected("a change of a class", &outcome)),
         }
     }

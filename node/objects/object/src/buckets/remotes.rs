@@ -271,8 +271,8 @@ impl Buckets {
         let operation =
             CatalogOperation::PutRemote { name: name.to_owned(), change, seen: seen.map(RemoteRow::updated) };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::RemoteStore(Ok(())) => Ok(()),
-            Outcome::RemoteStore(Err(_)) => Err(ObjectError::Busy("the remote was changed at the same time")),
+            Outcome::Row(Ok(())) => Ok(()),
+            Outcome::Row(Err(_)) => Err(ObjectError::Busy("the remote was changed at the same time")),
             outcome => Err(unexpected("a change of a remote", &outcome)),
         }
     }

@@ -6,9 +6,15 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, Source};
 use crate::apply::uploads::Choice;
+use crate::command::Mutation;
+use crate::queries::class_rows::ClassRow;
+use crate::queries::kms_rows::KmsKeyRow;
+use crate::queries::remote_rows::RemoteRow;
+use crate::rows::datacenter_rows::DatacenterRow;
+use crate::rows::table::Table;
 use crate::{
     BucketOperation, CatalogOperation, ImportOperation, ObjectOperation, Operation, Outcome, RecoveryOperation,
-    Refusal, RenameOperation, SettingChange, UploadOperation, UploadRow, VersionKind, VersionMode, keys,
+    Refusal, RenameOperation, SettingChange, TableRow, UploadOperation, UploadRow, VersionKind, VersionMode, keys,
 };
 
 impl Apply<'_, '_> {
@@ -154,12 +160,33 @@ impl Apply<'_, '_> {
         match operation {
             CatalogOperation::ChangeUser { name, change } => self.change_user(stamp, name, *change),
             CatalogOperation::ChangeGroup { name, change } => self.change_group(stamp, name, change),
-            CatalogOperation::ChangeKmsKey { id, change } => self.change_kms_key(stamp, &id, change),
-            CatalogOperation::PutClass { name, settings, seen } => {
-                self.put_class(crate::ClassRow { name, settings, updated: stamp }, seen)
+            CatalogOperation::ChangeKmsKey { id, change } => {
+                self.write_row(change.applied(stamp, &id, KmsKeyRow::named(self.view, &id)?)).map(Outcome::KmsKey)
             }
-            CatalogOperation::PutRemote { name, change, seen } => self.put_remote(stamp, name, change, seen),
-            CatalogOperation::ChangeDatacenter { row, before } => self.change_datacenter(stamp, *row, before),
+            CatalogOperation::PutClass { name, settings, seen } => {
+                let known = ClassRow::named(self.view, &name)?;
+                self.write_row(ClassRow { name, settings, updated: stamp }.replacing(known, seen)).map(Outcome::Row)
+            }
+            CatalogOperation::PutRemote { name, change, seen } => {
+                let known = RemoteRow::named(self.view, &name)?;
+                self.write_row(change.applied(stamp, name, known, seen)).map(Outcome::Row)
+            }
+            CatalogOperation::ChangeDatacenter { row, before } => {
+                let refusal = row.refusal(&DatacenterRow::all(self.view)?, before);
+                self.write_row(refusal.map_or(Ok(DatacenterRow { changed: stamp, ..*row }), Err))
+                    .map(Outcome::Datacenter)
+            }
         }
+    }
+
+    /// Logs and stores the new row of a table, unless the change was refused.
+    fn write_row<E>(&mut self, changed: Result<impl Into<TableRow>, E>) -> Result<Result<(), E>, MachineError> {
+        let row: TableRow = match changed {
+            Ok(row) => row.into(),
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        row.place(self.view)?;
+        self.append_log(row.updated(), Mutation::Table(row).encode());
+        Ok(Ok(()))
     }
 }

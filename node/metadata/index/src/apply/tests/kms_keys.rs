@@ -2,9 +2,10 @@
 
 use crate::queries::compared_rows::ComparedRow;
 use crate::rows::Row;
+use crate::rows::table::Table;
 use crate::testing::{Group, stamp};
 use crate::{
-    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Mutation, Operation, Outcome, keys, kms_key_row, queries,
+    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Mutation, Operation, Outcome, kms_key_row, queries,
 };
 
 fn change(catalog: &mut Group, change: KmsKeyChange) -> Outcome {
@@ -48,13 +49,13 @@ fn kms_keys_have_fixed_bytes() {
     let row = KmsKeyRow { id: "k".to_owned(), versions: 2, disabled: true, decided: Some(at), updated: at };
     let record = row.to_record();
     assert_eq!(hex::encode(&record[..record.len() - 4]), "9201016b020101ac0201ac0201");
-    assert_eq!(hex::encode(Mutation::KmsKey(row.clone()).encode()), "010d016b020101ac0201ac0201");
+    assert_eq!(hex::encode(Mutation::Table(row.clone().into()).encode()), "010b02016b020101ac0201ac0201");
     let change = KmsKeyChange::Adopt { versions: 2, disabled: true };
     let operation = postcard::to_extend(
         &Operation::Catalog(CatalogOperation::ChangeKmsKey { id: "k".to_owned(), change }),
         Vec::new(),
     );
     assert_eq!(hex::encode(operation.unwrap()), "0b02016b030201");
-    assert_eq!(keys::kms_key("k"), b"Pk");
-    assert_eq!(ComparedRow::decode(b"Pk", &record).unwrap(), ComparedRow::KmsKey(Box::new(row)));
+    assert_eq!(row.key(), b"Pk");
+    assert_eq!(ComparedRow::decode(b"Pk", &record).unwrap(), ComparedRow::Table(row.into()));
 }
