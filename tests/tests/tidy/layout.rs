@@ -336,7 +336,7 @@ fn only_the_table_and_the_files_of_a_kind_test_for_that_kind() {
         (&["past", "fork", "objects/history/"], &["BucketKind :: Past", ". past_name ("]),
     ];
     // The table, the names of the settings, and the claims of names, which forks and disks share.
-    let shared = ["index/src/kinds.rs", "index/src/rows/catalog_rows.rs", "index/src/apply/catalog/forks.rs"];
+    let shared = ["index/src/buckets/kinds.rs", "index/src/buckets/row.rs", "index/src/apply/forks.rs"];
     let mut problems = Vec::new();
     for file in shipped_crates().flat_map(|(_, files)| files) {
         let (place, code) = (shown(&file.path), file.tokens.join(" "));

@@ -6,11 +6,16 @@
 //! applied. A cursor shows how far the partition has applied the log of another datacenter.
 
 mod adopt;
-mod catalog;
+mod buckets;
 mod correct;
 mod derived;
+mod disks;
+mod drives;
+mod edits;
 mod events;
 mod fall_backs;
+mod forks;
+mod holds;
 mod imports;
 mod local;
 mod locks;
@@ -18,8 +23,10 @@ mod log_cut;
 pub(crate) mod machine;
 mod moves;
 mod objects;
+mod operations;
 mod reclaim;
 mod remote;
+mod restores;
 mod stable;
 mod supersede;
 mod uploads;
@@ -35,12 +42,13 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, Stamp, Timestamp, Trac
 
 use crate::apply::machine::{IndexMachine, MachineError};
 use crate::command::{Command, Response};
-use crate::keys;
+use crate::history::row::Role;
 use crate::kv::Overlay;
-use crate::queries::usage::Usage;
+use crate::objects::row::{PartitionState, Row};
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::history::Role;
-use crate::rows::{PartitionState, Row};
+use crate::reclaim::horizon;
+use crate::usage::Usage;
+use crate::{backups, keys};
 
 pub use stable::RELEASES_IN_COMMAND_MAX;
 pub use write_freezes::ATTEMPTS_MAX;
@@ -52,7 +60,7 @@ pub(crate) fn apply(
     command: Command,
 ) -> Result<Response, MachineError> {
     let before = queries::state(view)?;
-    let horizon = if let Command::Local(_) = &command { queries::horizon(view)? } else { Timestamp::ZERO };
+    let horizon = if let Command::Local(_) = &command { horizon(view)? } else { Timestamp::ZERO };
     let mut apply = Apply {
         machine,
         view,
@@ -112,7 +120,7 @@ pub(crate) fn apply(
             Response::Done
         }
         Command::StepBackup { backup, step } => {
-            Response::Progress { more: crate::log::backup::apply_step(apply.view, backup, step.map(|step| *step))? }
+            Response::Progress { more: backups::apply_step(apply.view, backup, step.map(|step| *step))? }
         }
         Command::History(step) => Response::Progress { more: !apply.history_step(*step)? },
     };

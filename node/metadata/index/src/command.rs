@@ -8,43 +8,31 @@
 //! Invariants: a proposal contains everything that `apply` needs (entry-never-skipped); applying the same command to
 //! the same state always has the same effect.
 
-mod buckets;
-mod catalog;
-mod disks;
-mod forks;
-mod holds;
-mod imports;
-mod mutations;
-mod objects;
 mod operations;
 mod outcomes;
 mod proposals;
-mod recovery;
-mod renames;
-mod restores;
-mod uploads;
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp};
 use serde::{Deserialize, Serialize};
 
-pub use self::buckets::{BucketOperation, BucketOutcome};
-pub use self::catalog::CatalogOperation;
-pub use self::disks::DiskOperation;
-pub use self::forks::ForkOperation;
-pub use self::holds::HoldOperation;
-pub use self::imports::ImportOperation;
-pub use self::mutations::{Mutation, MutationError};
-pub use self::objects::{Condition, Edit, ObjectOperation, ObjectOutcome, Wanted};
 pub use self::operations::Operation;
 pub use self::outcomes::{Outcome, Refusal, RemoteOutcome, Response};
 pub use self::proposals::{Draft, Proposal};
-pub use self::recovery::RecoveryOperation;
-pub use self::renames::{LoanOutcome, RenameOperation};
-pub use self::restores::{RestoreOperation, RestoreOutcome};
-pub use self::uploads::{PartChoice, UploadOperation, UploadOutcome};
-use crate::rows::{Row, row};
+pub use crate::buckets::disks::operations::DiskOperation;
+pub use crate::buckets::forks::operations::ForkOperation;
+pub use crate::buckets::operations::{BucketOperation, BucketOutcome};
+pub use crate::holds::operations::HoldOperation;
+pub use crate::log::mutations::{Mutation, MutationError};
+pub use crate::objects::imports::ImportOperation;
+pub use crate::objects::operations::{Condition, Edit, ObjectOperation, ObjectOutcome, Wanted};
+use crate::objects::row::{Row, row};
+pub use crate::recovery::operations::RecoveryOperation;
+pub use crate::renames::operations::{LoanOutcome, RenameOperation};
+pub use crate::restores::operations::{RestoreOperation, RestoreOutcome};
+pub use crate::tables::operations::CatalogOperation;
+pub use crate::uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
 use crate::{
     BackupStep, BucketHome, ComparedRow, CopiedPart, CopyPhase, CopyReason, EventMove, HistoryStep, ReclaimName,
     WriteFreezeAttempt,

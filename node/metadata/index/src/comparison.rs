@@ -13,6 +13,7 @@
 //! Invariants: requests and replies have a bounded size. One datacenter may read from a snapshot that is far behind the
 //! other datacenter. The comparison then needs more requests, but it never reports a false difference.
 
+pub(crate) mod compared_rows;
 mod past;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +27,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::machine::IndexMachine;
 use crate::command::Correction;
+use crate::comparison::compared_rows::{ComparedRow, Stored, Verdict, judge};
+use crate::comparison::past::{PastRange, PastRows};
 use crate::error::IndexError;
 use crate::kv::{KvRead, Step};
 use crate::log::logged::logged_row;
-use crate::queries::compared_rows::{ComparedRow, Stored, Verdict, judge};
+use crate::objects::row::{ObjectVersion, ReclaimRow, Row, row};
 use crate::queries::{self, decode, scan};
-use crate::rows::{ObjectVersion, ReclaimRow, Row, row};
 use crate::{TableRow, keys};
 
 pub use past::PastComparison;
@@ -70,7 +72,7 @@ pub struct ComparisonRequest {
 pub(crate) enum Wanted {
     Fingerprints(Vec<KeyRange>),
     Rows(KeyRange),
-    Past(Box<past::PastRange>),
+    Past(Box<PastRange>),
 }
 
 /// The response to a `ComparisonRequest`.
@@ -87,7 +89,7 @@ pub(crate) enum Found {
     /// All rows of the range below `reached`. A tombstone is listed under the key of its object's row.
     Rows { rows: Vec<(Vec<u8>, Bytes)>, reached: Vec<u8> },
     /// The rows of a past range. `None` if they have the sender's fingerprint, or can't be read yet.
-    Past(Option<past::PastRows>),
+    Past(Option<PastRows>),
 }
 
 row!(ComparisonRequest, ComparisonRequest, 1);

@@ -14,7 +14,7 @@ use meridian_types::{Incarnation, Stamp, Timestamp};
 use crate::testing::{BUCKET, Group, delete, key, put, put_if, stamp};
 use crate::{
     Command, Condition, ConflictRow, ObjectOutcome, Outcome, Proposal, ReclaimRow, Refusal, RemoteOutcome, Response,
-    VersionKind, queries,
+    VersionKind, queries, reclaim,
 };
 
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "\u{10ffff}"];
@@ -236,7 +236,7 @@ impl World {
     /// deleted. Each entry of the queue must have the stamp of a later mutation of the same key
     /// (reclaim-after-all-members).
     fn check_superseded(&self, group: &Group) {
-        let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, usize::MAX).unwrap();
+        let queue = reclaim::superseded_after(&group.kv, None, Timestamp::MAX, usize::MAX).unwrap();
         let mut queued = BTreeSet::new();
         for found in queue {
             let ReclaimRow::Version(version) = found.row else { panic!("seed {}", self.seed) };

@@ -4,6 +4,9 @@
 //! Invariant: for the same rows, the floor only rises with the time. A new window begins at the floor of its creation,
 //! so it never promises what may already be reclaimed.
 
+pub(crate) mod operations;
+pub(crate) mod row;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_replicator::LogEntry;
@@ -11,11 +14,12 @@ use meridian_types::{BucketId, DatacenterId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::history::Keeper;
+use crate::holds::row::{HoldKind, HoldRow, Schedule, Turn};
 use crate::kv::KvRead;
 use crate::log::logged::version_in;
-use crate::queries::history::Keeper;
-use crate::rows::holds::{HoldKind, HoldRow, Schedule, Turn};
-use crate::rows::moment::{HoldId, Moment, Protection};
+use crate::moment::{HoldId, Moment, Protection};
+use crate::partition::copy;
 use crate::{keys, queries};
 
 /// A hold can be confirmed for this long.
@@ -196,7 +200,7 @@ pub(crate) fn protections(
     at: Timestamp,
     grace_ms: u64,
 ) -> Result<Option<Vec<Protection>>, IndexError> {
-    if queries::copy_row(kv)?.is_some_and(|copy| !copy.is_done()) {
+    if copy::copy_row(kv)?.is_some_and(|copy| !copy.is_done()) {
         return Ok(None);
     }
     buckets.iter().map(|bucket| Ok(Some(BucketHolds::read(kv, *bucket)?.protection(at, grace_ms)))).collect()

@@ -6,7 +6,6 @@
 //! of the object key. Rows then sort in the byte order of their object keys, which allows LIST to seek. Invariant: only
 //! this module builds and parses row keys.
 
-pub(crate) mod history;
 mod prefixes;
 
 use meridian_types::{
@@ -14,20 +13,20 @@ use meridian_types::{
     UploadId,
 };
 
-use crate::rows::VersionId;
-use crate::rows::moment::HoldId;
+use crate::moment::HoldId;
+use crate::objects::row::VersionId;
 pub(crate) use prefixes::*;
 
-const BUCKET_LENGTH: usize = 16;
-const KEY_END: u8 = 0;
+pub(crate) const BUCKET_LENGTH: usize = 16;
+pub(crate) const KEY_END: u8 = 0;
 const SLOT_NULL: u8 = 0;
 const SLOT_VERSION: u8 = 1;
 const TAG_VERSION: u8 = 0;
 const TAG_PART: u8 = 1;
 /// Prefix and bucket.
-const BUCKET_PREFIX_LENGTH: usize = 1 + BUCKET_LENGTH;
+pub(crate) const BUCKET_PREFIX_LENGTH: usize = 1 + BUCKET_LENGTH;
 
-fn join(prefix: &[u8], fields: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn join(prefix: &[u8], fields: &[&[u8]]) -> Vec<u8> {
     let mut key = Vec::with_capacity(prefix.len() + fields.iter().map(|field| field.len()).sum::<usize>());
     key.extend_from_slice(prefix);
     for field in fields {

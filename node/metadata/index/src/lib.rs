@@ -13,21 +13,36 @@
 //! entries of different logs in a different order.
 
 mod apply;
+mod backups;
+mod buckets;
 mod command;
 mod comparison;
+mod conflicts;
 #[cfg(test)]
 mod convergence_tests;
+mod drives;
 mod error;
+mod events;
+pub mod history;
 mod holds;
 mod keys;
-mod kinds;
 pub mod kv;
 mod log;
+mod moment;
+mod objects;
+mod partition;
 pub mod queries;
 pub mod query;
-mod rows;
+mod reclaim;
+mod recovery;
+mod renames;
+mod restores;
+mod scans;
+mod tables;
 #[cfg(test)]
 mod testing;
+mod uploads;
+mod usage;
 #[cfg(test)]
 mod version_convergence_tests;
 
@@ -35,91 +50,100 @@ pub use apply::machine::{
     CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX,
 };
 pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX};
-pub use command::{
-    BucketOperation, BucketOutcome, CatalogOperation, Command, Condition, Correction, DiskOperation, Draft, Edit,
-    ForkOperation, HoldOperation, ImportOperation, LoanOutcome, Mutation, MutationError, ObjectOperation,
-    ObjectOutcome, Operation, Outcome, PartChoice, Proposal, RecoveryOperation, Refusal, RemoteBatch, RemoteOutcome,
-    RenameOperation, Response, RestoreOperation, RestoreOutcome, UploadOperation, UploadOutcome, Wanted,
+pub use backups::planning::{BackupAttempt, BackupNews, BackupScope};
+pub use backups::row::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
+pub use backups::{BackupBacklog, progress as backup_progress};
+pub use buckets::disks::operations::DiskOperation;
+pub use buckets::disks::{
+    DESCRIPTOR_KEY, DiskBucket, DiskLabel, DiskPass, DiskWriter, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX,
 };
+pub use buckets::forks::operations::ForkOperation;
+pub use buckets::forks::{Fork, ForkState, NameTurn};
+pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits};
+pub use buckets::operations::{BucketOperation, BucketOutcome};
+pub use buckets::row::{
+    BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
+    SettingStamp, StoredBucket, Versioning,
+};
+pub use buckets::write_freezes::{WriteFreezeOutcome, WriteFreezePage};
+pub use command::{
+    Command, Correction, Draft, Operation, Outcome, Proposal, Refusal, RemoteBatch, RemoteOutcome, Response,
+};
+pub use comparison::compared_rows::ComparedRow;
 pub use comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, PastComparison, decode_corrections,
     encode_corrections, respond as respond_to_comparison,
 };
+pub use drives::row::{DriveStep, RemoteCopy};
+pub use drives::{DriveRow, drives};
 pub use error::IndexError;
-pub use holds::BucketHolds;
-pub use kinds::{BaseKind, BucketKind, Capability, KindTraits};
-pub use log::backlog::{Unarrived, unarrived};
-pub use log::backup::planning::{BackupAttempt, BackupNews, BackupScope};
-pub use log::backup::{BackupBacklog, progress as backup_progress};
-pub use log::events::{
+pub use events::progress::{EventMove, EventTarget, all_backup_progress};
+pub use events::{
     ChangePage, EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since,
 };
-pub use queries::class_rows::{ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name};
-pub use queries::compared_rows::ComparedRow;
-pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
-pub use queries::derived::drive::{DriveRow, drives};
-pub use queries::derived::{copy_of_renamed, directly_after};
-pub use queries::event_rows::{EventMove, EventTarget, all_backup_progress};
-pub use queries::history::{Activity, DifferencePage, HeldSpace, Keeper, KeyDifference};
-pub use queries::kms_rows::{KmsKeyChange, KmsKeyRefusal, KmsKeyRow, is_kms_key_id, kms_key_row};
-pub use queries::list::layers::{LayerItem, LayerPage, LayeredListing, list_layer};
-pub use queries::list::{ListPage, ListQuery, list};
-pub use queries::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
-pub use queries::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
-pub use queries::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
-pub use queries::needle_owners::{NeedleOwner, needle_owners, needle_owners_with_history};
-pub use queries::object_chunks::{ObjectChunks, object_chunks};
-pub use queries::old_names::{OldName, OpenRename, RemovedName, RenameRow};
-pub use queries::reclaim::ENTRIES_TRIMMED_MAX;
-pub use queries::reclaim::earlier_lists::earlier_list;
-pub use queries::reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
-pub use queries::remote_rows::{RemoteChange, RemoteLocation, RemoteRow, is_remote_name, remote_row, remote_rows};
-pub use queries::sealed_keys::{SealedObjects, sealed_objects};
-pub use queries::usage::contents::Contents;
-pub use queries::usage::{Stored, Usage};
-pub use queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
-pub use queries::write_freeze_outcome::{WriteFreezeOutcome, WriteFreezePage};
-pub use rows::FALL_BACK_DATACENTER;
-pub use rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};
-pub use rows::backup_rows::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
-pub use rows::catalog_rows::{
-    BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
-    SettingStamp, StoredBucket, Versioning,
-};
-pub use rows::chunks::edit_plan::{EditStep, plan_edit};
-pub use rows::chunks::{CHUNKS_IN_RUN_MAX, ChunkRef, HORIZON_STEP, horizon_before};
-pub use rows::datacenter_rows::{
-    DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Joined,
-    merge_datacenter,
-};
-pub use rows::disk::{
-    DESCRIPTOR_KEY, DiskBucket, DiskLabel, DiskPass, DiskWriter, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX,
-};
-pub use rows::drive::{DriveStep, RemoteCopy};
-pub use rows::encryption::{Encryption, EncryptionMethod, KeyPlace};
-pub use rows::fork::{Fork, ForkState, NameTurn};
-pub use rows::history::{HistoryEdit, HistoryHead, HistoryStep, KeyEdits};
-pub use rows::holds::{
+pub use history::row::{HistoryEdit, HistoryHead, HistoryStep, KeyEdits};
+pub use history::{Activity, DifferencePage, HeldSpace, Keeper, KeyDifference};
+pub use holds::BucketHolds;
+pub use holds::operations::HoldOperation;
+pub use holds::row::{
     HOLDS_MAX, HoldChange, HoldKind, HoldLoss, HoldRefusal, HoldRow, Schedule, Turn, holds_in_words, is_snapshot_name,
     snapshot_name_length_max,
 };
-pub use rows::is_derived;
-pub use rows::listed::{ListedChecksum, ListedObject};
-pub use rows::locks::Guards;
-pub use rows::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
-pub use rows::moment::restore::{
-    RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,
-};
-pub use rows::moment::{HoldId, Moment, Protection};
-pub use rows::table::RowRefusal;
-pub use rows::tables::TableRow;
-pub use rows::transition::{ChunkList, ListChange, NewList, Transition};
-pub use rows::user_rows::{
-    ACCOUNT_SIZE_MAX, AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers,
-    Secret, Standing, UserChange, UserRefusal, UserRow, UserState, present,
-};
-pub use rows::{
+pub use log::backlog::{Unarrived, unarrived};
+pub use log::mutations::{Mutation, MutationError};
+pub use moment::{HoldId, Moment, Protection};
+pub use objects::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};
+pub use objects::chunks::edit_plan::{EditStep, plan_edit};
+pub use objects::chunks::{CHUNKS_IN_RUN_MAX, ChunkRef, HORIZON_STEP, horizon_before};
+pub use objects::derived::{copy_of_renamed, directly_after};
+pub use objects::encryption::{Encryption, EncryptionMethod, KeyPlace};
+pub use objects::imports::ImportOperation;
+pub use objects::layers::{LayerItem, LayerPage, LayeredListing, list_layer};
+pub use objects::list::{ListPage, ListQuery, list};
+pub use objects::listed::{ListedChecksum, ListedObject};
+pub use objects::locks::Guards;
+pub use objects::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
+pub use objects::operations::{Condition, Edit, ObjectOperation, ObjectOutcome, Wanted};
+pub use objects::row::FALL_BACK_DATACENTER;
+pub use objects::row::is_derived;
+pub use objects::row::{
     BucketHome, Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectBody, ObjectVersion, Original, Part,
     PartSize, PartitionState, ReclaimRow, StableRow, UploadChecksum, UploadRow, VersionId, VersionIdError, VersionKind,
     VersionMode, WriteFreezeAttempt, WriteFreezeRow, imported_place,
 };
+pub use objects::transition::{ChunkList, ListChange, NewList, Transition};
+pub use objects::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
+pub use partition::copy::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
+pub use reclaim::ENTRIES_TRIMMED_MAX;
+pub use reclaim::earlier_lists::earlier_list;
+pub use reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
+pub use recovery::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
+pub use recovery::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
+pub use recovery::operations::RecoveryOperation;
+pub use renames::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
+pub use renames::old_names::{OldName, OpenRename, RemovedName, RenameRow};
+pub use renames::operations::{LoanOutcome, RenameOperation};
+pub use restores::operations::{RestoreOperation, RestoreOutcome};
+pub use restores::row::{
+    RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,
+};
+pub use scans::needle_owners::{NeedleOwner, needle_owners, needle_owners_with_history};
+pub use scans::object_chunks::{ObjectChunks, object_chunks};
+pub use scans::sealed_keys::{SealedObjects, sealed_objects};
+pub use tables::TableRow;
+pub use tables::classes::{ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name};
+pub use tables::datacenters::{
+    DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Joined,
+    merge_datacenter,
+};
+pub use tables::kms_keys::{KmsKeyChange, KmsKeyRefusal, KmsKeyRow, is_kms_key_id, kms_key_row};
+pub use tables::operations::CatalogOperation;
+pub use tables::remotes::{RemoteChange, RemoteLocation, RemoteRow, is_remote_name, remote_row, remote_rows};
+pub use tables::table::RowRefusal;
+pub use tables::users::{
+    ACCOUNT_SIZE_MAX, AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers,
+    Secret, Standing, UserChange, UserRefusal, UserRow, UserState, present,
+};
+pub use uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
+pub use usage::contents::Contents;
+pub use usage::{Stored, Usage};

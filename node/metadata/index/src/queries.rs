@@ -6,30 +6,6 @@
 //! All functions take a view that must not change during the call; the caller uses raft's read index to ensure that the
 //! view is recent enough. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
 
-pub(crate) mod bucket_rows;
-pub(crate) mod class_rows;
-pub(crate) mod compared_rows;
-pub(crate) mod conflict_losers;
-pub(crate) mod copy_rows;
-pub(crate) mod derived;
-pub(crate) mod event_rows;
-pub mod history;
-pub(crate) mod kms_rows;
-pub(crate) mod list;
-pub(crate) mod lost_versions;
-pub(crate) mod lost_writes;
-pub(crate) mod members;
-pub(crate) mod moves;
-pub(crate) mod needle_owners;
-pub(crate) mod object_chunks;
-pub(crate) mod old_names;
-pub(crate) mod reclaim;
-pub(crate) mod remote_rows;
-pub(crate) mod sealed_keys;
-pub(crate) mod usage;
-pub(crate) mod version_list;
-pub(crate) mod write_freeze_outcome;
-
 use std::borrow::Borrow;
 
 use bytes::Bytes;
@@ -39,35 +15,37 @@ use meridian_types::{
 };
 
 use crate::error::IndexError;
-use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::copy_rows::CopyPhase;
-use crate::queries::moves::OldMoves;
-use crate::rows::datacenter_rows::DatacenterRow;
-use crate::rows::locks::SHARES_CHUNKS;
-use crate::rows::table::Table;
-use crate::rows::user_rows::{GroupRow, UserRow};
-use crate::rows::{
+use crate::objects::locks::SHARES_CHUNKS;
+use crate::objects::row::{
     ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,
     WriteFreezeRow, imported_place, row,
 };
+use crate::partition::copy::CopyPhase;
+use crate::renames::moves::OldMoves;
+use crate::tables::datacenters::DatacenterRow;
+use crate::tables::remotes;
+use crate::tables::table::Table;
+use crate::tables::users::{GroupRow, UserRow};
+use crate::keys;
 
-pub(crate) use crate::queries::bucket_rows::stored_bucket;
-pub use crate::queries::bucket_rows::{bucket, bucket_by_id, buckets};
-pub use crate::queries::conflict_losers::kept_loser;
-pub use crate::queries::copy_rows::{copied_logs, copied_rows, copy_row};
-pub use crate::queries::event_rows::event_progress;
-pub use crate::queries::list::{ListPage, ListQuery, list};
-pub use crate::queries::members::{account, members_of, users, users_of_administrator};
-pub use crate::queries::moves::{loan, open_loans};
-pub use crate::queries::old_names::{has_renames_before, old_names, open_renames, removed_at, removed_names};
-pub use crate::queries::reclaim::{
+pub(crate) use crate::buckets::names::stored_bucket;
+pub use crate::buckets::names::{bucket, bucket_by_id, buckets};
+pub use crate::buckets::write_freezes::{is_deleted, open_write_freezes, write_freeze_outcome};
+pub use crate::conflicts::kept_loser;
+pub use crate::events::progress::event_progress;
+pub use crate::history;
+pub use crate::objects::list::{ListPage, ListQuery, list};
+pub use crate::objects::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
+pub use crate::partition::copy::{copied_logs, copied_rows, copy_row};
+pub use crate::reclaim::{
     Reclaimable, Superseded, horizon, reclaimable, reclaimable_after, released, removed_ranges, superseded_after,
     trimmable, trimmed_count, visit_chunks,
 };
-pub use crate::queries::usage::{bucket_usage, miscounted, usage};
-pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
-pub use crate::queries::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
+pub use crate::renames::moves::{loan, open_loans};
+pub use crate::renames::old_names::{has_renames_before, old_names, open_renames, removed_at, removed_names};
+pub use crate::tables::members::{account, members_of, users, users_of_administrator};
+pub use crate::usage::{bucket_usage, miscounted, usage};
 
 row!(Cursor, Cursor, 1);
 
@@ -700,7 +678,7 @@ pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> 
     if !collect(kv, saved.0, &saved.1, 1, |_, _| Ok(Some(())))?.is_empty() {
         return Ok(true);
     }
-    if OldMoves::read(kv, times.settled)?.are_there(kv)? || remote_rows::is_added_in(kv, row.times.meta, times.meta) {
+    if OldMoves::read(kv, times.settled)?.are_there(kv)? || remotes::is_added_in(kv, row.times.meta, times.meta) {
         return Ok(true);
     }
     let (start, end) = (keys::reclaim_behind(row.times.data), keys::reclaim_behind(times.data));

@@ -26,9 +26,11 @@ pub use kinds::{
     HasReached, Head, ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListLayer,
     ListVersions, LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read,
     Remotes, RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed,
-    StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, Which,
+    StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users,
     WholeThrough, WriteFreeze,
 };
+
+pub use crate::history::Which;
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};
 pub use kinds::{ChangedSince, Disk, Disks, Editable, LastRestore, OpenRestores};
 pub use kinds::{HeldBuckets, Holds, HoldsOf, LostHistory, OmitsWrite, Passed, Protections};

@@ -21,17 +21,17 @@ use meridian_types::{BucketId, ObjectKey, Planted, Sequence, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::supersede::history::CopiedHistory;
+use crate::buckets::row::StoredBucket;
 use crate::command::Response;
+use crate::holds::row::HoldRow;
 use crate::kv::KvRead;
-use crate::queries::copy_rows::{
+use crate::objects::merge::{Merge, merge};
+use crate::objects::row::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, WriteFreezeRow};
+use crate::partition::copy::{
     CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copied_prefixes, copy_row,
 };
-use crate::queries::moves::MovedRow;
-use crate::queries::old_names::{RenameRow, are_valid};
-use crate::rows::catalog_rows::StoredBucket;
-use crate::rows::holds::HoldRow;
-use crate::rows::merge::{Merge, merge};
-use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, WriteFreezeRow};
+use crate::renames::moves::MovedRow;
+use crate::renames::old_names::{RenameRow, are_valid};
 use crate::{TableRow, keys, queries};
 
 /// A row of another datacenter, decoded.

@@ -17,11 +17,11 @@ use meridian_types::{BucketId, ObjectKey, Timestamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::Correction;
+use crate::comparison::compared_rows::{ComparedRow, Stored};
 use crate::kv::KvRead;
 use crate::log::logged::newest_kept;
-use crate::queries::compared_rows::{ComparedRow, Stored};
-use crate::rows::merge::{Merge, merge};
-use crate::rows::{ObjectVersion, Row, VersionKind};
+use crate::objects::merge::{Merge, merge};
+use crate::objects::row::{ObjectVersion, Row, VersionKind};
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {

@@ -5,9 +5,6 @@
 //! no longer has that version. The replaced version stays in the reclaim queue until every datacenter has the change
 //! and its bytes, although the row of the change has an old stamp.
 
-mod drive;
-mod restore;
-
 use meridian_replicator::OriginCursor;
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
@@ -15,16 +12,19 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
-use crate::command::{Condition, LoanOutcome, Mutation, ObjectOutcome, Outcome, Refusal, Wanted};
+use crate::command::{Outcome, Refusal};
 use crate::kv::KvRead;
-use crate::queries::derived::{Undoable, directly_after, position_of, stranded, undoable};
-use crate::queries::lost_versions::replacement;
-use crate::queries::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
-use crate::rows::chunks::ChunkRef;
-use crate::rows::locks::Bypass;
-use crate::rows::{
+use crate::log::mutations::Mutation;
+use crate::objects::chunks::ChunkRef;
+use crate::objects::derived::{Undoable, directly_after, position_of, stranded, undoable};
+use crate::objects::locks::Bypass;
+use crate::objects::operations::{Condition, ObjectOutcome, Wanted};
+use crate::objects::row::{
     IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, ReclaimRow, Row, VersionId, VersionKind, VersionMode,
 };
+use crate::recovery::lost_versions::replacement;
+use crate::renames::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
+use crate::renames::operations::LoanOutcome;
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {
@@ -280,7 +280,7 @@ impl Apply<'_, '_> {
     }
 
     /// Writes a derived change to the log and to its row. Returns false and writes nothing if it is too large.
-    fn write_derived(
+    pub(super) fn write_derived(
         &mut self,
         stamp: Stamp,
         (bucket, key): (BucketId, ObjectKey),
@@ -298,7 +298,7 @@ impl Apply<'_, '_> {
     }
 
     /// The row that deletes an object at the position `after`.
-    fn removal(&self, stamp: Stamp, after: Stamp, mode: VersionMode) -> ObjectVersion {
+    pub(super) fn removal(&self, stamp: Stamp, after: Stamp, mode: VersionMode) -> ObjectVersion {
         // The row's stamp names no datacenter, so its cursors must show that it has seen this datacenter's own writes.
         let mut cursors = self.state.cursors.clone();
         cursors.advance(self.datacenter(), self.next_place());
@@ -355,6 +355,6 @@ impl Apply<'_, '_> {
 
 /// The mode of a change that follows `version` in a bucket with the mode `mode`. A version with an id is always
 /// followed by a row with an id. Otherwise the change would replace the key's null version, which was not read.
-fn mode_after(version: &ObjectVersion, mode: VersionMode) -> VersionMode {
+pub(super) fn mode_after(version: &ObjectVersion, mode: VersionMode) -> VersionMode {
     if version.version == VersionId::Null { mode } else { VersionMode::Versioned }
 }

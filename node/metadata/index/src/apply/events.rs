@@ -7,8 +7,8 @@ use meridian_replicator::DeliveryProgress;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::queries::event_rows::EventMove;
-use crate::rows::Row;
+use crate::events::progress::EventMove;
+use crate::objects::row::Row;
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {

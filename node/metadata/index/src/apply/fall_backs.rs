@@ -13,18 +13,19 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
-use crate::command::{
-    Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, RecoveryOperation, Refusal, RenameOperation,
-};
-use crate::keys;
-use crate::queries;
-use crate::queries::derived::position_of;
-use crate::queries::lost_versions::{LostVersion, replacement, superseded_by};
-use crate::queries::lost_writes::LostWriteRow;
-use crate::queries::old_names::RemovedName;
-use crate::queries::reclaim::{ReclaimName, Superseded};
-use crate::rows::transition::{ListChange, NewList};
-use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
+use crate::command::{Draft, Operation, Outcome, Refusal};
+use crate::log::mutations::Mutation;
+use crate::objects::derived::position_of;
+use crate::objects::operations::{ObjectOperation, ObjectOutcome};
+use crate::objects::row::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
+use crate::objects::transition::{ListChange, NewList};
+use crate::reclaim::{ReclaimName, Superseded};
+use crate::recovery::lost_versions::{LostVersion, replacement, superseded_by};
+use crate::recovery::lost_writes::LostWriteRow;
+use crate::recovery::operations::RecoveryOperation;
+use crate::renames::old_names::RemovedName;
+use crate::renames::operations::RenameOperation;
+use crate::{keys, queries};
 
 impl Operation {
     /// Replaces a lost version with the newest complete version of the same key, and records it as lost with the

@@ -12,11 +12,13 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, row_meets};
-use crate::command::{Condition, Mutation, ObjectOutcome, Outcome, Refusal};
+use crate::command::{Outcome, Refusal};
+use crate::log::mutations::Mutation;
+use crate::objects::locks::Bypass;
+use crate::objects::operations::{Condition, ObjectOutcome};
+use crate::objects::row::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
 use crate::queries;
-use crate::queries::lost_versions::replacement;
-use crate::rows::locks::Bypass;
-use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
+use crate::recovery::lost_versions::replacement;
 
 impl Apply<'_, '_> {
     /// Stores an imported version. The outcome is `PreconditionFailed` if the version already exists, or if a client

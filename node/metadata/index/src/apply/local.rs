@@ -8,16 +8,14 @@
 //!   another datacenter), `Misdirected` (it was sent to the wrong datacenter or raft group) or `TookTooLong` (it is a
 //!   retry, and its first attempt may have been forgotten).
 
-mod disks;
-mod operations;
-
 use meridian_types::{Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::Apply;
 use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
-use crate::command::{ObjectOutcome, Outcome, Proposal, Refusal};
-use crate::rows::{Row, row};
+use crate::command::{Outcome, Proposal, Refusal};
+use crate::objects::operations::ObjectOutcome;
+use crate::objects::row::{Row, row};
 use crate::{keys, queries};
 
 /// How many of the oldest remembered outcomes a retry reads to find one with a stamp.

@@ -14,17 +14,21 @@ use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
-use crate::command::{ImportOperation, ObjectOperation, Operation, RenameOperation, UploadOperation};
-use crate::keys;
+use crate::command::Operation;
+use crate::history::row::ChangeRow;
+use crate::history::row_keys;
 use crate::kv::KvRead;
-use crate::queries;
-use crate::queries::lost_versions::versions_superseded_by;
-use crate::queries::reclaim::Reclaimable;
-use crate::rows::attributes::Change;
-use crate::rows::history::ChangeRow;
-use crate::rows::locks::{Bypass, SHARES_CHUNKS};
-use crate::rows::merge::{Merge, merge, outranks};
-use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
+use crate::objects::attributes::Change;
+use crate::objects::imports::ImportOperation;
+use crate::objects::locks::{Bypass, SHARES_CHUNKS};
+use crate::objects::merge::{Merge, merge, outranks};
+use crate::objects::operations::ObjectOperation;
+use crate::objects::row::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
+use crate::reclaim::Reclaimable;
+use crate::recovery::lost_versions::versions_superseded_by;
+use crate::renames::operations::RenameOperation;
+use crate::uploads::operations::UploadOperation;
+use crate::{keys, queries};
 
 impl Operation {
     /// The version that this operation removes or replaces permanently, or whose retention or metadata it changes.
@@ -154,8 +158,8 @@ impl Apply<'_, '_> {
 
     /// The locked versions among the later changes of the row `place`.
     fn locks_after(&self, place: &[u8], time: Timestamp) -> Result<Vec<ObjectVersion>, MachineError> {
-        let end = keys::history::changes_through(place, time);
-        Ok(queries::collect(self.view, &keys::history::changes(place).0, &end, usize::MAX, |place, value| {
+        let end = row_keys::changes_through(place, time);
+        Ok(queries::collect(self.view, &row_keys::changes(place).0, &end, usize::MAX, |place, value| {
             Ok(Some(queries::decode::<ChangeRow>(place, value)?.version).filter(ObjectVersion::has_guards))
         })?)
     }

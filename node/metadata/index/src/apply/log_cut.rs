@@ -20,9 +20,9 @@ use crate::apply::stable::removed_row;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::Step;
-use crate::queries::reclaim::ENTRIES_TRIMMED_MAX;
+use crate::objects::row::{FALL_BACK_DATACENTER, Row, VersionKind};
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::{FALL_BACK_DATACENTER, Row, VersionKind};
+use crate::reclaim::ENTRIES_TRIMMED_MAX;
 
 impl Apply<'_, '_> {
     /// Removes the entries of a log up to `through`, but never the newest entry of the log. Returns true if more

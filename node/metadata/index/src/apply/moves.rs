@@ -12,19 +12,22 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Planted, St
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, Source};
-use crate::command::{Condition, LoanOutcome, Mutation, ObjectOutcome, Outcome, Refusal};
+use crate::command::{Outcome, Refusal};
 use crate::error::IndexError;
+use crate::history::row::Role;
 use crate::kv::KvRead;
-use crate::queries::moves::{
-    CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten, is_moved, loan,
-};
-use crate::queries::old_names::{OldName, RenameRow, old_names};
-use crate::rows::chunks::ChunkRef;
-use crate::rows::history::Role;
-use crate::rows::locks::Bypass;
-use crate::rows::{
+use crate::log::mutations::Mutation;
+use crate::objects::chunks::ChunkRef;
+use crate::objects::locks::Bypass;
+use crate::objects::operations::{Condition, ObjectOutcome};
+use crate::objects::row::{
     FALL_BACK_DATACENTER, ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode, is_derived,
 };
+use crate::renames::moves::{
+    CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten, is_moved, loan,
+};
+use crate::renames::old_names::{OldName, RenameRow, old_names};
+use crate::renames::operations::LoanOutcome;
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {

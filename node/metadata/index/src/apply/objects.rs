@@ -4,20 +4,19 @@
 //! Invariants: checking a condition and changing the object happen in the same apply step; a mutation enters the log
 //! exactly when its row is written.
 
-mod edits;
-
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Condition, Mutation, ObjectOutcome, Outcome, Refusal, Wanted};
-use crate::keys;
-use crate::queries;
-use crate::queries::old_names::OldName;
-use crate::rows::attributes::{Change, Retention, RetentionMode};
-use crate::rows::locks::Bypass;
-use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
+use crate::command::{Outcome, Refusal};
+use crate::log::mutations::Mutation;
+use crate::objects::attributes::{Change, Retention, RetentionMode};
+use crate::objects::locks::Bypass;
+use crate::objects::operations::{Condition, ObjectOutcome, Wanted};
+use crate::objects::row::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
+use crate::renames::old_names::OldName;
+use crate::{keys, queries};
 
 /// What a mutation writes under a key.
 pub(super) struct New {

@@ -14,18 +14,19 @@ use meridian_types::{DatacenterId, EntryHash, LogPosition, Planted, Sequence, Ti
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::error::IndexError;
+use crate::events::progress::EventHold;
 use crate::keys;
 use crate::kv::Step;
-use crate::queries::event_rows::EventHold;
-use crate::queries::reclaim::{ENTRIES_TRIMMED_MAX, ReclaimName, Superseded};
+use crate::objects::chunks::ChunkRef;
+use crate::objects::row::Row;
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::Row;
-use crate::rows::chunks::ChunkRef;
+use crate::reclaim::{self, ENTRIES_TRIMMED_MAX, ReclaimName, Superseded};
+use crate::renames::moves;
 
 impl Apply<'_, '_> {
     pub(super) fn reclaimed(&mut self, rows: &[ReclaimName]) -> Result<(), MachineError> {
         let through = queries::stable(self.view)?.data;
-        let has_loans = !queries::open_loans(self.view, 1)?.is_empty();
+        let has_loans = !moves::open_loans(self.view, 1)?.is_empty();
         for row in rows.iter().filter(|row| row.superseding.timestamp <= through) {
             if has_loans
                 && let Superseded::Version(version) = row.superseded
@@ -40,7 +41,7 @@ impl Apply<'_, '_> {
     }
 
     pub(super) fn raise_horizon(&mut self, to: Timestamp) -> Result<(), MachineError> {
-        let before = queries::horizon(self.view)?;
+        let before = reclaim::horizon(self.view)?;
         if to > before {
             self.view.put(keys::HORIZON.to_vec(), to.raw().to_be_bytes().to_vec());
         }

@@ -18,14 +18,16 @@ use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
-use crate::command::{Mutation, RemoteOutcome};
+use crate::buckets::row::StoredBucket;
+use crate::command::RemoteOutcome;
+use crate::history::row::Role;
 use crate::keys;
 use crate::log::logged::version_of;
-use crate::queries::old_names::are_valid;
-use crate::queries::{self, LOG_HASH_LENGTH, derived};
-use crate::rows::catalog_rows::StoredBucket;
-use crate::rows::history::Role;
-use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
+use crate::log::mutations::Mutation;
+use crate::objects::derived;
+use crate::objects::row::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
+use crate::queries::{self, LOG_HASH_LENGTH};
+use crate::renames::old_names::are_valid;
 
 impl Apply<'_, '_> {
     pub(super) fn remote(&mut self, batch: &Batch) -> Result<RemoteOutcome, MachineError> {

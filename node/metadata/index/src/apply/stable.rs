@@ -18,13 +18,14 @@ use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Planted, Sta
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::Mutation;
+use crate::buckets::names;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::copy_rows::CopyPhase;
+use crate::log::mutations::Mutation;
+use crate::objects::row::{ObjectVersion, Row, StableRow, VersionId, VersionKind, VersionMode};
+use crate::partition::copy::{self, CopyPhase};
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::{ObjectVersion, Row, StableRow, VersionId, VersionKind, VersionMode};
 
 /// The maximum number of log entries that one command processes.
 pub const RELEASES_IN_COMMAND_MAX: usize = 512;
@@ -67,7 +68,7 @@ impl Apply<'_, '_> {
     /// A partition releases nothing while it merges rows that it copies from another datacenter. A copied row may be
     /// older than a local tombstone, and without that tombstone the deleted key would reappear (absence-is-merged).
     pub(super) fn stable(&mut self, times: StableTimes) -> Result<bool, MachineError> {
-        let copy = queries::copy_row(self.view)?;
+        let copy = copy::copy_row(self.view)?;
         if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
             return Ok(false);
         }
@@ -172,7 +173,7 @@ impl Apply<'_, '_> {
 
     /// Removes the cursors from a bucket's row. The row itself is never removed (bucket-id-from-name).
     fn release_bucket(&mut self, stamp: Stamp, name: &BucketName) -> Result<(), MachineError> {
-        if let Some(mut stored) = queries::stored_bucket(self.view, name)?
+        if let Some(mut stored) = names::stored_bucket(self.view, name)?
             && stored.row.updated == stamp
             && !stored.cursors.is_empty()
         {

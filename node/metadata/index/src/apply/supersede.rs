@@ -18,8 +18,8 @@ use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
 use crate::apply::usage::size_of;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::rows::merge::{Merge, merge};
-use crate::rows::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
+use crate::objects::merge::{Merge, merge};
+use crate::objects::row::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
 
 impl Apply<'_, '_> {
     /// Merges a version, local or remote, into its row; `existing` is the current content of that row.

@@ -16,9 +16,11 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, UploadId};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
-use crate::command::{Condition, Outcome, PartChoice, Refusal, UploadOutcome};
-use crate::rows::attributes::Attributes;
-use crate::rows::{Checksum, ObjectBody, Part, PartSize, Row, UploadRow, VersionKind, VersionMode};
+use crate::command::{Outcome, Refusal};
+use crate::objects::attributes::Attributes;
+use crate::objects::operations::Condition;
+use crate::objects::row::{Checksum, ObjectBody, Part, PartSize, Row, UploadRow, VersionKind, VersionMode};
+use crate::uploads::operations::{PartChoice, UploadOutcome};
 use crate::{keys, queries};
 
 const MD5_LENGTH: usize = 16;

@@ -9,8 +9,8 @@ use meridian_types::{BucketId, ObjectKey, Planted};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::queries::usage::{Stored, Usage, bucket_usage};
-use crate::rows::{ObjectVersion, Row, VersionId, VersionKind};
+use crate::objects::row::{ObjectVersion, Row, VersionId, VersionKind};
+use crate::usage::{Stored, Usage, bucket_usage};
 use crate::{keys, queries};
 
 impl Apply<'_, '_> {

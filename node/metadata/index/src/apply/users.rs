@@ -11,12 +11,13 @@ use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, Outcome};
+use crate::command::Outcome;
+use crate::log::mutations::Mutation;
+use crate::objects::row::Row;
 use crate::queries;
-use crate::queries::members::has_room;
-use crate::rows::Row;
-use crate::rows::table::Table;
-use crate::rows::user_rows::{
+use crate::tables::members::{self, has_room};
+use crate::tables::table::Table;
+use crate::tables::users::{
     AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, Standing, UserChange,
     UserRefusal, UserRow, UserState,
 };
@@ -193,9 +194,9 @@ impl Apply<'_, '_> {
         // The id of a member is the name of its row, and a member has no e-mail address.
         let others = match &profile.account {
             Some(account) if profile.is_member() && profile.id == name && profile.email.is_none() => {
-                queries::members_of(self.view, account, profile.kind)?
+                members::members_of(self.view, account, profile.kind)?
             }
-            _ => queries::users(self.view)?,
+            _ => members::users(self.view)?,
         };
         for user in others.iter().filter(|user| user.name != name) {
             let is_beside = user.profile.account == profile.account && user.profile.kind == profile.kind;

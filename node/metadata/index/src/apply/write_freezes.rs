@@ -20,7 +20,7 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Outcome, Refusal};
 use crate::kv::KvRead;
-use crate::rows::{BucketHome, ConflictRow, Row, VersionKind, WriteFreezeAttempt, WriteFreezeRow};
+use crate::objects::row::{BucketHome, ConflictRow, Row, VersionKind, WriteFreezeAttempt, WriteFreezeRow};
 use crate::{keys, queries};
 
 /// The maximum number of attempts that may hold the write freeze of one bucket at once. Finished attempts lift their

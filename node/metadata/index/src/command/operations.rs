@@ -3,11 +3,18 @@
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    BucketOperation, CatalogOperation, DiskOperation, ForkOperation, HoldOperation, ImportOperation, ObjectOperation,
-    RecoveryOperation, RenameOperation, RestoreOperation, UploadOperation,
-};
 use crate::DriveStep;
+use crate::buckets::disks::operations::DiskOperation;
+use crate::buckets::forks::operations::ForkOperation;
+use crate::buckets::operations::BucketOperation;
+use crate::holds::operations::HoldOperation;
+use crate::objects::imports::ImportOperation;
+use crate::objects::operations::ObjectOperation;
+use crate::recovery::operations::RecoveryOperation;
+use crate::renames::operations::RenameOperation;
+use crate::restores::operations::RestoreOperation;
+use crate::tables::operations::CatalogOperation;
+use crate::uploads::operations::UploadOperation;
 
 /// The subjects of partitions come first, then those that have rows in both places, then those of the catalog.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,7 +4,11 @@ use meridian_replicator::Cursor;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{BucketOutcome, LoanOutcome, ObjectOutcome, RestoreOutcome, UploadOutcome};
+use crate::buckets::operations::BucketOutcome;
+use crate::objects::operations::ObjectOutcome;
+use crate::renames::operations::LoanOutcome;
+use crate::restores::operations::RestoreOutcome;
+use crate::uploads::operations::UploadOutcome;
 use crate::{CopyRow, DatacenterRefusal, HoldRefusal, KmsKeyRefusal, RowRefusal, UserRefusal};
 
 /// The result of `apply`.

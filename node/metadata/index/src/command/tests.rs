@@ -5,22 +5,24 @@ use meridian_replicator::{Batch, Cursor, DeliveryProgress, StableTimes};
 use meridian_types::{Incarnation, LogPosition, PartitionId, TraceContext};
 use proptest::prelude::{prop_assert_eq, proptest};
 
-use super::{
-    Command, Condition, Correction, Draft, ImportOperation, LoanOutcome, Mutation, MutationError, ObjectOperation,
-    ObjectOutcome, Operation, Outcome, PartChoice, Proposal, RecoveryOperation, Refusal, RemoteOutcome,
-    RenameOperation, Response, UploadOperation, UploadOutcome,
-};
-use crate::queries::compared_rows::ComparedRow;
-use crate::queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
-use crate::queries::event_rows::{EventMove, EventTarget};
-use crate::queries::moves::{LoanDecision, LoanName};
-use crate::queries::reclaim::{ReclaimName, Superseded};
-use crate::rows::attributes::Change;
-use crate::rows::{Checksum, ChecksumAlgorithm, Original, VersionId, VersionKind, VersionMode};
+use super::{Command, Correction, Draft, Operation, Outcome, Proposal, Refusal, RemoteOutcome, Response};
+use crate::comparison::compared_rows::ComparedRow;
+use crate::events::progress::{EventMove, EventTarget};
+use crate::log::mutations::{Mutation, MutationError};
+use crate::objects::attributes::Change;
+use crate::objects::imports::ImportOperation;
+use crate::objects::operations::{Condition, ObjectOperation, ObjectOutcome};
+use crate::objects::row::{Checksum, ChecksumAlgorithm, Original, VersionId, VersionKind, VersionMode};
+use crate::partition::copy::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
+use crate::reclaim::{ReclaimName, Superseded};
+use crate::recovery::operations::RecoveryOperation;
+use crate::renames::moves::{LoanDecision, LoanName};
+use crate::renames::operations::{LoanOutcome, RenameOperation};
 use crate::testing::{
-    BUCKET, annotate, attempt, body, create_upload, dc, delete, home, key, place, put, put_if, remove, request, stamp,
-    time, upload_id, version,
+    self, BUCKET, annotate, attempt, body, create_upload, dc, delete, home, key, place, put, put_if, remove, request,
+    stamp, time, upload_id, version,
 };
+use crate::uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
 
 fn proposals() -> Vec<Proposal> {
     let complete = Operation::Upload(UploadOperation::Complete {
@@ -234,7 +236,7 @@ fn renames_have_fixed_bytes() {
         hex::encode(&command.encode()[21..]) // skip the request id and the stamp
     });
     assert_eq!(found, GOLDEN_RENAMES);
-    let row = Box::new(self::version(stamp(200, 254), 0, &[(1, 7)], VersionKind::Tombstone));
+    let row = Box::new(testing::version(stamp(200, 254), 0, &[(1, 7)], VersionKind::Tombstone));
     let moved = Mutation::Moved { bucket, key: key("a"), version, row, chunks: body(1).chunks };
     assert_eq!(Mutation::decode(&moved.encode()), Ok(moved.clone()));
     assert_eq!(

@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{ComparisonReply, ComparisonRequest, Found, Wanted, replica_position};
 use crate::error::IndexError;
+use crate::history::{PastView, row_keys};
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::history::PastView;
-use crate::queries::{copy_row, decode, scan};
-use crate::rows::ObjectVersion;
-use crate::rows::moment::Moment;
+use crate::moment::Moment;
+use crate::objects::row::ObjectVersion;
+use crate::partition::copy::copy_row;
+use crate::queries::{decode, scan};
 
 /// The rows that one request covers. With the longest keys, a reply has about 1 MiB.
 const ROWS_MAX: usize = 1024;
@@ -85,7 +86,7 @@ impl PastRange {
         if is_behind || copy_row(kv)?.is_some_and(|copy| !copy.is_done()) {
             return Ok(None);
         }
-        let (first, end) = keys::history::under(keys::objects_from(self.bucket, ""));
+        let (first, end) = row_keys::under(keys::objects_from(self.bucket, ""));
         let start = [&self.after[..], &[0]].concat().clamp(first, end.clone());
         let (mut rows, mut all) = (PastRows::new(), Fingerprint::default());
         scan(&PastView::new(kv, self.bucket, &self.moment)?, &start, &end, |row, value| {

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::kv::WriteSet;
+use crate::objects::row::{VersionId, VersionKind, VersionMode};
 use crate::queries::version_row;
-use crate::rows::{VersionId, VersionKind, VersionMode};
 use crate::testing::{BUCKET, Group, annotate, delete, delete_in, key, put, put_in, remove};
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, Change, Command, Operation, Outcome, VersionListQuery,

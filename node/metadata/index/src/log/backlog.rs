@@ -6,12 +6,12 @@
 
 use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
 
-use crate::command::Mutation;
 use crate::error::IndexError;
 use crate::kv::{KvRead, Step};
 use crate::log::logged::{entry, log_above, version_in};
+use crate::log::mutations::Mutation;
+use crate::objects::row::VersionKind;
 use crate::queries::scan;
-use crate::rows::VersionKind;
 
 /// A write that the destination does not have yet.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Timestamp};
 
-use crate::command::Mutation;
+use crate::comparison::compared_rows::{ComparedRow, Stored};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::compared_rows::{ComparedRow, Stored};
+use crate::log::mutations::Mutation;
+use crate::objects::merge::{Merge, merge};
+use crate::objects::row::{ObjectVersion, VersionId, VersionKind};
 use crate::queries::{self, LOG_HASH_LENGTH, collect, scan};
-use crate::rows::merge::{Merge, merge};
-use crate::rows::{ObjectVersion, VersionId, VersionKind};
 
 /// Maximum number of entries that are read to find later changes of one row.
 const ENTRIES_READ_MAX: usize = 65_536;

@@ -13,20 +13,24 @@ use meridian_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::buckets::names;
+use crate::history::{self, PastView};
 use crate::kv::KvRead;
-use crate::queries;
-use crate::queries::derived::restore;
-use crate::queries::history::{self, PastView};
+use crate::objects::version_list;
+use crate::partition::copy;
 use crate::query::{Effort, Query, appended, run_as};
-use crate::rows::table::Table;
+use crate::renames::{moves, old_names};
+use crate::tables::members;
+use crate::tables::table::Table;
 use crate::{
     BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow,
     IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent,
     ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId,
-    VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, keys, present,
+    VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, backups, conflicts, drives, events,
+    keys, present, queries, reclaim, restores, usage,
 };
 
-pub use crate::queries::history::Which;
+pub use crate::history::Which;
 
 macro_rules! queries {
     ($kv:ident; $(
@@ -93,15 +97,15 @@ queries! { kv;
         queries::removed_imports(kv, *bucket, key);
     6 Range List { bucket: BucketId, query: ListQuery } -> ListPage = queries::list(kv, *bucket, query);
     7 Range ListVersions { bucket: BucketId, query: VersionListQuery } -> VersionListPage =
-        queries::list_versions(kv, *bucket, query);
-    150 Lookup LastRestore { bucket: BucketId } -> Option<crate::RestoreJob> = restore::last_job(kv, *bucket);
-    151 Lookup OpenRestores {} -> Vec<crate::RestoreJob> = restore::open_jobs(kv);
+        version_list::list_versions(kv, *bucket, query);
+    150 Lookup LastRestore { bucket: BucketId } -> Option<crate::RestoreJob> = restores::last_job(kv, *bucket);
+    151 Lookup OpenRestores {} -> Vec<crate::RestoreJob> = restores::open_jobs(kv);
     152 Range ChangedSince { bucket: BucketId, key: ObjectKey, moment: crate::Moment } -> bool =
-        restore::is_changed_since(kv, *bucket, key, moment);
+        restores::is_changed_since(kv, *bucket, key, moment);
     8 Range BucketIsEmpty { bucket: BucketId } -> bool = queries::bucket_is_empty(kv, *bucket);
     100 Range DriveRows { bucket: BucketId, from: Option<Vec<u8>>, with_evicted: bool }
         -> (Vec<crate::DriveRow>, Option<Vec<u8>>) =
-        queries::derived::drive::drive_rows(kv, *bucket, from.as_deref(), *with_evicted);
+        drives::drive_rows(kv, *bucket, from.as_deref(), *with_evicted);
     101 Lookup StableMeta {} -> Timestamp = Ok(queries::stable(kv)?.meta);
     9 Lookup Upload { bucket: BucketId, key: ObjectKey, upload: UploadId } -> Option<UploadRow> =
         queries::upload(kv, *bucket, key, *upload);
@@ -111,11 +115,11 @@ queries! { kv;
         -> Vec<UploadRow> =
         queries::uploads(kv, *bucket, prefix, after.as_ref().map(|(key, upload)| (key, *upload)), *limit);
     12 Range AllUsage {} -> BTreeMap<BucketId, Usage> = queries::usage(kv);
-    13 Lookup BucketUsage { bucket: BucketId } -> Usage = queries::bucket_usage(kv, *bucket);
+    13 Lookup BucketUsage { bucket: BucketId } -> Usage = usage::bucket_usage(kv, *bucket);
     15 Range Conflicts { after: Option<Stamp>, limit: usize } -> Vec<ConflictRow> =
         queries::conflicts(kv, *after, *limit);
     16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
-        queries::kept_loser(kv, (*bucket, key), *loser, *now);
+        conflicts::kept_loser(kv, (*bucket, key), *loser, *now);
     78 Partition Contents { bucket: BucketId, rows_max: u32 } -> crate::Contents =
         crate::Contents::read(kv, *bucket, *rows_max);
     /// Counts the objects whose sealed key begins with `prefix`.
@@ -135,7 +139,7 @@ queries! { kv;
     111 Range ListAt { bucket: BucketId, query: ListQuery, moment: crate::Moment } -> ListPage =
         queries::list(&PastView::new(kv, *bucket, moment)?, *bucket, query);
     112 Range ListVersionsAt { bucket: BucketId, query: VersionListQuery, moment: crate::Moment } -> VersionListPage =
-        queries::list_versions(&PastView::new(kv, *bucket, moment)?, *bucket, query);
+        version_list::list_versions(&PastView::new(kv, *bucket, moment)?, *bucket, query);
     140 Range ListLayer { bucket: BucketId, query: ListQuery, at: Option<crate::Moment>, hides: bool }
         -> crate::LayerPage = match at {
         Some(moment) => crate::list_layer(&PastView::new(kv, *bucket, moment)?, *bucket, query, *hides),
@@ -144,11 +148,11 @@ queries! { kv;
     113 Range Differences {
         bucket: BucketId, prefix: String, after: Option<ObjectKey>, from: crate::Moment, to: Option<crate::Moment>,
         limit: usize
-    } -> history::DifferencePage =
+    } -> crate::history::DifferencePage =
         history::differences(kv, *bucket, (prefix, after.as_ref()), (from, to.as_ref()), *limit);
-    115 Partition HeldSpace { bucket: BucketId, protection: crate::Protection } -> history::HeldSpace =
+    115 Partition HeldSpace { bucket: BucketId, protection: crate::Protection } -> crate::history::HeldSpace =
         history::held_space(kv, *bucket, protection);
-    116 Partition Activity { bucket: BucketId, from: Timestamp, step_ms: u64, steps: u32 } -> Vec<history::Activity> =
+    116 Partition Activity { bucket: BucketId, from: Timestamp, step_ms: u64, steps: u32 } -> Vec<crate::history::Activity> =
         history::activity(kv, *bucket, *from, (*step_ms, *steps));
     /// Those of `needles` that an object uses, now or in the past.
     117 Partition SharedOf { needles: BTreeSet<(VolumeId, NeedleKey)> } -> BTreeSet<(VolumeId, NeedleKey)> = {
@@ -173,20 +177,20 @@ queries! { kv;
     };
     /// The current object of a key, if an `Edit` in the datacenter `own` may keep its chunks.
     160 Lookup Editable { bucket: BucketId, key: ObjectKey, own: DatacenterId } -> Option<ObjectVersion> =
-        queries::old_names::editable(kv, (*own, queries::state(kv)?.incarnation), *bucket, key);
+        old_names::editable(kv, (*own, queries::state(kv)?.incarnation), *bucket, key);
     /// Whether the current object of a key is lent to a rename.
     21 Lookup IsLent { bucket: BucketId, key: ObjectKey } -> bool = match queries::object(kv, *bucket, key)? {
-        Some(version) => Ok(queries::loan(kv, *bucket, key, version.stamp)?.is_some()),
+        Some(version) => Ok(moves::loan(kv, *bucket, key, version.stamp)?.is_some()),
         None => Ok(false),
     };
     22 Range OpenRenames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<OpenRename> =
-        queries::open_renames(kv, *origin, (*after, Timestamp::MAX), *limit);
+        old_names::open_renames(kv, *origin, (*after, Timestamp::MAX), *limit);
     23 Range RemovedNames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<RemovedName> =
-        queries::removed_names(kv, *origin, *after, *limit);
-    24 Lookup RemovedAt { bucket: BucketId, name: OldName } -> Option<Stamp> = queries::removed_at(kv, *bucket, name);
+        old_names::removed_names(kv, *origin, *after, *limit);
+    24 Lookup RemovedAt { bucket: BucketId, name: OldName } -> Option<Stamp> = old_names::removed_at(kv, *bucket, name);
     /// Like `has_renames_before`, but also true while the partition is being copied and is missing rows.
     25 Range MayHaveRenames { origin: DatacenterId, before: Incarnation } -> bool =
-        Ok(queries::state(kv)?.is_incomplete || queries::has_renames_before(kv, *origin, *before)?);
+        Ok(queries::state(kv)?.is_incomplete || old_names::has_renames_before(kv, *origin, *before)?);
 
     30 Lookup MayShareChunks { bucket: BucketId } -> bool = queries::may_share_chunks(kv, *bucket);
     /// Those of `needles` that an object uses.
@@ -210,7 +214,7 @@ queries! { kv;
     170 Range LostHistory {
         from: Option<Vec<u8>>, rows_max: usize, keepers: Vec<crate::Keeper>, lost: LostBytes,
         volumes: BTreeMap<VolumeId, Remnant>
-    } -> history::LostCounts = {
+    } -> crate::history::LostCounts = {
         let is_lost = |chunk: &ChunkRef| lost.contains(chunk) || is_undecodable(volumes, chunk);
         history::count_lost(kv, from.as_deref(), *rows_max, keepers, &is_lost)
     };
@@ -242,7 +246,7 @@ queries! { kv;
         let sequence = from.sequence.max(queries::oldest_kept(kv, *origin)?);
         queries::log_entries(kv, *origin, from.incarnation, sequence, *entries_max, *bytes_max)
     };
-    47 Lookup FullCopy {} -> Option<CopyRow> = queries::copy_row(kv);
+    47 Lookup FullCopy {} -> Option<CopyRow> = copy::copy_row(kv);
     /// The progress of a webhook, and the matching events that wait for it. A webhook without progress gets the events
     /// after `begins`.
     48 Range Backlog {
@@ -263,24 +267,24 @@ queries! { kv;
     } -> crate::ChangePage = {
         let has_key = |key: &str| key.starts_with(prefix) && key.ends_with(suffix);
         let wanted = |it: &ObjectEvent| it.bucket == *bucket && has_key(it.key.as_str());
-        crate::log::events::changes_behind(kv, *own, after.as_ref(), &wanted)
+        events::changes_behind(kv, *own, after.as_ref(), &wanted)
     };
     90 Range BacklogOfBackup { scope: crate::BackupScope } -> crate::BackupBacklog =
-        crate::log::backup::backlog(kv, scope);
+        backups::backlog(kv, scope);
     91 Range BackupEntries { backup: u64, state: crate::BackupState, after: Option<(u64, ObjectKey)>, limit: usize }
         -> Vec<(ObjectKey, crate::BackupEntry)> =
-        crate::log::backup::entries(kv, (*backup, *state), after.as_ref(), *limit);
+        backups::entries(kv, (*backup, *state), after.as_ref(), *limit);
     /// The current row of a key, if the remote has confirmed it or the backup does not cover it.
     92 Range BackedUp { own: DatacenterId, backup: u64, bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> =
-        crate::log::backup::backed_up(kv, (*own, *backup), *bucket, key);
+        backups::backed_up(kv, (*own, *backup), *bucket, key);
     93 Range MayFollowLoss { scope: crate::BackupScope, key: ObjectKey } -> bool =
-        crate::log::backup::may_follow_loss(kv, scope, key);
+        backups::may_follow_loss(kv, scope, key);
 
-    60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = queries::bucket(kv, name);
-    61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = queries::bucket_by_id(kv, *id);
-    62 Range Buckets {} -> Vec<BucketRow> = queries::buckets(kv);
-    180 Lookup Disk { name: BucketName } -> Option<crate::DiskBucket> = queries::bucket_rows::disk(kv, name);
-    181 Range Disks {} -> Vec<crate::DiskBucket> = queries::bucket_rows::disks(kv);
+    60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = names::bucket(kv, name);
+    61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = names::bucket_by_id(kv, *id);
+    62 Range Buckets {} -> Vec<BucketRow> = names::buckets(kv);
+    180 Lookup Disk { name: BucketName } -> Option<crate::DiskBucket> = crate::buckets::disks::names::disk(kv, name);
+    181 Range Disks {} -> Vec<crate::DiskBucket> = crate::buckets::disks::names::disks(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
         queries::write_freeze_outcome(kv, *bucket, *attempt);
     76 Lookup WriteFreeze { bucket: BucketId } -> crate::WriteFreezeRow =
@@ -305,7 +309,7 @@ queries! { kv;
     135 Range OmitsWrite { bucket: BucketId, moment: crate::Moment } -> bool =
         crate::holds::omits_write(kv, *bucket, moment);
     67 Lookup User { name: String } -> Option<UserRow> = queries::user(kv, name);
-    68 Range Users {} -> Vec<UserRow> = queries::users(kv);
+    68 Range Users {} -> Vec<UserRow> = members::users(kv);
     69 Range AllMembers {} -> Vec<UserRow> = queries::all_members(kv);
     70 Range Groups {} -> Vec<GroupRow> = queries::groups(kv);
     71 Lookup UserChanges {} -> u64 = queries::user_changes(kv);
@@ -317,7 +321,7 @@ queries! { kv;
         queries::user_by_access_key(kv, access_key)?.map(|user| rights(kv, user)).transpose();
     /// The number of active buckets of an account.
     184 Range BucketCount { owner: String } -> u64 =
-        queries::buckets(kv).map(|rows| rows.iter().filter(|row| row.owner == *owner).count() as u64);
+        names::buckets(kv).map(|rows| rows.iter().filter(|row| row.owner == *owner).count() as u64);
     185 Range ProtectedBuckets { now_ms: u64 } -> std::collections::BTreeSet<BucketId> =
         super::protected::protected_buckets(kv, *now_ms);
     186 Range VolumesOfBucket { bucket: BucketId, from: Option<Vec<u8>> }
@@ -325,8 +329,8 @@ queries! { kv;
         super::protected::volumes_of_bucket(kv, *bucket, from.as_deref());
     187 Partition NeedlesIn { volumes: Vec<VolumeId> } -> BTreeMap<VolumeId, Vec<NeedleKey>> =
         super::protected::needles_in(kv, volumes);
-    182 Lookup Account { id: String } -> Option<UserRow> = queries::account(kv, id);
-    183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = queries::members_of(kv, account, *kind);
+    182 Lookup Account { id: String } -> Option<UserRow> = members::account(kv, id);
+    183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = members::members_of(kv, account, *kind);
 }
 
 fn is_undecodable(volumes: &BTreeMap<VolumeId, Remnant>, chunk: &ChunkRef) -> bool {
@@ -358,8 +362,8 @@ pub struct UsedNeedles {
 }
 
 fn used_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<UsedNeedles, IndexError> {
-    let (horizon, state) = (queries::horizon(kv)?, queries::state(kv)?);
-    let is_incomplete = queries::copy_row(kv)?.is_some_and(|copy| copy.is_incomplete());
+    let (horizon, state) = (reclaim::horizon(kv)?, queries::state(kv)?);
+    let is_incomplete = copy::copy_row(kv)?.is_some_and(|copy| copy.is_incomplete());
     let is_usable = horizon > Timestamp::ZERO && !is_incomplete;
     let needles = if is_usable { super::protected::needles_in(kv, volumes)? } else { BTreeMap::new() };
     Ok(UsedNeedles { horizon, closed: state.closed, incarnation: state.incarnation, is_incomplete, needles })
@@ -401,9 +405,9 @@ fn rights(kv: &dyn KvRead, user: UserRow) -> Result<Rights, IndexError> {
     }
     let mut policies = Vec::new();
     for owner in owners {
-        policies.extend(queries::members_of(kv, &owner, MemberKind::Policy)?);
+        policies.extend(members::members_of(kv, &owner, MemberKind::Policy)?);
     }
     let is_account = user.account() == user.profile.id;
-    let account = if is_account { Some(user.clone()) } else { queries::account(kv, user.account())? };
+    let account = if is_account { Some(user.clone()) } else { members::account(kv, user.account())? };
     Ok(Rights { user, groups, policies, account })
 }

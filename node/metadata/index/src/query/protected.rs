@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{BucketId, NeedleKey, VolumeId};
 
+use crate::buckets::names;
 use crate::error::IndexError;
+use crate::history::{row_keys, scan_with_changes};
+use crate::holds::row::HoldKind;
 use crate::holds::{BucketHolds, first_rows};
-use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::{self, history::scan_with_changes};
-use crate::rows::holds::HoldKind;
+use crate::objects::row::Part;
+use crate::{keys, queries, reclaim};
 
 /// The most rows that one call of `volumes_of_bucket` reads.
 const ROWS_MAX: usize = 10_000;
 
 /// The buckets with object lock, a window or a locked snapshot, and those that such a fork inherits from.
 pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<BucketId>, IndexError> {
-    let locked = queries::buckets(kv)?.into_iter().filter(|row| row.is_active() && row.settings.object_lock.is_some());
+    let locked = names::buckets(kv)?.into_iter().filter(|row| row.is_active() && row.settings.object_lock.is_some());
     let (mut found, mut forks): (BTreeSet<_>, _) = (locked.map(|row| row.id).collect(), Vec::new());
     for bucket in first_rows(kv)?.into_iter().map(|row| row.bucket) {
         let holds = BucketHolds::read(kv, bucket)?;
@@ -38,7 +40,7 @@ pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<Bucket
 /// The needles in `volumes` that any row refers to.
 pub fn needles_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<BTreeMap<VolumeId, Vec<NeedleKey>>, IndexError> {
     let mut needles: BTreeMap<_, _> = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
-    queries::visit_chunks(kv, &mut |chunk| {
+    reclaim::visit_chunks(kv, &mut |chunk| {
         if let Some(keys) = needles.get_mut(&chunk.fid.volume) {
             keys.extend(chunk.fids().map(|fid| fid.key));
         }
@@ -58,12 +60,11 @@ pub fn volumes_of_bucket(
     if from.is_none() {
         let parts = [keys::PARTS, &bucket.0[..]].concat();
         queries::collect(kv, &parts, &keys::successor(parts.clone()), usize::MAX, |row, value| {
-            volumes
-                .extend(queries::decode::<crate::rows::Part>(row, value)?.chunks.iter().map(|chunk| chunk.fid.volume));
+            volumes.extend(queries::decode::<Part>(row, value)?.chunks.iter().map(|chunk| chunk.fid.volume));
             Ok(None::<()>)
         })?;
     }
-    for (start, end) in [(objects.clone(), keys::successor(objects.clone())), keys::history::changes(&objects)] {
+    for (start, end) in [(objects.clone(), keys::successor(objects.clone())), row_keys::changes(&objects)] {
         let start = match from {
             Some(from) if (start.as_slice()..end.as_slice()).contains(&from) => from,
             Some(from) if from.first() != objects.first() && start == objects => continue,

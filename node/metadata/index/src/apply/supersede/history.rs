@@ -7,16 +7,16 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::keys::{self, history};
+use crate::history::fold::{outranks_all_through, shown};
+use crate::history::row::{ChangeRow, HistoryEdit, HistoryHead, HistoryState, HistoryStep, KeyEdits, Role, Trigger};
+use crate::history::{self, history_state, row_keys};
+use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::history::fold::{outranks_all_through, shown};
-use crate::queries::history::history_state;
+use crate::moment::Moment;
+use crate::objects::chunks::ChunkRef;
+use crate::objects::merge::{Merge, merge, outranks};
+use crate::objects::row::{ObjectVersion, Row, VersionId, is_derived};
 use crate::queries::{self, collect, decode, read};
-use crate::rows::chunks::ChunkRef;
-use crate::rows::history::{ChangeRow, HistoryEdit, HistoryHead, HistoryState, HistoryStep, KeyEdits, Role, Trigger};
-use crate::rows::merge::{Merge, merge, outranks};
-use crate::rows::moment::Moment;
-use crate::rows::{ObjectVersion, Row, VersionId, is_derived};
 
 type Name<'k> = (BucketId, &'k ObjectKey);
 
@@ -32,10 +32,10 @@ impl CopiedHistory {
         let (bucket, key) = keys::parse_object_name(place)?;
         if place.starts_with(keys::RETIRED) {
             let chunk = ChunkRef::from_record(value).ok()?;
-            return (history::retired(bucket, &key, &chunk) == place).then_some(Self::Retired(bucket, key, chunk));
+            return (row_keys::retired(bucket, &key, &chunk) == place).then_some(Self::Retired(bucket, key, chunk));
         }
-        let (change, (_, logged)) = (ChangeRow::from_record(value).ok()?, history::parse_change(place)?);
-        let is_there = history::change(&keys::object_row(bucket, &key, change.version.version), logged) == place;
+        let (change, (_, logged)) = (ChangeRow::from_record(value).ok()?, row_keys::parse_change(place)?);
+        let is_there = row_keys::change(&keys::object_row(bucket, &key, change.version.version), logged) == place;
         is_there.then(|| Self::Change(bucket, key, logged, Box::new(change)))
     }
 }
@@ -61,7 +61,7 @@ impl Apply<'_, '_> {
         let is_plain = !is_derived(incoming.stamp) && incoming.body().is_none_or(|body| body.annotations.is_none());
         let unlogged = if is_plain { Role::Base } else { Role::Provisional { until: self.state.greatest } };
         let (logged, mut role) = self.logged.unwrap_or((incoming.stamp, unlogged));
-        let head: Option<HistoryHead> = read(self.view, &history::head(bucket, key.as_str()))?;
+        let head: Option<HistoryHead> = read(self.view, &row_keys::head(bucket, key.as_str()))?;
         match (head.is_some() && self.has_changes(&row, existing)?, existing) {
             (false, None) if logged == incoming.stamp && matches!(role, Role::Logged | Role::Base) => return Ok(()),
             (false, Some(existing)) => self.put_change(&row, existing.stamp, Role::Base, existing.clone()),
@@ -72,7 +72,7 @@ impl Apply<'_, '_> {
             self.drop_provisional(&row, logged, incoming)?;
         }
         if self.logged.is_some()
-            || (self.view.get(&history::change(&row, logged))?.is_none()
+            || (self.view.get(&row_keys::change(&row, logged))?.is_none()
                 && (is_plain || !self.is_dated(&row, incoming)?))
         {
             self.put_change(&row, logged, role, incoming.clone());
@@ -84,7 +84,7 @@ impl Apply<'_, '_> {
     /// Drops the provisional change that has stood in for the log entry `logged`, which has brought `version`.
     fn drop_provisional(&mut self, row: &[u8], logged: Stamp, version: &ObjectVersion) -> Result<(), MachineError> {
         if logged != version.stamp {
-            let place = history::change(row, version.stamp);
+            let place = row_keys::change(row, version.stamp);
             if let Some(ChangeRow { role: Role::Provisional { .. }, version: known }) = read(self.view, &place)?
                 && merge(Some(&known), version) == Merge::Same
             {
@@ -96,7 +96,7 @@ impl Apply<'_, '_> {
 
     /// Whether a later log entry that has contributed to `version` is recorded, so that it needs no provisional change.
     fn is_dated(&self, row: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
-        let (start, end) = (history::changes(row).0, history::change(row, version.stamp));
+        let (start, end) = (row_keys::changes(row).0, row_keys::change(row, version.stamp));
         let found = collect(self.view, &start, &end, 1, |place, value| {
             Ok((merge(Some(version), &decode::<ChangeRow>(place, value)?.version) == Merge::Same).then_some(()))
         })?;
@@ -110,8 +110,8 @@ impl Apply<'_, '_> {
 
     /// A partition without the loan of a rename may have retired the chunks under the old name.
     pub(in crate::apply) fn give_away(&mut self, name: Name<'_>, chunks: &[ChunkRef]) -> Result<(), MachineError> {
-        if self.view.get(&history::head(name.0, name.1.as_str()))?.is_some() {
-            chunks.iter().for_each(|chunk| self.view.delete(history::retired(name.0, name.1, chunk)));
+        if self.view.get(&row_keys::head(name.0, name.1.as_str()))?.is_some() {
+            chunks.iter().for_each(|chunk| self.view.delete(row_keys::retired(name.0, name.1, chunk)));
         }
         Ok(())
     }
@@ -126,23 +126,23 @@ impl Apply<'_, '_> {
     fn has_changes(&self, row: &[u8], live: Option<&ObjectVersion>) -> Result<bool, MachineError> {
         // A look-up is much cheaper than a scan, and usually enough.
         if let Some(live) = live
-            && self.view.get(&history::change(row, live.stamp))?.is_some()
+            && self.view.get(&row_keys::change(row, live.stamp))?.is_some()
         {
             return Ok(true);
         }
-        Ok(queries::history::has_changes(self.view, row)?)
+        Ok(history::has_changes(self.view, row)?)
     }
 
     fn put_change(&mut self, row: &[u8], logged: Stamp, role: Role, version: ObjectVersion) {
-        let place = history::change(row, logged);
+        let place = row_keys::change(row, logged);
         if role == (Role::NewName { ended: None }) {
-            self.view.put(history::open_rename(logged), place.clone());
+            self.view.put(row_keys::open_rename(logged), place.clone());
         }
         self.view.put(place, ChangeRow { role, version }.to_record());
     }
 
     fn head_of(&self, (bucket, key): Name<'_>) -> Result<HistoryHead, MachineError> {
-        Ok(read(self.view, &history::head(bucket, key.as_str()))?.unwrap_or_default())
+        Ok(read(self.view, &row_keys::head(bucket, key.as_str()))?.unwrap_or_default())
     }
 
     fn add_to_head(&mut self, name: Name<'_>, head: HistoryHead, at: Timestamp) {
@@ -152,14 +152,14 @@ impl Apply<'_, '_> {
 
     fn put_head(&mut self, (bucket, key): Name<'_>, was_due: Option<Timestamp>, head: Option<HistoryHead>) {
         let (due, review) =
-            (head.and_then(|it| it.due), |at| history::review(bucket, Trigger::Floor(at), key.as_str()));
+            (head.and_then(|it| it.due), |at| row_keys::review(bucket, Trigger::Floor(at), key.as_str()));
         if due != was_due {
             was_due.into_iter().for_each(|at| self.view.delete(review(at)));
             due.into_iter().for_each(|at| self.view.put(review(at), Vec::new()));
         }
         match head {
-            Some(head) => self.view.put(history::head(bucket, key.as_str()), head.to_record()),
-            None => self.view.delete(history::head(bucket, key.as_str())),
+            Some(head) => self.view.put(row_keys::head(bucket, key.as_str()), head.to_record()),
+            None => self.view.delete(row_keys::head(bucket, key.as_str())),
         }
     }
 
@@ -199,8 +199,8 @@ impl Apply<'_, '_> {
     }
 
     fn end_rename(&mut self, stamp: Stamp, ended: Timestamp) -> Result<(), MachineError> {
-        let Some(place) = self.view.get(&history::open_rename(stamp))? else { return Ok(()) };
-        self.view.delete(history::open_rename(stamp));
+        let Some(place) = self.view.get(&row_keys::open_rename(stamp))? else { return Ok(()) };
+        self.view.delete(row_keys::open_rename(stamp));
         if let Some(ChangeRow { version, .. }) = read(self.view, &place)? {
             let role = Role::NewName { ended: Some(ended) };
             self.view.put(place.to_vec(), ChangeRow { role, version }.to_record());
@@ -210,31 +210,31 @@ impl Apply<'_, '_> {
 
     fn edit_history(&mut self, name: Name<'_>, edit: HistoryEdit) -> Result<(), MachineError> {
         let (bucket, key) = name;
-        let release = |hold| history::review(bucket, Trigger::Release(hold), key.as_str());
+        let release = |hold| row_keys::review(bucket, Trigger::Release(hold), key.as_str());
         match edit {
             HistoryEdit::Retire(chunk) => {
-                self.view.put(history::retired(bucket, key, &chunk), chunk.to_record());
+                self.view.put(row_keys::retired(bucket, key, &chunk), chunk.to_record());
                 let head = self.head_of(name)?;
                 if !head.has_retired {
                     self.put_head(name, head.due, Some(HistoryHead { has_retired: true, ..head }));
                 }
             }
-            HistoryEdit::Forget(chunk) => self.view.delete(history::retired(bucket, key, &chunk)),
+            HistoryEdit::Forget(chunk) => self.view.delete(row_keys::retired(bucket, key, &chunk)),
             HistoryEdit::Request(at) => self.add_to_head(name, self.head_of(name)?, at),
             HistoryEdit::Drop { version, logged } => {
-                self.view.delete(history::change(&keys::object_row(bucket, key, version), logged));
+                self.view.delete(row_keys::change(&keys::object_row(bucket, key, version), logged));
             }
             HistoryEdit::Clear { version, through, only, additions } => {
                 let row = keys::object_row(bucket, key, version);
                 if let Some(logged) = only
                     && self.head_of(name)?.additions == additions
                 {
-                    self.view.delete(history::change(&row, logged));
+                    self.view.delete(row_keys::change(&row, logged));
                     return Ok(());
                 }
-                let (start, end) = history::changes(&row);
+                let (start, end) = row_keys::changes(&row);
                 let places = collect(self.view, &start, &end, usize::MAX, |place, _| Ok(Some(place.to_vec())))?;
-                if places.first() >= Some(&history::changes_through(&row, through)) {
+                if places.first() >= Some(&row_keys::changes_through(&row, through)) {
                     places.into_iter().for_each(|place| self.view.delete(place));
                 }
             }
@@ -284,7 +284,7 @@ impl Apply<'_, '_> {
         }
         self.mark_guarded(bucket, &version)?;
         // The source may be merging a copy itself. What it has only guessed must not replace what is known here.
-        let known: Option<ChangeRow> = read(self.view, &history::change(&row, logged))?;
+        let known: Option<ChangeRow> = read(self.view, &row_keys::change(&row, logged))?;
         let role = match (known.map(|known| known.role), role) {
             (None, Role::Provisional { .. }) if self.is_dated(&row, &version)? => None,
             (Some(Role::Provisional { until: ours }), Role::Provisional { until }) => {

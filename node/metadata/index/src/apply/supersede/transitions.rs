@@ -16,13 +16,15 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::locks::is_same;
 use crate::apply::machine::MachineError;
-use crate::command::{Mutation, ObjectOutcome, Outcome, Refusal};
+use crate::command::{Outcome, Refusal};
 use crate::kv::{KvRead, Step};
-use crate::queries::derived::directly_after;
-use crate::queries::lost_versions::versions_superseded_by;
-use crate::queries::reclaim::earlier_lists::earlier_list;
-use crate::rows::transition::{ListChange, NewList};
-use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
+use crate::log::mutations::Mutation;
+use crate::objects::derived::directly_after;
+use crate::objects::operations::ObjectOutcome;
+use crate::objects::row::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
+use crate::objects::transition::{ListChange, NewList};
+use crate::reclaim::earlier_lists::earlier_list;
+use crate::recovery::lost_versions::versions_superseded_by;
 use crate::{keys, queries};
 
 /// The most queued rows that are searched for an expired version. Beyond it, a replaced list may keep its space.

@@ -6,13 +6,16 @@ use meridian_replicator::{OriginCursor, StableTimes};
 use meridian_types::{DatacenterId, Incarnation, LogPosition, Sequence, Stamp, Timestamp};
 use proptest::prelude::{Just, Strategy, prop, prop_assert_eq, prop_oneof, proptest};
 
+use crate::buckets::{names, write_freezes};
+use crate::partition::copy;
+use crate::tables::members;
 use crate::testing::{
     BUCKET, Group, attempt, dc, delete, delete_in, home, key, place, put, put_in, remove, time, upload_id,
 };
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, COPY_END, CatalogOperation, Command, CopiedPart, CopiedRow,
     CopyPhase, CopyReason, CopyRow, ObjectOutcome, ObjectVersion, Operation, Outcome, Profile, Refusal, Response,
-    Stored, UserChange, VersionKind, VersionMode, queries,
+    Stored, UserChange, VersionKind, VersionMode, queries, usage,
 };
 
 const BEGAN: Timestamp = Timestamp::from_raw(7_000);
@@ -30,14 +33,14 @@ pub(super) fn start(group: &mut Group, reason: CopyReason) -> CopyRow {
 
 /// The batch of rows that `source` returns for a copy that continues after the row key `after`.
 fn part(source: &Group, after: &Bytes, size_max: usize) -> CopiedPart {
-    let (rows, through) = queries::copied_rows(&source.kv, after, size_max).unwrap();
-    let logs = queries::copied_logs(&source.kv, source.machine.datacenter).unwrap();
+    let (rows, through) = copy::copied_rows(&source.kv, after, size_max).unwrap();
+    let logs = copy::copied_logs(&source.kv, source.machine.datacenter).unwrap();
     CopiedPart { began: BEGAN, after: after.clone(), through, rows, logs }
 }
 
 /// Merges one part and returns the progress of the copy.
 pub(super) fn merge_part(group: &mut Group, source: &Group, size_max: usize) -> CopyRow {
-    let after = queries::copy_row(&group.kv).unwrap().unwrap().after;
+    let after = copy::copy_row(&group.kv).unwrap().unwrap().after;
     let (row, refusal) = copied(group.apply(&Command::Adopt(Box::new(part(source, &after, size_max)))));
     assert_eq!(refusal, None);
     row.unwrap()
@@ -45,7 +48,7 @@ pub(super) fn merge_part(group: &mut Group, source: &Group, size_max: usize) -> 
 
 pub(super) fn end(group: &mut Group) {
     for phase in [CopyPhase::Rows, CopyPhase::Logs] {
-        while queries::copy_row(&group.kv).unwrap().unwrap().phase == phase {
+        while copy::copy_row(&group.kv).unwrap().unwrap().phase == phase {
             group.apply(&Command::EndCopyPhase { began: BEGAN, phase });
         }
     }
@@ -109,8 +112,8 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     b.pull(&c);
     assert_eq!(visible(&c), visible(&b));
     // The usage counts agree with the rows.
-    assert_eq!(queries::miscounted(&c.kv).unwrap(), None);
-    assert!(queries::bucket_usage(&c.kv, BUCKET).unwrap().objects != Stored::default());
+    assert_eq!(usage::miscounted(&c.kv).unwrap(), None);
+    assert!(usage::bucket_usage(&c.kv, BUCKET).unwrap().objects != Stored::default());
 }
 
 #[test]
@@ -331,9 +334,9 @@ fn the_catalog_is_copied_with_users_and_deleted_buckets() {
         Outcome::User(Ok(()))
     );
     copy(&mut c, &a, CopyReason::Joining);
-    assert_eq!(queries::buckets(&c.kv).unwrap(), queries::buckets(&a.kv).unwrap());
-    assert_eq!(queries::users(&c.kv).unwrap(), queries::users(&a.kv).unwrap());
-    assert!(queries::is_deleted(&c.kv, bucket).unwrap());
+    assert_eq!(names::buckets(&c.kv).unwrap(), names::buckets(&a.kv).unwrap());
+    assert_eq!(members::users(&c.kv).unwrap(), members::users(&a.kv).unwrap());
+    assert!(write_freezes::is_deleted(&c.kv, bucket).unwrap());
     assert!(matches!(c.propose(create("more")), Outcome::Bucket(BucketOutcome::Created { existed: false, .. })));
     let refused = c.apply(&Command::Adopt(Box::new(part(&Group::new(1), &Bytes::new(), 1))));
     assert_eq!(copied(refused).0.unwrap().phase, CopyPhase::Done);
@@ -393,7 +396,7 @@ fn pull_or_copy(groups: &mut [Group; 2], by: usize) {
     let cursor = to.cursor(origin.get());
     if cursor.position.sequence.next() < queries::oldest_kept(&from.kv, origin).unwrap() {
         // Each copy in a run needs a later start time than the previous one.
-        let began = queries::copy_row(&to.kv).unwrap().map_or(BEGAN, |row| row.began.next());
+        let began = copy::copy_row(&to.kv).unwrap().map_or(BEGAN, |row| row.began.next());
         copy_at(to, from, began);
     }
     to.pull(from);
@@ -408,7 +411,7 @@ fn copy_at(to: &mut Group, from: &Group, began: Timestamp) {
         assert_eq!(copied(to.apply(&Command::Adopt(Box::new(piece)))).1, None);
     }
     for phase in [CopyPhase::Rows, CopyPhase::Logs] {
-        while queries::copy_row(&to.kv).unwrap().unwrap().phase == phase {
+        while copy::copy_row(&to.kv).unwrap().unwrap().phase == phase {
             to.apply(&Command::EndCopyPhase { began, phase });
         }
     }

@@ -2,6 +2,7 @@
 
 use meridian_types::{BucketId, BucketName};
 
+use crate::buckets::names;
 use crate::testing::{Group, stamp};
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, BucketState, ConflictRow, DocumentKind, ObjectLock, Operation,
@@ -31,11 +32,11 @@ fn bucket_creation_is_idempotent_and_the_bucket_is_found_by_name_and_id() {
     assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(0), existed: false }));
     assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(0), existed: true }));
     assert_eq!(catalog.rows_of(b'l').len(), 1);
-    let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.id, row.owner.as_str(), row.created, row.deletions), (id(0), "alice", stamp(1, 1), 0));
-    assert_eq!(queries::bucket_by_id(&catalog.kv, id(0)).unwrap(), Some(row.clone()));
-    assert_eq!(queries::buckets(&catalog.kv).unwrap(), [row]);
-    assert_eq!(queries::bucket_by_id(&catalog.kv, id(1)).unwrap(), None);
+    assert_eq!(names::bucket_by_id(&catalog.kv, id(0)).unwrap(), Some(row.clone()));
+    assert_eq!(names::buckets(&catalog.kv).unwrap(), [row]);
+    assert_eq!(names::bucket_by_id(&catalog.kv, id(1)).unwrap(), None);
 }
 
 #[test]
@@ -47,19 +48,19 @@ fn a_deleted_bucket_keeps_its_row_and_a_recreated_bucket_gets_a_new_id() {
     assert_eq!(catalog.propose(delete(id(1))), Outcome::Refused(Refusal::BucketGone));
     assert_eq!(catalog.propose(delete(id(0))), Outcome::Bucket(BucketOutcome::Deleted));
     assert_eq!(catalog.propose(delete(id(0))), Outcome::Refused(Refusal::BucketGone));
-    let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.state, row.deletions, row.id), (BucketState::Deleted, 1, id(0)));
-    assert!(queries::buckets(&catalog.kv).unwrap().is_empty());
+    assert!(names::buckets(&catalog.kv).unwrap().is_empty());
     assert_eq!(catalog.propose(document(DocumentKind::Policy, "policy")), Outcome::Refused(Refusal::BucketGone));
 
     assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(1), existed: false }));
     assert_eq!(catalog.propose(delete(id(0))), Outcome::Refused(Refusal::BucketGone));
-    assert_eq!(queries::bucket_by_id(&catalog.kv, id(0)).unwrap(), None, "the name has a later bucket");
-    assert!(queries::bucket_by_id(&catalog.kv, id(1)).unwrap().is_some_and(|row| row.is_active()));
+    assert_eq!(names::bucket_by_id(&catalog.kv, id(0)).unwrap(), None, "the name has a later bucket");
+    assert!(names::bucket_by_id(&catalog.kv, id(1)).unwrap().is_some_and(|row| row.is_active()));
 
     let mut peer = Group::catalog(2);
     peer.pull(&catalog);
-    assert_eq!(queries::bucket(&peer.kv, &name()).unwrap(), queries::bucket(&catalog.kv, &name()).unwrap());
+    assert_eq!(names::bucket(&peer.kv, &name()).unwrap(), names::bucket(&catalog.kv, &name()).unwrap());
 }
 
 #[test]
@@ -70,7 +71,7 @@ fn concurrent_creates_merge_into_one_bucket_and_record_lost_settings() {
     a.pull(&b);
     b.pull(&a);
     for catalog in [&a, &b] {
-        let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+        let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
         assert_eq!((row.id, row.owner.as_str()), (id(0), "alice"), "the first creator must own the bucket");
         assert_eq!((row.settings.versioning, row.updated), (Versioning::Suspended, stamp(1, 2)));
         let conflicts = queries::conflicts(&catalog.kv, None, 9).unwrap();
@@ -85,7 +86,7 @@ fn concurrent_creates_merge_into_one_bucket_and_record_lost_settings() {
         let expected = [(stamp(1, 1), stamp(1, 2), "versioning"), (stamp(1, 2), stamp(1, 1), "bob")];
         assert_eq!(lost, expected.map(|(loser, winner, what)| (loser, winner, what.to_owned())));
     }
-    assert_eq!(queries::bucket(&a.kv, &name()).unwrap(), queries::bucket(&b.kv, &name()).unwrap());
+    assert_eq!(names::bucket(&a.kv, &name()).unwrap(), names::bucket(&b.kv, &name()).unwrap());
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn settings_change_and_replicate() {
     assert_eq!(b.propose(update(id(7))), Outcome::Refused(Refusal::NoSuchBucket));
     assert_eq!(b.propose(update(id(0))), Outcome::Bucket(BucketOutcome::Updated));
     a.pull(&b);
-    let row = queries::bucket(&a.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&a.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings, row.created, row.updated), (settings.clone(), stamp(1, 1), stamp(2, 2)));
     assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty(), "sequential changes must not conflict");
 }
@@ -129,7 +130,7 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
     a.pull(&b);
     b.pull(&a);
     for catalog in [&a, &b] {
-        let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+        let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
         let documents: Vec<&str> = row.settings.documents.values().map(String::as_str).collect();
         assert_eq!(documents, ["policy of b", "cors of a", "tags of b"]);
         let conflicts = queries::conflicts(&catalog.kv, None, 9).unwrap();
@@ -137,12 +138,12 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
         assert_eq!((name.as_str(), setting), ("photos", &SettingName::Document(DocumentKind::Policy)));
         assert_eq!((*winner, *loser), (stamp(2, 2), stamp(2, 1)));
     }
-    assert_eq!(queries::bucket(&a.kv, &name()).unwrap(), queries::bucket(&b.kv, &name()).unwrap());
+    assert_eq!(names::bucket(&a.kv, &name()).unwrap(), names::bucket(&b.kv, &name()).unwrap());
     // Both concurrent changes have been applied, so a further change is not a conflict. Removing a document counts as a
     // change.
     a.propose(document(DocumentKind::Policy, ""));
     b.pull(&a);
-    let row = queries::bucket(&b.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&b.kv, &name()).unwrap().unwrap();
     assert_eq!(row.settings.document(DocumentKind::Policy), None);
     assert_eq!(queries::conflicts(&b.kv, None, 9).unwrap().len(), 1);
 }
@@ -158,7 +159,7 @@ fn a_revision_applies_only_to_the_document_it_was_based_on() {
     assert_eq!(revise(None, "a"), Outcome::Bucket(BucketOutcome::Updated));
     assert_eq!(revise(None, "b"), Outcome::Refused(Refusal::PreconditionFailed));
     assert_eq!(revise(Some("a"), "a b"), Outcome::Bucket(BucketOutcome::Updated));
-    let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!(row.settings.document(DocumentKind::Tagging), Some("a b"));
 }
 
@@ -173,7 +174,7 @@ fn setting_an_object_lock_keeps_the_other_settings() {
             Outcome::Bucket(BucketOutcome::Updated)
         );
     }
-    let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings.versioning, row.settings.object_lock), (Versioning::Enabled, Some(ObjectLock::default())));
     assert_eq!(row.settings.document(DocumentKind::Policy), Some("p"));
 }
@@ -192,7 +193,7 @@ fn object_lock_keeps_versions_despite_a_concurrent_versioning_suspension() {
             Outcome::Bucket(BucketOutcome::Updated)
         );
     }
-    let settings = queries::bucket(&catalog.kv, &name()).unwrap().unwrap().settings;
+    let settings = names::bucket(&catalog.kv, &name()).unwrap().unwrap().settings;
     assert_eq!(settings.version_mode(), VersionMode::Versioned);
 }
 
@@ -204,6 +205,6 @@ fn a_recreated_bucket_does_not_inherit_settings() {
     catalog.propose(BucketOperation::Delete { name: name(), bucket: id(0) });
     assert_eq!(catalog.propose(document(DocumentKind::Policy, "q")), Outcome::Refused(Refusal::BucketGone));
     catalog.propose(create());
-    let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert!(row.settings.documents.is_empty() && row.changes.is_empty());
 }

@@ -1,11 +1,12 @@
 //! The rows of storage classes.
 
-use crate::command::{Mutation, Outcome};
-use crate::queries::class_rows::ClassRow;
-use crate::queries::compared_rows::ComparedRow;
-use crate::queries::kms_rows::KmsKeyRow;
-use crate::rows::Row;
-use crate::rows::table::{RowRefusal, Table};
+use crate::command::Outcome;
+use crate::comparison::compared_rows::ComparedRow;
+use crate::log::mutations::Mutation;
+use crate::objects::row::Row;
+use crate::tables::classes::ClassRow;
+use crate::tables::kms_keys::KmsKeyRow;
+use crate::tables::table::{RowRefusal, Table};
 use crate::testing::{Group, stamp};
 use crate::{CatalogOperation, ClassList, ClassSettings, Operation, queries};
 

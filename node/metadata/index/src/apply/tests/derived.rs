@@ -3,12 +3,12 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{PartitionId, Stamp, Timestamp};
 
-use crate::queries;
+use crate::renames::old_names;
 use crate::testing::{BUCKET, Group, annotate, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
     Change, ChunkRef, Command, Condition, Draft, EventKind, ImportOperation, LoanName, LoanOutcome, ObjectOperation,
     ObjectOutcome, OldName, Operation, Original, Outcome, Proposal, REQUESTS_REMEMBERED_MAX, Refusal, RenameOperation,
-    UploadOperation, VersionId, VersionKind, VersionMode, directly_after, lost_versions,
+    UploadOperation, VersionId, VersionKind, VersionMode, conflicts, directly_after, lost_versions, queries, reclaim,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
@@ -63,7 +63,7 @@ fn removal(version: VersionId, read: Stamp) -> Operation {
 
 fn reclaimable(group: &mut Group, through: Timestamp) -> usize {
     group.apply(&Command::Stable(StableTimes { meta: through, data: through, settled: through }));
-    let rows = queries::reclaimable_after(&group.kv, None, through, usize::MAX).unwrap();
+    let rows = reclaim::reclaimable_after(&group.kv, None, through, usize::MAX).unwrap();
     rows.iter().filter(|row| !row.chunks().is_empty()).count()
 }
 
@@ -311,7 +311,7 @@ fn the_old_bytes_stay_until_the_copy_is_everywhere() {
     a.pull(&b);
     assert_eq!(reclaimable(&mut a, time(b.greatest().raw() - 1)), 0);
     assert_eq!(reclaimable(&mut a, b.greatest()), 1);
-    let row = &queries::reclaimable_after(&a.kv, None, b.greatest(), 1).unwrap()[0];
+    let row = &reclaim::reclaimable_after(&a.kv, None, b.greatest(), 1).unwrap()[0];
     let live = crate::LiveChunks::new(&a.kv).unwrap().of(row).unwrap();
     assert!(!live.contains(&(row.chunks()[0].fid.volume, row.chunks()[0].fid.key)), "the old bytes are never deleted");
     let (name, all) = (row.name(), b.greatest());
@@ -361,12 +361,12 @@ fn a_renamed_version_is_kept_if_its_copy_is_lost_and_its_old_name_has_another_ob
             lose(&mut a, &[5]);
             lose(&mut a, &[5]);
         } else {
-            let names = queries::removed_names(&a.kv, dc(2), Timestamp::ZERO, 9).unwrap();
+            let names = old_names::removed_names(&a.kv, dc(2), Timestamp::ZERO, 9).unwrap();
             names.into_iter().for_each(|name| drop(a.propose(Operation::restore_old_name(name))));
         }
         c.pull(&a);
         for group in [&a, &c] {
-            let kept = queries::kept_loser(&group.kv, (BUCKET, &key("k")), old.stamp, group.greatest()).unwrap();
+            let kept = conflicts::kept_loser(&group.kv, (BUCKET, &key("k")), old.stamp, group.greatest()).unwrap();
             assert_eq!((shown(group, "k"), kept.as_ref()), (Some(6), Some(&old)));
         }
     }
@@ -378,13 +378,13 @@ fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
         let (mut a, mut b) = pair(mode);
         let (new, mut only_removal, mut only_new) = (rename(&mut b, mode), a.clone(), group(1, 1));
         only_removal.pull(&b);
-        for name in queries::removed_names(&only_removal.kv, dc(2), Timestamp::ZERO, 9).unwrap() {
+        for name in old_names::removed_names(&only_removal.kv, dc(2), Timestamp::ZERO, 9).unwrap() {
             only_removal.propose(Operation::restore_old_name(name));
         }
         assert_eq!(shown(&only_removal, "k"), Some(1));
 
         only_new.pull(&new);
-        let open = queries::open_renames(&only_new.kv, dc(2), (Timestamp::ZERO, Timestamp::MAX), 9).unwrap();
+        let open = old_names::open_renames(&only_new.kv, dc(2), (Timestamp::ZERO, Timestamp::MAX), 9).unwrap();
         let (name, chunks) = (&open[0].row.old_names[0], open[0].row.chunks.clone());
         a.propose(RenameOperation::RemoveCopiedName {
             bucket: BUCKET,
@@ -393,7 +393,7 @@ fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
             after: name.version,
             chunks,
         });
-        assert!(shown(&a, "k").is_none() && queries::removed_at(&a.kv, BUCKET, name).unwrap().is_some());
+        assert!(shown(&a, "k").is_none() && old_names::removed_at(&a.kv, BUCKET, name).unwrap().is_some());
     }
 }
 
@@ -409,7 +409,7 @@ fn a_copy_does_not_disturb_a_concurrent_rename_without_a_copy() {
     a.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key("k"), version, lent, is_taken: true });
     lose(&mut a, &[5]);
     assert_eq!(shown(&a, "k"), None, "two names have the same bytes");
-    let row = &queries::superseded_after(&a.kv, None, Timestamp::MAX, 1).unwrap()[0];
+    let row = &reclaim::superseded_after(&a.kv, None, Timestamp::MAX, 1).unwrap()[0];
     let live = crate::LiveChunks::new(&a.kv).unwrap().of(row).unwrap();
     assert!(live.contains(&(row.chunks()[0].fid.volume, row.chunks()[0].fid.key)));
 }

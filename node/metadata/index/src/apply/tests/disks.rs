@@ -2,14 +2,14 @@
 
 use meridian_types::{BucketId, BucketName, Incarnation, Timestamp};
 
-use crate::DiskWriter::{Host, Nobody, Node};
-use crate::queries::bucket_rows::{disk, disks};
-use crate::rows::Row;
-use crate::rows::disk::DiskFence;
+use crate::DiskWriter::{self, Host, Nobody, Node};
+use crate::buckets::disks::DiskFence;
+use crate::buckets::disks::names::{disk, disks};
+use crate::objects::row::Row;
 use crate::testing::{Group, body, key};
 use crate::{
-    BucketOperation, BucketOutcome, BucketSettings, Command, Condition, DiskLabel, DiskOperation, DiskPass, DiskWriter,
-    Draft, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, SettingChange, VersionMode, Versioning,
+    BucketOperation, BucketOutcome, BucketSettings, Command, Condition, DiskLabel, DiskOperation, DiskPass, Draft,
+    ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, SettingChange, VersionMode, Versioning,
 };
 
 fn own_name(number: u8) -> BucketName {

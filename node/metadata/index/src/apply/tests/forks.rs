@@ -3,13 +3,14 @@
 use meridian_types::{BucketId, BucketName, Timestamp};
 use proptest::prelude::{prop, proptest};
 
-use crate::rows::Row;
-use crate::rows::fork::NameClaim;
+use crate::buckets::forks::NameClaim;
+use crate::buckets::{names, write_freezes};
+use crate::objects::row::Row;
 use crate::testing::{BUCKET, Group, annotate, attempt, body, key, put, put_if, stamp, time, version};
 use crate::{
     BucketOperation, BucketOutcome, BucketRow, BucketSettings, Change, Command, Condition, DocumentKind, Fork,
     ForkOperation, ForkState, HoldId, Moment, NameTurn, ObjectOperation, ObjectOutcome, Operation, Outcome, Protection,
-    Refusal, SettingChange, VersionKind, VersionMode, queries,
+    Refusal, SettingChange, VersionKind, VersionMode,
 };
 
 fn name() -> BucketName {
@@ -44,7 +45,7 @@ fn create_bucket() -> Operation {
 }
 
 fn holder(catalog: &Group) -> Option<BucketId> {
-    queries::bucket(&catalog.kv, &name()).unwrap().filter(BucketRow::is_active).map(|row| row.id)
+    names::bucket(&catalog.kv, &name()).unwrap().filter(BucketRow::is_active).map(|row| row.id)
 }
 
 #[test]
@@ -55,7 +56,7 @@ fn the_later_of_two_forks_keeps_its_own_name_for_ever() {
     b.propose(create_fork(2, Timestamp::MAX));
     let (first, second) = (holder(&a).unwrap(), holder(&b).unwrap());
     assert_eq!(a.propose(create_bucket()), Outcome::Bucket(BucketOutcome::Created { bucket: first, existed: true }));
-    assert_eq!(queries::bucket(&a.kv, &fork(1).own_name).unwrap(), None, "a bucket has one name");
+    assert_eq!(names::bucket(&a.kv, &fork(1).own_name).unwrap(), None, "a bucket has one name");
     let change = SettingChange::Document(DocumentKind::Cors, Some("rules".into()));
     b.propose(BucketOperation::Change { bucket: second, change });
     a.pull(&b);
@@ -66,13 +67,13 @@ fn the_later_of_two_forks_keeps_its_own_name_for_ever() {
     b.pull(&a);
     for catalog in [&a, &b] {
         assert_eq!(holder(catalog), None);
-        assert!(queries::is_deleted(&catalog.kv, first).unwrap());
-        let row = queries::bucket(&catalog.kv, &"new--fork-020202020202".parse().unwrap()).unwrap().unwrap();
+        assert!(write_freezes::is_deleted(&catalog.kv, first).unwrap());
+        let row = names::bucket(&catalog.kv, &"new--fork-020202020202".parse().unwrap()).unwrap().unwrap();
         assert_eq!((row.id, row.settings.document(DocumentKind::Cors)), (second, Some("rules")));
     }
     a.propose(create_bucket());
     assert_eq!(holder(&a), Some(BucketId::derive(&name(), 0)));
-    assert!(queries::bucket_by_id(&a.kv, first).unwrap().is_some(), "its forks still read it");
+    assert!(names::bucket_by_id(&a.kv, first).unwrap().is_some(), "its forks still read it");
 }
 
 proptest! {
@@ -101,11 +102,11 @@ proptest! {
         for (at, catalog) in all.iter_mut().enumerate() {
             (1..3).for_each(|next| catalog.pull(&before[(at + next) % 3]));
         }
-        let rows = queries::buckets(&all[0].kv).unwrap();
+        let rows = names::buckets(&all[0].kv).unwrap();
         assert!(forks.iter().all(|id| rows.iter().any(|row| row.id == *id)));
         for catalog in &all {
-            assert_eq!(queries::buckets(&catalog.kv).unwrap(), rows);
-            assert!(rows.iter().all(|row| queries::bucket(&catalog.kv, &row.name).unwrap().as_ref() == Some(row)));
+            assert_eq!(names::buckets(&catalog.kv).unwrap(), rows);
+            assert!(rows.iter().all(|row| names::bucket(&catalog.kv, &row.name).unwrap().as_ref() == Some(row)));
         }
     }
 }

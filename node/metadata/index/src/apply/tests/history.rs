@@ -10,16 +10,17 @@ use meridian_replicator::StableTimes;
 use meridian_types::{NeedleKey, ObjectKey, Stamp, Timestamp, VolumeId};
 
 use super::adopt::{copy, end, merge_part, settle, start};
+use crate::history::row::{ChangeRow, HistoryState, Role};
+use crate::history::{self, PastView, Reviewer, Reviews, Which, row_keys};
 use crate::kv::{KvError, KvRead, Visit};
-use crate::queries::history::{self, PastView, Reviewer, Reviews, Which};
-use crate::rows::Row;
-use crate::rows::history::{ChangeRow, HistoryState, Role};
+use crate::objects::row::Row;
+use crate::objects::version_list;
 use crate::testing::{BUCKET, Group, annotate, body, chunk, dc, delete, key, put, request, stamp, time, version};
 use crate::{
     Activity, Change, ChunkList, ChunkRef, Command, Condition, CopyReason, HistoryHead, HistoryStep, HoldId,
     ImportOperation, IndexError, ListChange, ListQuery, ListedVersion, LiveChunks, Moment, NewList, ObjectBody,
     ObjectOperation, ObjectOutcome, ObjectVersion, Operation, Original, Outcome, Proposal, Protection, Response,
-    VersionKind, VersionListQuery, VersionMode, keys, queries,
+    VersionKind, VersionListQuery, VersionMode, keys, queries, reclaim,
 };
 
 type Needles = BTreeSet<(VolumeId, NeedleKey)>;
@@ -89,7 +90,7 @@ fn review(group: &mut Group, protection: &Protection, unread: Timestamp) -> (Nee
 fn reclaim(group: &mut Group, protection: &Protection, unread: Timestamp) -> Needles {
     settle(group, unread);
     let (mut deleted, mut retirements) = (review(group, protection, unread).0, Vec::new());
-    let due = queries::reclaimable_after(&group.kv, None, unread, usize::MAX).unwrap();
+    let due = reclaim::reclaimable_after(&group.kv, None, unread, usize::MAX).unwrap();
     let live = LiveChunks::new(&group.kv).unwrap();
     for row in &due {
         match history::retirement(&group.kv, &live, row).unwrap() {
@@ -116,7 +117,7 @@ fn history_rows(group: &Group) -> usize {
 
 fn versions(kv: &dyn KvRead) -> Vec<ListedVersion> {
     let query = VersionListQuery { limit: usize::MAX, ..VersionListQuery::default() };
-    let mut versions = queries::list_versions(kv, BUCKET, &query).unwrap().versions;
+    let mut versions = version_list::list_versions(kv, BUCKET, &query).unwrap().versions;
     versions.iter_mut().for_each(|listed| listed.row.cursors = Default::default());
     versions
 }
@@ -140,7 +141,7 @@ fn a_hold_keeps_only_its_own_state_and_is_not_reviewed_again() {
     assert_eq!((shown(&group.kv, "a", 2), shown(&group.kv, "a", 9), group.rows_of(b'q').len()), (Some(2), None, 0));
     assert_eq!(review(&mut group, &protection(999, &[2]), ms(999)).1, 0);
     let mut swept = Needles::new();
-    queries::visit_chunks(&group.kv, &mut |chunk| swept.extend(chunk.needles())).unwrap();
+    reclaim::visit_chunks(&group.kv, &mut |chunk| swept.extend(chunk.needles())).unwrap();
     assert_eq!(swept, needles(&[2]));
     assert_eq!((reclaim(&mut group, &protection(999, &[]), ms(999)), history_rows(&group)), (needles(&[2]), 0));
 }
@@ -373,6 +374,6 @@ fn rows_have_fixed_bytes_and_damage_is_detected() {
     check(ChangeRow { role: Role::NewName { ended: Some(time(6)) }, version }, "aa010301060501000002000700");
     check(HistoryState { epoch: 3, guessed: time(4) }, "ab010304");
     check(HistoryHead { additions: 2, due: Some(time(3)), pause: time(4), has_retired: true }, "ac010201030401");
-    let place = keys::history::change(&keys::object_null(BUCKET, &key("a")), stamp(1, 1));
+    let place = row_keys::change(&keys::object_null(BUCKET, &key("a")), stamp(1, 1));
     assert_eq!(hex::encode(place), format!("7b{}610000fffffffffffffffefe", "b7".repeat(16)));
 }

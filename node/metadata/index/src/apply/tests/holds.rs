@@ -5,7 +5,8 @@ use meridian_types::{BucketId, BucketName, Timestamp};
 use proptest::prelude::{prop, prop_assert_eq, proptest};
 
 use crate::holds::{omits_write, protections};
-use crate::rows::Row;
+use crate::objects::row::Row;
+use crate::partition::copy;
 use crate::testing::{BUCKET, Group, dc, put, stamp, time};
 use crate::{
     BucketHolds, BucketOperation, Command, ComparedRow, CopiedPart, CopyReason, HoldChange, HoldId, HoldKind, HoldLoss,
@@ -201,7 +202,7 @@ fn holds_survive_the_reuse_of_the_name_and_a_full_copy() {
     assert_eq!(hold(&mut a, 2, HoldKind::Fork { fork: BUCKET }, 1000, Timestamp::MAX), DONE);
     assert_eq!(holds(&a).latest().unwrap().owner, "ann");
 
-    let (began, (rows, through)) = (second(1001), queries::copied_rows(&a.kv, b"", usize::MAX).unwrap());
+    let (began, (rows, through)) = (second(1001), copy::copied_rows(&a.kv, b"", usize::MAX).unwrap());
     new.apply(&Command::StartCopy { reason: CopyReason::Joining, began, again: false });
     new.apply(&Command::Adopt(Box::new(CopiedPart { began, after: Default::default(), through, rows, logs: vec![] })));
     assert_eq!(holds(&new).rows, holds(&a).rows);

@@ -3,10 +3,11 @@
 
 use meridian_types::{BucketId, BucketName};
 
+use crate::buckets::names;
 use crate::testing::{BUCKET, Group, attempt, create_upload, dc, delete, home, put, put_if, upload_id};
 use crate::{
     BucketHome, BucketOperation, BucketOutcome, BucketSettings, Command, Condition, Draft, ObjectOutcome, Operation,
-    Outcome, Refusal, Response, SettingChange, UploadOperation, UploadOutcome, WriteFreezeAttempt, queries,
+    Outcome, Refusal, Response, SettingChange, UploadOperation, UploadOutcome, WriteFreezeAttempt,
 };
 
 fn write_freeze(group: &mut Group, attempt: WriteFreezeAttempt, raised: bool) {
@@ -124,7 +125,7 @@ fn a_home_changes_only_under_the_write_freeze_of_the_same_attempt() {
     let settings = BucketSettings { home: Some(dc(2)), ..BucketSettings::default() };
     let create = BucketOperation::Create { name: name(), settings, owner: "alice".to_owned() };
     catalog.propose(create.clone());
-    let home_of = |catalog: &Group| queries::bucket(&catalog.kv, &name()).unwrap().unwrap().home();
+    let home_of = |catalog: &Group| names::bucket(&catalog.kv, &name()).unwrap().unwrap().home();
     assert_eq!(home_of(&catalog), None, "a home was set without a write freeze");
     assert_eq!(catalog.propose(moved(2)), Outcome::Refused(Refusal::Misdirected));
     assert_eq!(home_of(&catalog), None);
@@ -163,7 +164,7 @@ fn a_bucket_is_created_with_its_home_under_a_write_freeze() {
     catalog.apply(&Command::WriteFreeze { bucket: id(), attempt: attempt(1, 1), raised: true });
     let created = catalog.propose(under(attempt(1, 1), create));
     assert_eq!(created, Outcome::Bucket(BucketOutcome::Created { bucket: id(), existed: false }));
-    let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
+    let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!(row.home(), Some(BucketHome { changed: row.created, datacenter: Some(dc(2)) }));
     // Another datacenter concurrently creates a bucket with the same name and no home. The merged bucket keeps its
     // home.
@@ -171,5 +172,5 @@ fn a_bucket_is_created_with_its_home_under_a_write_freeze() {
     let plain = BucketSettings::default();
     other.propose(BucketOperation::Create { name: name(), settings: plain, owner: "bob".to_owned() });
     other.pull(&catalog);
-    assert_eq!(queries::bucket(&other.kv, &name()).unwrap().unwrap().home(), row.home());
+    assert_eq!(names::bucket(&other.kv, &name()).unwrap().unwrap().home(), row.home());
 }

@@ -1,6 +1,7 @@
 //! Imports that run concurrently with the writes of clients.
 
-use crate::rows::imported_place;
+use crate::objects::row::imported_place;
+use crate::objects::version_list;
 use crate::testing::{BUCKET, Group, annotate, body, delete_in, key, put_in, time};
 use crate::{
     Change, Command, Condition, ImportOperation, ObjectOutcome, Operation, Original, Outcome, Refusal, VersionId,
@@ -32,7 +33,7 @@ fn at(modified_ms: u64, rank: u16) -> VersionMode {
 /// The numbers of the listed versions, the newest first.
 fn listed(group: &Group) -> Vec<Option<u64>> {
     let query = VersionListQuery { limit: 99, ..VersionListQuery::default() };
-    let page = queries::list_versions(&group.kv, BUCKET, &query).unwrap();
+    let page = version_list::list_versions(&group.kv, BUCKET, &query).unwrap();
     assert_eq!(page.versions.iter().filter(|version| version.is_latest).count(), page.versions.len().min(1));
     page.versions.iter().map(|version| version.row.body().map(|body| body.size - 1000)).collect()
 }

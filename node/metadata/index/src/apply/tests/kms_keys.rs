@@ -1,8 +1,8 @@
 //! Tests of the rows of KMS keys.
 
-use crate::queries::compared_rows::ComparedRow;
-use crate::rows::Row;
-use crate::rows::table::Table;
+use crate::comparison::compared_rows::ComparedRow;
+use crate::objects::row::Row;
+use crate::tables::table::Table;
 use crate::testing::{Group, stamp};
 use crate::{
     CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Mutation, Operation, Outcome, kms_key_row, queries,

@@ -6,13 +6,13 @@ use meridian_types::{BucketId, EntryHash, Incarnation, RequestId, Sequence, Stam
 
 use crate::apply::machine::{CONFLICTS_KEPT_MAX, REQUESTS_REMEMBERED_MAX};
 use crate::kv::{KvRead, WriteSet};
-use crate::rows::Row;
+use crate::objects::row::Row;
 use crate::testing::{
     BUCKET, Group, attempt, body, chunk, dc, delete, key, place, put, put_if, request, seen, stamp, time,
 };
 use crate::{
     BucketOperation, Command, Condition, Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal,
-    ReclaimRow, Refusal, Response, VersionId, VersionKind, VersionMode, keys, queries,
+    ReclaimRow, Refusal, Response, VersionId, VersionKind, VersionMode, keys, queries, reclaim,
 };
 
 fn proposal(number: u64, stamp: Stamp, operation: Operation) -> Proposal {
@@ -58,11 +58,11 @@ fn overwrites_and_deletes_retain_the_superseded_row() {
     assert_eq!(group.propose(delete("a")), deleted(stamp(4, 1), false));
     assert_eq!(group.propose(delete("never")), deleted(stamp(5, 1), false));
 
-    let queue = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
+    let queue = reclaim::superseded_after(&group.kv, None, time(9), 9).unwrap();
     let queued: Vec<_> = queue.into_iter().map(|found| (found.superseding, found.key, found.row)).collect();
     let wanted = [(stamp(2, 1), first), (stamp(3, 1), second), (stamp(4, 1), tombstone)];
     assert_eq!(queued, wanted.map(|(superseding, row)| (superseding, key("a"), ReclaimRow::Version(row))));
-    assert_eq!(queries::superseded_after(&group.kv, None, time(2), 9).unwrap().len(), 1);
+    assert_eq!(reclaim::superseded_after(&group.kv, None, time(2), 9).unwrap().len(), 1);
     assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty());
 }
 

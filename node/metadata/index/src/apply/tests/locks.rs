@@ -6,7 +6,8 @@ use meridian_types::Timestamp;
 use crate::testing::{BUCKET, Group, annotate, body, delete, key, put, put_in, remove};
 use crate::{
     Change, Command, Condition, ConflictRow, ImportOperation, LoanOutcome, LostWrite, ObjectOperation, ObjectOutcome,
-    Operation, Outcome, Refusal, RenameOperation, Retention, RetentionMode, VersionId, VersionMode, queries,
+    Operation, Outcome, Refusal, RenameOperation, Retention, RetentionMode, VersionId, VersionMode, conflicts, queries,
+    reclaim,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -74,13 +75,13 @@ fn after_every_order(groups: &[Group; 3]) -> Vec<Group> {
 /// Checks that the first write of "a" is stored, and that its bytes are not queued for reclaim.
 fn check_kept(group: &Group) {
     assert_eq!(group.object("a").and_then(|row| Some(row.body()?.chunks.clone())), Some(body(1).chunks));
-    let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, 99).unwrap();
+    let queue = reclaim::superseded_after(&group.kv, None, Timestamp::MAX, 99).unwrap();
     assert!(queue.iter().all(|row| row.chunks() != body(1).chunks), "the bytes wait for reclaim");
 }
 
 fn check_removed(group: &Group) {
     assert_eq!(group.object("a"), None);
-    let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, 99).unwrap();
+    let queue = reclaim::superseded_after(&group.kv, None, Timestamp::MAX, 99).unwrap();
     assert_eq!(queue.iter().filter(|row| row.chunks() == body(1).chunks).count(), 1);
 }
 
@@ -208,7 +209,7 @@ fn a_locked_null_version_outlives_concurrent_overwrites() {
     let last = b.row("a").unwrap().stamp;
     for group in after_every_order(&[a, b, c]) {
         check_kept(&group);
-        let kept = queries::kept_loser(&group.kv, (BUCKET, &key("a")), last, group.greatest()).unwrap();
+        let kept = conflicts::kept_loser(&group.kv, (BUCKET, &key("a")), last, group.greatest()).unwrap();
         assert_eq!(kept.map(|row| row.stamp), Some(last), "the write that lost can be restored");
     }
 }

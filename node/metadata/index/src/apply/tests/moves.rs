@@ -6,11 +6,15 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
 
-use crate::command::{Command, Condition, LoanOutcome, ObjectOutcome, Operation, Outcome, Refusal, RenameOperation};
-use crate::queries;
-use crate::queries::moves::{LoanDecision, LoanName};
-use crate::rows::attributes::Change;
+use crate::command::{Command, Operation, Outcome, Refusal};
+use crate::objects::attributes::Change;
+use crate::objects::operations::{Condition, ObjectOutcome};
+use crate::partition::copy;
+use crate::renames::moves::{self, LoanDecision, LoanName};
+use crate::renames::old_names;
+use crate::renames::operations::{LoanOutcome, RenameOperation};
 use crate::testing::{BUCKET, Group, annotate, attempt, dc, delete, key, put};
+use crate::{queries, reclaim};
 
 fn lend(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {
     let version = group.row(from).unwrap().stamp;
@@ -37,7 +41,7 @@ fn end(group: &mut Group, from: &str, version: Stamp, name: LoanName, is_taken: 
 fn dead_chunks(group: &mut Group) -> usize {
     let all = group.greatest();
     group.apply(&Command::Stable(StableTimes { meta: all, data: all, ..StableTimes::default() }));
-    let rows = queries::reclaimable_after(&group.kv, None, all, usize::MAX).unwrap();
+    let rows = reclaim::reclaimable_after(&group.kv, None, all, usize::MAX).unwrap();
     let dead = rows.iter().map(|row| {
         let live = crate::LiveChunks::new(&group.kv).unwrap().of(row).unwrap();
         row.chunks().iter().flat_map(|chunk| chunk.fids()).filter(|fid| !live.contains(&(fid.volume, fid.key))).count()
@@ -64,7 +68,7 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
         Outcome::Loan(LoanOutcome::Ended),
         "a retry must change nothing"
     );
-    assert!(old.object("a").is_none() && queries::open_loans(&old.kv, 1).unwrap().is_empty());
+    assert!(old.object("a").is_none() && moves::open_loans(&old.kv, 1).unwrap().is_empty());
     assert_eq!(new.object("b").unwrap().body().unwrap().etag, etag);
     assert_eq!(dead_chunks(&mut old), 0);
 
@@ -77,7 +81,7 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
 }
 
 fn open_renames(group: &Group) -> Vec<crate::OpenRename> {
-    queries::open_renames(&group.kv, dc(1), (Timestamp::ZERO, Timestamp::MAX), usize::MAX).unwrap()
+    old_names::open_renames(&group.kv, dc(1), (Timestamp::ZERO, Timestamp::MAX), usize::MAX).unwrap()
 }
 
 #[test]
@@ -94,14 +98,14 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     other_new.pull(&new);
     let [rename] = &open_renames(&other_new)[..] else { panic!("one rename is open") };
     let (name, chunks) = (rename.row.old_names[0].clone(), rename.row.chunks.clone());
-    assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), None);
+    assert_eq!(old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap(), None);
 
     let remove = Operation::Rename(RenameOperation::RemoveOldName { bucket: BUCKET, name: name.clone(), chunks });
     assert_eq!(other_old.propose(remove.clone()), Outcome::Loan(LoanOutcome::Ended));
-    let removed_at = queries::removed_at(&other_old.kv, BUCKET, &name).unwrap();
+    let removed_at = old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap();
     assert!(other_old.object("a").is_none() && removed_at.is_some());
     assert_eq!(other_old.propose(remove), Outcome::Loan(LoanOutcome::Ended));
-    assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
+    assert_eq!(old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
     assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
     // The first datacenter was only cut off, and now reconnects. Both datacenters have removed the old name, and the
     // two removals must yield the same row.
@@ -109,9 +113,9 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     old.pull(&other_old);
     assert_eq!(old.row("a").map(|row| row.stamp), other_old.row("a").map(|row| row.stamp));
 
-    assert!(queries::has_renames_before(&other_new.kv, dc(1), Incarnation(1)).unwrap());
-    assert!(!queries::has_renames_before(&other_new.kv, dc(1), Incarnation(0)).unwrap());
-    let (copied, _) = queries::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
+    assert!(old_names::has_renames_before(&other_new.kv, dc(1), Incarnation(1)).unwrap());
+    assert!(!old_names::has_renames_before(&other_new.kv, dc(1), Incarnation(0)).unwrap());
+    let (copied, _) = copy::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
     assert!(copied.iter().any(|row| row.key.starts_with(b"R")), "the rename row must be copied");
     other_new.apply(&Command::History(Box::new(crate::HistoryStep::EndRenames {
         stamps: vec![rename.stamp],
@@ -223,7 +227,7 @@ fn a_loan_can_end_while_its_bucket_is_frozen() {
         old.propose(delete("a"));
         old.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 9), raised: true });
         assert_eq!(end(&mut old, "a", version, name, is_taken), Outcome::Loan(LoanOutcome::Ended));
-        assert!(queries::open_loans(&old.kv, 1).unwrap().is_empty());
+        assert!(moves::open_loans(&old.kv, 1).unwrap().is_empty());
         assert_eq!(dead_chunks(&mut old), usize::from(!is_taken));
     }
 }
@@ -319,7 +323,7 @@ fn rename(old: &mut Group) -> Stamp {
 fn drop_reclaimed(group: &mut Group) -> usize {
     let all = group.greatest();
     group.apply(&Command::Stable(StableTimes { meta: all, data: all, ..StableTimes::default() }));
-    let rows = queries::reclaimable_after(&group.kv, None, all, usize::MAX).unwrap();
+    let rows = reclaim::reclaimable_after(&group.kv, None, all, usize::MAX).unwrap();
     group.apply(&Command::Reclaimed { rows: rows.iter().map(|row| row.name()).collect() });
     rows.len()
 }

@@ -5,7 +5,7 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
 
-use crate::queries::reclaim::ENTRIES_TRIMMED_MAX;
+use crate::reclaim::{self, ENTRIES_TRIMMED_MAX, Reclaimable};
 use crate::testing::{
     BUCKET, Group, body, create_upload, dc, delete, key, place, put, put_in, remove, time, upload_id,
 };
@@ -32,13 +32,13 @@ fn reclaimed_rows_are_dropped_only_after_the_stable_data_time_has_passed_them() 
     for number in 1..=3 {
         group.propose(put("a", number));
     }
-    let rows: Vec<_> = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
-    assert_eq!(rows.iter().map(queries::Reclaimable::size).collect::<Vec<_>>(), [1001, 1002]);
-    let rows: Vec<_> = rows.iter().map(queries::Reclaimable::name).collect();
+    let rows: Vec<_> = reclaim::superseded_after(&group.kv, None, time(9), 9).unwrap();
+    assert_eq!(rows.iter().map(Reclaimable::size).collect::<Vec<_>>(), [1001, 1002]);
+    let rows: Vec<_> = rows.iter().map(Reclaimable::name).collect();
     stable(&mut group, 2);
-    assert_eq!(queries::reclaimable_after(&group.kv, None, time(9), 9).unwrap().len(), 1);
-    assert!(queries::reclaimable_after(&group.kv, None, time(1), 9).unwrap().is_empty());
-    assert!(queries::reclaimable_after(&group.kv, Some(&rows[0]), time(9), 9).unwrap().is_empty());
+    assert_eq!(reclaim::reclaimable_after(&group.kv, None, time(9), 9).unwrap().len(), 1);
+    assert!(reclaim::reclaimable_after(&group.kv, None, time(1), 9).unwrap().is_empty());
+    assert!(reclaim::reclaimable_after(&group.kv, Some(&rows[0]), time(9), 9).unwrap().is_empty());
     assert_eq!(group.apply(&Command::Reclaimed { rows: rows.clone() }), Response::Done);
     assert_eq!(group.rows_of(b'q').len(), 1, "the row that is not stable yet must stay");
     stable(&mut group, 3);
@@ -58,7 +58,7 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
         if mode == VersionMode::Versioned {
             group.propose(remove("a", VersionId::Stamp(crate::testing::stamp(1, 1))));
         }
-        let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
+        let rows = reclaim::superseded_after(&group.kv, None, time(9), 9).unwrap();
         let chunk = body(1).chunks[0].fid;
         let live = crate::LiveChunks::new(&group.kv).unwrap().of(&rows[0]).unwrap();
         assert!(live.contains(&(chunk.volume, chunk.key)), "{mode:?}");
@@ -75,8 +75,8 @@ fn chunks_of_a_repeated_put_are_queued_only_when_the_second_attempt_is_overwritt
     for number in [1, 1, 2] {
         group.propose(put("a", number));
     }
-    let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
-    assert_eq!(rows.iter().map(queries::Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
+    let rows = reclaim::superseded_after(&group.kv, None, time(9), 9).unwrap();
+    assert_eq!(rows.iter().map(Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
 }
 
 /// A request that stores a part is applied twice. Another request may upload the same part number in between.
@@ -98,7 +98,7 @@ fn chunks_of_a_repeated_part_are_live_after_its_upload_is_completed() {
         let complete =
             UploadOperation::Complete { bucket: BUCKET, key: key("a"), upload, parts, mode, condition, checksums };
         assert!(matches!(group.propose(complete), Outcome::Upload(UploadOutcome::Completed { .. })));
-        let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
+        let rows = reclaim::superseded_after(&group.kv, None, time(9), 9).unwrap();
         assert_eq!(rows.len(), 2 * (numbers.len() - 2));
         let chunk = body(1).chunks[0].fid;
         for row in rows.iter().filter(|row| row.chunks()[0].fid == chunk) {
@@ -148,11 +148,11 @@ fn one_command_trims_a_bounded_number_of_entries() {
         group.propose(put("a", number));
     }
     stable(&mut group, u64::MAX >> 1);
-    assert_eq!(queries::trimmable(&group.kv, dc(1), 10).unwrap(), [(dc(1), place(ENTRIES_TRIMMED_MAX as u64 - 8))]);
+    assert_eq!(reclaim::trimmable(&group.kv, dc(1), 10).unwrap(), [(dc(1), place(ENTRIES_TRIMMED_MAX as u64 - 8))]);
     assert!(trim(&mut group, 1, u64::MAX));
     assert!(!trim(&mut group, 1, u64::MAX));
     assert_eq!(group.rows_of(b'l').len(), 1);
-    assert!(queries::trimmable(&group.kv, dc(1), 10).unwrap().is_empty());
+    assert!(reclaim::trimmable(&group.kv, dc(1), 10).unwrap().is_empty());
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
     assert_eq!(group.propose(part(2)), Outcome::Upload(UploadOutcome::PartStored));
     for to in [needles, time(5)] {
         assert_eq!(group.apply(&Command::RaiseHorizon { to }), Response::Done);
-        assert_eq!(queries::horizon(&group.kv).unwrap(), needles, "the horizon must never move back");
+        assert_eq!(reclaim::horizon(&group.kv).unwrap(), needles, "the horizon must never move back");
     }
     assert_eq!(group.propose(put("a", 3)), Outcome::Refused(Refusal::TookTooLong));
     assert_eq!(group.propose(part(4)), Outcome::Refused(Refusal::TookTooLong));
@@ -221,7 +221,7 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
 
     // The deleted object is still in the history and in the reclaim queue, so its needles also count as used.
     let mut used = Vec::new();
-    queries::visit_chunks(&group.kv, &mut |chunk| used.push(chunk.fid.key)).unwrap();
+    reclaim::visit_chunks(&group.kv, &mut |chunk| used.push(chunk.fid.key)).unwrap();
     assert_eq!(used, [1, 2, 1].map(|number| body(number).chunks[0].fid.key));
 
     let mut chunk = body(5).chunks[0];

@@ -12,6 +12,7 @@ use crate::testing::{
 use crate::{
     BucketOperation, Command, Condition, ConflictRow, LostWrite, Mutation, ObjectOutcome, Operation, Outcome, Part,
     PartChoice, ReclaimRow, Refusal, RemoteOutcome, UploadOperation, UploadOutcome, VersionKind, VersionMode, queries,
+    reclaim,
 };
 
 #[test]
@@ -95,7 +96,7 @@ fn concurrent_writes_converge_and_the_loser_is_recorded() {
         };
         assert_eq!(queries::conflicts(&group.kv, None, 9).unwrap(), [conflict]);
         assert!(queries::conflicts(&group.kv, Some(lost.stamp), 9).unwrap().is_empty());
-        let queue = queries::superseded_after(&group.kv, None, won.stamp.timestamp, 9).unwrap();
+        let queue = reclaim::superseded_after(&group.kv, None, won.stamp.timestamp, 9).unwrap();
         assert_eq!((queue.len(), queue[0].superseding), (1, won.stamp));
         assert_eq!(queue[0].row, ReclaimRow::Version(lost.clone()));
     }

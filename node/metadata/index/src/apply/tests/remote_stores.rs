@@ -1,11 +1,12 @@
 //! The rows of remote stores.
 
-use crate::command::{Mutation, Outcome};
-use crate::queries::compared_rows::ComparedRow;
-use crate::queries::kms_rows::KmsKeyRow;
-use crate::queries::remote_rows::{RemoteChange, RemoteRow, remote_row};
-use crate::rows::Row;
-use crate::rows::table::Table;
+use crate::command::Outcome;
+use crate::comparison::compared_rows::ComparedRow;
+use crate::log::mutations::Mutation;
+use crate::objects::row::Row;
+use crate::tables::kms_keys::KmsKeyRow;
+use crate::tables::remotes::{RemoteChange, RemoteRow, remote_row};
+use crate::tables::table::Table;
 use crate::testing::{Group, stamp};
 use crate::{CatalogOperation, ClassList, RemoteLocation, queries};
 

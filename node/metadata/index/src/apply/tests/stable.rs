@@ -8,7 +8,7 @@ use meridian_replicator::StableTimes;
 use crate::apply::RELEASES_IN_COMMAND_MAX;
 use crate::kv::WriteSet;
 use crate::testing::{BUCKET, Group, dc, delete, key, put, put_if, time};
-use crate::{Command, Condition, ObjectOutcome, Outcome, Response, VersionKind, keys, queries};
+use crate::{Command, Condition, ObjectOutcome, Outcome, Response, VersionKind, keys, queries, reclaim};
 
 fn stable(meta: u64, data: u64, settled: u64) -> StableTimes {
     StableTimes { meta: time(meta), data: time(data), settled: time(settled) }
@@ -106,10 +106,10 @@ fn superseded_rows_are_reclaimed_only_past_the_stable_data_time() {
     group.propose(put("a", 1));
     group.propose(put("a", 2));
     release(&mut group, stable(2, 1, 2));
-    assert!(queries::reclaimable(&group.kv, 9).unwrap().is_empty());
+    assert!(reclaim::reclaimable(&group.kv, 9).unwrap().is_empty());
     assert!(queries::is_stable_due(&group.kv, dc(1), stable(2, 2, 2)).unwrap());
     release(&mut group, stable(2, 2, 2));
-    assert_eq!(queries::reclaimable(&group.kv, 9).unwrap().len(), 1);
+    assert_eq!(reclaim::reclaimable(&group.kv, 9).unwrap().len(), 1);
     assert_eq!(group.rows_of(b'q').len(), 1, "the row must stay queued until it is reclaimed");
 }
 

@@ -7,7 +7,7 @@ use super::adopt::{copy, settle};
 use crate::testing::{BUCKET, Group, annotate, body, delete, key, put};
 use crate::{
     Change, ChunkList, ChunkRef, Command, CopyReason, ListChange, NewList, ObjectOperation, ObjectOutcome,
-    ObjectVersion, Operation, Outcome, Refusal, RenameOperation, VersionMode, queries,
+    ObjectVersion, Operation, Outcome, Refusal, RenameOperation, VersionMode, reclaim,
 };
 
 /// Gives `row` the chunks of `body(number)`.
@@ -22,7 +22,7 @@ fn transition(row: &ObjectVersion, number: u64) -> Operation {
 }
 
 fn queued(group: &Group) -> Vec<ChunkRef> {
-    let rows = queries::superseded_after(&group.kv, None, Timestamp::MAX, usize::MAX).unwrap();
+    let rows = reclaim::superseded_after(&group.kv, None, Timestamp::MAX, usize::MAX).unwrap();
     rows.iter().flat_map(|row| row.chunks().to_vec()).collect()
 }
 

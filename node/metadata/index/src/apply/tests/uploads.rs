@@ -7,7 +7,7 @@ use meridian_types::{Sequence, UploadId};
 use crate::testing::{BUCKET, Group, attempt, chunk, create_upload, dc, key, put, stamp, time, upload_id};
 use crate::{
     Checksum, ChecksumAlgorithm, ChunkRef, Command, Condition, Operation, Outcome, Part, PartChoice, PartSize,
-    ReclaimRow, Refusal, UploadOperation, UploadOutcome, VersionId, VersionMode, queries,
+    ReclaimRow, Refusal, UploadOperation, UploadOutcome, VersionId, VersionMode, queries, reclaim,
 };
 
 fn part(number: u64, size: u64) -> Part {
@@ -64,7 +64,7 @@ fn uploading() -> (Group, UploadId) {
 }
 
 fn queued_parts(group: &Group) -> Vec<(u16, Part)> {
-    let queue = queries::superseded_after(&group.kv, None, time(u64::MAX), 99).unwrap();
+    let queue = reclaim::superseded_after(&group.kv, None, time(u64::MAX), 99).unwrap();
     let part = |row| match row {
         ReclaimRow::Part { number, part, .. } => Some((number, part)),
         ReclaimRow::Version(_) => None,

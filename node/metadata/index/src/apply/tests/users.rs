@@ -1,5 +1,6 @@
 //! Tests of users, their access keys and policies, and groups.
 
+use crate::tables::members;
 use crate::testing::{Group, stamp};
 use crate::{
     AccessKey, CatalogOperation, GroupChange, MemberKind, Operation, Outcome, Profile, REGISTERS_MAX, Register, Secret,
@@ -47,9 +48,9 @@ fn a_user_is_found_by_access_key_until_the_key_or_the_user_is_deleted() {
     catalog.propose(delete_key("bob", "K1"));
     assert_eq!(queries::user_changes(&catalog.kv).unwrap(), before + 1);
     assert_eq!((holder(&catalog, "K1"), holder(&catalog, "K2")), (None, Some("bob".to_owned())));
-    assert_eq!(queries::users(&catalog.kv).unwrap().len(), 1);
+    assert_eq!(members::users(&catalog.kv).unwrap().len(), 1);
     catalog.propose(change("bob", UserChange::Delete));
-    assert_eq!((holder(&catalog, "K2"), queries::users(&catalog.kv).unwrap().len()), (None, 0));
+    assert_eq!((holder(&catalog, "K2"), members::users(&catalog.kv).unwrap().len()), (None, 0));
     assert_eq!(queries::user(&catalog.kv, "bob").unwrap(), None);
     assert_eq!(catalog.propose(add_key("bob", "K3")), refused(UserRefusal::NotFound));
 }
@@ -199,7 +200,7 @@ fn member_names_are_unique_within_an_account_only() {
     assert_eq!(catalog.propose(change("A1", UserChange::Profile(renamed))), Outcome::User(Ok(())));
     let ann = queries::user(&catalog.kv, "A1").unwrap().unwrap();
     assert_eq!((ann.profile.display_name.as_str(), ann.account()), ("ANN", "acme"), "the account changed");
-    assert_eq!(queries::users(&catalog.kv).unwrap().len(), 3, "a role must not be listed as a user");
+    assert_eq!(members::users(&catalog.kv).unwrap().len(), 3, "a role must not be listed as a user");
     assert_eq!(queries::all_members(&catalog.kv).unwrap().len(), 4);
 }
 
@@ -234,7 +235,7 @@ fn an_account_has_limits_of_its_own() {
     assert_eq!(catalog.propose(member("R", "other", "more", kind)), done);
     assert_eq!(catalog.propose(change("P0", UserChange::Delete)), done);
     assert_eq!(catalog.propose(member("Q", "acme", "more", kind)), done);
-    assert_eq!(queries::members_of(&catalog.kv, "acme", kind).unwrap().len(), kind.in_account_max());
+    assert_eq!(members::members_of(&catalog.kv, "acme", kind).unwrap().len(), kind.in_account_max());
     let large = |number: usize, document| {
         change(&format!("P{number}"), UserChange::Policy { name: "large".to_owned(), document })
     };

@@ -2,11 +2,12 @@
 
 use meridian_types::Stamp;
 
+use crate::objects::version_list;
 use crate::testing::{BUCKET, Group, annotate, body, delete, delete_in, key, put, put_in, remove, stamp, time};
 use crate::{
     Change, Command, Condition, ImportOperation, ListQuery, Mutation, ObjectOperation, ObjectOutcome, ObjectVersion,
     Operation, Original, Outcome, ReclaimRow, Refusal, RemoteOutcome, Retention, RetentionMode, VersionId, VersionKind,
-    VersionListQuery, VersionMode, Wanted, queries,
+    VersionListQuery, VersionMode, Wanted, queries, reclaim,
 };
 
 const ENABLED: VersionMode = VersionMode::Versioned;
@@ -24,7 +25,7 @@ fn etag(group: &Group) -> Option<String> {
 }
 
 fn queued(group: &Group) -> Vec<Stamp> {
-    let queue = queries::superseded_after(&group.kv, None, time(u64::MAX), 99).unwrap();
+    let queue = reclaim::superseded_after(&group.kv, None, time(u64::MAX), 99).unwrap();
     let stamp = |row| match row {
         ReclaimRow::Version(version) => version.stamp,
         ReclaimRow::Part { .. } => panic!(),
@@ -113,7 +114,7 @@ fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
         let page = queries::list(&group.kv, BUCKET, &ListQuery { limit: 9, ..ListQuery::default() }).unwrap();
         assert_eq!(page.entries[0].modified_ms, MODIFIED_MS + 3);
         let query = VersionListQuery { limit: 9, ..VersionListQuery::default() };
-        let page = queries::list_versions(&group.kv, BUCKET, &query).unwrap();
+        let page = version_list::list_versions(&group.kv, BUCKET, &query).unwrap();
         let id = |row: &ObjectVersion| row.original.as_ref().and_then(|original| original.version_id.clone()).unwrap();
         let listed: Vec<_> =
             page.versions.iter().map(|it| (it.row.version, id(&it.row), it.row.modified_ms() - MODIFIED_MS)).collect();

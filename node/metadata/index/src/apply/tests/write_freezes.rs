@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use meridian_types::{BucketId, BucketName};
 
+use crate::buckets::{names, write_freezes};
 use crate::kv::{KvError, KvRead, MemoryKv, Visit};
 use crate::testing::{BUCKET, Group, attempt, dc, put};
 use crate::{
@@ -91,7 +92,7 @@ fn the_catalog_reports_the_outcome_of_an_attempt() {
     let change = SettingChange::Home(Some(dc(2)));
     let moved = under(id(0), attempt(1, 1), Operation::Bucket(BucketOperation::Change { bucket: id(0), change }));
     assert_eq!(catalog.propose(moved), Outcome::Bucket(BucketOutcome::Updated));
-    let home = queries::bucket(&catalog.kv, &name()).unwrap().unwrap().home();
+    let home = names::bucket(&catalog.kv, &name()).unwrap().unwrap().home();
     assert!(home.is_some_and(|home| home.datacenter == Some(dc(2))));
     assert_eq!(outcome(&catalog, id(0), 1), WriteFreezeOutcome::Over { home });
     // An abandoned attempt cannot commit, however late its proposal arrives.
@@ -119,8 +120,8 @@ fn a_deleted_bucket_is_reported_as_deleted_even_if_its_successor_arrives_first()
     assert_eq!(a.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(1), existed: false }));
     c.pull(&a);
     c.pull(&b);
-    assert!(queries::is_deleted(&c.kv, id(0)).unwrap() && !queries::is_deleted(&c.kv, id(1)).unwrap());
-    assert!(queries::bucket_by_id(&c.kv, id(0)).unwrap().is_none());
+    assert!(write_freezes::is_deleted(&c.kv, id(0)).unwrap() && !write_freezes::is_deleted(&c.kv, id(1)).unwrap());
+    assert!(names::bucket_by_id(&c.kv, id(0)).unwrap().is_none());
 }
 
 #[test]
@@ -132,11 +133,11 @@ fn a_change_under_a_write_freeze_applies_only_to_the_frozen_bucket() {
     catalog.propose(create());
     catalog.propose(delete(id(0)));
     assert_eq!(catalog.propose(under(id(0), attempt(1, 1), create())), Outcome::Refused(Refusal::Frozen));
-    assert!(!queries::bucket(&catalog.kv, &name()).unwrap().unwrap().is_active());
+    assert!(!names::bucket(&catalog.kv, &name()).unwrap().unwrap().is_active());
     catalog.propose(create());
     write_freeze(&mut catalog, id(0), attempt(1, 2), true);
     assert_eq!(catalog.propose(under(id(0), attempt(1, 2), delete(id(1)))), Outcome::Refused(Refusal::Misdirected));
-    assert!(queries::bucket(&catalog.kv, &name()).unwrap().unwrap().is_active());
+    assert!(names::bucket(&catalog.kv, &name()).unwrap().unwrap().is_active());
 }
 
 #[test]
@@ -149,7 +150,7 @@ fn open_write_freezes_are_listed_in_pages() {
     write_freeze(&mut group, buckets[3], attempt(1, 1), false);
     let (mut found, mut after) = (Vec::new(), None);
     loop {
-        let page = queries::open_write_freezes(&group.kv, after, 2).unwrap();
+        let page = write_freezes::open_write_freezes(&group.kv, after, 2).unwrap();
         found.extend(page.write_freezes);
         after = page.next;
         if after.is_none() {
@@ -157,7 +158,7 @@ fn open_write_freezes_are_listed_in_pages() {
         }
     }
     assert_eq!(found, [0, 1, 2, 4].map(|at| (buckets[at], vec![attempt(1, 1)])));
-    assert_eq!(queries::open_write_freezes(&group.kv, None, 9).unwrap().next, None);
+    assert_eq!(write_freezes::open_write_freezes(&group.kv, None, 9).unwrap().next, None);
 }
 
 /// Counts the reads of a partition.
@@ -193,7 +194,7 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     }
     let look = |group: &Group| {
         let counted = Counted { kv: &group.kv, reads: AtomicUsize::new(0) };
-        let open = queries::open_write_freezes(&counted, None, 512).unwrap().write_freezes;
+        let open = write_freezes::open_write_freezes(&counted, None, 512).unwrap().write_freezes;
         (open.len(), counted.reads.into_inner())
     };
     assert_eq!(look(&group).0, 100);
@@ -225,7 +226,7 @@ fn lowered_write_freezes_and_those_of_deleted_buckets_are_not_listed() {
         write_freeze(&mut group, *bucket, attempt(1, 1), true);
     }
     let open = |group: &Group, after, limit| {
-        let page = queries::open_write_freezes(&group.kv, after, limit).unwrap();
+        let page = write_freezes::open_write_freezes(&group.kv, after, limit).unwrap();
         (page.write_freezes.into_iter().map(|(bucket, _)| bucket).collect::<Vec<_>>(), page.next)
     };
     assert_eq!(open(&group, None, 3), (held[..3].to_vec(), Some(held[2])));

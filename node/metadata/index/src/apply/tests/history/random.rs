@@ -7,7 +7,7 @@ use proptest::prelude::{any, prop, proptest};
 
 use super::*;
 use crate::RestoreOperation;
-use crate::rows::moment::restore::{RestoreContent, RestoreWrite};
+use crate::restores::row::{RestoreContent, RestoreWrite};
 use crate::testing::remove;
 use crate::{
     CopiedPart, CopyPhase, LoanName, LoanOutcome, Mutation, ObjectOperation, Operation, Outcome, RemoteOutcome,

@@ -1,0 +1,138 @@
+//! Creates the buckets of virtual disks, and decides which operations may change them.
+//!
+//! Invariants (`generations-fence-writes`): a fence only rises. Without a fence of the present incarnation, no
+//! generation writes.
+
+use meridian_types::{BucketId, Planted, Stamp};
+
+use crate::apply::Apply;
+use crate::apply::machine::MachineError;
+use crate::buckets::disks::names::disk;
+use crate::buckets::disks::{DESCRIPTOR_KEY, DiskFence, DiskPass, DiskWriter};
+use crate::objects::row::Row;
+use crate::{
+    BucketOperation, BucketOutcome, DiskOperation, DocumentKind, ImportOperation, ObjectOperation, Operation, Outcome,
+    RecoveryOperation, Refusal, RenameOperation, UploadOperation, keys, queries,
+};
+
+impl Apply<'_, '_> {
+    pub(super) fn change_disk(&mut self, stamp: Stamp, change: DiskOperation) -> Result<Outcome, MachineError> {
+        match change {
+            DiskOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
+                Ok(Outcome::Refused(Refusal::TookTooLong))
+            }
+            DiskOperation::Create { own_name, mut label, mut settings, owner, .. } => {
+                label.turn = match disk(self.view, &label.name)? {
+                    Some(known) if known.row.is_active() => {
+                        return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: known.row.id, existed: true }));
+                    }
+                    Some(deleted) => deleted.label.turn + 1,
+                    None => 0,
+                };
+                settings.documents.insert(DocumentKind::Disk, label.document());
+                self.create_bucket(stamp, own_name, settings.without_home(), owner)
+            }
+            DiskOperation::Fence { bucket, generation, writer } => {
+                let (place, new) = (keys::disk_fence(bucket), self.fence_of(generation, writer));
+                if let Some(old) = queries::read::<DiskFence>(self.view, &place)? {
+                    // Writes of the host may have been lost with the old incarnation. A node repeats its work.
+                    let least =
+                        if old.incarnation == new.incarnation { old.writer } else { old.writer.max(DiskWriter::Node) };
+                    if (generation, writer) < (old.generation, least) {
+                        return Ok(Outcome::Refused(Refusal::GenerationEnded));
+                    }
+                }
+                self.view.put(place, new.to_record());
+                self.stamped(stamp);
+                Ok(Outcome::DiskFenced { stamp })
+            }
+        }
+    }
+
+    fn fence_of(&self, generation: u64, writer: DiskWriter) -> DiskFence {
+        DiskFence { generation, writer, incarnation: self.state.incarnation }
+    }
+
+    /// Whether a bucket can have a write freeze. A disk has fences instead.
+    pub(super) fn can_freeze(bucket: BucketId) -> bool {
+        !bucket.is_disk()
+    }
+
+    /// The outcome with which a disk refuses an operation. `None` also if the operation changes no disk.
+    pub(super) fn disk_refusal(
+        &self,
+        operation: &Operation,
+        pass: Option<DiskPass>,
+    ) -> Result<Option<Outcome>, MachineError> {
+        let Some(bucket) = operation.guarded_bucket().filter(|bucket| bucket.is_disk()) else { return Ok(None) };
+        let key = match operation {
+            Operation::Object(ObjectOperation::Put { key, .. } | ObjectOperation::Delete { key, .. }) => Some(key),
+            Operation::Restore(step) => step.write().map(|write| &write.key),
+            Operation::Import(ImportOperation::Put { .. }) if pass == Some(DiskPass::Inherited) => return Ok(None),
+            _ => None,
+        };
+        Ok(match (pass, key.map(|key| key.as_str() == DESCRIPTOR_KEY)) {
+            (Some(DiskPass::Descriptor), Some(true)) => None,
+            (Some(DiskPass::Generation(generation, writer @ (DiskWriter::Host | DiskWriter::Node))), Some(false)) => {
+                let is_current =
+                    queries::read(self.view, &keys::disk_fence(bucket))? == Some(self.fence_of(generation, writer));
+                (!is_current && !Planted::FenceIgnored.is_enabled())
+                    .then_some(Outcome::Refused(Refusal::GenerationEnded))
+            }
+            _ => Some(Outcome::Refused(Refusal::NotForDisks)),
+        })
+    }
+}
+
+impl Operation {
+    /// The bucket for which this operation needs a pass, if it is a disk. Each new operation must be listed here.
+    fn guarded_bucket(&self) -> Option<BucketId> {
+        match self {
+            // It changes nothing that a host can see.
+            Self::Object(ObjectOperation::Annotate { change: crate::Change::SealedKey(_), .. }) => None,
+            Self::Object(
+                ObjectOperation::Put { bucket, .. }
+                | ObjectOperation::Delete { bucket, .. }
+                | ObjectOperation::DeleteVersion { bucket, .. }
+                | ObjectOperation::Annotate { bucket, .. }
+                | ObjectOperation::DeleteRead { bucket, .. }
+                | ObjectOperation::RemoveRead { bucket, .. }
+                | ObjectOperation::ReplaceRead { bucket, .. },
+            )
+            | Self::Upload(
+                UploadOperation::Create { bucket, .. }
+                | UploadOperation::PutPart { bucket, .. }
+                | UploadOperation::Complete { bucket, .. }
+                | UploadOperation::Abort { bucket, .. },
+            )
+            | Self::Rename(
+                RenameOperation::LendChunks { bucket, .. }
+                | RenameOperation::ClaimName { bucket, .. }
+                | RenameOperation::TakeChunks { bucket, .. }
+                | RenameOperation::TakeCopy { bucket, .. }
+                | RenameOperation::EndLoan { bucket, .. }
+                | RenameOperation::RemoveOldName { bucket, .. }
+                | RenameOperation::RemoveCopiedName { bucket, .. }
+                | RenameOperation::RestoreCopiedName { bucket, .. },
+            )
+            | Self::Import(
+                ImportOperation::Put { bucket, .. }
+                | ImportOperation::Remove { bucket, .. }
+                | ImportOperation::Withdraw { bucket, .. },
+            )
+            | Self::Drive { bucket, .. }
+            | Self::Recovery(RecoveryOperation::ExpectLateWrites { bucket, .. }) => Some(*bucket),
+            Self::Object(ObjectOperation::Edit(edit)) => Some(edit.bucket),
+            Self::Object(ObjectOperation::Transition(change)) => Some(change.bucket),
+            Self::Restore(step) => step.write().map(|write| write.bucket),
+            Self::Bucket(BucketOperation::Change { bucket, change }) => {
+                crate::BucketKind::Vdisk.missing_for(change).map(|_| *bucket)
+            }
+            // These remove only rows whose bytes are lost, and markers that hide nothing.
+            Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
+            // A client's DeleteBucket has a write freeze, which no disk allows.
+            Self::Bucket(BucketOperation::Create { .. } | BucketOperation::Delete { .. }) => None,
+            Self::Rename(RenameOperation::DecideLoan { .. }) | Self::Disk(_) | Self::Hold(_) | Self::Catalog(_) => None,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Reads the buckets of the catalog, under the names that clients use.
+//!
+//! A fork is stored under a unique name, and claims the name that was requested. Of concurrent claims, that of an
+//! ordinary bucket wins, and then that of the earliest fork (`forks-never-merge`).
+//!
+//! Invariants: a bucket has one name at a time. A fork that has lost its claim never gets the name back.
+
+pub(crate) use crate::buckets::disks::names::{disk, disks};
+use crate::buckets::forks::names::named;
+use meridian_types::{BucketId, BucketName};
+
+use crate::buckets::forks::NameClaim;
+use crate::buckets::row::{BucketRow, StoredBucket};
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::KvRead;
+use crate::queries::{collect, decode, read};
+
+pub(crate) fn stored_bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<StoredBucket>, IndexError> {
+    read(kv, &keys::bucket(name))
+}
+
+/// The row of the bucket with this name, even if the bucket is deleted. The caller checks the row's state.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, IndexError> {
+    let has_name = |row: &BucketRow| row.name == *name;
+    let row = stored_as(kv, name)?.filter(has_name);
+    if row.as_ref().is_some_and(BucketRow::is_active) {
+        return Ok(row);
+    }
+    let Some(claim) = read::<NameClaim>(kv, &keys::name_claim(name))? else { return Ok(row) };
+    Ok(stored_as(kv, &claim.own_name)?.filter(has_name).or(row))
+}
+
+/// The row of the bucket with this id, even if the bucket is deleted. Returns `None` if a newer bucket has reused the
+/// name, unless this one is a fork.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn bucket_by_id(kv: &dyn KvRead, id: BucketId) -> Result<Option<BucketRow>, IndexError> {
+    let start = keys::bucket_names(id);
+    let name = collect(kv, &start, &keys::successor(start.clone()), 1, |row, _| {
+        keys::parse_bucket_name(row).ok_or_else(|| IndexError::key(row)).map(Some)
+    })?;
+    let Some(name) = name.first() else { return Ok(None) };
+    Ok(stored_as(kv, name)?.filter(|row| row.id == id))
+}
+
+/// All active buckets, sorted by name.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn buckets(kv: &dyn KvRead) -> Result<Vec<BucketRow>, IndexError> {
+    let rows = collect(kv, keys::BUCKETS, &keys::successor(keys::BUCKETS.to_vec()), usize::MAX, |key, value| {
+        let stored: StoredBucket = decode(key, value)?;
+        Ok(stored.row.is_active().then_some(stored.row))
+    })?;
+    let mut rows = rows.into_iter().map(|row| named(kv, row)).collect::<Result<Vec<_>, _>>()?;
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(rows)
+}
+
+fn stored_as(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, IndexError> {
+    stored_bucket(kv, name)?.map(|stored| named(kv, stored.row)).transpose()
+}

@@ -1,0 +1,5 @@
+//! Renames of objects: the loans of their chunks, and their old names.
+
+pub(crate) mod moves;
+pub(crate) mod old_names;
+pub(crate) mod operations;

@@ -1,0 +1,193 @@
+//! The rows of users and members by their account and kind, so that no account has to read those of another.
+//!
+//! Invariant: `MEMBERS` has one entry for each active row of `USERS`.
+
+use meridian_types::Stamp;
+
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::{KvRead, Overlay};
+use crate::objects::merge::{merge_group, merge_user};
+use crate::objects::row::Row;
+use crate::queries::{collect, user, user_changes};
+use crate::tables::table::Table;
+use crate::tables::users::{GroupRow, MemberKind, Registers, UserRow, present};
+
+/// The classes of rows that were not made through IAM. No class is zero, which would end the account in a key.
+const ACCOUNT: u8 = 1;
+const USER_IN_ACCOUNT: u8 = 2;
+const KINDS: [MemberKind; 5] =
+    [MemberKind::User, MemberKind::Group, MemberKind::Role, MemberKind::Policy, MemberKind::Provider];
+
+fn class_of(kind: MemberKind) -> u8 {
+    USER_IN_ACCOUNT + 1 + kind as u8
+}
+
+/// The key of a row's entry in `MEMBERS`.
+pub(crate) fn entry_of(row: &UserRow) -> Vec<u8> {
+    let class = match row.profile.is_member() {
+        true => class_of(row.profile.kind),
+        false if row.account() == row.profile.id => ACCOUNT,
+        false => USER_IN_ACCOUNT,
+    };
+    [keys::members(class, Some(row.account())).as_slice(), row.name.as_bytes()].concat()
+}
+
+/// The names and sizes of the rows of a class.
+fn entries(kv: &dyn KvRead, class: u8, account: Option<&str>) -> Result<Vec<(String, u64)>, IndexError> {
+    if account.is_some_and(|account| account.contains('\0')) {
+        return Ok(Vec::new());
+    }
+    let start = keys::members(class, account);
+    collect(kv, &start, &keys::successor(start.clone()), usize::MAX, |row, value| {
+        let size = <[u8; 8]>::try_from(value).ok().map(u64::from_be_bytes);
+        let (name, size) = keys::parse_user_name(row).zip(size).ok_or_else(|| IndexError::key(row))?;
+        Ok(Some((name.to_owned(), size)))
+    })
+}
+
+fn rows(kv: &dyn KvRead, classes: &[u8], account: Option<&str>) -> Result<Vec<UserRow>, IndexError> {
+    let mut rows = Vec::new();
+    for &class in classes {
+        for (name, _) in entries(kv, class, account)? {
+            rows.extend(user(kv, &name)?);
+        }
+    }
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(rows)
+}
+
+/// The active row of the account with this canonical id. The built-in administrator has none.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn account(kv: &dyn KvRead, id: &str) -> Result<Option<UserRow>, IndexError> {
+    Ok(rows(kv, &[ACCOUNT], Some(id))?.into_iter().next())
+}
+
+/// The active rows of one kind in an account, sorted by the names of the rows. The account's own row is not among them.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn members_of(kv: &dyn KvRead, account: &str, kind: MemberKind) -> Result<Vec<UserRow>, IndexError> {
+    match kind {
+        MemberKind::User => rows(kv, &[USER_IN_ACCOUNT, class_of(kind)], Some(account)),
+        kind => rows(kv, &[class_of(kind)], Some(account)),
+    }
+}
+
+/// All active users, sorted by name.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn users(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
+    rows(kv, &[ACCOUNT, USER_IN_ACCOUNT, class_of(MemberKind::User)], None)
+}
+
+/// Like `users`, without those that accounts have made.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn users_of_administrator(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
+    rows(kv, &[ACCOUNT, USER_IN_ACCOUNT], None)
+}
+
+/// Whether the account of a member has room for `row`, whose record has `size` bytes. A row may always shrink.
+pub(crate) fn has_room(kv: &dyn KvRead, row: &UserRow, size: u64) -> Result<bool, IndexError> {
+    let (mut others, mut total, mut before) = (0, size, None);
+    for kind in KINDS {
+        for (name, size) in entries(kv, class_of(kind), Some(row.account()))? {
+            if name == row.name {
+                before = Some(size);
+            } else {
+                others += usize::from(kind == row.profile.kind);
+                total += size;
+            }
+        }
+    }
+    let is_counted = before.is_some() || others < row.profile.kind.in_account_max();
+    Ok(before >= Some(size) || (is_counted && total <= crate::ACCOUNT_SIZE_MAX))
+}
+
+impl Table for UserRow {
+    const PREFIX: &'static [u8] = keys::USERS;
+    const NAME: &'static str = "user";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn updated(&self) -> Stamp {
+        self.updated
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        let keys = stamps_of(&self.access_keys).chain(stamps_of(&self.policies));
+        let all = keys.chain(stamps_of(&self.attached)).chain(stamps_of(&self.groups));
+        all.chain([self.profile_changed, self.updated]).collect()
+    }
+
+    fn is_valid(&self) -> bool {
+        [&self.name, &self.profile.id, self.account()].into_iter().all(is_valid_text)
+            && self.access_keys.keys().all(|key| is_valid_text(key))
+    }
+
+    fn merged(&self, incoming: &Self) -> Self {
+        merge_user(Some(self), incoming)
+    }
+
+    fn index(&self, before: Option<&Self>, view: &mut Overlay<'_>) -> Result<(), IndexError> {
+        if let Some(before) = before {
+            present(&before.access_keys).for_each(|(key, _)| view.delete(keys::access_key(key, &before.name)));
+            view.delete(entry_of(before));
+        }
+        present(&self.access_keys).for_each(|(key, _)| view.put(keys::access_key(key, &self.name), Vec::new()));
+        if self.is_active() {
+            view.put(entry_of(self), (self.to_record().len() as u64).to_be_bytes().to_vec());
+        }
+        count_user_change(view)
+    }
+}
+
+impl Table for GroupRow {
+    const PREFIX: &'static [u8] = keys::GROUPS;
+    const NAME: &'static str = "group";
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn updated(&self) -> Stamp {
+        self.updated
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        stamps_of(&self.policies).chain([self.state_changed, self.updated]).collect()
+    }
+
+    fn is_valid(&self) -> bool {
+        is_valid_text(&self.name)
+    }
+
+    fn merged(&self, incoming: &Self) -> Self {
+        merge_group(Some(self), incoming)
+    }
+
+    fn index(&self, _before: Option<&Self>, view: &mut Overlay<'_>) -> Result<(), IndexError> {
+        count_user_change(view)
+    }
+}
+
+fn stamps_of<T>(registers: &Registers<T>) -> impl Iterator<Item = Stamp> + '_ {
+    registers.values().map(|register| register.changed)
+}
+
+fn count_user_change(view: &mut Overlay<'_>) -> Result<(), IndexError> {
+    let count = user_changes(view)? + 1;
+    view.put(keys::USER_CHANGES.to_vec(), count.to_be_bytes().to_vec());
+    Ok(())
+}
+
+pub(crate) fn is_valid_text(text: &str) -> bool {
+    !text.is_empty() && !text.contains('\0')
+}
