@@ -177,7 +177,7 @@ impl Batch {
                     is_certain,
                 }));
             }
-            if let Some(edits) = queries::history::retirement(view, &live, &row)? {
+            if let Some(edits) = queries::retirement(view, &live, &row)? {
                 batch.retirements.push(edits);
             } else if row.chunks().iter().any(|chunk| reclaim.is_deleted_here(chunk)) {
                 reclaim.add_needles(&mut batch.needles, row.chunks(), &live.of(&row)?);

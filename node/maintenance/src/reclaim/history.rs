@@ -1,5 +1,5 @@
 //! Prunes history, and deletes the needles that only history has kept (docs/design/history.md). The decisions are made
-//! by `queries::history::Reviewer`.
+//! by `queries::Reviewer`.
 //!
 //! Invariants: protections are read after the time against which they are measured (`holds-arrive-first`). A needle
 //! stays retired until it is deleted on every replica.
@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use meridian_index::queries::history::{self, Reviewer, Reviews};
+use meridian_index::queries::{Reviewer, Reviews, waiting_buckets};
 use meridian_index::{ChunkRef, HistoryStep, Protection, query};
 use meridian_replication::in_words;
 use meridian_store::GroupView;
@@ -60,7 +60,7 @@ impl Reclaim {
         queue: &mut Queue,
         protections: &Protections,
     ) -> Result<(), String> {
-        let buckets = self.read(partition, |view| history::waiting_buckets(view)).await?;
+        let buckets = self.read(partition, |view| waiting_buckets(view)).await?;
         let protections = Arc::new(protections.of(self, buckets).await?);
         let until = Instant::now() + QUEUE_TIME_MAX;
         while Instant::now() < until {

@@ -27,7 +27,7 @@ mod operations;
 mod reclaim;
 mod remote;
 mod restores;
-mod stable;
+pub(crate) mod stable;
 mod supersede;
 mod uploads;
 mod usage;
@@ -40,13 +40,12 @@ use bytes::Bytes;
 use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, Incarnation, Stamp, Timestamp, TraceContext};
 
-use crate::apply::machine::{IndexMachine, MachineError};
+use crate::apply::machine::MachineError;
 use crate::command::{Command, Response};
 use crate::history::row::Role;
 use crate::kv::Overlay;
-use crate::objects::row::{PartitionState, Row};
-use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::reclaim::horizon;
+use crate::partition::{self, IndexMachine, LOG_HASH_LENGTH, PartitionState, horizon};
+use crate::record::Row;
 use crate::usage::Usage;
 use crate::{backups, keys};
 
@@ -59,7 +58,7 @@ pub(crate) fn apply(
     view: &mut Overlay<'_>,
     command: Command,
 ) -> Result<Response, MachineError> {
-    let before = queries::state(view)?;
+    let before = partition::state(view)?;
     let horizon = if let Command::Local(_) = &command { horizon(view)? } else { Timestamp::ZERO };
     let mut apply = Apply {
         machine,

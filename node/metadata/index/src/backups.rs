@@ -20,9 +20,10 @@ use crate::kv::{KvRead, Overlay, Step};
 use crate::log::logged::{entry, version_of};
 use crate::log::mutations::Mutation;
 use crate::objects::derived::position_of;
-use crate::objects::row::{ObjectVersion, Row, is_derived};
-use crate::partition::copy;
-use crate::queries::{self, collect, read, scan};
+use crate::objects::row::{ObjectVersion, is_derived};
+use crate::objects::versions;
+use crate::partition::{self, copy};
+use crate::record::{Row, collect, read, scan};
 use crate::{keys, usage};
 
 /// The most entries of one log, and the most keys of a comparison, in one step.
@@ -108,8 +109,8 @@ impl Cause {
 
 fn unread(kv: &dyn KvRead, own: DatacenterId, bucket: BucketId, after: &CursorVector) -> Result<Unread, IndexError> {
     let mut found = Unread { through: after.clone(), ..Unread::default() };
-    for origin in queries::state(kv)?.cursors.iter().map(|(origin, _)| origin).chain([own]) {
-        let trimmed = queries::trimmed(kv, origin)?.map(|last| OriginCursor::from(last.position));
+    for origin in partition::state(kv)?.cursors.iter().map(|(origin, _)| origin).chain([own]) {
+        let trimmed = partition::trimmed(kv, origin)?.map(|last| OriginCursor::from(last.position));
         if let Some(trimmed) = trimmed.filter(|trimmed| *trimmed > after.get(origin)) {
             found.has_gap = true;
             found.through.advance(origin, trimmed);
@@ -196,7 +197,7 @@ pub(crate) fn backlog(kv: &dyn KvRead, scope: &BackupScope) -> Result<BackupBack
     };
     known.counts[BackupState::Waiting as usize] += log.changes.len() as u64;
     let is_due = log.has_gap || progress.requests != scope.requests;
-    let is_due = is_due || progress.incarnation != queries::state(kv)?.incarnation;
+    let is_due = is_due || progress.incarnation != partition::state(kv)?.incarnation;
     Ok(match progress.comparison.filter(|it| !it.is_routine) {
         _ if is_due => known.join(unknown((0, 0))),
         Some(comparison) => known.join(unknown(comparison.passed)),
@@ -214,14 +215,14 @@ pub(crate) fn backed_up(
     let Some(progress) = progress(kv, backup)? else { return Ok(None) };
     let log = unread(kv, own, bucket, &progress.cursors)?;
     let is_open = progress.revision == BackupProgress::DROPPED
-        || progress.incarnation != queries::state(kv)?.incarnation
+        || progress.incarnation != partition::state(kv)?.incarnation
         || copy::copy_row(kv)?.is_some_and(|copy| !copy.is_done())
         || progress.comparison.is_some_and(|it| it.after.as_ref() < Some(key))
         || log.has_gap
         || log.more_from_ms.is_some()
         || log.changes.iter().any(|change| change.key == *key)
         || kv.get(&keys::backup_entry(backup, key.as_str()))?.is_some();
-    if is_open { Ok(None) } else { queries::object_row(kv, bucket, key) }
+    if is_open { Ok(None) } else { versions::object_row(kv, bucket, key) }
 }
 
 /// Whether the present row of a key may result from a fall-back. An attempt can read a row before the backup has read

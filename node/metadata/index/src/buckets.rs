@@ -3,6 +3,7 @@
 pub(crate) mod disks;
 pub(crate) mod forks;
 pub(crate) mod kinds;
+pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod operations;
 pub(crate) mod row;

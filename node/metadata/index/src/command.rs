@@ -17,26 +17,15 @@ use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::comparison::compared_rows::Correction;
+use crate::record::{Row, row};
+use crate::{
+    BackupStep, BucketHome, CopiedPart, CopyPhase, CopyReason, EventMove, HistoryStep, ReclaimName, WriteFreezeAttempt,
+};
+
 pub use self::operations::Operation;
 pub use self::outcomes::{Outcome, Refusal, RemoteOutcome, Response};
 pub use self::proposals::{Draft, Proposal};
-pub use crate::buckets::disks::operations::DiskOperation;
-pub use crate::buckets::forks::operations::ForkOperation;
-pub use crate::buckets::operations::{BucketOperation, BucketOutcome};
-pub use crate::holds::operations::HoldOperation;
-pub use crate::log::mutations::{Mutation, MutationError};
-pub use crate::objects::imports::ImportOperation;
-pub use crate::objects::operations::{Condition, Edit, ObjectOperation, ObjectOutcome, Wanted};
-use crate::objects::row::{Row, row};
-pub use crate::recovery::operations::RecoveryOperation;
-pub use crate::renames::operations::{LoanOutcome, RenameOperation};
-pub use crate::restores::operations::{RestoreOperation, RestoreOutcome};
-pub use crate::tables::operations::CatalogOperation;
-pub use crate::uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
-use crate::{
-    BackupStep, BucketHome, ComparedRow, CopiedPart, CopyPhase, CopyReason, EventMove, HistoryStep, ReclaimName,
-    WriteFreezeAttempt,
-};
 
 /// A command in the raft log of a partition (or the catalog).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -111,16 +100,6 @@ pub enum Command {
     /// Changes the rows of a backup, or without a step removes some. The response is `Response::Progress`, with `more`
     /// if the step is outdated or rows remain.
     StepBackup { backup: u64, step: Option<Box<BackupStep>> },
-}
-
-/// The correct content of a row.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Correction {
-    pub row: ComparedRow,
-    /// This datacenter's settled time (the time up to which tombstones may be removed) when the row was compared. If
-    /// the settled time has advanced since the comparison, the row may have been deleted and its tombstone removed in
-    /// the meantime. So a missing row is not restored in that case.
-    pub settled: Timestamp,
 }
 
 /// A batch of another datacenter's log, as pulled.

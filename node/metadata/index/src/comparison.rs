@@ -14,6 +14,7 @@
 //! other datacenter. The comparison then needs more requests, but it never reports a false difference.
 
 pub(crate) mod compared_rows;
+pub(crate) mod logged;
 mod past;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,15 +26,15 @@ use meridian_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::apply::machine::IndexMachine;
-use crate::command::Correction;
-use crate::comparison::compared_rows::{ComparedRow, Stored, Verdict, judge};
+use crate::comparison::compared_rows::{ComparedRow, Correction, Stored, Verdict, judge};
+use crate::comparison::logged::logged_row;
 use crate::comparison::past::{PastRange, PastRows};
 use crate::error::IndexError;
 use crate::kv::{KvRead, Step};
-use crate::log::logged::logged_row;
-use crate::objects::row::{ObjectVersion, ReclaimRow, Row, row};
-use crate::queries::{self, decode, scan};
+use crate::objects::row::ObjectVersion;
+use crate::partition::{self, IndexMachine};
+use crate::reclaim::ReclaimRow;
+use crate::record::{Row, decode, row, scan};
 use crate::{TableRow, keys};
 
 pub use past::PastComparison;
@@ -187,10 +188,10 @@ fn compared_ranges(partition: PartitionId) -> Vec<KeyRange> {
 
 /// How far this datacenter has applied the log of each datacenter, in one partition.
 fn replica_position(kv: &dyn KvRead, own: DatacenterId) -> Result<ReplicaPosition, IndexError> {
-    let others = queries::cursors(kv)?.into_iter().filter(|cursor| cursor.position.origin != own);
+    let others = partition::cursors(kv)?.into_iter().filter(|cursor| cursor.position.origin != own);
     let others = others.map(|cursor| (cursor.position.origin, cursor.applied_through));
-    let applied = others.chain([(own, queries::state(kv)?.closed)]).collect();
-    Ok(ReplicaPosition { applied, settled: queries::stable(kv)?.settled })
+    let applied = others.chain([(own, partition::state(kv)?.closed)]).collect();
+    Ok(ReplicaPosition { applied, settled: partition::stable(kv)?.settled })
 }
 
 /// Computes the reply to a comparison request from another datacenter.

@@ -6,13 +6,18 @@
 //! Invariants: a loser is no longer kept once its key is deleted. If several writes of one datacenter lost against the
 //! same winner, only the last of them is kept.
 
-use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
+use meridian_types::{BucketId, BucketName, ObjectKey, Stamp, Timestamp};
+use serde::{Deserialize, Serialize};
 
+use crate::buckets::row::{BucketRow, SettingName};
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::objects::row::{ConflictRow, LostWrite, ObjectVersion, ReclaimRow, VersionId};
-use crate::queries::{decode, read, scan, version_row};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions::version_row;
+use crate::reclaim::ReclaimRow;
+use crate::record::{collect, decode, read, row, scan};
 
 /// How long a loser is kept after the write that won: a week, in milliseconds.
 const LOSERS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
@@ -50,6 +55,86 @@ pub fn kept_loser(
         Ok(if kept.is_some() { Step::Next } else { Step::Stop })
     })?;
     Ok(kept)
+}
+
+/// A concurrent write that lost, recorded so that operators can find it (concurrency-without-clocks).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConflictRow {
+    Object {
+        bucket: BucketId,
+        key: ObjectKey,
+        winner: Stamp,
+        loser: Stamp,
+        lost: LostWrite,
+    },
+    /// Two owners concurrently created a bucket with the same name. `lost` is the row of the creation that was
+    /// discarded (bucket-id-from-name).
+    Bucket {
+        name: BucketName,
+        winner: Stamp,
+        loser: Stamp,
+        lost: Box<BucketRow>,
+    },
+    /// One setting of a bucket was changed concurrently, and the change that lost was discarded.
+    Setting {
+        name: BucketName,
+        setting: SettingName,
+        winner: Stamp,
+        loser: Stamp,
+    },
+    /// A write of a former home that had not arrived when this datacenter took over (late-writes-are-listed). It is
+    /// merged like any other write. If it loses, an `Object` row replaces this one.
+    Late {
+        bucket: BucketId,
+        key: ObjectKey,
+        takeover: Stamp,
+        write: Stamp,
+        kind: LostWrite,
+    },
+}
+
+impl ConflictRow {
+    /// The stamp of the write that lost; conflict rows are ordered by it.
+    pub fn loser(&self) -> Stamp {
+        match self {
+            ConflictRow::Object { loser, .. }
+            | ConflictRow::Bucket { loser, .. }
+            | ConflictRow::Setting { loser, .. }
+            | ConflictRow::Late { write: loser, .. } => *loser,
+        }
+    }
+}
+
+row!(ConflictRow, ConflictRow, 1);
+
+/// The kind of write that lost. The row of that write is kept in the reclaim queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LostWrite {
+    Object {
+        size: u64,
+        #[serde(with = "crate::objects::etag")]
+        etag: String,
+    },
+    Delete,
+}
+
+impl From<&VersionKind> for LostWrite {
+    fn from(kind: &VersionKind) -> Self {
+        match kind {
+            VersionKind::Object(body) => Self::Object { size: body.size, etag: body.etag.clone() },
+            VersionKind::DeleteMarker | VersionKind::Tombstone => Self::Delete,
+        }
+    }
+}
+
+/// Up to `limit` conflicts whose losing write is stamped above `after`, ordered by the stamp of the losing write.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn conflicts(kv: &dyn KvRead, after: Option<Stamp>, limit: usize) -> Result<Vec<ConflictRow>, IndexError> {
+    let start = after.map_or_else(|| keys::CONFLICTS.to_vec(), keys::conflicts_after);
+    let end = keys::successor(keys::CONFLICTS.to_vec());
+    collect(kv, &start, &end, limit, |row, value| decode(row, value).map(Some))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use meridian_types::{Incarnation, Stamp, Timestamp};
 use crate::testing::{BUCKET, Group, delete, key, put, put_if, stamp};
 use crate::{
     Command, Condition, ConflictRow, ObjectOutcome, Outcome, Proposal, ReclaimRow, Refusal, RemoteOutcome, Response,
-    VersionKind, queries, reclaim,
+    VersionKind, conflicts, reclaim,
 };
 
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "\u{10ffff}"];
@@ -258,7 +258,7 @@ impl World {
     /// write must be recorded.
     fn check_conflicts(&self, group: &Group) {
         let mut recorded = BTreeSet::new();
-        for conflict in queries::conflicts(&group.kv, None, usize::MAX).unwrap() {
+        for conflict in conflicts::conflicts(&group.kv, None, usize::MAX).unwrap() {
             let ConflictRow::Object { bucket, key: lost_key, winner, loser, .. } = conflict else {
                 panic!("seed {}", self.seed)
             };

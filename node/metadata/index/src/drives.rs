@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::buckets::row::{BucketRow, StoredBucket};
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::objects::row::{ObjectVersion, VersionId, VersionKind};
-use crate::queries::{collect, decode, scan};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::record::{collect, decode, scan};
 
 /// The rows that one page reads.
 const ROWS_MAX: usize = 1024;

@@ -15,12 +15,15 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Stamp, Timesta
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::log::logged::{entry, log_above};
 use crate::log::mutations::Mutation;
-use crate::objects::row::{ObjectVersion, VersionId, VersionKind};
-use crate::queries::{object_row, scan, state, trimmed};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions::object_row;
+use crate::partition::{state, trimmed};
+use crate::record::scan;
 
 /// Most log entries that are read at once.
 const ENTRIES_READ_MAX: usize = 4096;
@@ -286,7 +289,7 @@ fn annotation_of(row: &ObjectVersion, stamp: Stamp) -> Option<EventKind> {
 
 #[cfg(test)]
 mod tests {
-    use crate::queries;
+    use crate::partition;
     use meridian_replicator::DeliveryProgress;
     use meridian_replicator::StableTimes;
 
@@ -330,7 +333,7 @@ mod tests {
             (put("c", 3), Some(EventKind::Written)),
         ];
         for (operation, expected) in operations {
-            let before = queries::state(&group.kv).unwrap().next.0 - 1;
+            let before = partition::state(&group.kv).unwrap().next.0 - 1;
             group.propose(operation);
             assert_eq!(kinds(&group, before), expected.into_iter().collect::<Vec<_>>());
         }
@@ -371,7 +374,7 @@ mod tests {
         report(&mut group, "fast", Some(DeliveryProgress::starting(place(7))));
         assert_eq!(event_progress(&group.kv).unwrap()[0].1.through, place(8));
         trim_all(&mut group);
-        assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));
+        assert_eq!(partition::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));
         assert_eq!(kinds(&group, 3).len(), 6);
         report(&mut group, "slow", None);
         trim_all(&mut group);

@@ -3,6 +3,7 @@
 //! The caller ensures that the partition has applied every entry that the moment includes, and that a window or a hold
 //! protects the moment. All functions fail with `IndexError` when the store fails or a row is damaged.
 
+pub(crate) mod arrival;
 pub(crate) mod fold;
 pub(crate) mod keeping;
 pub(crate) mod losses;
@@ -16,22 +17,23 @@ pub(crate) mod which;
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::error::IndexError;
-pub use crate::history::losses::{Keeper, LostCounts, count_lost};
+pub use crate::history::losses::{LostCounts, count_lost};
 pub use crate::history::past_view::PastView;
 pub use crate::history::reports::{
     Activity, DifferencePage, HeldSpace, KeyDifference, activity, differences, held_space,
 };
-pub use crate::history::review::{Review, Reviewer, Reviews, retirement, waiting_buckets};
 use crate::history::row::{ChangeRow, HistoryState, Role};
 pub use crate::history::which::Which;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::moment::Moment;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::{ObjectVersion, VersionId, is_derived};
+use crate::objects::row::{ObjectVersion, is_derived};
+use crate::objects::versions::has_versions;
 use crate::partition::copy::CopyPhase;
 use crate::partition::copy::copy_row;
-use crate::queries::{collect, decode, has_versions, read, scan};
+use crate::record::{collect, decode, read, scan};
 use crate::renames::moves::is_elsewhere;
 
 pub(crate) fn history_state(kv: &dyn KvRead) -> Result<HistoryState, IndexError> {
@@ -96,7 +98,8 @@ pub fn owns_chunks(
 
 /// Up to `limit` changes of a key that `moment` omits, with the stamps of their log entries. The changes of each row
 /// are in descending order. Those that no protected moment shows may be missing.
-pub fn changes_after(
+#[cfg(test)]
+pub(crate) fn changes_after(
     kv: &dyn KvRead,
     bucket: BucketId,
     key: &ObjectKey,

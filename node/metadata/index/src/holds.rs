@@ -9,24 +9,20 @@ pub(crate) mod row;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_replicator::LogEntry;
-use meridian_types::{BucketId, DatacenterId, Timestamp};
+use meridian_types::{BucketId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
-use crate::history::Keeper;
 use crate::holds::row::{HoldKind, HoldRow, Schedule, Turn};
+use crate::ids::HoldId;
+use crate::keys;
 use crate::kv::KvRead;
-use crate::log::logged::version_in;
-use crate::moment::{HoldId, Moment, Protection};
-use crate::partition::copy;
-use crate::{keys, queries};
+use crate::moment::{Moment, Protection};
+use crate::partition::{self, copy};
+use crate::record::{collect, decode};
 
 /// A hold can be confirmed for this long.
 pub(crate) const CONFIRM_MS_MAX: u64 = 60_000;
-/// `omits_write` reads at most this many entries and bytes of each log.
-const ENTRIES_SEARCHED_MAX: usize = 4096;
-const BYTES_SEARCHED_MAX: usize = 4 << 20;
 
 /// All holds of one bucket, also the removed ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,13 +35,22 @@ pub struct BucketHolds {
     names: BTreeMap<String, usize>,
 }
 
+/// The states of a bucket that one hold or window keeps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keeper {
+    pub bucket: BucketId,
+    pub moment: Moment,
+    /// It also keeps all later moments.
+    pub is_window: bool,
+}
+
 impl BucketHolds {
     /// # Errors
     /// `IndexError` when the store fails or a row is damaged.
     pub fn read(kv: &dyn KvRead, bucket: BucketId) -> Result<Self, IndexError> {
         let start = keys::holds(bucket);
-        let decoded = |key: &[u8], value: &[u8]| queries::decode::<HoldRow>(key, value).map(Some);
-        let mut rows = queries::collect(kv, &start, &keys::successor(start.clone()), usize::MAX, decoded)?;
+        let decoded = |key: &[u8], value: &[u8]| decode::<HoldRow>(key, value).map(Some);
+        let mut rows = collect(kv, &start, &keys::successor(start.clone()), usize::MAX, decoded)?;
         rows.sort_by_key(|row| row.created);
         let mut names = BTreeMap::new();
         for (position, row) in rows.iter_mut().enumerate().filter(|(_, row)| row.is_live()) {
@@ -54,7 +59,7 @@ impl BucketHolds {
                 names.entry(name).or_insert(position);
             }
         }
-        Ok(Self { rows, closed: queries::state(kv)?.closed, names })
+        Ok(Self { rows, closed: partition::state(kv)?.closed, names })
     }
 
     pub fn live(&self, id: HoldId) -> Option<&HoldRow> {
@@ -174,8 +179,8 @@ impl BucketHolds {
 /// One row of each bucket that has any.
 pub(crate) fn first_rows(kv: &dyn KvRead) -> Result<Vec<HoldRow>, IndexError> {
     let (mut rows, mut start, end) = (Vec::new(), keys::HOLDS.to_vec(), keys::successor(keys::HOLDS.to_vec()));
-    let decoded = |key: &[u8], value: &[u8]| queries::decode::<HoldRow>(key, value).map(Some);
-    while let Some(row) = queries::collect(kv, &start, &end, 1, decoded)?.pop() {
+    let decoded = |key: &[u8], value: &[u8]| decode::<HoldRow>(key, value).map(Some);
+    while let Some(row) = collect(kv, &start, &end, 1, decoded)?.pop() {
         start = keys::successor(keys::holds(row.bucket));
         rows.push(row);
     }
@@ -204,26 +209,4 @@ pub(crate) fn protections(
         return Ok(None);
     }
     buckets.iter().map(|bucket| Ok(Some(BucketHolds::read(kv, *bucket)?.protection(at, grace_ms)))).collect()
-}
-
-pub(crate) fn passed(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeMap<DatacenterId, Timestamp>, IndexError> {
-    let others = queries::cursors(kv)?.into_iter().map(|cursor| (cursor.position.origin, cursor.applied_through));
-    Ok(others.chain([(own, queries::state(kv)?.closed)]).collect())
-}
-
-/// Whether the partition has applied a write of the bucket that is stamped at or below the time of `moment`, and that
-/// the moment does not include. In doubt, it has.
-pub(crate) fn omits_write(kv: &dyn KvRead, bucket: BucketId, moment: &Moment) -> Result<bool, IndexError> {
-    for (origin, included) in &moment.others {
-        let last = queries::cursor(kv, *origin)?.position;
-        let whole = queries::whole_through(kv, &last, *included)?;
-        let count = queries::whole_through(kv, &last, moment.time)?.0.saturating_sub(whole.0) as usize;
-        let limit = count.min(ENTRIES_SEARCHED_MAX);
-        let entries = queries::log_entries(kv, *origin, last.incarnation, whole.next(), limit, BYTES_SEARCHED_MAX)?;
-        let mut written = entries.iter().map(|entry| LogEntry::decode(entry).ok().and_then(version_in));
-        if entries.len() < count || written.any(|version| version.is_none_or(|(of, ..)| of == bucket)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

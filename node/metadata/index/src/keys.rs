@@ -13,8 +13,8 @@ use meridian_types::{
     UploadId,
 };
 
-use crate::moment::HoldId;
-use crate::objects::row::VersionId;
+use crate::ids::HoldId;
+use crate::ids::VersionId;
 pub(crate) use prefixes::*;
 
 pub(crate) const BUCKET_LENGTH: usize = 16;

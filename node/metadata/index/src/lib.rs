@@ -23,8 +23,10 @@ mod convergence_tests;
 mod drives;
 mod error;
 mod events;
-pub mod history;
+mod full_copy;
+mod history;
 mod holds;
+mod ids;
 mod keys;
 pub mod kv;
 mod log;
@@ -34,6 +36,7 @@ mod partition;
 pub mod queries;
 pub mod query;
 mod reclaim;
+mod record;
 mod recovery;
 mod renames;
 mod restores;
@@ -46,9 +49,7 @@ mod usage;
 #[cfg(test)]
 mod version_convergence_tests;
 
-pub use apply::machine::{
-    CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX,
-};
+pub use apply::machine::{CONFLICTS_KEPT_MAX, Machine, MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
 pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX};
 pub use backups::planning::{BackupAttempt, BackupNews, BackupScope};
 pub use backups::row::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
@@ -60,21 +61,24 @@ pub use buckets::disks::{
 pub use buckets::forks::operations::ForkOperation;
 pub use buckets::forks::{Fork, ForkState, NameTurn};
 pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits};
+pub use buckets::merge::{BucketMerge, LostSetting, merge_bucket};
 pub use buckets::operations::{BucketOperation, BucketOutcome};
+pub use buckets::row::BucketHome;
 pub use buckets::row::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
     SettingStamp, StoredBucket, Versioning,
 };
+pub use buckets::write_freezes::{WriteFreezeAttempt, WriteFreezeRow};
 pub use buckets::write_freezes::{WriteFreezeOutcome, WriteFreezePage};
-pub use command::{
-    Command, Correction, Draft, Operation, Outcome, Proposal, Refusal, RemoteBatch, RemoteOutcome, Response,
-};
+pub use command::{Command, Draft, Operation, Outcome, Proposal, Refusal, RemoteBatch, RemoteOutcome, Response};
 pub use comparison::compared_rows::ComparedRow;
+pub use comparison::compared_rows::Correction;
 pub use comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, PastComparison, decode_corrections,
     encode_corrections, respond as respond_to_comparison,
 };
-pub use drives::row::{DriveStep, RemoteCopy};
+pub use conflicts::{ConflictRow, LostWrite};
+pub use drives::row::DriveStep;
 pub use drives::{DriveRow, drives};
 pub use error::IndexError;
 pub use events::progress::{EventMove, EventTarget, all_backup_progress};
@@ -82,41 +86,47 @@ pub use events::{
     ChangePage, EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since,
 };
 pub use history::row::{HistoryEdit, HistoryHead, HistoryStep, KeyEdits};
-pub use history::{Activity, DifferencePage, HeldSpace, Keeper, KeyDifference};
-pub use holds::BucketHolds;
+pub use history::{Activity, DifferencePage, HeldSpace, KeyDifference};
 pub use holds::operations::HoldOperation;
 pub use holds::row::{
     HOLDS_MAX, HoldChange, HoldKind, HoldLoss, HoldRefusal, HoldRow, Schedule, Turn, holds_in_words, is_snapshot_name,
     snapshot_name_length_max,
 };
+pub use holds::{BucketHolds, Keeper};
+pub use ids::HoldId;
+pub use ids::imported_place;
+pub use ids::{VersionId, VersionIdError};
 pub use log::backlog::{Unarrived, unarrived};
 pub use log::mutations::{Mutation, MutationError};
-pub use moment::{HoldId, Moment, Protection};
+pub use moment::{Moment, Protection};
+pub use objects::attributes::RemoteCopy;
 pub use objects::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};
 pub use objects::chunks::edit_plan::{EditStep, plan_edit};
 pub use objects::chunks::{CHUNKS_IN_RUN_MAX, ChunkRef, HORIZON_STEP, horizon_before};
-pub use objects::derived::{copy_of_renamed, directly_after};
+pub use objects::derived::directly_after;
 pub use objects::encryption::{Encryption, EncryptionMethod, KeyPlace};
 pub use objects::imports::ImportOperation;
 pub use objects::layers::{LayerItem, LayerPage, LayeredListing, list_layer};
 pub use objects::list::{ListPage, ListQuery, list};
 pub use objects::listed::{ListedChecksum, ListedObject};
 pub use objects::locks::Guards;
-pub use objects::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
+pub use objects::merge::{Merge, merge};
 pub use objects::operations::{Condition, Edit, ObjectOperation, ObjectOutcome, Wanted};
 pub use objects::row::FALL_BACK_DATACENTER;
 pub use objects::row::is_derived;
 pub use objects::row::{
-    BucketHome, Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectBody, ObjectVersion, Original, Part,
-    PartSize, PartitionState, ReclaimRow, StableRow, UploadChecksum, UploadRow, VersionId, VersionIdError, VersionKind,
-    VersionMode, WriteFreezeAttempt, WriteFreezeRow, imported_place,
+    Checksum, ChecksumAlgorithm, ObjectBody, ObjectVersion, Original, PartSize, VersionKind, VersionMode,
 };
 pub use objects::transition::{ChunkList, ListChange, NewList, Transition};
 pub use objects::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
+pub use partition::IndexMachine;
 pub use partition::copy::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
+pub use partition::{PartitionState, StableRow};
 pub use reclaim::ENTRIES_TRIMMED_MAX;
+pub use reclaim::ReclaimRow;
 pub use reclaim::earlier_lists::earlier_list;
 pub use reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
+pub use recovery::lost_renames::copy_of_renamed;
 pub use recovery::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
 pub use recovery::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use recovery::operations::RecoveryOperation;
@@ -144,6 +154,8 @@ pub use tables::users::{
     ACCOUNT_SIZE_MAX, AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers,
     Secret, Standing, UserChange, UserRefusal, UserRow, UserState, present,
 };
+pub use tables::users::{merge_group, merge_user};
 pub use uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
+pub use uploads::{Part, UploadChecksum, UploadRow};
 pub use usage::contents::Contents;
 pub use usage::{Stored, Usage};

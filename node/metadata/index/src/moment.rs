@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::ids::HoldId;
 use crate::objects::row::ObjectVersion;
 
 /// One timestamp for each datacenter. A moment includes the log entries that are stamped at or below the timestamp of
@@ -49,10 +50,6 @@ impl Moment {
         self.others.values().copied().fold(self.time, Timestamp::max)
     }
 }
-
-/// The random id of a hold.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct HoldId(pub [u8; 16]);
 
 /// The past states of one bucket that must stay readable (`holds-arrive-first`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

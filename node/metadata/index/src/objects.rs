@@ -15,3 +15,4 @@ pub(crate) mod operations;
 pub(crate) mod row;
 pub(crate) mod transition;
 pub(crate) mod version_list;
+pub(crate) mod versions;

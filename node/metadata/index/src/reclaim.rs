@@ -20,14 +20,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::events::progress::{EventHold, all_backup_progress};
+use crate::ids::VersionId;
+use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::derived::directly_after;
-use crate::objects::row::{ObjectVersion, Part, ReclaimRow, VersionId};
-use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
+use crate::objects::row::ObjectVersion;
+use crate::partition::{stable, stable_row, state, trimmed};
 use crate::reclaim::second_copies::SecondCopies;
-use crate::renames::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
-use crate::{history, keys};
+use crate::record::{collect, decode, read, row, scan};
+use crate::renames::moves::{MovedRow, chunks_elsewhere, has_moves, loan};
+use crate::uploads::Part;
 
 /// The maximum number of log entries that one command removes.
 pub const ENTRIES_TRIMMED_MAX: usize = 4096;
@@ -112,7 +115,8 @@ impl Reclaimable {
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
-pub fn reclaimable(kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimable>, IndexError> {
+#[cfg(test)]
+pub(crate) fn reclaimable(kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimable>, IndexError> {
     superseded_after(kv, None, stable(kv)?.data, limit)
 }
 
@@ -252,59 +256,6 @@ fn chunks_under_key(kv: &dyn KvRead, found: &Reclaimable) -> Result<Vec<ChunkRef
     Ok(chunks)
 }
 
-/// Returns the partition's horizon. New rows may refer only to needles that are stamped after this time
-/// (horizon-before-sweep).
-///
-/// # Errors
-/// `IndexError` when the store fails or the row is damaged.
-pub fn horizon(kv: &dyn KvRead) -> Result<Timestamp, IndexError> {
-    let Some(row) = kv.get(keys::HORIZON)? else { return Ok(Timestamp::ZERO) };
-    let raw: [u8; 8] = row[..].try_into().map_err(|_| IndexError::key(keys::HORIZON))?;
-    Ok(Timestamp::from_raw(u64::from_be_bytes(raw)))
-}
-
-/// Visits the chunk references of all rows of a partition: objects and their versions, parts, the reclaim queue, and
-/// the rows that record renames in progress (`LoanRow`) and completed renames (`MovedRow`). Includes history. Reads
-/// most of the partition's state.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn visit_chunks(kv: &dyn KvRead, visit: &mut dyn FnMut(&ChunkRef)) -> Result<(), IndexError> {
-    history::visit_chunks(kv, visit)?;
-    let range = |letter: &[u8]| (letter.to_vec(), keys::successor(letter.to_vec()));
-    let (start, end) = range(keys::OBJECTS);
-    scan(kv, &start, &end, |row, value| {
-        let version: ObjectVersion = decode(row, value)?;
-        version.body().map_or(&[][..], |body| &body.chunks).iter().for_each(&mut *visit);
-        Ok(Step::Next)
-    })?;
-    let (start, end) = range(keys::PARTS);
-    scan(kv, &start, &end, |row, value| {
-        decode::<Part>(row, value)?.chunks.iter().for_each(&mut *visit);
-        Ok(Step::Next)
-    })?;
-    let (start, end) = range(keys::LOANS);
-    scan(kv, &start, &end, |row, value| {
-        decode::<LoanRow>(row, value)?.chunks.iter().for_each(&mut *visit);
-        Ok(Step::Next)
-    })?;
-    let (start, end) = range(keys::MOVED);
-    scan(kv, &start, &end, |row, value| {
-        decode::<MovedRow>(row, value)?.chunks.iter().for_each(&mut *visit);
-        Ok(Step::Next)
-    })?;
-    let (start, end) = range(keys::RECLAIM);
-    scan(kv, &start, &end, |row, value| {
-        match decode(row, value)? {
-            ReclaimRow::Version(version) => {
-                version.body().map_or(&[][..], |body| &body.chunks).iter().for_each(&mut *visit);
-            }
-            ReclaimRow::Part { part, .. } => part.chunks.iter().for_each(&mut *visit),
-        }
-        Ok(Step::Next)
-    })
-}
-
 /// How far each log can be trimmed. Only released entries, which every member has applied, can be trimmed, and the last
 /// `kept` of them are retained. Lists only logs with at least `ENTRIES_TRIMMED_MAX / 2` entries to trim.
 ///
@@ -371,3 +322,20 @@ fn is_trim_due(trimmed: Option<Cursor>, through: OriginCursor) -> bool {
 pub fn removed_ranges() -> [(Vec<u8>, Vec<u8>); 3] {
     [keys::LOGS, keys::RECLAIM, keys::REVIEWS].map(|letter| (letter.to_vec(), keys::successor(letter.to_vec())))
 }
+
+/// A superseded row in the reclaim queue, where it waits until its bytes may be deleted. The whole row is kept until
+/// every datacenter has all writes and their bytes up to the stamp of the mutation that superseded the row
+/// (reclaim-after-all-members).
+#[expect(clippy::large_enum_variant, reason = "most rows of the queue are versions")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReclaimRow {
+    Version(ObjectVersion),
+    /// A part that was replaced, left out of the completed object, or aborted.
+    Part {
+        upload: UploadId,
+        number: u16,
+        part: Part,
+    },
+}
+
+row!(ReclaimRow, ReclaimRow, 1);

@@ -11,7 +11,8 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::moment::Moment;
 use crate::objects::row::{ObjectVersion, is_derived};
-use crate::queries::{self, collect, decode, read};
+use crate::objects::versions;
+use crate::record::{collect, decode, read};
 use crate::restores::row::RestoreJob;
 
 pub(crate) fn last_job(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<RestoreJob>, IndexError> {
@@ -33,7 +34,7 @@ pub(crate) fn object_at(
     key: &ObjectKey,
     moment: &Moment,
 ) -> Result<Option<ObjectVersion>, IndexError> {
-    queries::object(&PastView::new(kv, bucket, moment)?, bucket, key)
+    versions::object(&PastView::new(kv, bucket, moment)?, bucket, key)
 }
 
 /// Whether the key was written, deleted or annotated after a protected moment. A transition is no such change.
@@ -43,9 +44,9 @@ pub(crate) fn is_changed_since(
     key: &ObjectKey,
     moment: &Moment,
 ) -> Result<bool, IndexError> {
-    let now = match queries::object_row(kv, bucket, key)? {
+    let now = match versions::object_row(kv, bucket, key)? {
         // Only the history has a tombstone that was released.
-        None => queries::object_row(&PastView::new(kv, bucket, &Moment::at(Timestamp::MAX))?, bucket, key)?,
+        None => versions::object_row(&PastView::new(kv, bucket, &Moment::at(Timestamp::MAX))?, bucket, key)?,
         now => now,
     };
     let is_changed = match (object_at(kv, bucket, key, moment)?, now) {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::kv::Overlay;
-use crate::queries::decode;
+use crate::record::decode;
 use crate::tables::classes::ClassRow;
 use crate::tables::datacenters::DatacenterRow;
 use crate::tables::kms_keys::KmsKeyRow;

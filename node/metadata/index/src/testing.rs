@@ -8,10 +8,11 @@ use meridian_types::{
 };
 
 use crate::kv::{MemoryKv, Overlay};
+use crate::objects::versions;
 use crate::{
     Attributes, BucketHome, Change, ChunkRef, Command, Condition, Draft, IndexMachine, Machine, ObjectBody,
     ObjectOperation, ObjectVersion, Operation, Outcome, Proposal, RemoteOutcome, Response, UploadOperation, VersionId,
-    VersionKind, VersionMode, WriteFreezeAttempt, queries,
+    VersionKind, VersionMode, WriteFreezeAttempt, partition,
 };
 
 pub(crate) const BUCKET: BucketId = BucketId([0xb7; 16]);
@@ -189,7 +190,7 @@ impl Group {
     }
 
     pub(crate) fn greatest(&self) -> Timestamp {
-        queries::state(&self.kv).unwrap().greatest
+        partition::state(&self.kv).unwrap().greatest
     }
 
     /// A proposal with the next stamp and a new request id.
@@ -206,14 +207,14 @@ impl Group {
 
     pub(crate) fn head_of(&self, origin: DatacenterId) -> LogHead {
         if origin == self.machine.datacenter {
-            return queries::log_head(&self.kv, origin).unwrap();
+            return partition::log_head(&self.kv, origin).unwrap();
         }
-        let cursor = queries::cursor(&self.kv, origin).unwrap();
+        let cursor = partition::cursor(&self.kv, origin).unwrap();
         LogHead { position: cursor.position, closed: cursor.applied_through }
     }
 
     pub(crate) fn cursor(&self, origin: u8) -> Cursor {
-        queries::cursor(&self.kv, dc(origin)).unwrap()
+        partition::cursor(&self.kv, dc(origin)).unwrap()
     }
 
     /// Up to `entries_max` entries of `origin`'s log after `cursor`, as this group serves them.
@@ -221,7 +222,7 @@ impl Group {
         let after = cursor.position;
         let from = after.sequence.next();
         let entries =
-            queries::log_entries(&self.kv, after.origin, after.incarnation, from, entries_max, usize::MAX).unwrap();
+            partition::log_entries(&self.kv, after.origin, after.incarnation, from, entries_max, usize::MAX).unwrap();
         Batch::new(self.machine.datacenter, after, entries, &self.head_of(after.origin)).unwrap()
     }
 
@@ -255,11 +256,11 @@ impl Group {
     }
 
     pub(crate) fn object(&self, key_text: &str) -> Option<ObjectVersion> {
-        queries::object(&self.kv, BUCKET, &key(key_text)).unwrap()
+        versions::object(&self.kv, BUCKET, &key(key_text)).unwrap()
     }
 
     pub(crate) fn row(&self, key_text: &str) -> Option<ObjectVersion> {
-        queries::object_row(&self.kv, BUCKET, &key(key_text)).unwrap()
+        versions::object_row(&self.kv, BUCKET, &key(key_text)).unwrap()
     }
 
     /// The versions, followed by the tombstones.

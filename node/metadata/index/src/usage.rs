@@ -14,8 +14,11 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::objects::row::{ObjectVersion, Part, VersionKind, row};
-use crate::queries::{collect, decode, object, read, scan};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions::object;
+use crate::record::row;
+use crate::record::{collect, decode, read, scan};
+use crate::uploads::Part;
 
 /// A number of items of one kind, and the sum of their sizes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_env::Random;
 use meridian_types::Stamp;
 
+use crate::objects::versions;
 use crate::testing::{BUCKET, Group, annotate, delete, delete_in, key, put, put_in, remove};
 use crate::{
     Change, ObjectOutcome, Outcome, Refusal, Retention, RetentionMode, VersionId, VersionKind, VersionListQuery,
-    VersionMode, list_versions, queries,
+    VersionMode, list_versions,
 };
 
 const KEYS: [&str; 2] = ["a", "a/b"];
@@ -55,7 +56,7 @@ fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) 
     let objects: Vec<VersionId> = live.iter().filter(|(_, visible)| *visible).map(|(version, _)| *version).collect();
     let subject = (!objects.is_empty()).then(|| objects[random.index(objects.len().max(1))]);
     let written_at = |group: &Group, version| {
-        queries::object_version(&group.kv, BUCKET, &key(text), version).unwrap().unwrap().stamp
+        versions::object_version(&group.kv, BUCKET, &key(text), version).unwrap().unwrap().stamp
     };
     match (random.index(12), chosen, subject) {
         (0..=2, ..) => {
@@ -157,13 +158,13 @@ fn run(seed: u64) -> usize {
 fn check(group: &Group, model: &Model, seed: u64) {
     for text in KEYS {
         for (_, stamp) in model.written.iter().filter(|(at, _)| *at == text) {
-            let row = queries::object_version(&group.kv, BUCKET, &key(text), VersionId::Stamp(*stamp)).unwrap();
+            let row = versions::object_version(&group.kv, BUCKET, &key(text), VersionId::Stamp(*stamp)).unwrap();
             let is_removed = model.removed.contains(&(text, *stamp)) && !model.compliance.contains_key(&(text, *stamp));
             assert_eq!(row.is_none(), is_removed, "seed {seed}: {text:?} {stamp}");
             let Some(row) = row else { continue };
             check_annotations(&row, model, text, seed);
         }
-        let null = queries::version_row(&group.kv, BUCKET, &key(text), VersionId::Null).unwrap();
+        let null = versions::version_row(&group.kv, BUCKET, &key(text), VersionId::Null).unwrap();
         let wanted = model.locked_null(text).or(model.null.get(text).copied());
         assert_eq!(null.as_ref().map(|row| row.stamp), wanted, "seed {seed}: {text:?}");
         if let Some(null) = null {

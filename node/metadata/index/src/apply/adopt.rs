@@ -22,17 +22,24 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::supersede::history::CopiedHistory;
 use crate::buckets::row::StoredBucket;
+use crate::buckets::write_freezes::WriteFreezeRow;
 use crate::command::Response;
+use crate::conflicts::ConflictRow;
+use crate::full_copy::copied_prefixes;
 use crate::holds::row::HoldRow;
+use crate::ids::VersionId;
 use crate::kv::KvRead;
 use crate::objects::merge::{Merge, merge};
-use crate::objects::row::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, WriteFreezeRow};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions;
 use crate::partition::copy::{
-    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copied_prefixes, copy_row,
+    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copy_row,
 };
+use crate::reclaim::ReclaimRow;
+use crate::record::{Row, read};
 use crate::renames::moves::MovedRow;
 use crate::renames::old_names::{RenameRow, are_valid};
-use crate::{TableRow, keys, queries};
+use crate::{TableRow, keys, partition};
 
 /// A row of another datacenter, decoded.
 enum Copied {
@@ -177,7 +184,7 @@ impl Apply<'_, '_> {
                 }
                 continue;
             }
-            let known = queries::cursor(self.view, origin)?;
+            let known = partition::cursor(self.view, origin)?;
             if to <= OriginCursor::from(known.position) {
                 continue;
             }
@@ -293,12 +300,12 @@ impl Apply<'_, '_> {
         if copied.body().is_none_or(|body| body.annotations.is_none()) {
             return Ok(());
         }
-        if let Some(live) = queries::version_row(self.view, bucket, key, copied.version)?
+        if let Some(live) = versions::version_row(self.view, bucket, key, copied.version)?
             && let Merge::Joined(joined) = merge(Some(&live), copied)
         {
             self.place(bucket, key, *joined, Some(live))?;
         }
-        if let Some(ReclaimRow::Version(mut queued)) = queries::read(self.view, place)?
+        if let Some(ReclaimRow::Version(mut queued)) = read(self.view, place)?
             && let Merge::Joined(_) = merge(Some(&queued), copied)
             && let VersionKind::Object(body) = &mut queued.kind
             && let Some(new) = copied.body().and_then(|body| body.annotations.as_deref())
@@ -321,7 +328,7 @@ impl Apply<'_, '_> {
                 if is_tombstone && Planted::CopyWithoutTombstones.is_enabled() {
                     return Ok(());
                 }
-                let existing = queries::version_row(self.view, bucket, &key, version)?;
+                let existing = versions::version_row(self.view, bucket, &key, version)?;
                 let is_locked_null = version == VersionId::Null && row.has_guards();
                 self.place_whole(bucket, &key, *row, existing)?;
                 if is_locked_null {
@@ -338,7 +345,7 @@ impl Apply<'_, '_> {
                 // stable-data time is the time up to which all datacenters have every write, including the bytes. If
                 // the superseding write is stamped at or below that time, the version is already in the local reclaim
                 // queue, or was already reclaimed here. In that case, skip the row.
-                let is_due = superseding.timestamp > queries::stable(self.view)?.data;
+                let is_due = superseding.timestamp > partition::stable(self.view)?.data;
                 let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
                 self.mark_guarded(bucket, &row)?;
                 self.join_superseded((bucket, &key), &place, &row)?;
@@ -349,7 +356,7 @@ impl Apply<'_, '_> {
                 // The stored row may not have seen its lock, so it competes as its log entry would.
                 if row.version == VersionId::Null
                     && row.has_guards()
-                    && let Some(live) = queries::version_row(self.view, bucket, &key, row.version)?
+                    && let Some(live) = versions::version_row(self.view, bucket, &key, row.version)?
                 {
                     return self.place(bucket, &key, *row, Some(live));
                 }

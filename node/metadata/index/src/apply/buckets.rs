@@ -11,14 +11,16 @@ use meridian_types::{BucketId, BucketName, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::buckets::merge::{LostSetting, merge_bucket};
 use crate::buckets::names;
 use crate::buckets::operations::{BucketOperation, BucketOutcome};
 use crate::buckets::row::{BucketRow, BucketSettings, BucketState, SettingChange, SettingStamp, StoredBucket};
+use crate::buckets::write_freezes::WriteFreezeAttempt;
 use crate::command::{Operation, Outcome, Refusal};
+use crate::conflicts::ConflictRow;
 use crate::keys;
 use crate::log::mutations::Mutation;
-use crate::objects::merge::{LostSetting, merge_bucket};
-use crate::objects::row::{ConflictRow, Row, WriteFreezeAttempt};
+use crate::record::Row;
 
 impl Apply<'_, '_> {
     pub(super) fn create_bucket(

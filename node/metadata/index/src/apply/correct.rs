@@ -16,13 +16,14 @@ use meridian_types::{BucketId, ObjectKey, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::command::Correction;
-use crate::comparison::compared_rows::{ComparedRow, Stored};
+use crate::comparison::compared_rows::{ComparedRow, Correction, Stored};
+use crate::comparison::logged::newest_kept;
 use crate::kv::KvRead;
-use crate::log::logged::newest_kept;
 use crate::objects::merge::{Merge, merge};
-use crate::objects::row::{ObjectVersion, Row, VersionKind};
-use crate::{keys, queries};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions;
+use crate::record::Row;
+use crate::{keys, partition};
 
 impl Apply<'_, '_> {
     pub(super) fn correct(&mut self, corrections: Vec<Correction>) -> Result<(), MachineError> {
@@ -59,7 +60,7 @@ impl Apply<'_, '_> {
         mut right: ObjectVersion,
         (stored, settled): (Stored, Timestamp),
     ) -> Result<(), MachineError> {
-        let settled_now = queries::stable(self.view)?.settled;
+        let settled_now = partition::stable(self.view)?.settled;
         let is_settled = |row: &ObjectVersion| {
             let is_kept = row.is_removal_during_import();
             row.kind == VersionKind::Tombstone && !is_kept && row.stamp.timestamp <= settled_now
@@ -108,7 +109,7 @@ impl Apply<'_, '_> {
             }
         }
         if may_leave_tombstone {
-            let left = queries::place_and_version(self.view, place.to_vec())?;
+            let left = versions::place_and_version(self.view, place.to_vec())?;
             if let Some((place, _)) = left.filter(|(_, version)| is_settled(version)) {
                 self.view.delete(place);
                 self.state.tombstones = self.state.tombstones.saturating_sub(1);

@@ -13,19 +13,22 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
 use crate::command::{Outcome, Refusal};
+use crate::ids::{IMPORTED_PLACES_END, VersionId};
+use crate::keys;
 use crate::kv::KvRead;
 use crate::log::mutations::Mutation;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::derived::{Undoable, directly_after, position_of, stranded, undoable};
+use crate::objects::derived::{directly_after, position_of};
 use crate::objects::locks::Bypass;
 use crate::objects::operations::{Condition, ObjectOutcome, Wanted};
-use crate::objects::row::{
-    IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, ReclaimRow, Row, VersionId, VersionKind, VersionMode,
-};
+use crate::objects::row::{ObjectBody, ObjectVersion, Original, VersionKind, VersionMode};
+use crate::objects::versions;
+use crate::reclaim::ReclaimRow;
+use crate::record::{Row, read};
+use crate::recovery::lost_renames::{Undoable, stranded, undoable};
 use crate::recovery::lost_versions::replacement;
 use crate::renames::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
 use crate::renames::operations::LoanOutcome;
-use crate::{keys, queries};
 
 impl Apply<'_, '_> {
     /// Deletes the current object, which must have the stamp `read`.
@@ -66,15 +69,15 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        let row = queries::object_version(self.view, bucket, &key, version)?;
+        let row = versions::object_version(self.view, bucket, &key, version)?;
         let Some(row) = row.filter(|row| row.stamp == read) else {
             return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         };
         // A client may have made the version current since it was read, by removing the newer versions.
-        if queries::object_row(self.view, bucket, &key)?.is_some_and(|current| current.version == version) {
-            let null = queries::object_version(self.view, bucket, &key, VersionId::Null)?;
+        if versions::object_row(self.view, bucket, &key)?.is_some_and(|current| current.version == version) {
+            let null = versions::object_version(self.view, bucket, &key, VersionId::Null)?;
             let hides = null.is_some_and(|null| null.version != version)
-                || queries::newest_version_without(self.view, bucket, &key, version)?.is_some();
+                || versions::newest_version_without(self.view, bucket, &key, version)?.is_some();
             if hides || row.kind.is_visible() {
                 return Ok(Outcome::Refused(Refusal::PreconditionFailed));
             }
@@ -174,7 +177,7 @@ impl Apply<'_, '_> {
         if is_moved(self.view, bucket, &key, after)? {
             return Ok(Outcome::Loan(LoanOutcome::Ended));
         }
-        let renamed = queries::object_row(self.view, bucket, &key)?.filter(|row| directly_after(row) == after);
+        let renamed = versions::object_row(self.view, bucket, &key)?.filter(|row| directly_after(row) == after);
         let mode = renamed.map_or(mode, |renamed| mode_after(&renamed, mode));
         self.remove_copied_name(stamp, (bucket, key), (after, mode), chunks)
     }
@@ -250,7 +253,7 @@ impl Apply<'_, '_> {
         mark: Option<Vec<ChunkRef>>,
     ) -> Result<(), MachineError> {
         let (position, stamp) = (position_of(&row), row.stamp);
-        let existing = queries::version_row(self.view, bucket, key, row.version)?;
+        let existing = versions::version_row(self.view, bucket, key, row.version)?;
         if row.restored_at().is_some() {
             return self.place(bucket, key, row, existing);
         }
@@ -269,7 +272,7 @@ impl Apply<'_, '_> {
         let Some(chunks) = mark else { return Ok(()) };
         // A version is renamed a second time if its delete marker was removed, or if two datacenters rename it.
         let place = keys::moved(bucket, key, position);
-        if let Some(known) = queries::read::<MovedRow>(self.view, &place)? {
+        if let Some(known) = read::<MovedRow>(self.view, &place)? {
             if known.moved >= logged {
                 return Ok(());
             }
@@ -327,7 +330,7 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(Err(refusal));
         }
-        let Some(current) = queries::object(self.view, bucket, key)?.filter(|row| row.stamp == read) else {
+        let Some(current) = versions::object(self.view, bucket, key)?.filter(|row| row.stamp == read) else {
             return Ok(Err(Outcome::Refused(Refusal::PreconditionFailed)));
         };
         let mode = mode_after(&current, mode);

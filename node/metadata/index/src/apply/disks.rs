@@ -9,10 +9,10 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::buckets::disks::names::disk;
 use crate::buckets::disks::{DESCRIPTOR_KEY, DiskFence, DiskPass, DiskWriter};
-use crate::objects::row::Row;
+use crate::record::{Row, read};
 use crate::{
     BucketOperation, BucketOutcome, DiskOperation, DocumentKind, ImportOperation, ObjectOperation, Operation, Outcome,
-    RecoveryOperation, Refusal, RenameOperation, UploadOperation, keys, queries,
+    RecoveryOperation, Refusal, RenameOperation, UploadOperation, keys,
 };
 
 impl Apply<'_, '_> {
@@ -34,7 +34,7 @@ impl Apply<'_, '_> {
             }
             DiskOperation::Fence { bucket, generation, writer } => {
                 let (place, new) = (keys::disk_fence(bucket), self.fence_of(generation, writer));
-                if let Some(old) = queries::read::<DiskFence>(self.view, &place)? {
+                if let Some(old) = read::<DiskFence>(self.view, &place)? {
                     // Writes of the host may have been lost with the old incarnation. A node repeats its work.
                     let least =
                         if old.incarnation == new.incarnation { old.writer } else { old.writer.max(DiskWriter::Node) };
@@ -74,8 +74,7 @@ impl Apply<'_, '_> {
         Ok(match (pass, key.map(|key| key.as_str() == DESCRIPTOR_KEY)) {
             (Some(DiskPass::Descriptor), Some(true)) => None,
             (Some(DiskPass::Generation(generation, writer @ (DiskWriter::Host | DiskWriter::Node))), Some(false)) => {
-                let is_current =
-                    queries::read(self.view, &keys::disk_fence(bucket))? == Some(self.fence_of(generation, writer));
+                let is_current = read(self.view, &keys::disk_fence(bucket))? == Some(self.fence_of(generation, writer));
                 (!is_current && !Planted::FenceIgnored.is_enabled())
                     .then_some(Outcome::Refused(Refusal::GenerationEnded))
             }

@@ -12,12 +12,14 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Outcome, Refusal};
-use crate::drives::row::{DriveStep, RemoteCopy};
+use crate::drives::row::DriveStep;
+use crate::ids::IMPORTED_PLACES_END;
 use crate::log::mutations::Mutation;
-use crate::objects::attributes::Stamped;
+use crate::objects::attributes::{RemoteCopy, Stamped};
 use crate::objects::derived::{derived_at, directly_after};
-use crate::objects::row::{IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, VersionKind, VersionMode};
-use crate::queries;
+use crate::objects::row::{ObjectBody, ObjectVersion, Original, VersionKind, VersionMode};
+use crate::objects::versions;
+use crate::partition;
 
 /// A row is forgotten only when its stamp is this old. So a released tombstone is this far below the settled time.
 const FORGET_AGE_MS: u64 = 5_000;
@@ -39,7 +41,7 @@ impl Apply<'_, '_> {
         if self.refusal(bucket)? == Some(Outcome::Refused(Refusal::Frozen)) && step != DriveStep::Purge {
             return Ok(Outcome::Refused(Refusal::Frozen));
         }
-        let existing = queries::null_version(self.view, bucket, &key)?;
+        let existing = versions::null_version(self.view, bucket, &key)?;
         if existing.as_ref().map(|row| row.stamp) != read {
             return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
@@ -51,7 +53,7 @@ impl Apply<'_, '_> {
             self.append_log(stamp, mutation.encode());
             return self.place(bucket, &key, row, existing).map(|()| Outcome::DriveChanged);
         }
-        let times = queries::stable(self.view)?;
+        let times = partition::stable(self.view)?;
         // No client has written this early, so the time serves until the first stable time is known.
         let settled = times.settled.max(IMPORTED_PLACES_END);
         let first = || derived_at(Timestamp::from_unix_ms(settled.unix_ms() - ROOM_MS));

@@ -16,7 +16,7 @@ use crate::objects::chunks::ChunkRef;
 use crate::objects::operations::{Edit, ObjectOutcome};
 use crate::objects::row::VersionKind;
 use crate::renames::old_names::editable;
-use crate::{keys, queries};
+use crate::{keys, uploads};
 
 impl Apply<'_, '_> {
     pub(super) fn edit(&mut self, stamp: Stamp, edit: Edit) -> Result<Outcome, MachineError> {
@@ -33,7 +33,7 @@ impl Apply<'_, '_> {
         if let Some((upload, numbers)) = &upload {
             let named: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
             let is_named = |chunk: &ChunkRef| named.contains(&(chunk.fid.volume, chunk.fid.key));
-            let parts = queries::parts(self.view, bucket, &key, *upload, 0, usize::MAX)?;
+            let parts = uploads::parts(self.view, bucket, &key, *upload, 0, usize::MAX)?;
             (adopted, unused) = parts.into_iter().partition(|(_, part)| part.chunks.iter().any(is_named));
             // The upload may have ended, or a part may have been sent again. Its chunks are then being reclaimed.
             if !adopted.iter().map(|(number, _)| number).eq(numbers) {

@@ -8,8 +8,8 @@ use meridian_replicator::DeliveryProgress;
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::events::progress::EventMove;
-use crate::objects::row::Row;
-use crate::{keys, queries};
+use crate::keys;
+use crate::record::{Row, read};
 
 impl Apply<'_, '_> {
     pub(super) fn move_events(&mut self, moves: Vec<EventMove>) -> Result<(), MachineError> {
@@ -19,7 +19,7 @@ impl Apply<'_, '_> {
                 self.view.delete(row);
                 continue;
             };
-            let known: Option<DeliveryProgress> = queries::read(self.view, &row)?;
+            let known: Option<DeliveryProgress> = read(self.view, &row)?;
             let latest = known.map_or(progress, |known| known.latest(progress));
             self.view.put(row, latest.to_record());
         }

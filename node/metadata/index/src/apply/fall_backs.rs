@@ -14,18 +14,21 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
 use crate::command::{Draft, Operation, Outcome, Refusal};
+use crate::ids::VersionId;
+use crate::keys;
 use crate::log::mutations::Mutation;
 use crate::objects::derived::position_of;
 use crate::objects::operations::{ObjectOperation, ObjectOutcome};
-use crate::objects::row::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
+use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
 use crate::objects::transition::{ListChange, NewList};
-use crate::reclaim::{ReclaimName, Superseded};
+use crate::objects::versions;
+use crate::reclaim::{ReclaimName, ReclaimRow, Superseded};
+use crate::record::{Row, read};
 use crate::recovery::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::recovery::lost_writes::LostWriteRow;
 use crate::recovery::operations::RecoveryOperation;
 use crate::renames::old_names::RemovedName;
 use crate::renames::operations::RenameOperation;
-use crate::{keys, queries};
 
 impl Operation {
     /// Replaces a lost version with the newest complete version of the same key, and records it as lost with the
@@ -101,7 +104,7 @@ impl Apply<'_, '_> {
             None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
             Some(refusal) => return Ok(refusal),
         }
-        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let existing = versions::version_row(self.view, bucket, &key, version)?;
         let is_old_name = |row: &ObjectVersion| match to.as_ref().map(|to| to.superseded) {
             Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !Planted::OldNameNotRestored.is_enabled(),
             Some(Superseded::Part { .. }) | None => false,
@@ -127,7 +130,7 @@ impl Apply<'_, '_> {
         }
         let returned = match &to {
             None => None,
-            Some(name) => match queries::read(self.view, &name.row_key())? {
+            Some(name) => match read(self.view, &name.row_key())? {
                 Some(ReclaimRow::Version(returned)) => Some(returned),
                 Some(ReclaimRow::Part { .. }) | None => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             },
@@ -148,9 +151,9 @@ impl Apply<'_, '_> {
         to: Option<ReclaimName>,
         lost_with: DatacenterId,
     ) -> Result<Outcome, MachineError> {
-        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let existing = versions::version_row(self.view, bucket, &key, version)?;
         let returned: Option<ReclaimRow> = match &to {
-            Some(name) => queries::read(self.view, &name.row_key())?,
+            Some(name) => read(self.view, &name.row_key())?,
             None => None,
         };
         let outcome = self.fall_back(stamp, (bucket, key.clone()), (version, lost), to)?;

@@ -12,8 +12,9 @@ use crate::buckets::names;
 use crate::buckets::operations::BucketOutcome;
 use crate::buckets::row::{BucketRow, DocumentKind};
 use crate::command::{Outcome, Refusal};
-use crate::objects::row::{Row, VersionId};
-use crate::{keys, queries};
+use crate::ids::VersionId;
+use crate::keys;
+use crate::record::{Row, read};
 
 impl Apply<'_, '_> {
     pub(super) fn change_fork(&mut self, stamp: Stamp, change: ForkOperation) -> Result<Outcome, MachineError> {
@@ -31,7 +32,7 @@ impl Apply<'_, '_> {
                 if let Some(row) = known.filter(BucketRow::is_active).or(twin) {
                     return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: row.id, existed: true }));
                 }
-                fork.turn = match queries::read(self.view, &keys::name_claim(&fork.name))? {
+                fork.turn = match read(self.view, &keys::name_claim(&fork.name))? {
                     Some(NameClaim { turn, .. }) => {
                         NameTurn { buckets: buckets.max(turn.buckets), forks: turn.forks + 1 }
                     }
@@ -52,7 +53,7 @@ impl Apply<'_, '_> {
         };
         let claim = NameClaim { turn, created: row.created, own_name: row.name.clone() };
         let rank = |claim: &NameClaim| (claim.turn, Reverse(claim.created));
-        if queries::read(self.view, &place)?.is_none_or(|known| rank(&known) < rank(&claim)) {
+        if read(self.view, &place)?.is_none_or(|known| rank(&known) < rank(&claim)) {
             self.view.put(place, claim.to_record());
         }
         Ok(())

@@ -9,14 +9,16 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::buckets::names;
 use crate::command::{Outcome, Refusal};
+use crate::history::arrival::passed;
 use crate::holds::operations::HoldOperation;
 use crate::holds::row::{HOLDS_MAX, HoldChange, HoldKind, HoldRefusal, HoldRow};
-use crate::holds::{BucketHolds, CONFIRM_MS_MAX, passed};
+use crate::holds::{BucketHolds, CONFIRM_MS_MAX};
+use crate::ids::HoldId;
+use crate::keys;
 use crate::log::mutations::Mutation;
-use crate::moment::{HoldId, Moment};
-use crate::objects::row::Row;
-use crate::partition::copy;
-use crate::{keys, queries};
+use crate::moment::Moment;
+use crate::partition::{self, copy};
+use crate::record::{Row, read};
 
 /// The most rows of one kind in a bucket, with the removed ones. During a cut none is purged.
 const ROWS_MAX: usize = 4 * HOLDS_MAX;
@@ -34,7 +36,7 @@ impl Apply<'_, '_> {
             // A copy may still bring the row as it was before its removal.
             HoldOperation::Purge { .. } if copy::copy_row(self.view)?.is_some_and(|copy| !copy.is_done()) => {}
             HoldOperation::Purge { bucket, grace_ms, at } => {
-                let (at, settled) = (at.min(self.state.closed), queries::stable(self.view)?.settled);
+                let (at, settled) = (at.min(self.state.closed), partition::stable(self.view)?.settled);
                 for row in BucketHolds::read(self.view, bucket)?.rows {
                     if !row.counts(at, grace_ms) && row.updated.timestamp <= settled {
                         self.view.delete(keys::hold(bucket, row.id));
@@ -127,9 +129,9 @@ impl Apply<'_, '_> {
         let Stamp { timestamp: created, datacenter } = incoming.created;
         let is_purged = !self.state.is_incomplete
             && incoming.created != incoming.updated
-            && created <= queries::stable(self.view)?.settled
+            && created <= partition::stable(self.view)?.settled
             && passed(self.view, self.datacenter())?.get(&datacenter) >= Some(&created);
-        match queries::read::<HoldRow>(self.view, &place)? {
+        match read::<HoldRow>(self.view, &place)? {
             Some(existing) => self.view.put(place, existing.merged(&incoming).to_record()),
             None if is_purged => {}
             None => self.view.put(place, incoming.to_record()),

@@ -13,11 +13,12 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, row_meets};
 use crate::command::{Outcome, Refusal};
+use crate::ids::VersionId;
 use crate::log::mutations::Mutation;
 use crate::objects::locks::Bypass;
 use crate::objects::operations::{Condition, ObjectOutcome};
-use crate::objects::row::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
-use crate::queries;
+use crate::objects::row::{ObjectVersion, Original, VersionKind, VersionMode};
+use crate::objects::versions;
 use crate::recovery::lost_versions::replacement;
 
 impl Apply<'_, '_> {
@@ -31,7 +32,7 @@ impl Apply<'_, '_> {
         new: New,
         condition: &Condition,
     ) -> Result<Outcome, MachineError> {
-        let existing = queries::version_row(self.view, bucket, &key, new.mode.version_id(stamp))?;
+        let existing = versions::version_row(self.view, bucket, &key, new.mode.version_id(stamp))?;
         let is_taken = existing.is_some_and(|existing| !may_replace(&existing, &new));
         if is_taken && !Planted::ImportOverwritesWrites.is_enabled() {
             return Ok(Outcome::Refused(Refusal::PreconditionFailed));
@@ -51,7 +52,7 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let existing = versions::version_row(self.view, bucket, &key, version)?;
         let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
             return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
@@ -102,7 +103,7 @@ impl Apply<'_, '_> {
         version: VersionId,
         removed: Stamp,
     ) -> Result<Outcome, MachineError> {
-        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let existing = versions::version_row(self.view, bucket, &key, version)?;
         let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
             return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::apply::Apply;
 use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
 use crate::command::{Outcome, Proposal, Refusal};
+use crate::keys;
 use crate::objects::operations::ObjectOutcome;
-use crate::objects::row::{Row, row};
-use crate::{keys, queries};
+use crate::record::{Row, read, row};
 
 /// How many of the oldest remembered outcomes a retry reads to find one with a stamp.
 const OLDEST_OUTCOMES_READ_MAX: u64 = 1024;
@@ -82,7 +82,7 @@ impl Apply<'_, '_> {
 
     /// The remembered outcome that is stored under `key`.
     pub(super) fn remembered(&self, key: &[u8]) -> Result<Option<Outcome>, MachineError> {
-        match queries::read(self.view, key)? {
+        match read(self.view, key)? {
             None => Ok(None),
             Some(Remembered::Outcome(outcome)) => Ok(Some(outcome)),
             Some(other) => Err(MachineError::Invariant(format!("expected a remembered outcome, found {other:?}"))),
@@ -98,7 +98,7 @@ impl Apply<'_, '_> {
         // The next slot of a full ring holds the oldest request.
         for count in self.state.requests..self.state.requests + OLDEST_OUTCOMES_READ_MAX {
             let slot = keys::request_slot(ring_slot(count, REQUESTS_REMEMBERED_MAX));
-            if let Some(Remembered::Request(request)) = queries::read(self.view, &slot)?
+            if let Some(Remembered::Request(request)) = read(self.view, &slot)?
                 && let Some(
                     Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
                     | Outcome::DiskFenced { stamp },
@@ -113,7 +113,7 @@ impl Apply<'_, '_> {
     fn remember_request(&mut self, request: RequestId, outcome: &Outcome) -> Result<(), MachineError> {
         let slot = ring_slot(self.state.requests, REQUESTS_REMEMBERED_MAX);
         if self.state.requests >= REQUESTS_REMEMBERED_MAX
-            && let Some(Remembered::Request(oldest)) = queries::read(self.view, &keys::request_slot(slot))?
+            && let Some(Remembered::Request(oldest)) = read(self.view, &keys::request_slot(slot))?
         {
             self.view.delete(keys::request(oldest));
         }
@@ -128,7 +128,7 @@ impl Apply<'_, '_> {
     pub(super) fn remember_completion(&mut self, upload: UploadId, outcome: &Outcome) -> Result<(), MachineError> {
         let slot = ring_slot(self.state.completions, UPLOADS_REMEMBERED_MAX);
         if self.state.completions >= UPLOADS_REMEMBERED_MAX
-            && let Some(Remembered::Upload(oldest)) = queries::read(self.view, &keys::completion_slot(slot))?
+            && let Some(Remembered::Upload(oldest)) = read(self.view, &keys::completion_slot(slot))?
         {
             self.view.delete(keys::completion(oldest));
         }

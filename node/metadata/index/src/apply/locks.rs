@@ -17,18 +17,20 @@ use crate::apply::moves::is_end_of_loan;
 use crate::command::Operation;
 use crate::history::row::ChangeRow;
 use crate::history::row_keys;
+use crate::ids::VersionId;
 use crate::kv::KvRead;
 use crate::objects::attributes::Change;
 use crate::objects::imports::ImportOperation;
 use crate::objects::locks::{Bypass, SHARES_CHUNKS};
 use crate::objects::merge::{Merge, merge, outranks};
 use crate::objects::operations::ObjectOperation;
-use crate::objects::row::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
-use crate::reclaim::Reclaimable;
+use crate::objects::row::{ObjectVersion, VersionKind, VersionMode};
+use crate::reclaim::{ReclaimRow, Reclaimable};
+use crate::record::{Row, collect, decode, read};
 use crate::recovery::lost_versions::versions_superseded_by;
 use crate::renames::operations::RenameOperation;
 use crate::uploads::operations::UploadOperation;
-use crate::{keys, queries};
+use crate::{keys, partition};
 
 impl Operation {
     /// The version that this operation removes or replaces permanently, or whose retention or metadata it changes.
@@ -136,7 +138,7 @@ impl Apply<'_, '_> {
             return Ok(false);
         }
         if id == VersionId::Null {
-            rivals.add_beaten(self.locks_after(place, queries::stable(self.view)?.settled)?);
+            rivals.add_beaten(self.locks_after(place, partition::stable(self.view)?.settled)?);
         }
         let winner = rivals.winner();
         if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_loan(row, winner.stamp)) {
@@ -159,8 +161,8 @@ impl Apply<'_, '_> {
     /// The locked versions among the later changes of the row `place`.
     fn locks_after(&self, place: &[u8], time: Timestamp) -> Result<Vec<ObjectVersion>, MachineError> {
         let end = row_keys::changes_through(place, time);
-        Ok(queries::collect(self.view, &row_keys::changes(place).0, &end, usize::MAX, |place, value| {
-            Ok(Some(queries::decode::<ChangeRow>(place, value)?.version).filter(ObjectVersion::has_guards))
+        Ok(collect(self.view, &row_keys::changes(place).0, &end, usize::MAX, |place, value| {
+            Ok(Some(decode::<ChangeRow>(place, value)?.version).filter(ObjectVersion::has_guards))
         })?)
     }
 
@@ -192,7 +194,7 @@ impl Apply<'_, '_> {
             return Ok(loser);
         }
         let place = keys::reclaim_version(winner.max(loser.order()), bucket, key, loser.stamp);
-        let Some(ReclaimRow::Version(queued)) = queries::read(self.view, &place)? else { return Ok(loser) };
+        let Some(ReclaimRow::Version(queued)) = read(self.view, &place)? else { return Ok(loser) };
         Ok(match merge(Some(&loser), &queued) {
             Merge::Joined(joined) => *joined,
             Merge::Incoming { .. } | Merge::Existing { .. } | Merge::Same => loser,

@@ -20,9 +20,11 @@ use crate::apply::stable::removed_row;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::Step;
-use crate::objects::row::{FALL_BACK_DATACENTER, Row, VersionKind};
-use crate::queries::{self, LOG_HASH_LENGTH};
+use crate::objects::row::{FALL_BACK_DATACENTER, VersionKind};
+use crate::objects::versions;
+use crate::partition::{self, LOG_HASH_LENGTH};
 use crate::reclaim::ENTRIES_TRIMMED_MAX;
+use crate::record::{Row, collect, scan};
 
 impl Apply<'_, '_> {
     /// Removes the entries of a log up to `through`, but never the newest entry of the log. Returns true if more
@@ -45,10 +47,10 @@ impl Apply<'_, '_> {
         origin: DatacenterId,
         is_due: impl Fn(OriginCursor) -> bool,
     ) -> Result<bool, MachineError> {
-        let released = queries::stable_row(self.view)?.released.get(origin);
-        let (start, end) = queries::kept_log(self.view, origin)?;
+        let released = partition::stable_row(self.view)?.released.get(origin);
+        let (start, end) = partition::kept_log(self.view, origin)?;
         let (mut removed, mut more, mut trimmed, mut tombstones) = (Vec::new(), false, None, Vec::new());
-        queries::scan(self.view, &start, &end, |row, value| {
+        scan(self.view, &start, &end, |row, value| {
             let (incarnation, sequence) = keys::parse_log(row).ok_or_else(|| IndexError::key(row))?;
             let at = OriginCursor { incarnation, sequence };
             if !is_due(at) {
@@ -81,7 +83,7 @@ impl Apply<'_, '_> {
     /// Marks a tombstone that no log entry refers to, so that it is still released later. Does nothing unless the
     /// object's row has a tombstone with this stamp.
     pub(super) fn save_tombstone(&mut self, stamp: Stamp, object_row: &[u8]) -> Result<(), MachineError> {
-        let found = queries::place_and_version(self.view, object_row.to_vec())?;
+        let found = versions::place_and_version(self.view, object_row.to_vec())?;
         let is_there = found.is_some_and(|(_, row)| row.stamp == stamp && row.kind == VersionKind::Tombstone);
         // A tombstone can replace a version that was lost with a datacenter. Such a tombstone has the timestamp of the
         // lost write, although it was logged later. So the timestamp does not show whether every member has the
@@ -96,7 +98,7 @@ impl Apply<'_, '_> {
     /// Releases up to `limit` marked tombstones that are stamped at or below `through`. Returns their number.
     pub(super) fn release_saved_tombstones(&mut self, through: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let end = keys::due_tombstones_behind(through);
-        let due = queries::collect(self.view, keys::DUE_TOMBSTONES, &end, limit, |row, _| {
+        let due = collect(self.view, keys::DUE_TOMBSTONES, &end, limit, |row, _| {
             let (stamp, object_row) = keys::parse_due_tombstone(row).ok_or_else(|| IndexError::key(row))?;
             Ok(Some((row.to_vec(), stamp, object_row.to_vec())))
         })?;

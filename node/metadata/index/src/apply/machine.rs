@@ -5,12 +5,13 @@
 //! response on every node. Invalid input produces a response, not an error. An error means damage and stops the group.
 
 use bytes::Bytes;
-use meridian_types::{DatacenterId, PartitionId, RecordError};
+use meridian_types::RecordError;
 
 use crate::apply;
 use crate::command::Command;
 use crate::error::IndexError;
 use crate::kv::{KvError, KvRead, Overlay};
+use crate::partition::IndexMachine;
 
 /// How many request outcomes a partition remembers (retry-under-request-id). At 5,000 mutations a second in one
 /// partition this covers 13 s. A proposal with an unknown outcome is retried for less time than that.
@@ -55,12 +56,15 @@ pub enum MachineError {
     Invariant(String),
 }
 
-/// The state machine of one partition of the object index in one datacenter. If `partition` is `PartitionId::CATALOG`,
-/// it is the state machine of the catalog.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IndexMachine {
-    pub datacenter: DatacenterId,
-    pub partition: PartitionId,
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_for_an_unknown_command_names_the_feature_level() {
+        let error = MachineError::Command(RecordError::Short { length: 0 }).to_string();
+        assert!(error.contains(&format!("feature level {}", meridian_types::FeatureLevel::NEWEST)), "{error}");
+    }
 }
 
 impl Machine for IndexMachine {
@@ -71,16 +75,5 @@ impl Machine for IndexMachine {
 
     fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {
         crate::query::respond(view, query)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_error_for_an_unknown_command_names_the_feature_level() {
-        let error = MachineError::Command(RecordError::Short { length: 0 }).to_string();
-        assert!(error.contains(&format!("feature level {}", meridian_types::FeatureLevel::NEWEST)), "{error}");
     }
 }

@@ -15,20 +15,21 @@ use crate::apply::objects::{New, Source};
 use crate::command::{Outcome, Refusal};
 use crate::error::IndexError;
 use crate::history::row::Role;
+use crate::ids::VersionId;
+use crate::keys;
 use crate::kv::KvRead;
 use crate::log::mutations::Mutation;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::locks::Bypass;
 use crate::objects::operations::{Condition, ObjectOutcome};
-use crate::objects::row::{
-    FALL_BACK_DATACENTER, ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode, is_derived,
-};
+use crate::objects::row::{FALL_BACK_DATACENTER, ObjectBody, ObjectVersion, VersionKind, VersionMode, is_derived};
+use crate::objects::versions;
+use crate::record::{Row, collect, read};
 use crate::renames::moves::{
     CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten, is_moved, loan,
 };
 use crate::renames::old_names::{OldName, RenameRow, old_names};
 use crate::renames::operations::LoanOutcome;
-use crate::{keys, queries};
 
 impl Apply<'_, '_> {
     pub(super) fn lend_chunks(
@@ -45,7 +46,7 @@ impl Apply<'_, '_> {
         if loan(self.view, bucket, key, version)?.is_some() {
             return Ok(Outcome::Refused(Refusal::BeingRenamed));
         }
-        let existing = queries::object_row(self.view, bucket, key)?;
+        let existing = versions::object_row(self.view, bucket, key)?;
         let Some(existing) = existing.filter(|row| row.stamp == version) else {
             return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
@@ -74,7 +75,7 @@ impl Apply<'_, '_> {
         (name, from): (LoanName, Source),
     ) -> Result<Outcome, MachineError> {
         let decision = keys::decision(name.lent, name.from);
-        if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
+        if let Some(decided) = read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::Loan(LoanOutcome::Decided(decided.into())));
         }
         // The partition refuses writes whose bytes are not newer than a timestamp, its *horizon*
@@ -122,7 +123,7 @@ impl Apply<'_, '_> {
 
     pub(super) fn decide_loan(&mut self, stamp: Stamp, name: LoanName) -> Result<Outcome, MachineError> {
         let decision = keys::decision(name.lent, name.from);
-        if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
+        if let Some(decided) = read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::Loan(LoanOutcome::Decided(decided.into())));
         }
         if name.lent.timestamp <= decisions_forgotten(self.horizon) {
@@ -217,7 +218,7 @@ impl Apply<'_, '_> {
             self.record_as(Role::OldName);
             self.put_moved(bucket, key, version, &MovedRow { moved, chunks });
         }
-        let existing = queries::version_row(self.view, bucket, key, VersionId::Null)?;
+        let existing = versions::version_row(self.view, bucket, key, VersionId::Null)?;
         self.place(bucket, key, tombstone, existing)
     }
 
@@ -245,19 +246,17 @@ impl Apply<'_, '_> {
     /// gets a new timestamp only once.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
-        let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
+        let marks = collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
             let (at, place) = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
             let (bucket, key, version) = keys::parse_moved(place).ok_or_else(|| IndexError::key(row))?;
             let is_second = at.datacenter.get() == FALL_BACK_DATACENTER;
             Ok(Some((row.to_vec(), is_second, place.to_vec(), keys::object_null(bucket, &key), end_of_loan(version))))
         })?;
-        let decisions = queries::collect(self.view, keys::DECISIONS, &decisions_end, limit - marks.len(), |row, _| {
-            Ok(Some(row.to_vec()))
-        })?;
+        let decisions =
+            collect(self.view, keys::DECISIONS, &decisions_end, limit - marks.len(), |row, _| Ok(Some(row.to_vec())))?;
         let count = marks.len() + decisions.len();
         let queue = (keys::RECLAIM, keys::successor(keys::RECLAIM.to_vec()));
-        let is_queued =
-            count > 0 && !queries::collect(self.view, queue.0, &queue.1, 1, |_, _| Ok(Some(())))?.is_empty();
+        let is_queued = count > 0 && !collect(self.view, queue.0, &queue.1, 1, |_, _| Ok(Some(())))?.is_empty();
         for (row, is_second, place, object_row, tombstone) in marks {
             self.view.delete(row);
             if is_queued && !is_second {

@@ -10,13 +10,16 @@ use meridian_types::{BucketId, ObjectKey, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Outcome, Refusal};
+use crate::ids::VersionId;
+use crate::keys;
 use crate::log::mutations::Mutation;
 use crate::objects::attributes::{Change, Retention, RetentionMode};
 use crate::objects::locks::Bypass;
 use crate::objects::operations::{Condition, ObjectOutcome, Wanted};
-use crate::objects::row::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
+use crate::objects::row::{ObjectVersion, Original, VersionKind, VersionMode};
+use crate::objects::versions;
+use crate::record::read;
 use crate::renames::old_names::OldName;
-use crate::{keys, queries};
 
 /// What a mutation writes under a key.
 pub(super) struct New {
@@ -192,7 +195,7 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let existing = versions::version_row(self.view, bucket, &key, version)?;
         let live = existing.as_ref().filter(|row| row.kind != VersionKind::Tombstone);
         let existed = live.is_some_and(|row| row.kind.is_visible());
         let marker = live.is_some_and(|row| row.kind == VersionKind::DeleteMarker);
@@ -216,7 +219,7 @@ impl Apply<'_, '_> {
                         let may_be_first = removed.datacenter != stamp.datacenter;
                         existing.is_none()
                             && removed < stamp
-                            && (may_be_first || queries::has_versions(self.view, bucket)?)
+                            && (may_be_first || versions::has_versions(self.view, bucket)?)
                     }
                 };
                 if *condition != Condition::None || !is_possible {
@@ -252,8 +255,8 @@ impl Apply<'_, '_> {
             return Ok(refusal);
         }
         let existing = match version {
-            Some(version) => queries::version_row(self.view, bucket, &key, version)?,
-            None => queries::object_row(self.view, bucket, &key)?,
+            Some(version) => versions::version_row(self.view, bucket, &key, version)?,
+            None => versions::object_row(self.view, bucket, &key)?,
         };
         let Some(existing) = existing else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
         if read.is_some_and(|read| read != existing.stamp) {
@@ -304,14 +307,14 @@ impl Apply<'_, '_> {
     /// tombstones.
     pub(super) fn before(&self, bucket: BucketId, key: &ObjectKey) -> Result<Before, MachineError> {
         let null = match self.state.tombstones {
-            0 => queries::read(self.view, &keys::object_null(bucket, key))?,
-            _ => queries::null_version(self.view, bucket, key)?,
+            0 => read(self.view, &keys::object_null(bucket, key))?,
+            _ => versions::null_version(self.view, bucket, key)?,
         };
         let newest = match self.state.versioned_buckets {
             0 => None,
-            _ => queries::newest_version(self.view, bucket, key)?,
+            _ => versions::newest_version(self.view, bucket, key)?,
         };
-        let current = queries::current(null.as_ref(), newest.as_ref());
+        let current = versions::current(null.as_ref(), newest.as_ref());
         let visible = current.and_then(Visible::of);
         Ok(Before { null, visible })
     }
@@ -346,7 +349,7 @@ impl Apply<'_, '_> {
             VersionId::Null => before.null,
             // A version with a new stamp has no row yet.
             VersionId::Stamp(place) if place == stamp => None,
-            id @ VersionId::Stamp(_) => queries::version_row(self.view, bucket, &key, id)?,
+            id @ VersionId::Stamp(_) => versions::version_row(self.view, bucket, &key, id)?,
         };
         // The proposer chooses the mode from its copy of the bucket's settings, which may not show object lock yet.
         if let Some(existing) = &existing

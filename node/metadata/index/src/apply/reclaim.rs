@@ -18,14 +18,14 @@ use crate::events::progress::EventHold;
 use crate::keys;
 use crate::kv::Step;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::Row;
-use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::reclaim::{self, ENTRIES_TRIMMED_MAX, ReclaimName, Superseded};
+use crate::partition::{self, LOG_HASH_LENGTH};
+use crate::reclaim::{ENTRIES_TRIMMED_MAX, ReclaimName, Superseded};
+use crate::record::{Row, scan};
 use crate::renames::moves;
 
 impl Apply<'_, '_> {
     pub(super) fn reclaimed(&mut self, rows: &[ReclaimName]) -> Result<(), MachineError> {
-        let through = queries::stable(self.view)?.data;
+        let through = partition::stable(self.view)?.data;
         let has_loans = !moves::open_loans(self.view, 1)?.is_empty();
         for row in rows.iter().filter(|row| row.superseding.timestamp <= through) {
             if has_loans
@@ -41,7 +41,7 @@ impl Apply<'_, '_> {
     }
 
     pub(super) fn raise_horizon(&mut self, to: Timestamp) -> Result<(), MachineError> {
-        let before = reclaim::horizon(self.view)?;
+        let before = partition::horizon(self.view)?;
         if to > before {
             self.view.put(keys::HORIZON.to_vec(), to.raw().to_be_bytes().to_vec());
         }
@@ -60,7 +60,7 @@ impl Apply<'_, '_> {
     /// Removes the released entries of a log up to `through`, but never the newest entry of the log. Returns true if
     /// more entries remain to be removed.
     pub(super) fn trim_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
-        let released = queries::stable_row(self.view)?.released.get(origin);
+        let released = partition::stable_row(self.view)?.released.get(origin);
         let last = if origin == self.datacenter() {
             OriginCursor { incarnation: self.state.head_incarnation, sequence: Sequence(self.state.next.0 - 1) }
         } else {
@@ -72,9 +72,9 @@ impl Apply<'_, '_> {
             true => EventHold::read(self.view, last.sequence)?,
             false => None,
         };
-        let (start, end) = queries::kept_log(self.view, origin)?;
+        let (start, end) = partition::kept_log(self.view, origin)?;
         let (mut removed, mut more, mut trimmed) = (Vec::new(), false, None);
-        queries::scan(self.view, &start, &end, |row, value| {
+        scan(self.view, &start, &end, |row, value| {
             let (incarnation, sequence) = keys::parse_log(row).ok_or_else(|| IndexError::key(row))?;
             let at = OriginCursor { incarnation, sequence };
             if at > through || at >= last || hold.is_some_and(|hold| hold.keeps(at)) {

@@ -21,12 +21,14 @@ use crate::apply::moves::is_end_of_loan;
 use crate::buckets::row::StoredBucket;
 use crate::command::RemoteOutcome;
 use crate::history::row::Role;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::log::logged::version_of;
 use crate::log::mutations::Mutation;
-use crate::objects::derived;
-use crate::objects::row::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
-use crate::queries::{self, LOG_HASH_LENGTH};
+use crate::objects::row::{ObjectVersion, VersionKind, VersionMode};
+use crate::objects::{derived, versions};
+use crate::partition::{self, LOG_HASH_LENGTH};
+use crate::record::Row;
 use crate::renames::old_names::are_valid;
 
 impl Apply<'_, '_> {
@@ -34,7 +36,7 @@ impl Apply<'_, '_> {
         let origin = batch.after.origin;
         // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
         let is_own = origin == self.datacenter();
-        let cursor = if is_own { self.head()? } else { queries::cursor(self.view, origin)? };
+        let cursor = if is_own { self.head()? } else { partition::cursor(self.view, origin)? };
         let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
             Ok(checked) => checked,
             Err(error) if error.is_not_next() => return Ok(RemoteOutcome::Ignored(cursor)),
@@ -76,7 +78,7 @@ impl Apply<'_, '_> {
 
     /// Returns the end of the local log as a `Cursor`, the type in which other datacenters track this log.
     fn head(&self) -> Result<Cursor, MachineError> {
-        let LogHead { position, closed } = queries::log_head(self.view, self.datacenter())?;
+        let LogHead { position, closed } = partition::log_head(self.view, self.datacenter())?;
         Ok(Cursor { position, applied_through: closed })
     }
 
@@ -189,11 +191,11 @@ impl Apply<'_, '_> {
             Mutation::Derived { bucket, key, row, mark } => self.place_derived(stamp, (bucket, &key), *row, mark),
             Mutation::Stranded { bucket, key, after } => self.place_stranded(stamp, (bucket, &key), after).map(drop),
             Mutation::Annotated { bucket, key, row } => {
-                let existing = queries::version_row(self.view, bucket, &key, row.version)?;
+                let existing = versions::version_row(self.view, bucket, &key, row.version)?;
                 // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write
                 // of this version. A missing row then means that the version was deleted, and that its tombstone was
                 // removed later. Do not restore such a version.
-                if existing.is_none() && row.stamp.timestamp <= queries::stable(self.view)?.settled {
+                if existing.is_none() && row.stamp.timestamp <= partition::stable(self.view)?.settled {
                     return Ok(());
                 }
                 self.place_whole(bucket, &key, *row, existing)
@@ -216,7 +218,7 @@ impl Apply<'_, '_> {
     }
 
     fn merge_version(&mut self, bucket: BucketId, key: &ObjectKey, row: ObjectVersion) -> Result<(), MachineError> {
-        let existing = queries::version_row(self.view, bucket, key, row.version)?;
+        let existing = versions::version_row(self.view, bucket, key, row.version)?;
         self.place(bucket, key, row, existing)
     }
 }

@@ -13,18 +13,19 @@ use crate::apply::machine::MachineError;
 use crate::command::{Outcome, Refusal};
 use crate::error::IndexError;
 use crate::history::owns_chunks;
+use crate::ids::{IMPORTED_PLACES_END, VersionId};
 use crate::objects::derived::derived_at;
 use crate::objects::locks::Bypass;
 use crate::objects::operations::ObjectOutcome;
-use crate::objects::row::{
-    IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, Row, VersionId, VersionKind, VersionMode,
-};
+use crate::objects::row::{ObjectBody, ObjectVersion, Original, VersionKind, VersionMode};
+use crate::objects::versions;
+use crate::record::{Row, read};
 use crate::restores::operations::{RestoreOperation, RestoreOutcome};
 use crate::restores::row::{
     RESTORE_START_MS_MAX, RestoreContent, RestoreFence, RestoreJob, RestorePhase, RestoreWrite,
 };
 use crate::restores::{is_changed_since, last_job, object_at};
-use crate::{keys, queries};
+use crate::{keys, partition};
 
 impl Apply<'_, '_> {
     pub(super) fn restore_step(&mut self, stamp: Stamp, step: RestoreOperation) -> Result<Outcome, MachineError> {
@@ -45,7 +46,7 @@ impl Apply<'_, '_> {
     }
 
     fn is_restore_fenced(&self, bucket: BucketId, started: Timestamp) -> Result<bool, MachineError> {
-        Ok(queries::read(self.view, &keys::restore_fence(bucket))?.is_some_and(|RestoreFence(last)| started <= last))
+        Ok(read(self.view, &keys::restore_fence(bucket))?.is_some_and(|RestoreFence(last)| started <= last))
     }
 
     fn put_restore_job(&mut self, stamp: Stamp, job: &RestoreJob) -> Result<Outcome, MachineError> {
@@ -73,7 +74,7 @@ impl Apply<'_, '_> {
         if is_changed_since(self.view, bucket, &key, &began)? {
             return Ok(Outcome::Refused(Refusal::PreconditionFailed));
         }
-        let current = queries::object_row(self.view, bucket, &key)?;
+        let current = versions::object_row(self.view, bucket, &key)?;
         let mode = current.as_ref().map_or(mode, |current| mode_after(current, mode));
         if let Some(current) = &current {
             if self.is_lent(bucket, &key, current.stamp)? {
@@ -155,7 +156,7 @@ impl Apply<'_, '_> {
         mode: VersionMode,
     ) -> Result<(VersionId, Stamp), MachineError> {
         // Other datacenters may still have the tombstones up to this time, and no unseen write is that old.
-        let mut floor = queries::stable(self.view)?.settled;
+        let mut floor = partition::stable(self.view)?.settled;
         if Planted::RestoreWinsUnseen.is_enabled() {
             floor = Timestamp::from_raw(stamp.timestamp.raw() - 1);
         }
@@ -168,7 +169,7 @@ impl Apply<'_, '_> {
         }
         // The id names this datacenter, so that no other one can choose it too.
         let mut id = Stamp::new(after.next().max(floor), self.datacenter());
-        while queries::version_row(self.view, bucket, key, VersionId::Stamp(id))?.is_some() {
+        while versions::version_row(self.view, bucket, key, VersionId::Stamp(id))?.is_some() {
             id.timestamp = id.timestamp.next();
         }
         Ok((VersionId::Stamp(id), id))

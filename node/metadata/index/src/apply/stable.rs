@@ -20,12 +20,17 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::buckets::names;
 use crate::error::IndexError;
-use crate::keys;
+use crate::ids::VersionId;
 use crate::kv::{KvRead, Step};
 use crate::log::mutations::Mutation;
-use crate::objects::row::{ObjectVersion, Row, StableRow, VersionId, VersionKind, VersionMode};
-use crate::partition::copy::{self, CopyPhase};
-use crate::queries::{self, LOG_HASH_LENGTH};
+use crate::objects::row::{ObjectVersion, VersionKind, VersionMode};
+use crate::objects::versions;
+use crate::partition::copy::{self, CopyPhase, copy_row};
+use crate::partition::{self, LOG_HASH_LENGTH, StableRow, stable_row, state, unreleased};
+use crate::record::{Row, collect, scan};
+use crate::renames::moves::OldMoves;
+use crate::tables::remotes;
+use crate::{history, keys};
 
 /// The maximum number of log entries that one command processes.
 pub const RELEASES_IN_COMMAND_MAX: usize = 512;
@@ -72,7 +77,7 @@ impl Apply<'_, '_> {
         if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
             return Ok(false);
         }
-        let before = queries::stable_row(self.view)?;
+        let before = partition::stable_row(self.view)?;
         let mut row = StableRow { times: before.times.max(times), released: before.released.clone() };
         let through = if Planted::TombstoneDroppedEarly.is_enabled() {
             self.state.closed
@@ -106,8 +111,8 @@ impl Apply<'_, '_> {
         limit: usize,
     ) -> Result<Vec<Due>, MachineError> {
         let mut found = Vec::new();
-        let (start, end) = queries::unreleased(row, origin);
-        queries::scan(self.view, &start, &end, |key, value| {
+        let (start, end) = partition::unreleased(row, origin);
+        scan(self.view, &start, &end, |key, value| {
             if found.len() == limit {
                 return Ok(Step::Stop);
             }
@@ -137,7 +142,7 @@ impl Apply<'_, '_> {
 
     /// Releases the version in an object's row, if the row still has this stamp.
     pub(super) fn release_version(&mut self, stamp: Stamp, place: Vec<u8>) -> Result<(), MachineError> {
-        let found = match queries::place_and_version(self.view, place) {
+        let found = match versions::place_and_version(self.view, place) {
             // Skip a damaged row. A comparison with another datacenter will replace it.
             Err(IndexError::Row { .. }) => None,
             found => found?,
@@ -242,4 +247,41 @@ fn target(entry: &LogEntry) -> Target {
         )
         | Err(_) => Target::Nothing,
     }
+}
+
+/// Whether `Command::Stable(times)` would do more in this partition than store the new stable times. The caller uses
+/// this to avoid committing a command that has no work to do. The check reads the first unreleased entry of each log
+/// and the next row of the reclaim queue, which holds overwritten and deleted versions.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> Result<bool, IndexError> {
+    if copy_row(kv)?.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
+        // `Command::Stable` releases nothing while a full copy is receiving rows.
+        return Ok(false);
+    }
+    let (row, state) = (stable_row(kv)?, state(kv)?);
+    for origin in state.cursors.iter().map(|(origin, _)| origin).chain([own]) {
+        let (start, end) = unreleased(&row, origin);
+        let next = collect(kv, &start, &end, 1, |key, value| {
+            let encoded = value.get(LOG_HASH_LENGTH..).ok_or_else(|| IndexError::key(key))?;
+            LogEntry::decode(encoded).map(Some).map_err(|error| IndexError::row(key, error))
+        })?;
+        if next.first().is_some_and(|entry| entry.stamp.timestamp <= times.settled) {
+            return Ok(true);
+        }
+    }
+    let guessed = history::history_state(kv)?.guessed;
+    if row.times.meta < guessed && guessed <= times.meta {
+        return Ok(true);
+    }
+    let saved = (keys::DUE_TOMBSTONES, keys::due_tombstones_behind(times.settled));
+    if !collect(kv, saved.0, &saved.1, 1, |_, _| Ok(Some(())))?.is_empty() {
+        return Ok(true);
+    }
+    if OldMoves::read(kv, times.settled)?.are_there(kv)? || remotes::is_added_in(kv, row.times.meta, times.meta) {
+        return Ok(true);
+    }
+    let (start, end) = (keys::reclaim_behind(row.times.data), keys::reclaim_behind(times.data));
+    Ok(start < end && !collect(kv, &start, &end, 1, |_, _| Ok(Some(())))?.is_empty())
 }

@@ -16,10 +16,15 @@ use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 use crate::apply::Apply;
 use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
 use crate::apply::usage::size_of;
+use crate::conflicts::{ConflictRow, LostWrite};
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::merge::{Merge, merge};
-use crate::objects::row::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::reclaim::ReclaimRow;
+use crate::record::Row;
+use crate::uploads::Part;
 
 impl Apply<'_, '_> {
     /// Merges a version, local or remote, into its row; `existing` is the current content of that row.

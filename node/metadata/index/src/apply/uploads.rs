@@ -17,11 +17,13 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
 use crate::command::{Outcome, Refusal};
+use crate::keys;
 use crate::objects::attributes::Attributes;
 use crate::objects::operations::Condition;
-use crate::objects::row::{Checksum, ObjectBody, Part, PartSize, Row, UploadRow, VersionKind, VersionMode};
+use crate::objects::row::{Checksum, ObjectBody, PartSize, VersionKind, VersionMode};
+use crate::record::{Row, collect, decode, read};
 use crate::uploads::operations::{PartChoice, UploadOutcome};
-use crate::{keys, queries};
+use crate::uploads::{self, Part, UploadRow};
 
 const MD5_LENGTH: usize = 16;
 
@@ -46,7 +48,7 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        if queries::upload(self.view, bucket, &row.key, row.upload)?.is_none() {
+        if uploads::upload(self.view, bucket, &row.key, row.upload)?.is_none() {
             self.view.put(keys::upload(bucket, &row.key, row.upload), row.to_record());
             self.count_uploads(bucket, 1)?;
             self.stamped(stamp);
@@ -66,7 +68,7 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        if queries::upload(self.view, bucket, key, upload)?.is_none() {
+        if uploads::upload(self.view, bucket, key, upload)?.is_none() {
             return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
         }
         if !(1..=PART_NUMBER_MAX).contains(&number) {
@@ -79,7 +81,7 @@ impl Apply<'_, '_> {
             return Ok(Outcome::Refused(Refusal::TookTooLong));
         }
         let row = keys::part(bucket, key, upload, number);
-        let replaced: Option<Part> = queries::read(self.view, &row)?;
+        let replaced: Option<Part> = read(self.view, &row)?;
         self.part_replaced(bucket, replaced.as_ref().map(|part| part.size), Some(part.size))?;
         // Put the replaced part into the reclaim queue only if its chunks differ from those of the new part. If a
         // request is applied twice, both parts have the same chunks, which are still in use
@@ -107,11 +109,11 @@ impl Apply<'_, '_> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
-        let Some(row) = queries::upload(self.view, bucket, &key, upload)? else {
+        let Some(row) = uploads::upload(self.view, bucket, &key, upload)? else {
             return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
         };
         let mut stored: BTreeMap<u16, Part> =
-            queries::parts(self.view, bucket, &key, upload, 0, usize::MAX)?.into_iter().collect();
+            uploads::parts(self.view, bucket, &key, upload, 0, usize::MAX)?.into_iter().collect();
         let chosen = match choose(&mut stored, &choices) {
             Ok(chosen) => chosen,
             Err(outcome) => return Ok(outcome),
@@ -153,10 +155,10 @@ impl Apply<'_, '_> {
         key: &ObjectKey,
         upload: UploadId,
     ) -> Result<Outcome, MachineError> {
-        if queries::upload(self.view, bucket, key, upload)?.is_none() {
+        if uploads::upload(self.view, bucket, key, upload)?.is_none() {
             return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
         }
-        let parts = queries::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
+        let parts = uploads::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
         self.drop_upload(stamp, bucket, key, upload, parts)?;
         self.stamped(stamp);
         Ok(Outcome::Upload(UploadOutcome::Aborted))
@@ -178,9 +180,9 @@ impl Apply<'_, '_> {
         let chunks: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
         let (start, end) = (keys::uploads_from(bucket, key.as_str()), keys::uploads_after(bucket, key));
         let uploads: Vec<UploadRow> =
-            queries::collect(self.view, &start, &end, usize::MAX, |row, value| queries::decode(row, value).map(Some))?;
+            collect(self.view, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?;
         for UploadRow { upload, .. } in uploads {
-            let parts = queries::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
+            let parts = uploads::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
             let is_used = |part: &Part| part.chunks.iter().any(|c| chunks.contains(&(c.fid.volume, c.fid.key)));
             let (used, left): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(_, part)| is_used(part));
             if used.is_empty() {

@@ -9,9 +9,12 @@ use meridian_types::{BucketId, ObjectKey, Planted};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::objects::row::{ObjectVersion, Row, VersionId, VersionKind};
+use crate::ids::VersionId;
+use crate::keys;
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions;
+use crate::record::Row;
 use crate::usage::{Stored, Usage, bucket_usage};
-use crate::{keys, queries};
 
 impl Apply<'_, '_> {
     /// Returns the size of a key's current object before and after `incoming` replaces `existing`. Call this function
@@ -25,16 +28,16 @@ impl Apply<'_, '_> {
         incoming: &ObjectVersion,
     ) -> Result<(Option<u64>, Option<u64>), MachineError> {
         let size =
-            |null: Option<&ObjectVersion>, newest: Option<&ObjectVersion>| size_of(queries::current(null, newest));
+            |null: Option<&ObjectVersion>, newest: Option<&ObjectVersion>| size_of(versions::current(null, newest));
         let newest = match self.state.versioned_buckets {
             0 => None,
-            _ => queries::newest_version(self.view, bucket, key)?,
+            _ => versions::newest_version(self.view, bucket, key)?,
         };
         let newest = newest.as_ref();
         if incoming.version == VersionId::Null {
             return Ok((size(existing, newest), size(Some(incoming), newest)));
         }
-        let null = queries::null_version(self.view, bucket, key)?;
+        let null = versions::null_version(self.view, bucket, key)?;
         let null = null.as_ref();
         let before = size(null, newest);
         let is_newest = newest.is_none_or(|newest| newest.version.stamp() <= incoming.version.stamp());
@@ -43,7 +46,7 @@ impl Apply<'_, '_> {
             (false, _) => before,
             (true, false) => size(null, Some(incoming)),
             (true, true) => {
-                let next = queries::newest_version_without(self.view, bucket, key, incoming.version)?;
+                let next = versions::newest_version_without(self.view, bucket, key, incoming.version)?;
                 size(null, next.as_ref())
             }
         };

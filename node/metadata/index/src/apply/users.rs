@@ -13,8 +13,7 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::Outcome;
 use crate::log::mutations::Mutation;
-use crate::objects::row::Row;
-use crate::queries;
+use crate::record::Row;
 use crate::tables::members::{self, has_room};
 use crate::tables::table::Table;
 use crate::tables::users::{
@@ -57,7 +56,7 @@ impl Apply<'_, '_> {
     }
 
     fn changed_user(&self, stamp: Stamp, name: String, change: UserChange) -> Refused<UserRow> {
-        let existing = queries::user_row(self.view, &name)?;
+        let existing = members::user_row(self.view, &name)?;
         let active = existing.clone().filter(UserRow::is_active);
         let change = match change {
             UserChange::Create { profile, access_key } => {
@@ -184,8 +183,8 @@ impl Apply<'_, '_> {
     }
 
     fn is_group(&self, name: &str) -> Result<bool, MachineError> {
-        let of_account = queries::user(self.view, name)?.is_some_and(|row| row.profile.kind == MemberKind::Group);
-        Ok(of_account || queries::group(self.view, name)?.is_some())
+        let of_account = members::user(self.view, name)?.is_some_and(|row| row.profile.kind == MemberKind::Group);
+        Ok(of_account || members::group(self.view, name)?.is_some())
     }
 
     /// Checks that the id and the e-mail address are unique among all users. For rows that were created with the IAM
@@ -215,7 +214,7 @@ impl Apply<'_, '_> {
     }
 
     fn is_taken(&self, access_key: &str, name: &str) -> Result<bool, MachineError> {
-        Ok(queries::user_by_access_key(self.view, access_key)?.is_some_and(|holder| holder.name != name))
+        Ok(members::user_by_access_key(self.view, access_key)?.is_some_and(|holder| holder.name != name))
     }
 
     pub(super) fn change_group(
@@ -224,7 +223,7 @@ impl Apply<'_, '_> {
         name: String,
         change: GroupChange,
     ) -> Result<Outcome, MachineError> {
-        let existing = queries::group_row(self.view, &name)?;
+        let existing = members::group_row(self.view, &name)?;
         let active = existing.clone().filter(GroupRow::is_active);
         let changed = match (change, active) {
             (GroupChange::Create, Some(_)) => Err(UserRefusal::Exists),

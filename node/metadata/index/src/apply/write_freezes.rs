@@ -18,10 +18,14 @@ use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::buckets::row::BucketHome;
+use crate::buckets::write_freezes::{WriteFreezeAttempt, WriteFreezeRow};
 use crate::command::{Outcome, Refusal};
+use crate::conflicts::ConflictRow;
+use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::{BucketHome, ConflictRow, Row, VersionKind, WriteFreezeAttempt, WriteFreezeRow};
-use crate::{keys, queries};
+use crate::objects::row::VersionKind;
+use crate::record::{Row, count, read};
 
 /// The maximum number of attempts that may hold the write freeze of one bucket at once. Finished attempts lift their
 /// freezes within seconds, so a greater number means that something is wrong.
@@ -87,7 +91,7 @@ impl Apply<'_, '_> {
         change: impl FnOnce(&mut WriteFreezeRow),
     ) -> Result<(), MachineError> {
         let key = keys::write_freeze(bucket);
-        let before: WriteFreezeRow = queries::read(self.view, &key)?.unwrap_or_default();
+        let before: WriteFreezeRow = read(self.view, &key)?.unwrap_or_default();
         let mut row = before.clone();
         change(&mut row);
         if row == before {
@@ -111,7 +115,7 @@ impl Apply<'_, '_> {
         if self.view.get(&marker)?.is_some() == open {
             return Ok(());
         }
-        let count = queries::count(self.view, keys::OPEN_WRITE_FREEZE_COUNT)?.unwrap_or(0);
+        let count = count(self.view, keys::OPEN_WRITE_FREEZE_COUNT)?.unwrap_or(0);
         let count = if open {
             self.view.put(marker, Vec::new());
             count + 1
@@ -128,7 +132,7 @@ impl Apply<'_, '_> {
         if self.state.write_freezes == 0 {
             return Ok(None);
         }
-        let Some(row) = queries::read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))? else {
+        let Some(row) = read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))? else {
             return Ok(None);
         };
         if !row.attempts.is_empty() && !Planted::WriteFreezeIgnored.is_enabled() {
@@ -151,7 +155,7 @@ impl Apply<'_, '_> {
         if self.state.write_freezes == 0 || self.view.get(&keys::takeover(bucket, write.datacenter))?.is_none() {
             return Ok(());
         }
-        let row: WriteFreezeRow = queries::read(self.view, &keys::write_freeze(bucket))?.unwrap_or_default();
+        let row: WriteFreezeRow = read(self.view, &keys::write_freeze(bucket))?.unwrap_or_default();
         let home = row.home.filter(|home| home.datacenter == Some(self.datacenter()));
         // During a move, the next home may already accept writes, and their stamps are later than the takeover.
         let Some(home) = home.filter(|home| row.attempts.is_empty() || write < home.changed) else { return Ok(()) };
@@ -168,7 +172,7 @@ impl Apply<'_, '_> {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
     ) -> Result<bool, MachineError> {
-        let row = queries::read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))?;
+        let row = read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))?;
         Ok(row.is_some_and(|row| row.attempts.contains(&attempt)))
     }
 }

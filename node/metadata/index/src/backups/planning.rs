@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 use crate::backups::row::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
 use crate::backups::{Cause, PAGE_MAX, UNKNOWN_MISSES, entries, progress, size_of, unread};
 use crate::error::IndexError;
-use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::derived::position_of;
 use crate::objects::row::{ObjectVersion, VersionKind};
-use crate::queries::{self, collect, read};
+use crate::objects::versions;
+use crate::record::{collect, read};
+use crate::{keys, partition};
 
 /// With this many waiting or failed keys in a partition, the cursors stop. No more missed keys are kept.
 const BACKLOG_MAX: u64 = 1 << 20;
@@ -244,18 +245,18 @@ impl Plan<'_> {
     }
 
     fn begin_due_comparison(&mut self) -> Result<(), IndexError> {
-        let (state, is_first) = (queries::state(self.kv)?, self.progress.revision == 1);
+        let (state, is_first) = (partition::state(self.kv)?, self.progress.revision == 1);
         let has_predecessor = self.scope.is_inherited || state.incarnation.0 > 0;
         if is_first && self.scope.is_inherited {
             // Only the logs show the deletes that the predecessor has not passed on.
             for origin in state.cursors.iter().map(|(origin, _)| origin).chain([self.scope.own]) {
-                if let Some(last) = queries::trimmed(self.kv, origin)? {
+                if let Some(last) = partition::trimmed(self.kv, origin)? {
                     self.progress.cursors.advance(origin, OriginCursor::from(last.position));
                 }
             }
         } else if is_first {
             self.progress.cursors = state.cursors;
-            let head = queries::log_head(self.kv, self.scope.own)?.position;
+            let head = partition::log_head(self.kv, self.scope.own)?.position;
             self.progress.cursors.advance(self.scope.own, OriginCursor::from(head));
         }
         let is_routine_due = self.progress.comparison.is_none() && self.progress.next_comparison_ms <= self.news.now_ms;
@@ -292,7 +293,7 @@ impl Plan<'_> {
         let has_ended = names.len() < PAGE_MAX;
         names.dedup();
         for key in names {
-            let row = queries::object_row(self.kv, *bucket, &key)?;
+            let row = versions::object_row(self.kv, *bucket, &key)?;
             if let Some(row) = row.filter(|row| self.scope.covers(&key, row)) {
                 pass.passed = (pass.passed.0 + u64::from(row.kind.is_visible()), pass.passed.1 + size_of(&row));
                 self.enqueue((key.clone(), &row), at_ms, Cause::of_row(&row), pass.follows_loss)?;

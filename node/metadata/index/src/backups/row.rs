@@ -5,7 +5,9 @@ use meridian_replicator::CursorVector;
 use meridian_types::{Incarnation, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::objects::row::{IMPORTED_PLACES_END, is_derived, row};
+use crate::ids::IMPORTED_PLACES_END;
+use crate::objects::row::is_derived;
+use crate::record::row;
 
 row!(BackupProgress, BackupProgressRow, 1);
 row!(BackupEntry, BackupEntryRow, 1);

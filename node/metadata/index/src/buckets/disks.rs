@@ -9,7 +9,7 @@ use meridian_types::{BucketName, Incarnation};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::row::{BucketRow, DocumentKind};
-use crate::objects::row::{Row, row};
+use crate::record::{Row, row};
 
 /// The key of a disk's descriptor. Only nodes write it.
 pub const DESCRIPTOR_KEY: &str = "disk";

@@ -10,8 +10,11 @@ use meridian_types::{BucketId, BucketName, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::row::{BucketRow, DocumentKind};
-use crate::moment::{HoldId, Moment, Protection};
-use crate::objects::row::{ObjectVersion, Row, VersionId, VersionKind, row};
+use crate::ids::HoldId;
+use crate::ids::VersionId;
+use crate::moment::{Moment, Protection};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::record::{Row, row};
 
 /// The content of `DocumentKind::Fork`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

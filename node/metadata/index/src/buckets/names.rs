@@ -5,7 +5,6 @@
 //!
 //! Invariants: a bucket has one name at a time. A fork that has lost its claim never gets the name back.
 
-pub(crate) use crate::buckets::disks::names::{disk, disks};
 use crate::buckets::forks::names::named;
 use meridian_types::{BucketId, BucketName};
 
@@ -14,7 +13,7 @@ use crate::buckets::row::{BucketRow, StoredBucket};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::{collect, decode, read};
+use crate::record::{collect, decode, read};
 
 pub(crate) fn stored_bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<StoredBucket>, IndexError> {
     read(kv, &keys::bucket(name))

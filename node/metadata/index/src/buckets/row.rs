@@ -14,7 +14,7 @@ use meridian_types::{BucketId, BucketName, DatacenterId, DatacenterName, Replica
 use serde::{Deserialize, Serialize};
 
 use crate::objects::attributes::RetentionMode;
-use crate::objects::row::{BucketHome, row};
+use crate::record::row;
 
 /// Whether a bucket keeps versions (S3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -350,3 +350,12 @@ pub struct StoredBucket {
 }
 
 row!(StoredBucket, BucketRow, 1);
+
+/// The datacenter that accepts a bucket's writes, as set by a change in the catalog (home-takes-all-writes).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketHome {
+    /// The stamp of the change: the greatest one wins.
+    pub changed: Stamp,
+    /// `None`: every datacenter accepts the writes.
+    pub datacenter: Option<DatacenterId>,
+}

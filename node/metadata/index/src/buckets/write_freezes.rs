@@ -8,15 +8,15 @@
 //! second time. The attempt commits its change only while it holds the freeze in the catalog. So if a view of the
 //! catalog no longer shows the freeze, the view contains everything that the attempt will ever commit.
 
-use meridian_types::BucketId;
+use meridian_types::{BucketId, DatacenterId, RequestId};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::names::{bucket_by_id, stored_bucket};
+use crate::buckets::row::BucketHome;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::{BucketHome, WriteFreezeAttempt, WriteFreezeRow};
-use crate::queries::{collect, count, read};
+use crate::record::{collect, count, read, row};
 
 /// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,4 +96,34 @@ pub fn open_write_freezes(
         write_freezes.push((bucket, row.attempts));
     }
     Ok(WriteFreezePage { write_freezes, next })
+}
+
+/// Identifies one attempt to delete a bucket or to move its home. `datacenter` coordinates the attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WriteFreezeAttempt {
+    pub datacenter: DatacenterId,
+    pub attempt: RequestId,
+}
+
+/// Why a partition refuses a bucket's mutations and uploads. `apply` refuses them while any attempt to delete or move
+/// the bucket holds a write freeze (freeze-bucket-everywhere). If the bucket has a home, `apply` also refuses them in
+/// every datacenter except the home (home-takes-all-writes). The catalog has a `WriteFreezeRow` too. That row lists the
+/// undecided attempts that this datacenter coordinates. An attempt can commit its change only while it is in that list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteFreezeRow {
+    /// In ascending order.
+    pub attempts: Vec<WriteFreezeAttempt>,
+    /// `None`: the bucket never had a home.
+    pub home: Option<BucketHome>,
+}
+
+row!(WriteFreezeRow, WriteFreezeRow, 1);
+
+/// Whether a bucket's mutations are refused here (freeze-bucket-everywhere).
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn is_frozen(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexError> {
+    Ok(read::<WriteFreezeRow>(kv, &keys::write_freeze(bucket))?
+        .is_some_and(|write_freeze| !write_freeze.attempts.is_empty()))
 }

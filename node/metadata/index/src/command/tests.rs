@@ -5,14 +5,15 @@ use meridian_replicator::{Batch, Cursor, DeliveryProgress, StableTimes};
 use meridian_types::{Incarnation, LogPosition, PartitionId, TraceContext};
 use proptest::prelude::{prop_assert_eq, proptest};
 
-use super::{Command, Correction, Draft, Operation, Outcome, Proposal, Refusal, RemoteOutcome, Response};
-use crate::comparison::compared_rows::ComparedRow;
+use super::{Command, Draft, Operation, Outcome, Proposal, Refusal, RemoteOutcome, Response};
+use crate::comparison::compared_rows::{ComparedRow, Correction};
 use crate::events::progress::{EventMove, EventTarget};
+use crate::ids::VersionId;
 use crate::log::mutations::{Mutation, MutationError};
 use crate::objects::attributes::Change;
 use crate::objects::imports::ImportOperation;
 use crate::objects::operations::{Condition, ObjectOperation, ObjectOutcome};
-use crate::objects::row::{Checksum, ChecksumAlgorithm, Original, VersionId, VersionKind, VersionMode};
+use crate::objects::row::{Checksum, ChecksumAlgorithm, Original, VersionKind, VersionMode};
 use crate::partition::copy::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
 use crate::reclaim::{ReclaimName, Superseded};
 use crate::recovery::operations::RecoveryOperation;

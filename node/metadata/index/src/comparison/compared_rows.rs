@@ -11,15 +11,16 @@
 
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, ReplicaPosition};
-use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::buckets::merge::merge_bucket;
 use crate::buckets::row::StoredBucket;
 use crate::error::IndexError;
 use crate::holds::row::HoldRow;
-use crate::objects::merge::{Merge, merge, merge_bucket};
+use crate::objects::merge::{Merge, merge};
 use crate::objects::row::{ObjectVersion, VersionKind};
-use crate::queries::decode;
+use crate::record::decode;
 use crate::{TableRow, keys};
 
 /// A row that is equal in all datacenters once they have applied the same entries.
@@ -230,6 +231,16 @@ fn judge_missing(
         _ => true, // other rows of the catalog are never removed
     };
     Verdict::Differs(is_certain.then_some(row))
+}
+
+/// The correct content of a row.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Correction {
+    pub row: ComparedRow,
+    /// This datacenter's settled time (the time up to which tombstones may be removed) when the row was compared. If
+    /// the settled time has advanced since the comparison, the row may have been deleted and its tombstone removed in
+    /// the meantime. So a missing row is not restored in that case.
+    pub settled: Timestamp,
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::kv::{KvRead, Step};
 use crate::moment::Moment;
 use crate::objects::row::ObjectVersion;
 use crate::partition::copy::copy_row;
-use crate::queries::{decode, scan};
+use crate::record::{decode, scan};
 
 /// The rows that one request covers. With the longest keys, a reply has about 1 MiB.
 const ROWS_MAX: usize = 1024;

@@ -5,9 +5,10 @@ use meridian_replicator::StableTimes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::ids::VersionId;
 use crate::kv::WriteSet;
-use crate::objects::row::{VersionId, VersionKind, VersionMode};
-use crate::queries::version_row;
+use crate::objects::row::{VersionKind, VersionMode};
+use crate::objects::versions::version_row;
 use crate::testing::{BUCKET, Group, annotate, delete, delete_in, key, put, put_in, remove};
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, Change, Command, Operation, Outcome, VersionListQuery,

@@ -9,19 +9,9 @@
 use meridian_types::{Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::objects::attributes::RemoteCopy;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::{ObjectBody, ObjectVersion};
-
-/// The object in the remote bucket that has the bytes of a version.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteCopy {
-    /// The remote's ETag, without quotes.
-    pub etag: String,
-    /// For a write of a client: when the remote has stored it, by the remote's clock, in milliseconds since 1970.
-    pub written_ms: Option<u64>,
-    /// The CRC-32C of each MiB. Empty if the bytes were never here, or if there are too many.
-    pub sums: Vec<u32>,
-}
 
 /// A change of a row in a cloud drive that clients do not see. Discriminants are on disk.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use crate::backups::row::BackupProgress;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::row;
-use crate::queries::{collect, decode};
+use crate::record::row;
+use crate::record::{collect, decode};
 
 row!(DeliveryProgress, EventCursorRow, 1);
 

@@ -10,13 +10,14 @@ use meridian_types::{Stamp, Timestamp};
 use crate::error::IndexError;
 use crate::history::row::{ChangeRow, Role};
 use crate::history::row_keys;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::moment::Moment;
 use crate::objects::derived::derived_at;
 use crate::objects::merge::{Merge, merge, outranks};
-use crate::objects::row::{ObjectVersion, VersionId, VersionKind, is_derived};
-use crate::queries::{decode, scan};
+use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
+use crate::record::{decode, scan};
 
 /// Takes the changes of a row in descending order.
 pub(crate) struct Fold<'m> {

@@ -11,11 +11,12 @@ use crate::error::IndexError;
 use crate::history::fold::{Fold, Shown, counts};
 use crate::history::row::{ChangeRow, Role};
 use crate::history::{change, row_keys};
+use crate::ids::{HoldId, VersionId};
 use crate::kv::{KvRead, Step};
-use crate::moment::{HoldId, Moment, Protection};
+use crate::moment::{Moment, Protection};
 use crate::objects::merge::{Merge, merge};
-use crate::objects::row::{ObjectVersion, VersionId, VersionKind};
-use crate::queries::scan;
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::record::scan;
 
 /// The most changes of one row that are in memory. The newer ones wait for the next review.
 const CHANGES_MAX: usize = 32_768;

@@ -2,25 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use meridian_types::{BucketId, ObjectKey};
+use meridian_types::ObjectKey;
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::history::{Which, has_changes, row_at, row_keys, scan_with_changes, visit_changes};
+use crate::holds::Keeper;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::moment::Moment;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::VersionId;
-
-/// The states of a bucket that one hold or window keeps.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Keeper {
-    pub bucket: BucketId,
-    pub moment: Moment,
-    /// It also keeps all later moments.
-    pub is_window: bool,
-}
 
 /// One page of `count_lost`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

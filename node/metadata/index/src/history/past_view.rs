@@ -13,8 +13,9 @@ use crate::history::{has_changes, has_head, history_state, is_merging_rows, row_
 use crate::keys;
 use crate::kv::{KvError, KvRead, Step, Visit};
 use crate::moment::Moment;
-use crate::objects::row::{ObjectVersion, Row, VersionKind};
-use crate::queries::{scan, stable};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::partition::stable;
+use crate::record::{Row, scan};
 
 /// A scan steps over this many changes of a row before it seeks, which costs about as much.
 const STEPS_MAX: usize = 12;

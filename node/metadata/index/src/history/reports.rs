@@ -10,12 +10,14 @@ use crate::error::IndexError;
 use crate::history::keeping::Changes;
 use crate::history::review::visit_live;
 use crate::history::{PastView, change, row_keys, visit_changes};
+use crate::ids::HoldId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::moment::{HoldId, Moment, Protection};
+use crate::moment::{Moment, Protection};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
-use crate::queries::{collect, object_row, scan};
+use crate::objects::versions::object_row;
+use crate::record::{collect, scan};
 
 /// One page of differences compares at most this many keys, and ends when its rows have this many bytes.
 const KEYS_COMPARED_MAX: usize = 2048;

@@ -10,19 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{BucketId, NeedleKey, ObjectKey, Stamp, Timestamp, VolumeId};
 
+use crate::conflicts::ConflictRow;
 use crate::error::IndexError;
 use crate::history::keeping::Changes;
 use crate::history::row::{HistoryEdit, HistoryHead, HistoryStep, KeyEdits, Role, Trigger};
 use crate::history::{self, history_state, row_keys};
+use crate::ids::{HoldId, VersionId};
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::moment::{HoldId, Protection};
+use crate::moment::Protection;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::derived::directly_after;
-use crate::objects::row::{ConflictRow, ObjectVersion, ReclaimRow, VersionId};
+use crate::objects::row::ObjectVersion;
+use crate::objects::versions::{has_versions, version_row};
 use crate::partition::copy::copy_row;
-use crate::queries::{collect, decode, has_versions, read, scan, state, version_row};
-use crate::reclaim::{LiveChunks, Reclaimable};
+use crate::partition::state;
+use crate::reclaim::{LiveChunks, ReclaimRow, Reclaimable};
+use crate::record::{collect, decode, read, scan};
 
 /// A key with more rows is reviewed only `REVIEWS_IN_WINDOW` times in a window, so that the work stays linear.
 const ROWS_WITHOUT_PAUSE_MAX: usize = 64;

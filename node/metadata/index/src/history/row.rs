@@ -4,9 +4,11 @@
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::moment::HoldId;
+use crate::ids::HoldId;
+use crate::ids::VersionId;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::{ObjectVersion, VersionId, row};
+use crate::objects::row::ObjectVersion;
+use crate::record::row;
 
 /// The row that one log entry has brought, whether it won or lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

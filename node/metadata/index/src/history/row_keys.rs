@@ -3,11 +3,11 @@
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 
 use crate::history::row::Trigger;
+use crate::ids::HoldId;
 use crate::keys::{
     BUCKET_PREFIX_LENGTH, CHANGES, HEADS, KEY_END, OBJECTS, OPEN_RENAMES, RETIRED, REVIEWS, join, parse_bucket,
     successor,
 };
-use crate::moment::HoldId;
 use crate::objects::chunks::ChunkRef;
 
 /// The range of the rows that start with `prefix`.

@@ -4,9 +4,10 @@ use meridian_types::{BucketId, ObjectKey};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::kv::KvRead;
-use crate::objects::row::{ObjectVersion, VersionId};
-use crate::queries;
+use crate::objects::row::ObjectVersion;
+use crate::objects::versions;
 
 /// Names a version of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,13 +28,13 @@ impl Which {
         key: &ObjectKey,
     ) -> Result<Option<ObjectVersion>, IndexError> {
         match self {
-            Self::Current => queries::object_row(kv, bucket, key),
-            Self::Version(version) => queries::version_row(kv, bucket, key, *version),
-            Self::Imported(id) => queries::imported_row(kv, bucket, key, id),
+            Self::Current => versions::object_row(kv, bucket, key),
+            Self::Version(version) => versions::version_row(kv, bucket, key, *version),
+            Self::Imported(id) => versions::imported_row(kv, bucket, key, id),
             Self::ImportedAt(id, modified_ms) => {
                 let named =
                     |row: &ObjectVersion| row.original.as_ref().is_some_and(|it| it.version_id.as_ref() == Some(id));
-                Ok(queries::imported_at(kv, bucket, key, *modified_ms)?.into_iter().find(named))
+                Ok(versions::imported_at(kv, bucket, key, *modified_ms)?.into_iter().find(named))
             }
         }
     }

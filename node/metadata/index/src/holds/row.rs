@@ -10,8 +10,9 @@ use meridian_types::{BucketId, BucketName, DatacenterId, Planted, Stamp, Timesta
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::row::BucketSettings;
-use crate::moment::{HoldId, Moment};
-use crate::objects::row::row;
+use crate::ids::HoldId;
+use crate::moment::Moment;
+use crate::record::row;
 
 /// The most live rows of one kind that a datacenter accepts for a bucket, from users and again from administrators.
 pub const HOLDS_MAX: usize = 1024;

@@ -11,7 +11,7 @@ use crate::kv::{KvRead, Step};
 use crate::log::logged::{entry, log_above, version_in};
 use crate::log::mutations::Mutation;
 use crate::objects::row::VersionKind;
-use crate::queries::scan;
+use crate::record::scan;
 
 /// A write that the destination does not have yet.
 #[derive(Debug, Clone, PartialEq, Eq)]

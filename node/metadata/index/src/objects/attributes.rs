@@ -13,7 +13,6 @@
 use meridian_types::Stamp;
 use serde::{Deserialize, Serialize};
 
-use crate::drives::row::RemoteCopy;
 use crate::objects::encryption::Encryption;
 use crate::objects::locks::{Guards, Locks};
 use crate::objects::transition::Transition;
@@ -207,10 +206,21 @@ impl Attributes {
     }
 }
 
+/// The object in the remote bucket that has the bytes of a version.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteCopy {
+    /// The remote's ETag, without quotes.
+    pub etag: String,
+    /// For a write of a client: when the remote has stored it, by the remote's clock, in milliseconds since 1970.
+    pub written_ms: Option<u64>,
+    /// The CRC-32C of each MiB. Empty if the bytes were never here, or if there are too many.
+    pub sums: Vec<u32>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drives::row::RemoteCopy;
+    use crate::objects::attributes::RemoteCopy;
     use crate::testing::{place, stamp};
 
     #[test]

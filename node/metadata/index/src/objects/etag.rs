@@ -59,7 +59,9 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 mod tests {
     use proptest::prelude::{prop_assert_eq, proptest};
 
-    use super::{Deserialize, Serialize, deserialize, pack, serialize};
+    use serde::{Deserialize, Serialize};
+
+    use super::{deserialize, pack, serialize};
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Holder(#[serde(serialize_with = "serialize", deserialize_with = "deserialize")] String);

@@ -17,7 +17,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::listed::{ListedKind, ListedObject, ListedVersion};
-use crate::queries::scan;
+use crate::record::scan;
 
 /// The parameters of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,10 +14,12 @@ use meridian_types::{ObjectKey, RecordError, Stamp, decode_front};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::ids::VersionId;
 use crate::objects::attributes::{Annotations, Retention};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::encryption::Encryption;
-use crate::objects::row::{ChecksumAlgorithm, ObjectVersion, Row, VersionId, place_of};
+use crate::objects::row::{ChecksumAlgorithm, ObjectVersion, place_of};
+use crate::record::Row;
 
 /// An object as returned by a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

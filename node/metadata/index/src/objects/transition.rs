@@ -8,8 +8,9 @@
 use meridian_types::{BucketId, Fid, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
+use crate::ids::VersionId;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::{ObjectBody, ObjectVersion, VersionId, VersionKind};
+use crate::objects::row::{ObjectBody, ObjectVersion, VersionKind};
 
 /// The annotation that belongs to the current list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

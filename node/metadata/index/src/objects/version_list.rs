@@ -13,8 +13,9 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::list::common_prefix;
-use crate::objects::row::{ObjectVersion, Row, VersionKind};
-use crate::queries::{self, scan};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions;
+use crate::record::{Row, scan};
 
 /// The parameters of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,11 +111,11 @@ impl Listing<'_> {
         if !after.starts_with(&self.query.prefix) {
             return Ok(Some(keys::objects_after(self.bucket, after)));
         }
-        let current = queries::object_row(kv, self.bucket, &key)?;
+        let current = versions::object_row(kv, self.bucket, &key)?;
         if current.is_some_and(|current| current.place() >= stamp) {
             self.latest = Some(after.clone());
         }
-        let null = queries::null_version(kv, self.bucket, &key)?;
+        let null = versions::null_version(kv, self.bucket, &key)?;
         self.null = null
             .filter(|null| null.place() < stamp && null.kind != VersionKind::Tombstone)
             .map(|null| (after.clone(), null));

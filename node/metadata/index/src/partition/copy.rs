@@ -11,18 +11,16 @@
 //! Invariants: `CopyRow::after` only increases within a copy; every view that was read contains all writes up to the
 //! positions in `CopyRow::logs`.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
 use meridian_types::{DatacenterId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
-use crate::kv::{KvRead, Step};
-use crate::objects::row::{ReclaimRow, row};
-use crate::queries::{cursors, decode, entry_stamp_at, log_head, read, scan};
-use crate::{TableRow, keys};
+use crate::keys;
+use crate::kv::KvRead;
+use crate::partition::{cursors, entry_stamp_at, log_head};
+use crate::record::{read, row};
 
 /// Why a datacenter copies the state of another datacenter. Variants are stored by their index, so add new ones at the
 /// end.
@@ -176,80 +174,12 @@ impl CopiedPart {
     }
 }
 
-/// Which raft groups have a kind of row.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kept {
-    Catalog,
-    Partitions,
-    Both,
-}
-
-/// The prefixes of the rows that are copied besides those of tables. All other rows are local to a datacenter, or are
-/// derived from the copied rows.
-const COPIED: &[(&[u8], Kept)] = &[
-    (keys::MOVED, Kept::Partitions),
-    (keys::RENAMES, Kept::Partitions),
-    (keys::BUCKETS, Kept::Catalog),
-    (keys::BUCKET_NAMES, Kept::Catalog),
-    (keys::WRITE_FREEZES, Kept::Both),
-    (keys::HOLDS, Kept::Catalog),
-    (keys::CONFLICTS, Kept::Both),
-    (keys::OBJECTS, Kept::Partitions),
-    (keys::RECLAIM, Kept::Partitions),
-    (keys::TOMBSTONES, Kept::Partitions),
-    (keys::CHANGES, Kept::Partitions),
-    (keys::RETIRED, Kept::Partitions),
-];
-
-/// The prefixes of the rows that a copy of the catalog, or of another partition, may bring.
-pub(crate) fn copied_prefixes(is_catalog: bool) -> impl Iterator<Item = &'static [u8]> {
-    let other = if is_catalog { Kept::Partitions } else { Kept::Catalog };
-    COPIED
-        .iter()
-        .filter(move |(_, kept)| *kept != other)
-        .map(|(prefix, _)| *prefix)
-        .chain(TableRow::PREFIXES.iter().copied().filter(move |_| is_catalog))
-}
-
 /// The last copy of this partition, finished or not; `None` if it was never copied.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn copy_row(kv: &dyn KvRead) -> Result<Option<CopyRow>, IndexError> {
     read(kv, keys::COPY)
-}
-
-/// Returns the next rows to copy to another datacenter, starting after the key `after`. The result has as many rows as
-/// fit into `size_max` bytes, but at least one row. The second value is the key of the last returned row, or `COPY_END`
-/// if no more rows follow.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn copied_rows(kv: &dyn KvRead, after: &[u8], size_max: usize) -> Result<(Vec<CopiedRow>, Bytes), IndexError> {
-    let (mut rows, mut size, mut is_full) = (Vec::new(), 0, false);
-    let prefixes: BTreeSet<&[u8]> = copied_prefixes(true).chain(copied_prefixes(false)).collect();
-    for prefix in prefixes.into_iter().filter(|prefix| after.get(..1) <= Some(*prefix)) {
-        let end = keys::successor(prefix.to_vec());
-        let start = if after.starts_with(prefix) { [after, &[0]].concat() } else { prefix.to_vec() };
-        scan(kv, &start, &end, |key, value| {
-            // Parts of uploads belong to one datacenter (upload-has-one-datacenter).
-            if prefix == keys::RECLAIM && matches!(decode(key, value)?, ReclaimRow::Part { .. }) {
-                return Ok(Step::Next);
-            }
-            if !rows.is_empty() && size + key.len() + value.len() > size_max {
-                is_full = true;
-                return Ok(Step::Stop);
-            }
-            size += key.len() + value.len();
-            rows.push(CopiedRow { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) });
-            Ok(Step::Next)
-        })?;
-        if is_full {
-            break;
-        }
-    }
-    let last = rows.last().map(|row| row.key.clone()).filter(|_| is_full);
-    Ok((rows, last.unwrap_or_else(|| Bytes::from_static(COPY_END))))
 }
 
 /// The position at which each log ends in a view. The result includes the log of the local datacenter, `own`.
@@ -284,7 +214,7 @@ mod tests {
     use meridian_types::RecordKind;
 
     use super::*;
-    use crate::objects::row::Row;
+    use crate::record::Row;
     use crate::testing::{Group, dc, delete, put, time};
 
     #[test]
@@ -295,11 +225,6 @@ mod tests {
         // The fields are: reason, began, phase, a key of one byte, no logs, 0 rows, 0 bytes.
         assert_eq!(hex::encode(&bytes[2..bytes.len() - 4]), "01ac0200016f000000");
         assert_eq!(CopyRow::from_record(&bytes).unwrap(), row);
-    }
-
-    #[test]
-    fn rows_are_copied_in_the_order_of_their_keys() {
-        assert!(COPIED.is_sorted_by(|one, next| one.0 < next.0));
     }
 
     #[test]

@@ -13,21 +13,21 @@ use meridian_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::buckets::names;
-use crate::history::{self, PastView};
+use crate::buckets::{names, write_freezes};
+use crate::history::{self, PastView, arrival};
 use crate::kv::KvRead;
-use crate::objects::version_list;
-use crate::partition::copy;
+use crate::objects::{list, version_list, versions};
+use crate::partition::{self, copy};
 use crate::query::{Effort, Query, appended, run_as};
 use crate::renames::{moves, old_names};
-use crate::tables::members;
 use crate::tables::table::Table;
+use crate::tables::{datacenters, members};
 use crate::{
     BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow,
     IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent,
     ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId,
     VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, backups, conflicts, drives, events,
-    keys, present, queries, reclaim, restores, usage,
+    keys, present, restores, uploads, usage,
 };
 
 pub use crate::history::Which;
@@ -90,34 +90,34 @@ queries! { kv;
         let is_only = !is_versioned && row.as_ref().is_some_and(|row| row.version == VersionId::Null);
         Ok((row, (!is_only).then(|| last_stamps(kv, *own))))
     };
-    3 Lookup Object { bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> = queries::object(kv, *bucket, key);
+    3 Lookup Object { bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> = versions::object(kv, *bucket, key);
     4 Lookup ImportedAt { bucket: BucketId, key: ObjectKey, modified_ms: u64 } -> Vec<ObjectVersion> =
-        queries::imported_at(kv, *bucket, key, *modified_ms);
+        versions::imported_at(kv, *bucket, key, *modified_ms);
     5 Lookup RemovedImports { bucket: BucketId, key: ObjectKey } -> Vec<String> =
-        queries::removed_imports(kv, *bucket, key);
-    6 Range List { bucket: BucketId, query: ListQuery } -> ListPage = queries::list(kv, *bucket, query);
+        versions::removed_imports(kv, *bucket, key);
+    6 Range List { bucket: BucketId, query: ListQuery } -> ListPage = list::list(kv, *bucket, query);
     7 Range ListVersions { bucket: BucketId, query: VersionListQuery } -> VersionListPage =
         version_list::list_versions(kv, *bucket, query);
     150 Lookup LastRestore { bucket: BucketId } -> Option<crate::RestoreJob> = restores::last_job(kv, *bucket);
     151 Lookup OpenRestores {} -> Vec<crate::RestoreJob> = restores::open_jobs(kv);
     152 Range ChangedSince { bucket: BucketId, key: ObjectKey, moment: crate::Moment } -> bool =
         restores::is_changed_since(kv, *bucket, key, moment);
-    8 Range BucketIsEmpty { bucket: BucketId } -> bool = queries::bucket_is_empty(kv, *bucket);
+    8 Range BucketIsEmpty { bucket: BucketId } -> bool = versions::bucket_is_empty(kv, *bucket);
     100 Range DriveRows { bucket: BucketId, from: Option<Vec<u8>>, with_evicted: bool }
         -> (Vec<crate::DriveRow>, Option<Vec<u8>>) =
         drives::drive_rows(kv, *bucket, from.as_deref(), *with_evicted);
-    101 Lookup StableMeta {} -> Timestamp = Ok(queries::stable(kv)?.meta);
+    101 Lookup StableMeta {} -> Timestamp = Ok(partition::stable(kv)?.meta);
     9 Lookup Upload { bucket: BucketId, key: ObjectKey, upload: UploadId } -> Option<UploadRow> =
-        queries::upload(kv, *bucket, key, *upload);
+        uploads::upload(kv, *bucket, key, *upload);
     10 Lookup Parts { bucket: BucketId, key: ObjectKey, upload: UploadId, after: u16, limit: usize }
-        -> Vec<(u16, Part)> = queries::parts(kv, *bucket, key, *upload, *after, *limit);
+        -> Vec<(u16, Part)> = uploads::parts(kv, *bucket, key, *upload, *after, *limit);
     11 Range Uploads { bucket: BucketId, prefix: String, after: Option<(ObjectKey, Option<UploadId>)>, limit: usize }
         -> Vec<UploadRow> =
-        queries::uploads(kv, *bucket, prefix, after.as_ref().map(|(key, upload)| (key, *upload)), *limit);
-    12 Range AllUsage {} -> BTreeMap<BucketId, Usage> = queries::usage(kv);
+        uploads::uploads(kv, *bucket, prefix, after.as_ref().map(|(key, upload)| (key, *upload)), *limit);
+    12 Range AllUsage {} -> BTreeMap<BucketId, Usage> = usage::usage(kv);
     13 Lookup BucketUsage { bucket: BucketId } -> Usage = usage::bucket_usage(kv, *bucket);
     15 Range Conflicts { after: Option<Stamp>, limit: usize } -> Vec<ConflictRow> =
-        queries::conflicts(kv, *after, *limit);
+        conflicts::conflicts(kv, *after, *limit);
     16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
         conflicts::kept_loser(kv, (*bucket, key), *loser, *now);
     78 Partition Contents { bucket: BucketId, rows_max: u32 } -> crate::Contents =
@@ -128,16 +128,16 @@ queries! { kv;
     /// The current row of a key. Unless a client has written that row, also whether clients have removed imported
     /// versions of the key.
     18 Lookup RowAndRemovals { bucket: BucketId, key: ObjectKey } -> (Option<ObjectVersion>, bool) = {
-        let row = queries::object_row(kv, *bucket, key)?;
+        let row = versions::object_row(kv, *bucket, key)?;
         let is_written = row.as_ref().is_some_and(|row| !row.is_imported());
-        Ok((row, !is_written && !queries::removed_imports(kv, *bucket, key)?.is_empty()))
+        Ok((row, !is_written && !versions::removed_imports(kv, *bucket, key)?.is_empty()))
     };
 
     /// Like `Row`, at a moment.
     110 Lookup RowAt { bucket: BucketId, key: ObjectKey, which: Which, moment: crate::Moment }
         -> Option<ObjectVersion> = history::row_at(kv, *bucket, key, which, moment);
     111 Range ListAt { bucket: BucketId, query: ListQuery, moment: crate::Moment } -> ListPage =
-        queries::list(&PastView::new(kv, *bucket, moment)?, *bucket, query);
+        list::list(&PastView::new(kv, *bucket, moment)?, *bucket, query);
     112 Range ListVersionsAt { bucket: BucketId, query: VersionListQuery, moment: crate::Moment } -> VersionListPage =
         version_list::list_versions(&PastView::new(kv, *bucket, moment)?, *bucket, query);
     140 Range ListLayer { bucket: BucketId, query: ListQuery, at: Option<crate::Moment>, hides: bool }
@@ -167,19 +167,19 @@ queries! { kv;
     /// The current object of a key, with its `old_names`.
     20 Lookup ObjectAndOldNames { bucket: BucketId, key: ObjectKey, own: DatacenterId }
         -> Option<(ObjectVersion, Option<Vec<OldName>>)> = {
-        let Some(version) = queries::object(kv, *bucket, key)? else { return Ok(None) };
+        let Some(version) = versions::object(kv, *bucket, key)? else { return Ok(None) };
         // Through a lock, or the removal of a later version, it may have returned after that version took its chunks.
         // A rename reads this again during its loan, so `apply` need not check it.
-        if version.has_guards() || queries::has_versions(kv, *bucket)? {
+        if version.has_guards() || versions::has_versions(kv, *bucket)? {
             return Ok(Some((version, None)));
         }
-        queries::old_names(kv, *own, key, &version).map(|old_names| Some((version, old_names)))
+        old_names::old_names(kv, *own, key, &version).map(|old_names| Some((version, old_names)))
     };
     /// The current object of a key, if an `Edit` in the datacenter `own` may keep its chunks.
     160 Lookup Editable { bucket: BucketId, key: ObjectKey, own: DatacenterId } -> Option<ObjectVersion> =
-        old_names::editable(kv, (*own, queries::state(kv)?.incarnation), *bucket, key);
+        old_names::editable(kv, (*own, partition::state(kv)?.incarnation), *bucket, key);
     /// Whether the current object of a key is lent to a rename.
-    21 Lookup IsLent { bucket: BucketId, key: ObjectKey } -> bool = match queries::object(kv, *bucket, key)? {
+    21 Lookup IsLent { bucket: BucketId, key: ObjectKey } -> bool = match versions::object(kv, *bucket, key)? {
         Some(version) => Ok(moves::loan(kv, *bucket, key, version.stamp)?.is_some()),
         None => Ok(false),
     };
@@ -190,9 +190,9 @@ queries! { kv;
     24 Lookup RemovedAt { bucket: BucketId, name: OldName } -> Option<Stamp> = old_names::removed_at(kv, *bucket, name);
     /// Like `has_renames_before`, but also true while the partition is being copied and is missing rows.
     25 Range MayHaveRenames { origin: DatacenterId, before: Incarnation } -> bool =
-        Ok(queries::state(kv)?.is_incomplete || old_names::has_renames_before(kv, *origin, *before)?);
+        Ok(partition::state(kv)?.is_incomplete || old_names::has_renames_before(kv, *origin, *before)?);
 
-    30 Lookup MayShareChunks { bucket: BucketId } -> bool = queries::may_share_chunks(kv, *bucket);
+    30 Lookup MayShareChunks { bucket: BucketId } -> bool = versions::may_share_chunks(kv, *bucket);
     /// Those of `needles` that an object uses.
     31 Partition UsedOf { needles: BTreeSet<(VolumeId, NeedleKey)> } -> BTreeSet<(VolumeId, NeedleKey)> =
         Ok(crate::needle_owners(kv, needles, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)).collect());
@@ -222,29 +222,29 @@ queries! { kv;
     /// The stamp of the last entry of each log, which together cover everything that the partition has applied.
     40 Lookup LastStamps { own: DatacenterId } -> Vec<Stamp> = Ok(last_stamps(kv, *own));
     /// The end of this datacenter's log.
-    41 Lookup Head { own: DatacenterId } -> LogPosition = Ok(queries::log_head(kv, *own)?.position);
+    41 Lookup Head { own: DatacenterId } -> LogPosition = Ok(partition::log_head(kv, *own)?.position);
     /// How far the log of another datacenter is applied.
-    42 Lookup Applied { origin: DatacenterId } -> Cursor = queries::cursor(kv, *origin);
+    42 Lookup Applied { origin: DatacenterId } -> Cursor = partition::cursor(kv, *origin);
     /// How far the logs of all other datacenters are applied.
     43 Lookup AllApplied {} -> Vec<(DatacenterId, Cursor)> =
-        queries::state(kv)?.cursors.iter().map(|(origin, _)| Ok((origin, queries::cursor(kv, origin)?))).collect();
+        partition::state(kv)?.cursors.iter().map(|(origin, _)| Ok((origin, partition::cursor(kv, origin)?))).collect();
     /// Whether an origin's log is applied up to `stamp`. This is the case if an entry with this stamp or a later one is
     /// applied, or if the origin has promised that no further entry has a stamp at or below it (stamps-only-rise).
     44 Lookup HasReached { origin: DatacenterId, stamp: Timestamp } -> bool = {
-        let cursor = queries::cursor(kv, *origin)?;
-        let last = || queries::entry_stamp_at(kv, *origin, OriginCursor::from(cursor.position));
+        let cursor = partition::cursor(kv, *origin)?;
+        let last = || partition::entry_stamp_at(kv, *origin, OriginCursor::from(cursor.position));
         Ok(cursor.applied_through >= *stamp || last()?.is_some_and(|last| last.timestamp >= *stamp))
     };
     /// How far an origin's log is applied, and the last of those entries that is stamped at or below `watermark`.
     45 Lookup WholeThrough { origin: DatacenterId, watermark: Timestamp } -> (LogPosition, Sequence) = {
-        let applied = queries::cursor(kv, *origin)?.position;
-        Ok((applied, queries::whole_through(kv, &applied, *watermark)?))
+        let applied = partition::cursor(kv, *origin)?.position;
+        Ok((applied, partition::whole_through(kv, &applied, *watermark)?))
     };
     /// Like `log_entries`, but begins no earlier than the oldest entry that is kept.
     46 Range Entries { origin: DatacenterId, from: OriginCursor, entries_max: usize, bytes_max: usize }
         -> Vec<Bytes> = {
-        let sequence = from.sequence.max(queries::oldest_kept(kv, *origin)?);
-        queries::log_entries(kv, *origin, from.incarnation, sequence, *entries_max, *bytes_max)
+        let sequence = from.sequence.max(partition::oldest_kept(kv, *origin)?);
+        partition::log_entries(kv, *origin, from.incarnation, sequence, *entries_max, *bytes_max)
     };
     47 Lookup FullCopy {} -> Option<CopyRow> = copy::copy_row(kv);
     /// The progress of a webhook, and the matching events that wait for it. A webhook without progress gets the events
@@ -252,7 +252,7 @@ queries! { kv;
     48 Range Backlog {
         own: DatacenterId, target: EventTarget, begins: Timestamp, prefix: String, suffix: String, kinds: Vec<EventKind>
     } -> (DeliveryProgress, EventBacklog) = {
-        let progress = match queries::read(kv, &keys::event_progress(target.bucket, &target.id))? {
+        let progress = match crate::record::read(kv, &keys::event_progress(target.bucket, &target.id))? {
             Some(progress) => progress,
             None => DeliveryProgress::starting(crate::events_since(kv, *own, *begins)?),
         };
@@ -286,10 +286,10 @@ queries! { kv;
     180 Lookup Disk { name: BucketName } -> Option<crate::DiskBucket> = crate::buckets::disks::names::disk(kv, name);
     181 Range Disks {} -> Vec<crate::DiskBucket> = crate::buckets::disks::names::disks(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
-        queries::write_freeze_outcome(kv, *bucket, *attempt);
+        write_freezes::write_freeze_outcome(kv, *bucket, *attempt);
     76 Lookup WriteFreeze { bucket: BucketId } -> crate::WriteFreezeRow =
-        queries::read(kv, &keys::write_freeze(*bucket)).map(Option::unwrap_or_default);
-    64 Lookup Datacenters {} -> Vec<DatacenterRow> = queries::datacenters(kv);
+        crate::record::read(kv, &keys::write_freeze(*bucket)).map(Option::unwrap_or_default);
+    64 Lookup Datacenters {} -> Vec<DatacenterRow> = datacenters::datacenters(kv);
     65 Lookup KmsKey { id: String } -> Option<KmsKeyRow> = crate::kms_key_row(kv, id);
     66 Range KmsKeys {} -> Vec<KmsKeyRow> = KmsKeyRow::all(kv);
     74 Lookup Classes {} -> crate::ClassList = crate::ClassList::read(kv);
@@ -305,20 +305,20 @@ queries! { kv;
     133 Range HeldBuckets {} -> Vec<(BucketName, BucketId)> =
         Ok(crate::holds::first_rows(kv)?.into_iter().map(|row| (row.bucket_name, row.bucket)).collect());
     /// For each datacenter, the time up to which the partition has all entries that its log will ever have.
-    134 Lookup Passed { own: DatacenterId } -> BTreeMap<DatacenterId, Timestamp> = crate::holds::passed(kv, *own);
+    134 Lookup Passed { own: DatacenterId } -> BTreeMap<DatacenterId, Timestamp> = arrival::passed(kv, *own);
     135 Range OmitsWrite { bucket: BucketId, moment: crate::Moment } -> bool =
-        crate::holds::omits_write(kv, *bucket, moment);
-    67 Lookup User { name: String } -> Option<UserRow> = queries::user(kv, name);
+        arrival::omits_write(kv, *bucket, moment);
+    67 Lookup User { name: String } -> Option<UserRow> = members::user(kv, name);
     68 Range Users {} -> Vec<UserRow> = members::users(kv);
-    69 Range AllMembers {} -> Vec<UserRow> = queries::all_members(kv);
-    70 Range Groups {} -> Vec<GroupRow> = queries::groups(kv);
-    71 Lookup UserChanges {} -> u64 = queries::user_changes(kv);
+    69 Range AllMembers {} -> Vec<UserRow> = members::all_members(kv);
+    70 Range Groups {} -> Vec<GroupRow> = members::groups(kv);
+    71 Lookup UserChanges {} -> u64 = members::user_changes(kv);
     /// A user or a role, with the rows that give it rights.
     72 Lookup RightsOf { name: String } -> Option<Rights> =
-        queries::user(kv, name)?.map(|user| rights(kv, user)).transpose();
+        members::user(kv, name)?.map(|user| rights(kv, user)).transpose();
     /// Like `RightsOf`, for the holder of an access key.
     73 Lookup KeyHolder { access_key: String } -> Option<Rights> =
-        queries::user_by_access_key(kv, access_key)?.map(|user| rights(kv, user)).transpose();
+        members::user_by_access_key(kv, access_key)?.map(|user| rights(kv, user)).transpose();
     /// The number of active buckets of an account.
     184 Range BucketCount { owner: String } -> u64 =
         names::buckets(kv).map(|rows| rows.iter().filter(|row| row.owner == *owner).count() as u64);
@@ -343,10 +343,10 @@ fn is_undecodable(volumes: &BTreeMap<VolumeId, Remnant>, chunk: &ChunkRef) -> bo
 /// seen it. It may also have reached only this datacenter: if its origin then went down, requests with a causal token
 /// that names it would block in all other datacenters.
 fn last_stamps(kv: &dyn KvRead, own: DatacenterId) -> Vec<Stamp> {
-    let Ok(state) = queries::state(kv) else { return Vec::new() };
+    let Ok(state) = partition::state(kv) else { return Vec::new() };
     let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
     let logs = state.cursors.iter().chain([(own, head)]);
-    logs.filter_map(|(origin, last)| queries::entry_stamp_at(kv, origin, last).ok()?).collect()
+    logs.filter_map(|(origin, last)| partition::entry_stamp_at(kv, origin, last).ok()?).collect()
 }
 
 /// The needles that a partition refers to, and the state in which they were read.
@@ -362,7 +362,7 @@ pub struct UsedNeedles {
 }
 
 fn used_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<UsedNeedles, IndexError> {
-    let (horizon, state) = (reclaim::horizon(kv)?, queries::state(kv)?);
+    let (horizon, state) = (partition::horizon(kv)?, partition::state(kv)?);
     let is_incomplete = copy::copy_row(kv)?.is_some_and(|copy| copy.is_incomplete());
     let is_usable = horizon > Timestamp::ZERO && !is_incomplete;
     let needles = if is_usable { super::protected::needles_in(kv, volumes)? } else { BTreeMap::new() };
@@ -396,11 +396,11 @@ fn rights(kv: &dyn KvRead, user: UserRow) -> Result<Rights, IndexError> {
     };
     let (mut groups, mut owners) = (Vec::new(), BTreeSet::from_iter(owners_of_policies(&user)));
     for (name, ()) in present(&user.groups) {
-        if let Some(group) = queries::user(kv, name)? {
+        if let Some(group) = members::user(kv, name)? {
             owners.extend(owners_of_policies(&group));
             groups.push(Group::Member(Box::new(group)));
         } else {
-            groups.extend(queries::group(kv, name)?.map(|group| Group::Plain(name.to_owned(), Box::new(group))));
+            groups.extend(members::group(kv, name)?.map(|group| Group::Plain(name.to_owned(), Box::new(group))));
         }
     }
     let mut policies = Vec::new();

@@ -10,8 +10,9 @@ use crate::history::{row_keys, scan_with_changes};
 use crate::holds::row::HoldKind;
 use crate::holds::{BucketHolds, first_rows};
 use crate::kv::{KvRead, Step};
-use crate::objects::row::Part;
-use crate::{keys, queries, reclaim};
+use crate::record::{collect, decode};
+use crate::uploads::Part;
+use crate::{keys, scans};
 
 /// The most rows that one call of `volumes_of_bucket` reads.
 const ROWS_MAX: usize = 10_000;
@@ -40,7 +41,7 @@ pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<Bucket
 /// The needles in `volumes` that any row refers to.
 pub fn needles_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<BTreeMap<VolumeId, Vec<NeedleKey>>, IndexError> {
     let mut needles: BTreeMap<_, _> = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
-    reclaim::visit_chunks(kv, &mut |chunk| {
+    scans::visit_chunks(kv, &mut |chunk| {
         if let Some(keys) = needles.get_mut(&chunk.fid.volume) {
             keys.extend(chunk.fids().map(|fid| fid.key));
         }
@@ -59,8 +60,8 @@ pub fn volumes_of_bucket(
     // The parts come first, because they may become a version meanwhile.
     if from.is_none() {
         let parts = [keys::PARTS, &bucket.0[..]].concat();
-        queries::collect(kv, &parts, &keys::successor(parts.clone()), usize::MAX, |row, value| {
-            volumes.extend(queries::decode::<Part>(row, value)?.chunks.iter().map(|chunk| chunk.fid.volume));
+        collect(kv, &parts, &keys::successor(parts.clone()), usize::MAX, |row, value| {
+            volumes.extend(decode::<Part>(row, value)?.chunks.iter().map(|chunk| chunk.fid.volume));
             Ok(None::<()>)
         })?;
     }

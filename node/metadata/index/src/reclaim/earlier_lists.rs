@@ -8,8 +8,8 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::ObjectVersion;
-use crate::queries::{collect, decode};
 use crate::reclaim::Reclaimable;
+use crate::record::{collect, decode};
 
 /// The list that `version` had before its last transition, unless it has been reclaimed.
 ///

@@ -10,11 +10,13 @@ use std::collections::BTreeSet;
 use meridian_types::{NeedleKey, Timestamp, VolumeId};
 
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::{ObjectVersion, ReclaimRow, VersionId, is_derived};
-use crate::queries::{collect, decode};
+use crate::objects::row::{ObjectVersion, is_derived};
+use crate::reclaim::ReclaimRow;
 use crate::reclaim::Reclaimable;
+use crate::record::{collect, decode};
 
 /// The maximum number of rows that are searched. While more are not due, every row that may have a copy waits.
 const ROWS_SEARCHED_MAX: usize = 50_000;

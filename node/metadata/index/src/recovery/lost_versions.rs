@@ -15,16 +15,16 @@ use meridian_types::{BucketId, DatacenterId, NeedleKey, ObjectKey, Stamp, Timest
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::chunks::ChunkRef;
-use crate::objects::derived::{is_void_removal, lost_renames};
-use crate::objects::row::{
-    FALL_BACK_DATACENTER, ObjectVersion, Original, ReclaimRow, VersionId, VersionKind, is_derived,
-};
-use crate::queries::{decode, read, scan};
+use crate::objects::row::{FALL_BACK_DATACENTER, ObjectVersion, Original, VersionKind, is_derived};
+use crate::reclaim::ReclaimRow;
 use crate::reclaim::earlier_lists::surviving_list;
 use crate::reclaim::{ReclaimName, Reclaimable};
+use crate::record::{decode, read, scan};
+use crate::recovery::lost_renames::{is_void_removal, lost_renames};
 use crate::renames::moves::is_elsewhere;
 
 /// `apply` examines at most this many superseded versions of a key. If a key falls back further, the returned version
@@ -342,7 +342,7 @@ mod tests {
         for group in [&b, &c] {
             let queued = group.rows_of(b'q');
             let is_returned = |value: &[u8]| {
-                let row = <ReclaimRow as crate::objects::row::Row>::from_record(value).unwrap();
+                let row = <ReclaimRow as crate::record::Row>::from_record(value).unwrap();
                 matches!(
                     row,
                     ReclaimRow::Version(row) if row.body().is_some_and(|body| body.etag == numbered(1).unwrap())

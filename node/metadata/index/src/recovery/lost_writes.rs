@@ -9,10 +9,13 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::{ObjectVersion, ReclaimRow, VersionId, row};
-use crate::queries::{collect, decode};
+use crate::objects::row::ObjectVersion;
+use crate::reclaim::ReclaimRow;
+use crate::record::row;
+use crate::record::{collect, decode};
 use crate::recovery::lost_versions::LostVersion;
 
 /// A write whose bytes were lost.
@@ -88,7 +91,7 @@ mod tests {
     use super::*;
     use crate::command::{Operation, Outcome, Refusal};
     use crate::objects::operations::ObjectOutcome;
-    use crate::objects::row::Row;
+    use crate::record::Row;
     use crate::recovery::lost_versions::lost_versions;
     use crate::testing::{BUCKET, Group, dc, key, put, stamp};
 

@@ -42,9 +42,10 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::{VersionMode, row};
-use crate::queries::{collect, decode, read, scan};
-use crate::reclaim::horizon;
+use crate::objects::row::VersionMode;
+use crate::partition::horizon;
+use crate::record::row;
+use crate::record::{collect, decode, read, scan};
 
 /// A version whose chunks another partition may take. This row exists only in the datacenter that performs the rename.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -249,7 +250,7 @@ pub(crate) fn decisions_forgotten(horizon: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::row::Row;
+    use crate::record::Row;
     use crate::testing::{chunk, key, place, stamp};
 
     const GOLDEN: [&str; 4] = [

@@ -24,11 +24,15 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Planted, St
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::{ObjectVersion, VersionId, is_derived, row};
-use crate::queries::{collect, decode, object, read, state};
+use crate::objects::row::{ObjectVersion, is_derived};
+use crate::objects::versions::object;
+use crate::partition::state;
+use crate::record::row;
+use crate::record::{collect, decode, read};
 use crate::renames::moves::{MovedRow, is_elsewhere};
 
 /// Maximum number of old names of an object. Old names accumulate while another datacenter is unreachable. At this
@@ -199,7 +203,7 @@ pub fn removed_names(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::row::Row;
+    use crate::record::Row;
     use crate::testing::{BUCKET, chunk, key, place, stamp};
 
     #[test]

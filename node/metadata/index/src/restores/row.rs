@@ -5,10 +5,12 @@
 use meridian_types::{BucketId, ObjectKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::moment::{HoldId, Moment};
+use crate::ids::HoldId;
+use crate::moment::Moment;
 use crate::objects::attributes::{Attributes, Retention};
-use crate::objects::row::{ObjectBody, VersionMode, row};
+use crate::objects::row::{ObjectBody, VersionMode};
 use crate::objects::transition::ChunkList;
+use crate::record::row;
 
 /// A job is stored within this many milliseconds after its first hold, or never.
 pub const RESTORE_START_MS_MAX: u64 = 300_000;

@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::kv::{KvRead, Step};
 use crate::objects::encryption::{Encryption, EncryptionMethod};
-use crate::objects::row::{ObjectVersion, ReclaimRow, UploadRow};
-use crate::queries::{decode, scan, version_row};
+use crate::objects::row::ObjectVersion;
+use crate::objects::versions::version_row;
+use crate::reclaim::ReclaimRow;
+use crate::record::{decode, scan};
+use crate::uploads::UploadRow;
 use crate::{history, keys};
 
 /// The objects of one partition that are sealed under the wanted key version.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::row;
+use crate::record::row;
 use crate::tables::table::{RowRefusal, Table};
 
 /// The class of data for which no other is named. It exists without a row.

@@ -13,8 +13,10 @@ use meridian_replicator::OriginCursor;
 use meridian_types::{DatacenterId, DatacenterName, Incarnation, NodeId, NodeName, PartitionId, RecordError, Stamp};
 use serde::{Deserialize, Serialize};
 
+use crate::error::IndexError;
 use crate::keys;
-use crate::objects::row::{Row, row};
+use crate::kv::KvRead;
+use crate::record::{Row, read, row};
 use crate::tables::table::Table;
 
 /// The maximum number of initial nodes that a row lists. Other datacenters only need to find one node that responds,
@@ -206,13 +208,30 @@ pub fn merge_datacenter(existing: Option<&DatacenterRow>, incoming: &DatacenterR
 
 row!(DatacenterRow, DatacenterRow, 1);
 
+/// The row of a datacenter. A datacenter that was created together with the cluster has no row until its state changes.
+/// Until then, it counts as a member.
+///
+/// # Errors
+/// `IndexError` when the store fails or the row is damaged.
+pub fn datacenter(kv: &dyn KvRead, id: DatacenterId) -> Result<Option<DatacenterRow>, IndexError> {
+    read(kv, &keys::datacenter(id))
+}
+
+/// The rows of all datacenters by id, including those that were forgotten.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn datacenters(kv: &dyn KvRead) -> Result<Vec<DatacenterRow>, IndexError> {
+    DatacenterRow::all(kv)
+}
+
 #[cfg(test)]
 mod tests {
     use meridian_types::RecordKind;
     use proptest::prelude::{Just, Strategy, prop_assert_eq, prop_oneof, proptest};
 
     use super::*;
-    use crate::objects::row::Row;
+    use crate::record::Row;
     use crate::testing::{dc, place, stamp};
 
     /// Derives a row from its stamp. Real stamps are unique, so equal stamps must give equal rows.

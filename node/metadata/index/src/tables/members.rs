@@ -7,11 +7,9 @@ use meridian_types::Stamp;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Overlay};
-use crate::objects::merge::{merge_group, merge_user};
-use crate::objects::row::Row;
-use crate::queries::{collect, user, user_changes};
+use crate::record::{Row, collect, count, decode};
 use crate::tables::table::Table;
-use crate::tables::users::{GroupRow, MemberKind, Registers, UserRow, present};
+use crate::tables::users::{GroupRow, MemberKind, Registers, UserRow, merge_group, merge_user, present};
 
 /// The classes of rows that were not made through IAM. No class is zero, which would end the account in a key.
 const ACCOUNT: u8 = 1;
@@ -190,4 +188,80 @@ fn count_user_change(view: &mut Overlay<'_>) -> Result<(), IndexError> {
 
 pub(crate) fn is_valid_text(text: &str) -> bool {
     !text.is_empty() && !text.contains('\0')
+}
+
+pub(crate) fn user_row(kv: &dyn KvRead, name: &str) -> Result<Option<UserRow>, IndexError> {
+    UserRow::named(kv, name)
+}
+
+/// An active user by name.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn user(kv: &dyn KvRead, name: &str) -> Result<Option<UserRow>, IndexError> {
+    Ok(user_row(kv, name)?.filter(UserRow::is_active))
+}
+
+/// The active user that has an access key. If two datacenters concurrently gave the same access key to two users, every
+/// datacenter returns the user whose name sorts first.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn user_by_access_key(kv: &dyn KvRead, access_key: &str) -> Result<Option<UserRow>, IndexError> {
+    if access_key.contains('\0') {
+        // NUL ends the access key in a row key, so this text could match the rows of another access key.
+        return Ok(None);
+    }
+    let start = keys::access_keys(access_key);
+    let names = collect(kv, &start, &keys::successor(start.clone()), usize::MAX, |row, _| {
+        keys::parse_user_name(row).ok_or_else(|| IndexError::key(row)).map(|name| Some(name.to_owned()))
+    })?;
+    for name in names {
+        if let Some(user) = user(kv, &name)? {
+            return Ok(Some(user));
+        }
+    }
+    Ok(None)
+}
+
+/// All active rows of users, and of the groups, roles and policies that accounts have created.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn all_members(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
+    collect(kv, keys::USERS, &keys::successor(keys::USERS.to_vec()), usize::MAX, |key, value| {
+        let user: UserRow = decode(key, value)?;
+        Ok(user.is_active().then_some(user))
+    })
+}
+
+pub(crate) fn group_row(kv: &dyn KvRead, name: &str) -> Result<Option<GroupRow>, IndexError> {
+    GroupRow::named(kv, name)
+}
+
+/// An active group by name.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn group(kv: &dyn KvRead, name: &str) -> Result<Option<GroupRow>, IndexError> {
+    Ok(group_row(kv, name)?.filter(GroupRow::is_active))
+}
+
+/// All active groups, sorted by name.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn groups(kv: &dyn KvRead) -> Result<Vec<GroupRow>, IndexError> {
+    collect(kv, keys::GROUPS, &keys::successor(keys::GROUPS.to_vec()), usize::MAX, |key, value| {
+        let group: GroupRow = decode(key, value)?;
+        Ok(group.is_active().then_some(group))
+    })
+}
+
+/// How often users and groups have changed here: cached rows are valid while this number stays the same.
+///
+/// # Errors
+/// `IndexError` when the store fails or the row is damaged.
+pub fn user_changes(kv: &dyn KvRead) -> Result<u64, IndexError> {
+    Ok(count(kv, keys::USER_CHANGES)?.unwrap_or(0))
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::objects::row::row;
+use crate::record::row;
 use crate::tables::classes::is_class_name;
 use crate::tables::table::{RowRefusal, Table};
 

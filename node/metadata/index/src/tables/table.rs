@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Overlay};
-use crate::objects::row::Row;
-use crate::queries::{collect, decode, read};
+use crate::record::Row;
+use crate::record::{collect, decode, read};
 
 /// Why a row was not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

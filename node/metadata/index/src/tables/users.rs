@@ -17,7 +17,7 @@ use std::fmt;
 use meridian_types::Stamp;
 use serde::{Deserialize, Serialize};
 
-use crate::objects::row::row;
+use crate::record::row;
 
 /// The maximum number of registers of one kind (access keys, policies, memberships) per row. Removed registers count
 /// too.
@@ -317,3 +317,35 @@ pub enum UserRefusal {
 
 row!(UserRow, UserRow, 1);
 row!(GroupRow, GroupRow, 1);
+
+/// Merges two rows of one user. The profile and each access key, inline policy, attached policy and group membership
+/// have a stamp of their own. For each of them, the value with the greater stamp wins.
+pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
+    let mut merged = incoming.clone();
+    let Some(existing) = existing else { return merged };
+    if existing.profile_changed > incoming.profile_changed {
+        merged.profile = existing.profile.clone();
+        merged.profile_changed = existing.profile_changed;
+    }
+    if existing.standing.changed > incoming.standing.changed {
+        merged.standing = existing.standing.clone();
+    }
+    join(&mut merged.access_keys, &existing.access_keys);
+    join(&mut merged.policies, &existing.policies);
+    join(&mut merged.attached, &existing.attached);
+    join(&mut merged.groups, &existing.groups);
+    merged.updated = merged.updated.max(existing.updated);
+    merged
+}
+
+/// Merges two rows of one group. For the group's state and for each policy, the value with the greater stamp wins.
+pub fn merge_group(existing: Option<&GroupRow>, incoming: &GroupRow) -> GroupRow {
+    let mut merged = incoming.clone();
+    let Some(existing) = existing else { return merged };
+    if existing.state_changed > incoming.state_changed {
+        (merged.state, merged.state_changed) = (existing.state, existing.state_changed);
+    }
+    join(&mut merged.policies, &existing.policies);
+    merged.updated = merged.updated.max(existing.updated);
+    merged
+}

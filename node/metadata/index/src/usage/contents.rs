@@ -8,7 +8,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::row::ObjectVersion;
-use crate::queries::{decode, scan};
+use crate::record::{decode, scan};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {

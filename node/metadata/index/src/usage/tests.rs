@@ -10,7 +10,7 @@ use meridian_types::BucketId;
 use crate::testing::{BUCKET, Group, body, chunk, create_upload, delete_in, key, put_in, remove, time, upload_id};
 use crate::{
     Command, Condition, ObjectOperation, Operation, Outcome, Part, PartChoice, Refusal, Stored, UploadOperation, Usage,
-    VersionListQuery, VersionMode, list_versions, queries, usage,
+    VersionListQuery, VersionMode, list_versions, uploads, usage,
 };
 
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "b"];
@@ -48,7 +48,7 @@ fn step(group: &mut Group, random: &mut Random, is_versioned: bool, number: u64)
             Operation::Upload(UploadOperation::PutPart { bucket, key, upload, number: part_number, part: part(number) })
         }
         10 => {
-            let parts = queries::parts(&group.kv, BUCKET, &key, upload, 0, usize::MAX).unwrap();
+            let parts = uploads::parts(&group.kv, BUCKET, &key, upload, 0, usize::MAX).unwrap();
             let Some((number, part)) = parts.last() else { return };
             let parts = vec![PartChoice { number: *number, etag: part.etag.clone() }];
             let (condition, checksums) = (Condition::None, Vec::new());
@@ -71,8 +71,8 @@ fn listed(group: &Group) -> Usage {
     for text in KEYS {
         group.object(text).iter().filter_map(|row| row.body()).for_each(|body| usage.objects.add(body.size));
     }
-    for upload in queries::uploads(&group.kv, BUCKET, "", None, usize::MAX).unwrap() {
-        let parts = queries::parts(&group.kv, BUCKET, &upload.key, upload.upload, 0, usize::MAX).unwrap();
+    for upload in uploads::uploads(&group.kv, BUCKET, "", None, usize::MAX).unwrap() {
+        let parts = uploads::parts(&group.kv, BUCKET, &upload.key, upload.upload, 0, usize::MAX).unwrap();
         usage.uploads += 1;
         parts.iter().for_each(|(_, part)| usage.parts.add(part.size));
     }
@@ -134,7 +134,7 @@ fn equal_keys_of_two_buckets_are_counted_in_both() {
 fn an_empty_bucket_has_no_counts() {
     let mut group = Group::new(1);
     group.propose(put_in(VersionMode::Null, "a", 1));
-    assert_eq!(queries::usage(&group.kv).unwrap().len(), 1);
+    assert_eq!(usage::usage(&group.kv).unwrap().len(), 1);
     group.propose(delete_in(VersionMode::Null, "a"));
-    assert_eq!(queries::usage(&group.kv).unwrap().len(), 0);
+    assert_eq!(usage::usage(&group.kv).unwrap().len(), 0);
 }

@@ -4,7 +4,7 @@ use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Timestamp};
 use proptest::prelude::{prop_assert_eq, proptest};
 
-use crate::objects::row::Row;
+use crate::record::Row;
 use crate::restores::{last_job, object_at, open_jobs};
 
 use crate::restores::row::RestoreFence;

@@ -10,13 +10,15 @@ use crate::apply::machine::MachineError;
 use crate::history::fold::{outranks_all_through, shown};
 use crate::history::row::{ChangeRow, HistoryEdit, HistoryHead, HistoryState, HistoryStep, KeyEdits, Role, Trigger};
 use crate::history::{self, history_state, row_keys};
-use crate::keys;
+use crate::ids::VersionId;
 use crate::kv::KvRead;
 use crate::moment::Moment;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::merge::{Merge, merge, outranks};
-use crate::objects::row::{ObjectVersion, Row, VersionId, is_derived};
-use crate::queries::{self, collect, decode, read};
+use crate::objects::row::{ObjectVersion, is_derived};
+use crate::objects::versions;
+use crate::record::{Row, collect, decode, read};
+use crate::{keys, partition};
 
 type Name<'k> = (BucketId, &'k ObjectKey);
 
@@ -117,7 +119,7 @@ impl Apply<'_, '_> {
     }
 
     fn role_after_release(&self, row: &[u8], incoming: &ObjectVersion) -> Result<Role, MachineError> {
-        let released = queries::stable(self.view)?.settled;
+        let released = partition::stable(self.view)?.settled;
         let would_lose = !outranks_all_through(incoming, released)
             && shown(self.view, row, &Moment::at(released), false)?.is_some_and(|last| outranks(&last, incoming));
         Ok(if would_lose { Role::Afresh { released } } else { Role::Logged })
@@ -273,7 +275,7 @@ impl Apply<'_, '_> {
         }
         let ChangeRow { role, version } = change;
         let row = keys::object_row(bucket, key, version.version);
-        if let Some(live) = queries::version_row(self.view, bucket, key, version.version)?
+        if let Some(live) = versions::version_row(self.view, bucket, key, version.version)?
             && !self.has_changes(&row, Some(&live))?
         {
             self.put_change(&row, live.stamp, Role::Base, live);

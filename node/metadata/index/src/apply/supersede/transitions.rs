@@ -17,15 +17,20 @@ use crate::apply::Apply;
 use crate::apply::locks::is_same;
 use crate::apply::machine::MachineError;
 use crate::command::{Outcome, Refusal};
+use crate::conflicts::ConflictRow;
+use crate::ids::VersionId;
 use crate::kv::{KvRead, Step};
 use crate::log::mutations::Mutation;
 use crate::objects::derived::directly_after;
 use crate::objects::operations::ObjectOutcome;
-use crate::objects::row::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
+use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
 use crate::objects::transition::{ListChange, NewList};
+use crate::objects::versions;
+use crate::reclaim::ReclaimRow;
 use crate::reclaim::earlier_lists::earlier_list;
+use crate::record::{Row, collect, decode, read, scan};
 use crate::recovery::lost_versions::versions_superseded_by;
-use crate::{keys, queries};
+use crate::{keys, partition};
 
 /// The most queued rows that are searched for an expired version. Beyond it, a replaced list may keep its space.
 const SEARCHED_MAX: usize = 10_000;
@@ -42,7 +47,7 @@ impl Apply<'_, '_> {
         }
         let is_read = |row: &ObjectVersion| row.list_name() == read || Planted::TransitionUnconditional.is_enabled();
         let is_later = read.0 < stamp && read.1 < Some(stamp);
-        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let existing = versions::version_row(self.view, bucket, &key, version)?;
         let Some(existing) = existing.filter(|row| row.kind.is_visible() && is_read(row) && is_later) else {
             return Ok(Outcome::Refused(Refusal::NoSuchVersion));
         };
@@ -99,7 +104,7 @@ impl Apply<'_, '_> {
         copied: &ObjectVersion,
     ) -> Result<(), MachineError> {
         if copied.transitioned().is_some()
-            && let Some(mut existing) = queries::version_row(self.view, bucket, key, copied.version)?
+            && let Some(mut existing) = versions::version_row(self.view, bucket, key, copied.version)?
         {
             self.spread_list((bucket, key), copied, &mut existing)?;
         }
@@ -125,7 +130,7 @@ impl Apply<'_, '_> {
         self.remember_list((bucket, key), moved)?;
         // These are the places where fall-backs, locks, undone renames and restores of losers look for a version.
         let mut successors = vec![existing.stamp, moved.stamp, directly_after(moved)];
-        let conflict = queries::read(self.view, &keys::conflict(moved.stamp, bucket, key.as_str()))?;
+        let conflict = read(self.view, &keys::conflict(moved.stamp, bucket, key.as_str()))?;
         if let Some(ConflictRow::Object { winner, .. }) = conflict {
             successors.push(winner);
         }
@@ -164,9 +169,9 @@ impl Apply<'_, '_> {
             return Ok(Vec::new());
         }
         let (start, mut found, mut left) = ([keys::RECLAIM, &derived.to_bytes()].concat(), Vec::new(), SEARCHED_MAX);
-        queries::scan(self.view, &start, &keys::successor(keys::RECLAIM.to_vec()), |row, value| {
+        scan(self.view, &start, &keys::successor(keys::RECLAIM.to_vec()), |row, value| {
             if keys::parse_reclaim(row).is_some_and(|(_, of, name)| of == bucket && name == *key)
-                && let ReclaimRow::Version(version) = queries::decode(row, value)?
+                && let ReclaimRow::Version(version) = decode(row, value)?
                 && directly_after(&version) == derived
             {
                 found.push(version.stamp);
@@ -202,7 +207,7 @@ impl Apply<'_, '_> {
     }
 
     fn latest_list(&self, (bucket, key): Name<'_>, of: &ObjectVersion) -> Result<Option<ObjectVersion>, MachineError> {
-        let latest = queries::read(self.view, &keys::latest_list(bucket, key, of.stamp))?;
+        let latest = read(self.view, &keys::latest_list(bucket, key, of.stamp))?;
         Ok(latest.filter(|latest| is_same(latest, of) && !Planted::LateCopyKeepsList.is_enabled()))
     }
 
@@ -210,7 +215,7 @@ impl Apply<'_, '_> {
     /// can't serve for that: it is not sorted by key, and nothing leads to an expired version in it.
     pub(super) fn remember_list(&mut self, name: Name<'_>, version: &ObjectVersion) -> Result<(), MachineError> {
         if let Some(stamp) = version.transitioned()
-            && stamp.timestamp > queries::stable(self.view)?.settled
+            && stamp.timestamp > partition::stable(self.view)?.settled
             && !version.chunks().is_empty()
             && self.latest_list(name, version)?.is_none_or(|known| known.transitioned() < Some(stamp))
         {
@@ -222,8 +227,8 @@ impl Apply<'_, '_> {
     /// Reads up to `limit` rows of `remember_list`, and removes those that are settled. Returns how many they are.
     pub(in crate::apply) fn forget_lists(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let end = keys::successor(keys::LATEST_LISTS.to_vec());
-        let mut rows = queries::collect(self.view, keys::LATEST_LISTS, &end, limit, |row, value| {
-            Ok(Some((row.to_vec(), queries::decode::<ObjectVersion>(row, value)?.transitioned())))
+        let mut rows = collect(self.view, keys::LATEST_LISTS, &end, limit, |row, value| {
+            Ok(Some((row.to_vec(), decode::<ObjectVersion>(row, value)?.transitioned())))
         })?;
         rows.retain(|(_, stamp)| stamp.is_none_or(|stamp| stamp.timestamp <= settled));
         let count = rows.len();

@@ -7,7 +7,7 @@ use meridian_types::{DatacenterId, Incarnation, LogPosition, Sequence, Stamp, Ti
 use proptest::prelude::{Just, Strategy, prop, prop_assert_eq, prop_oneof, proptest};
 
 use crate::buckets::{names, write_freezes};
-use crate::partition::copy;
+use crate::partition::{self, copy};
 use crate::tables::members;
 use crate::testing::{
     BUCKET, Group, attempt, dc, delete, delete_in, home, key, place, put, put_in, remove, time, upload_id,
@@ -15,7 +15,7 @@ use crate::testing::{
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, COPY_END, CatalogOperation, Command, CopiedPart, CopiedRow,
     CopyPhase, CopyReason, CopyRow, ObjectOutcome, ObjectVersion, Operation, Outcome, Profile, Refusal, Response,
-    Stored, UserChange, VersionKind, VersionMode, queries, usage,
+    Stored, UserChange, VersionKind, VersionMode, full_copy, usage,
 };
 
 const BEGAN: Timestamp = Timestamp::from_raw(7_000);
@@ -33,7 +33,7 @@ pub(super) fn start(group: &mut Group, reason: CopyReason) -> CopyRow {
 
 /// The batch of rows that `source` returns for a copy that continues after the row key `after`.
 fn part(source: &Group, after: &Bytes, size_max: usize) -> CopiedPart {
-    let (rows, through) = copy::copied_rows(&source.kv, after, size_max).unwrap();
+    let (rows, through) = full_copy::copied_rows(&source.kv, after, size_max).unwrap();
     let logs = copy::copied_logs(&source.kv, source.machine.datacenter).unwrap();
     CopiedPart { began: BEGAN, after: after.clone(), through, rows, logs }
 }
@@ -97,9 +97,9 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     end(&mut c);
     assert_eq!(visible(&c), visible(&b));
     assert_eq!((c.cursor(1), c.cursor(2).position), (b.cursor(1), b.head_of(dc(2)).position));
-    assert_eq!(queries::oldest_kept(&c.kv, dc(2)).unwrap(), b.head_of(dc(2)).position.sequence.next());
+    assert_eq!(partition::oldest_kept(&c.kv, dc(2)).unwrap(), b.head_of(dc(2)).position.sequence.next());
     let last = OriginCursor::from(c.cursor(2).position);
-    assert_eq!(queries::entry_stamp_at(&c.kv, dc(2), last), queries::entry_stamp_at(&b.kv, dc(2), last));
+    assert_eq!(partition::entry_stamp_at(&c.kv, dc(2), last), partition::entry_stamp_at(&b.kv, dc(2), last));
 
     // The copy is complete, so both datacenters can accept writes. The new datacenter has also copied the setting that
     // makes `b` the bucket's home. So it refuses writes to this bucket until the setting is removed.
@@ -136,7 +136,7 @@ fn after_a_long_disconnection_rows_are_merged_and_deleted_objects_do_not_reappea
     // tombstone.
     let through = a.cursor(2).applied_through;
     settle(&mut a, through);
-    assert_eq!((a.rows_of(b'T').len(), queries::state(&a.kv).unwrap().tombstones), (1, 1));
+    assert_eq!((a.rows_of(b'T').len(), partition::state(&a.kv).unwrap().tombstones), (1, 1));
 
     start(&mut b, CopyReason::AwayTooLong);
     merge_part(&mut b, &a, 1);
@@ -154,7 +154,7 @@ fn after_a_long_disconnection_rows_are_merged_and_deleted_objects_do_not_reappea
     // Once all members have the tombstones, they are removed on both sides.
     for group in [&mut a, &mut b] {
         settle(group, Timestamp::MAX);
-        let left = (group.rows_of(b'T').len(), queries::state(&group.kv).unwrap().tombstones);
+        let left = (group.rows_of(b'T').len(), partition::state(&group.kv).unwrap().tombstones);
         assert_eq!(left, (0, 0));
     }
     assert_eq!(visible(&a), visible(&b));
@@ -198,7 +198,7 @@ fn a_tombstone_stays_while_an_older_view_is_merged() {
     assert!(c.object("c").is_none(), "the older view restored a deleted object");
     end(&mut c);
     settle(&mut c, Timestamp::MAX);
-    assert_eq!((c.object("c").is_none(), queries::state(&c.kv).unwrap().tombstones), (true, 0));
+    assert_eq!((c.object("c").is_none(), partition::state(&c.kv).unwrap().tombstones), (true, 0));
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn later_writes_are_stamped_above_all_copied_rows() {
 fn the_partition_state_records_whether_the_partition_is_incomplete() {
     let (mut a, mut c) = (Group::new(1), Group::new(3));
     a.propose(put("a", 1));
-    let is_incomplete = |group: &Group| queries::state(&group.kv).unwrap().is_incomplete;
+    let is_incomplete = |group: &Group| partition::state(&group.kv).unwrap().is_incomplete;
     start(&mut c, CopyReason::Joining);
     assert!(is_incomplete(&c) && !merge_part(&mut c, &a, usize::MAX).is_done() && is_incomplete(&c));
     c.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Rows });
@@ -394,7 +394,7 @@ fn pull_or_copy(groups: &mut [Group; 2], by: usize) {
     let (to, from) = if by == 0 { (&mut first[0], &second[0]) } else { (&mut second[0], &first[0]) };
     let origin: DatacenterId = from.machine.datacenter;
     let cursor = to.cursor(origin.get());
-    if cursor.position.sequence.next() < queries::oldest_kept(&from.kv, origin).unwrap() {
+    if cursor.position.sequence.next() < partition::oldest_kept(&from.kv, origin).unwrap() {
         // Each copy in a run needs a later start time than the previous one.
         let began = copy::copy_row(&to.kv).unwrap().map_or(BEGAN, |row| row.began.next());
         copy_at(to, from, began);

@@ -6,7 +6,7 @@ use crate::buckets::names;
 use crate::testing::{Group, stamp};
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, BucketState, ConflictRow, DocumentKind, ObjectLock, Operation,
-    Outcome, Refusal, SettingChange, SettingName, VersionMode, Versioning, queries,
+    Outcome, Refusal, SettingChange, SettingName, VersionMode, Versioning, conflicts,
 };
 
 fn name() -> BucketName {
@@ -74,7 +74,7 @@ fn concurrent_creates_merge_into_one_bucket_and_record_lost_settings() {
         let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
         assert_eq!((row.id, row.owner.as_str()), (id(0), "alice"), "the first creator must own the bucket");
         assert_eq!((row.settings.versioning, row.updated), (Versioning::Suspended, stamp(1, 2)));
-        let conflicts = queries::conflicts(&catalog.kv, None, 9).unwrap();
+        let conflicts = conflicts::conflicts(&catalog.kv, None, 9).unwrap();
         let lost: Vec<_> = conflicts
             .iter()
             .map(|conflict| match conflict {
@@ -95,7 +95,7 @@ fn equal_concurrent_creates_are_no_conflict() {
     a.propose(create());
     b.propose(create());
     a.pull(&b);
-    assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty());
+    assert!(conflicts::conflicts(&a.kv, None, 9).unwrap().is_empty());
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn settings_change_and_replicate() {
     a.pull(&b);
     let row = names::bucket(&a.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings, row.created, row.updated), (settings.clone(), stamp(1, 1), stamp(2, 2)));
-    assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty(), "sequential changes must not conflict");
+    assert!(conflicts::conflicts(&a.kv, None, 9).unwrap().is_empty(), "sequential changes must not conflict");
 }
 
 fn document(kind: DocumentKind, text: &str) -> Operation {
@@ -133,7 +133,7 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
         let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
         let documents: Vec<&str> = row.settings.documents.values().map(String::as_str).collect();
         assert_eq!(documents, ["policy of b", "cors of a", "tags of b"]);
-        let conflicts = queries::conflicts(&catalog.kv, None, 9).unwrap();
+        let conflicts = conflicts::conflicts(&catalog.kv, None, 9).unwrap();
         let [ConflictRow::Setting { name, setting, winner, loser }] = &conflicts[..] else { panic!("{conflicts:?}") };
         assert_eq!((name.as_str(), setting), ("photos", &SettingName::Document(DocumentKind::Policy)));
         assert_eq!((*winner, *loser), (stamp(2, 2), stamp(2, 1)));
@@ -145,7 +145,7 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
     b.pull(&a);
     let row = names::bucket(&b.kv, &name()).unwrap().unwrap();
     assert_eq!(row.settings.document(DocumentKind::Policy), None);
-    assert_eq!(queries::conflicts(&b.kv, None, 9).unwrap().len(), 1);
+    assert_eq!(conflicts::conflicts(&b.kv, None, 9).unwrap().len(), 1);
 }
 
 #[test]

@@ -3,12 +3,13 @@
 use crate::command::Outcome;
 use crate::comparison::compared_rows::ComparedRow;
 use crate::log::mutations::Mutation;
-use crate::objects::row::Row;
+use crate::record::Row;
 use crate::tables::classes::ClassRow;
 use crate::tables::kms_keys::KmsKeyRow;
+use crate::tables::members;
 use crate::tables::table::{RowRefusal, Table};
 use crate::testing::{Group, stamp};
-use crate::{CatalogOperation, ClassList, ClassSettings, Operation, queries};
+use crate::{CatalogOperation, ClassList, ClassSettings, Operation};
 
 fn on(disk_type: &str) -> ClassSettings {
     ClassSettings { disk_type: Some(disk_type.to_owned()), ..ClassSettings::default() }
@@ -25,7 +26,7 @@ fn concurrent_rows_of_a_class_converge() {
     a.pull(&b);
     b.pull(&a);
     assert_eq!(ClassList::read(&a.kv).unwrap(), ClassList::read(&b.kv).unwrap());
-    assert!(queries::groups(&a.kv).unwrap().is_empty() && KmsKeyRow::all(&a.kv).unwrap().is_empty());
+    assert!(members::groups(&a.kv).unwrap().is_empty() && KmsKeyRow::all(&a.kv).unwrap().is_empty());
 }
 
 #[test]

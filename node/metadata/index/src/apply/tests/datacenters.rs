@@ -2,10 +2,11 @@
 
 use meridian_types::{Incarnation, Stamp};
 
+use crate::tables::datacenters;
 use crate::testing::{Group, dc, put, stamp};
 use crate::{
     CatalogOperation, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Operation, Outcome, Refusal,
-    RemoteOutcome, queries,
+    RemoteOutcome,
 };
 
 fn row(id: u8, name: &str, state: DatacenterState) -> DatacenterRow {
@@ -26,17 +27,17 @@ fn datacenter_rows_are_replicated_and_a_change_must_name_the_previous_stamp() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     let joining = row(4, "dc-d", DatacenterState::Joining);
     assert_eq!(a.propose(change(joining.clone(), None)), Outcome::Datacenter(Ok(())));
-    let stored = queries::datacenter(&a.kv, dc(4)).unwrap().unwrap();
+    let stored = datacenters::datacenter(&a.kv, dc(4)).unwrap().unwrap();
     assert_eq!(stored, DatacenterRow { changed: stamp(1, 1), ..joining.clone() });
     b.pull(&a);
-    assert_eq!(queries::datacenters(&b.kv).unwrap(), std::slice::from_ref(&stored));
+    assert_eq!(datacenters::datacenters(&b.kv).unwrap(), std::slice::from_ref(&stored));
 
     let member = DatacenterRow { state: DatacenterState::Member, ..joining.clone() };
     assert_eq!(b.propose(change(member.clone(), None)), refused(DatacenterRefusal::Changed));
     assert_eq!(b.propose(change(member, Some(stored.changed))), Outcome::Datacenter(Ok(())));
     a.pull(&b);
-    assert_eq!(queries::datacenters(&a.kv).unwrap(), queries::datacenters(&b.kv).unwrap());
-    assert_eq!(queries::datacenter(&a.kv, dc(4)).unwrap().unwrap().state, DatacenterState::Member);
+    assert_eq!(datacenters::datacenters(&a.kv).unwrap(), datacenters::datacenters(&b.kv).unwrap());
+    assert_eq!(datacenters::datacenter(&a.kv, dc(4)).unwrap().unwrap().state, DatacenterState::Member);
     let twin = row(5, "dc-d", DatacenterState::Joining);
     assert_eq!(a.propose(change(twin, None)), refused(DatacenterRefusal::NameTaken));
 }
@@ -58,7 +59,7 @@ fn a_forgotten_datacenter_stays_forgotten_and_its_name_is_not_used_again() {
     a.pull(&b);
     b.pull(&a);
     for group in [&a, &b] {
-        let row = queries::datacenter(&group.kv, dc(3)).unwrap().unwrap();
+        let row = datacenters::datacenter(&group.kv, dc(3)).unwrap().unwrap();
         assert_eq!((row.state, row.changed), (DatacenterState::Forgotten, stamp(1, 1)));
     }
     assert_eq!(b.propose(change(leaving, Some(stamp(1, 1)))), refused(DatacenterRefusal::Forgotten));

@@ -3,12 +3,13 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{PartitionId, Stamp, Timestamp};
 
+use crate::objects::versions;
 use crate::renames::old_names;
 use crate::testing::{BUCKET, Group, annotate, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
     Change, ChunkRef, Command, Condition, Draft, EventKind, ImportOperation, LoanName, LoanOutcome, ObjectOperation,
     ObjectOutcome, OldName, Operation, Original, Outcome, Proposal, REQUESTS_REMEMBERED_MAX, Refusal, RenameOperation,
-    UploadOperation, VersionId, VersionKind, VersionMode, conflicts, directly_after, lost_versions, queries, reclaim,
+    UploadOperation, VersionId, VersionKind, VersionMode, conflicts, directly_after, lost_versions, partition, reclaim,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
@@ -77,7 +78,7 @@ fn an_expiry_loses_against_a_write_that_it_has_not_seen() {
         heal(&mut a, &mut b);
         for group in [&a, &b] {
             assert_eq!(shown(group, "k"), Some(2), "{written:?} {expired:?}");
-            assert_eq!(queries::state(&group.kv).unwrap().conflicts, 0);
+            assert_eq!(partition::state(&group.kv).unwrap().conflicts, 0);
         }
     }
 }
@@ -197,7 +198,7 @@ fn the_removal_of_a_null_version_loses_against_a_write_that_it_has_not_seen() {
         b.pull(&a);
         b.propose(put_in(VersionMode::Suspended, "k", 2));
         wait(&mut a);
-        let read = queries::version_row(&a.kv, BUCKET, &key("k"), VersionId::Null).unwrap().unwrap().stamp;
+        let read = versions::version_row(&a.kv, BUCKET, &key("k"), VersionId::Null).unwrap().unwrap().stamp;
         assert!(matches!(a.propose(removal(VersionId::Null, read)), Outcome::Object(ObjectOutcome::Deleted { .. })));
         heal(&mut a, &mut b);
         assert_eq!((shown(&a, "k"), shown(&b, "k")), (Some(2), Some(2)));

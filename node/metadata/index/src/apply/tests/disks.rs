@@ -5,7 +5,7 @@ use meridian_types::{BucketId, BucketName, Incarnation, Timestamp};
 use crate::DiskWriter::{self, Host, Nobody, Node};
 use crate::buckets::disks::DiskFence;
 use crate::buckets::disks::names::{disk, disks};
-use crate::objects::row::Row;
+use crate::record::Row;
 use crate::testing::{Group, body, key};
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, Command, Condition, DiskLabel, DiskOperation, DiskPass, Draft,

@@ -3,8 +3,9 @@
 use meridian_replicator::StableTimes;
 use meridian_types::Timestamp;
 
+use crate::objects::versions;
 use crate::testing::{BUCKET, Group, body, delete_in, key, place, put_in, stamp, time};
-use crate::{Command, DriveStep, ObjectBody, ObjectVersion, Operation, Outcome, RemoteCopy, VersionMode, queries};
+use crate::{Command, DriveStep, ObjectBody, ObjectVersion, Operation, Outcome, RemoteCopy, VersionMode};
 
 fn group() -> Group {
     let mut group = Group::new(1);
@@ -39,9 +40,9 @@ fn only_a_confirmed_and_stable_write_is_evicted_and_clients_notice_nothing() {
     }
     group.propose(put_in(VersionMode::Suspended, "k", 2));
     let written_ms = group.row("k").unwrap().modified_ms();
-    assert!(!queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
+    assert!(!versions::bucket_is_empty(&group.kv, BUCKET).unwrap());
     assert!(step(&mut group, DriveStep::Confirm(RemoteCopy::default())));
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
+    assert!(versions::bucket_is_empty(&group.kv, BUCKET).unwrap());
     assert!(!step(&mut group, DriveStep::Evict), "a write with the same timestamp may be in transit");
     settle(&mut group);
     assert!(step(&mut group, DriveStep::Evict));

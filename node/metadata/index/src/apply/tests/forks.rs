@@ -5,7 +5,7 @@ use proptest::prelude::{prop, proptest};
 
 use crate::buckets::forks::NameClaim;
 use crate::buckets::{names, write_freezes};
-use crate::objects::row::Row;
+use crate::record::Row;
 use crate::testing::{BUCKET, Group, annotate, attempt, body, key, put, put_if, stamp, time, version};
 use crate::{
     BucketOperation, BucketOutcome, BucketRow, BucketSettings, Change, Command, Condition, DocumentKind, Fork,

@@ -10,17 +10,19 @@ use meridian_replicator::StableTimes;
 use meridian_types::{NeedleKey, ObjectKey, Stamp, Timestamp, VolumeId};
 
 use super::adopt::{copy, end, merge_part, settle, start};
+use crate::apply::stable;
+use crate::history::review::{Reviewer, Reviews, retirement};
 use crate::history::row::{ChangeRow, HistoryState, Role};
-use crate::history::{self, PastView, Reviewer, Reviews, Which, row_keys};
+use crate::history::{self, PastView, Which, row_keys};
 use crate::kv::{KvError, KvRead, Visit};
-use crate::objects::row::Row;
-use crate::objects::version_list;
+use crate::objects::{list, version_list};
+use crate::record::Row;
 use crate::testing::{BUCKET, Group, annotate, body, chunk, dc, delete, key, put, request, stamp, time, version};
 use crate::{
     Activity, Change, ChunkList, ChunkRef, Command, Condition, CopyReason, HistoryHead, HistoryStep, HoldId,
     ImportOperation, IndexError, ListChange, ListQuery, ListedVersion, LiveChunks, Moment, NewList, ObjectBody,
     ObjectOperation, ObjectOutcome, ObjectVersion, Operation, Original, Outcome, Proposal, Protection, Response,
-    VersionKind, VersionListQuery, VersionMode, keys, queries, reclaim,
+    VersionKind, VersionListQuery, VersionMode, keys, reclaim, scans,
 };
 
 type Needles = BTreeSet<(VolumeId, NeedleKey)>;
@@ -93,7 +95,7 @@ fn reclaim(group: &mut Group, protection: &Protection, unread: Timestamp) -> Nee
     let due = reclaim::reclaimable_after(&group.kv, None, unread, usize::MAX).unwrap();
     let live = LiveChunks::new(&group.kv).unwrap();
     for row in &due {
-        match history::retirement(&group.kv, &live, row).unwrap() {
+        match retirement(&group.kv, &live, row).unwrap() {
             Some(edits) => retirements.push(edits),
             None => {
                 let used = live.of(row).unwrap();
@@ -141,7 +143,7 @@ fn a_hold_keeps_only_its_own_state_and_is_not_reviewed_again() {
     assert_eq!((shown(&group.kv, "a", 2), shown(&group.kv, "a", 9), group.rows_of(b'q').len()), (Some(2), None, 0));
     assert_eq!(review(&mut group, &protection(999, &[2]), ms(999)).1, 0);
     let mut swept = Needles::new();
-    reclaim::visit_chunks(&group.kv, &mut |chunk| swept.extend(chunk.needles())).unwrap();
+    scans::visit_chunks(&group.kv, &mut |chunk| swept.extend(chunk.needles())).unwrap();
     assert_eq!(swept, needles(&[2]));
     assert_eq!((reclaim(&mut group, &protection(999, &[]), ms(999)), history_rows(&group)), (needles(&[2]), 0));
 }
@@ -248,7 +250,7 @@ fn a_copy_from_an_unfinished_copy_dates_no_change_back() {
         }
         third.pull(&writer);
         let times = StableTimes { meta: ms(6), data: ms(0), settled: ms(0) };
-        if queries::is_stable_due(&third.kv, dc(3), times).unwrap() {
+        if stable::is_stable_due(&third.kv, dc(3), times).unwrap() {
             third.apply(&Command::Stable(times));
         }
         while !is_done {
@@ -325,7 +327,7 @@ fn reads_skip_other_states_and_the_keys_behind_a_delimiter() {
     let group = after((1..=3000).map(|at| put(&if at <= 1000 { format!("d/{}", at / 2) } else { "hot".into() }, at)));
     let (kv, moment) = (Counting(&group.kv, AtomicUsize::new(0)), Moment::at(ms(2000)));
     let query = ListQuery { delimiter: Some("/".into()), limit: 9, ..ListQuery::default() };
-    let page = queries::list(&PastView::new(&kv, BUCKET, &moment).unwrap(), BUCKET, &query).unwrap();
+    let page = list::list(&PastView::new(&kv, BUCKET, &moment).unwrap(), BUCKET, &query).unwrap();
     assert_eq!((page.common_prefixes.len(), page.entries.len(), shown(&kv, "hot", 2000)), (1, 1, Some(2000)));
     assert!(kv.1.into_inner() < 40);
 }

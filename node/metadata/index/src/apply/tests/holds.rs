@@ -4,14 +4,15 @@ use meridian_replicator::StableTimes;
 use meridian_types::{BucketId, BucketName, Timestamp};
 use proptest::prelude::{prop, prop_assert_eq, proptest};
 
-use crate::holds::{omits_write, protections};
-use crate::objects::row::Row;
-use crate::partition::copy;
+use crate::history::arrival::omits_write;
+use crate::holds::protections;
+use crate::record::Row;
+use crate::tables::members;
 use crate::testing::{BUCKET, Group, dc, put, stamp, time};
 use crate::{
     BucketHolds, BucketOperation, Command, ComparedRow, CopiedPart, CopyReason, HoldChange, HoldId, HoldKind, HoldLoss,
-    HoldOperation, HoldRefusal, HoldRow, Moment, Mutation, Operation, Outcome, Schedule, is_snapshot_name, keys,
-    queries,
+    HoldOperation, HoldRefusal, HoldRow, Moment, Mutation, Operation, Outcome, Schedule, full_copy, is_snapshot_name,
+    keys,
 };
 
 const GRACE_MS: u64 = 60_000;
@@ -202,13 +203,13 @@ fn holds_survive_the_reuse_of_the_name_and_a_full_copy() {
     assert_eq!(hold(&mut a, 2, HoldKind::Fork { fork: BUCKET }, 1000, Timestamp::MAX), DONE);
     assert_eq!(holds(&a).latest().unwrap().owner, "ann");
 
-    let (began, (rows, through)) = (second(1001), copy::copied_rows(&a.kv, b"", usize::MAX).unwrap());
+    let (began, (rows, through)) = (second(1001), full_copy::copied_rows(&a.kv, b"", usize::MAX).unwrap());
     new.apply(&Command::StartCopy { reason: CopyReason::Joining, began, again: false });
     new.apply(&Command::Adopt(Box::new(CopiedPart { began, after: Default::default(), through, rows, logs: vec![] })));
     assert_eq!(holds(&new).rows, holds(&a).rows);
     assert_eq!(protections(&new.kv, &[bucket()], began, GRACE_MS).unwrap(), None);
     assert_eq!(crate::holds::live_moments(&a.kv, None).unwrap().len(), 2);
-    assert!(queries::groups(&a.kv).unwrap().is_empty() && crate::remote_rows(&a.kv).unwrap().is_empty());
+    assert!(members::groups(&a.kv).unwrap().is_empty() && crate::remote_rows(&a.kv).unwrap().is_empty());
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Imports that run concurrently with the writes of clients.
 
-use crate::objects::row::imported_place;
-use crate::objects::version_list;
+use crate::ids::imported_place;
+use crate::objects::{version_list, versions};
 use crate::testing::{BUCKET, Group, annotate, body, delete_in, key, put_in, time};
 use crate::{
     Change, Command, Condition, ImportOperation, ObjectOutcome, Operation, Original, Outcome, Refusal, VersionId,
-    VersionKind, VersionListQuery, VersionMode, queries,
+    VersionKind, VersionListQuery, VersionMode,
 };
 
 const MODIFIED_MS: u64 = 1_500_000_000_123;
@@ -67,7 +67,7 @@ fn imported_versions_keep_their_order_and_are_older_than_all_client_writes() {
     for group in [&one, &two] {
         assert_eq!(listed(group), [9, 4, 3, 2, 1, 0].map(Some));
         assert_eq!(group.object("a").unwrap().body().unwrap().etag, body(9).etag);
-        let named = queries::imported_version(&group.kv, BUCKET, &key("a"), "id-2").unwrap().unwrap();
+        let named = versions::imported_version(&group.kv, BUCKET, &key("a"), "id-2").unwrap().unwrap();
         assert_eq!(named.modified_ms(), MODIFIED_MS + 6);
     }
 }
@@ -134,13 +134,13 @@ fn a_version_that_a_client_removed_is_never_imported_again() {
         release_all(group);
         assert_eq!(group.propose(import(mode, 1, MODIFIED_MS)), Outcome::Refused(Refusal::PreconditionFailed));
         assert_eq!(listed(group), []);
-        let row = queries::version_row(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap();
+        let row = versions::version_row(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap();
         assert_eq!(row.kind, VersionKind::Tombstone);
     }
 }
 
 fn withdraw(group: &Group, version: VersionId) -> Operation {
-    let stamp = queries::version_row(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap().stamp;
+    let stamp = versions::version_row(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap().stamp;
     Operation::Import(ImportOperation::Withdraw { bucket: BUCKET, key: key("a"), version, stamp })
 }
 
@@ -194,7 +194,7 @@ fn a_version_that_an_import_removed_can_be_imported_again() {
         }
         release_all(&mut one);
         assert_eq!(
-            queries::version_row(&one.kv, BUCKET, &key("a"), version).unwrap(),
+            versions::version_row(&one.kv, BUCKET, &key("a"), version).unwrap(),
             None,
             "the tombstone must be released"
         );
@@ -223,7 +223,7 @@ fn imported_at_finds_all_versions_with_the_same_modification_time() {
     let version = VersionId::Stamp(imported_place(MODIFIED_MS + 5, 1));
     let (bucket, key_a, condition) = (BUCKET, key("a"), Condition::None);
     one.propose(ImportOperation::Remove { bucket, key: key_a, version, condition, bypass_governance: false });
-    let found = queries::imported_at(&one.kv, BUCKET, &key("a"), MODIFIED_MS + 5).unwrap();
+    let found = versions::imported_at(&one.kv, BUCKET, &key("a"), MODIFIED_MS + 5).unwrap();
     let mut kinds: Vec<_> = found.iter().map(|row| (row.kind.is_visible(), row.is_imported())).collect();
     kinds.sort();
     assert_eq!(kinds, [(false, false), (true, true)]);

@@ -1,12 +1,11 @@
 //! Tests of the rows of KMS keys.
 
 use crate::comparison::compared_rows::ComparedRow;
-use crate::objects::row::Row;
+use crate::record::Row;
+use crate::tables::members;
 use crate::tables::table::Table;
 use crate::testing::{Group, stamp};
-use crate::{
-    CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Mutation, Operation, Outcome, kms_key_row, queries,
-};
+use crate::{CatalogOperation, KmsKeyChange, KmsKeyRefusal, KmsKeyRow, Mutation, Operation, Outcome, kms_key_row};
 
 fn change(catalog: &mut Group, change: KmsKeyChange) -> Outcome {
     catalog.propose(CatalogOperation::ChangeKmsKey { id: "k".to_owned(), change })
@@ -37,7 +36,7 @@ fn only_an_operator_enables_a_disabled_kms_key() {
     b.pull(&a);
     assert_eq!([state(&a), state(&b)], [(3, false); 2], "an old file has overridden the operator");
     assert_eq!(kms_key_row(&a.kv, "k").unwrap(), kms_key_row(&b.kv, "k").unwrap());
-    assert!(queries::groups(&a.kv).unwrap().is_empty());
+    assert!(members::groups(&a.kv).unwrap().is_empty());
     let malformed =
         Operation::Catalog(CatalogOperation::ChangeKmsKey { id: "a b".to_owned(), change: KmsKeyChange::Create });
     assert_eq!(a.propose(malformed), Outcome::KmsKey(Err(KmsKeyRefusal::Malformed)));

@@ -5,14 +5,16 @@ use meridian_replicator::LogEntry;
 use meridian_types::{BucketId, EntryHash, Incarnation, RequestId, Sequence, Stamp, TraceContext};
 
 use crate::apply::machine::{CONFLICTS_KEPT_MAX, REQUESTS_REMEMBERED_MAX};
+use crate::buckets::write_freezes;
 use crate::kv::{KvRead, WriteSet};
-use crate::objects::row::Row;
+use crate::objects::versions;
+use crate::record::Row;
 use crate::testing::{
     BUCKET, Group, attempt, body, chunk, dc, delete, key, place, put, put_if, request, seen, stamp, time,
 };
 use crate::{
     BucketOperation, Command, Condition, Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal,
-    ReclaimRow, Refusal, Response, VersionId, VersionKind, VersionMode, keys, queries, reclaim,
+    ReclaimRow, Refusal, Response, VersionId, VersionKind, VersionMode, conflicts, keys, partition, reclaim,
 };
 
 fn proposal(number: u64, stamp: Stamp, operation: Operation) -> Proposal {
@@ -32,11 +34,11 @@ fn a_put_is_readable_and_logged() {
     let row = group.object("a").unwrap();
     assert_eq!((row.body().unwrap(), row.origin, &row.cursors), (&body(1), place(1), &seen(&[])));
 
-    let head = queries::log_head(&group.kv, dc(1)).unwrap();
-    let entries = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 9, 1).unwrap();
+    let head = partition::log_head(&group.kv, dc(1)).unwrap();
+    let entries = partition::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 9, 1).unwrap();
     assert_eq!((entries.len(), head.position.sequence, head.closed), (1, Sequence(1), time(1)));
     assert_eq!(head.position.hash, EntryHash::START.chain(&entries[0]));
-    let hash = queries::entry_hash_at(&group.kv, dc(1), Incarnation(0), Sequence(1)).unwrap();
+    let hash = partition::entry_hash_at(&group.kv, dc(1), Incarnation(0), Sequence(1)).unwrap();
     assert_eq!(hash, Some(head.position.hash));
     let entry = LogEntry::decode(&entries[0]).unwrap();
     assert_eq!((entry.stamp, entry.sequence), (stamp(1, 1), Sequence(1)));
@@ -63,7 +65,7 @@ fn overwrites_and_deletes_retain_the_superseded_row() {
     let wanted = [(stamp(2, 1), first), (stamp(3, 1), second), (stamp(4, 1), tombstone)];
     assert_eq!(queued, wanted.map(|(superseding, row)| (superseding, key("a"), ReclaimRow::Version(row))));
     assert_eq!(reclaim::superseded_after(&group.kv, None, time(2), 9).unwrap().len(), 1);
-    assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty());
+    assert!(conflicts::conflicts(&group.kv, None, 9).unwrap().is_empty());
 }
 
 #[test]
@@ -113,7 +115,7 @@ fn a_stamp_at_or_below_the_closed_timestamp_is_refused() {
     let mut group = Group::new(1);
     assert_eq!(group.apply(&Command::Close(time(50))), Response::Closed(time(50)));
     assert_eq!(group.apply(&Command::Close(time(40))), Response::Closed(time(50)));
-    assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap().closed, time(50));
+    assert_eq!(partition::log_head(&group.kv, dc(1)).unwrap().closed, time(50));
     assert_eq!(
         group.submit(proposal(1, stamp(50, 1), put("a", 1))),
         Outcome::Refused(Refusal::Restamp { above: time(50) })
@@ -212,7 +214,7 @@ fn a_frozen_bucket_refuses_mutations_until_the_write_freeze_ends() {
     for _ in 0..2 {
         assert_eq!(group.apply(&write_freeze(true)), Response::Done);
     }
-    assert!(queries::is_frozen(&group.kv, BUCKET).unwrap());
+    assert!(write_freezes::is_frozen(&group.kv, BUCKET).unwrap());
     assert_eq!(group.propose(put("a", 2)), Outcome::Refused(Refusal::Frozen));
     assert_eq!(group.propose(delete("a")), Outcome::Refused(Refusal::Frozen));
     let (bucket, mode) = (BucketId([1; 16]), VersionMode::Null);
@@ -221,20 +223,20 @@ fn a_frozen_bucket_refuses_mutations_until_the_write_freeze_ends() {
     for _ in 0..2 {
         group.apply(&write_freeze(false));
     }
-    assert_eq!(queries::state(&group.kv).unwrap().write_freezes, 0);
+    assert_eq!(partition::state(&group.kv).unwrap().write_freezes, 0);
     assert!(matches!(group.propose(delete("a")), Outcome::Object(ObjectOutcome::Deleted { existed: true, .. })));
 }
 
 #[test]
 fn a_bucket_with_only_tombstones_is_empty() {
     let mut group = Group::new(1);
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
+    assert!(versions::bucket_is_empty(&group.kv, BUCKET).unwrap());
     group.propose(put("a", 1));
     group.propose(put("b", 1));
     group.propose(delete("a"));
-    assert!(!queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
+    assert!(!versions::bucket_is_empty(&group.kv, BUCKET).unwrap());
     group.propose(delete("b"));
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
+    assert!(versions::bucket_is_empty(&group.kv, BUCKET).unwrap());
 }
 
 #[test]
@@ -266,14 +268,14 @@ fn objects_with_too_many_chunks_are_neither_stored_nor_logged() {
 fn a_new_incarnation_continues_the_sequence_and_the_hash_chain() {
     let mut group = Group::new(1);
     group.propose(put("a", 1));
-    let before = queries::log_head(&group.kv, dc(1)).unwrap();
+    let before = partition::log_head(&group.kv, dc(1)).unwrap();
     group.apply(&Command::RaiseIncarnation { to: Incarnation(3) });
     group.apply(&Command::RaiseIncarnation { to: Incarnation(2) });
-    assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap(), before, "the head must not move without an entry");
+    assert_eq!(partition::log_head(&group.kv, dc(1)).unwrap(), before, "the head must not move without an entry");
     group.propose(put("a", 2));
-    let position = queries::log_head(&group.kv, dc(1)).unwrap().position;
+    let position = partition::log_head(&group.kv, dc(1)).unwrap().position;
     assert_eq!((position.incarnation, position.sequence), (Incarnation(3), Sequence(2)));
-    let entries = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(2), 9, usize::MAX).unwrap();
+    let entries = partition::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(2), 9, usize::MAX).unwrap();
     assert_eq!(entries.len(), 1, "a cursor of the old incarnation must find the entries of the new incarnation");
     assert_eq!(position.hash, before.position.hash.chain(&entries[0]));
     let mut peer = Group::new(2);
@@ -288,14 +290,14 @@ fn log_pages_respect_their_limits_but_return_at_least_one_entry() {
         group.propose(put("a", number));
     }
     let found = |from, entries, bytes| {
-        queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(from), entries, bytes).unwrap()
+        partition::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(from), entries, bytes).unwrap()
     };
     let all = found(1, 99, usize::MAX);
     assert_eq!((all.len(), found(4, 3, usize::MAX)), (10, all[3..6].to_vec()));
     assert_eq!(found(1, 99, all[0].len() + all[1].len()), all[..2].to_vec());
     assert_eq!(found(10, 99, 0), all[9..].to_vec());
     assert!(found(11, 99, usize::MAX).is_empty());
-    assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(1));
+    assert_eq!(partition::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(1));
 }
 
 #[test]
@@ -303,7 +305,7 @@ fn remembered_requests_are_bounded() {
     let mut group = Group::new(1);
     let first = proposal(1, stamp(1, 1), put("a", 1));
     group.submit(first.clone());
-    let mut state = queries::state(&group.kv).unwrap();
+    let mut state = partition::state(&group.kv).unwrap();
     state.requests = REQUESTS_REMEMBERED_MAX; // as if the ring had wrapped around once
     group.kv.apply(WriteSet::from([(keys::STATE.to_vec(), Some(state.to_record().into()))]));
     assert_eq!(
@@ -324,13 +326,13 @@ fn conflict_rows_are_bounded() {
         a.propose(put(text, 1));
         b.propose(put(text, 2));
     }
-    let mut state = queries::state(&a.kv).unwrap();
+    let mut state = partition::state(&a.kv).unwrap();
     state.conflicts = CONFLICTS_KEPT_MAX - 1; // room for one more: the second conflict drops the first
     a.kv.apply(WriteSet::from([(keys::STATE.to_vec(), Some(state.to_record().into()))]));
     a.pull(&b);
-    let kept = queries::conflicts(&a.kv, None, 9).unwrap();
+    let kept = conflicts::conflicts(&a.kv, None, 9).unwrap();
     assert_eq!(kept.iter().map(crate::ConflictRow::loser).collect::<Vec<_>>(), [stamp(2, 1)]);
-    assert_eq!(queries::state(&a.kv).unwrap().conflicts, CONFLICTS_KEPT_MAX);
+    assert_eq!(partition::state(&a.kv).unwrap().conflicts, CONFLICTS_KEPT_MAX);
 }
 
 #[test]
@@ -339,7 +341,7 @@ fn the_entry_of_a_sampled_write_carries_its_trace() {
     let trace = TraceContext { trace: [1; 16], span: [2; 8] };
     group.propose(Draft { trace: Some(trace), ..put("a", 1).into() });
     group.propose(put("b", 2));
-    let entries = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 9, usize::MAX).unwrap();
+    let entries = partition::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 9, usize::MAX).unwrap();
     let traces: Vec<_> = entries.iter().map(|entry| LogEntry::decode(entry).unwrap().trace).collect();
     assert_eq!(traces, [Some(trace), None]);
     assert!(group.object("a").is_some());

@@ -3,11 +3,11 @@
 use meridian_replicator::StableTimes;
 use meridian_types::Timestamp;
 
+use crate::objects::versions;
 use crate::testing::{BUCKET, Group, annotate, body, delete, key, put, put_in, remove};
 use crate::{
     Change, Command, Condition, ConflictRow, ImportOperation, LoanOutcome, LostWrite, ObjectOperation, ObjectOutcome,
-    Operation, Outcome, Refusal, RenameOperation, Retention, RetentionMode, VersionId, VersionMode, conflicts, queries,
-    reclaim,
+    Operation, Outcome, Refusal, RenameOperation, Retention, RetentionMode, VersionId, VersionMode, conflicts, reclaim,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -86,7 +86,7 @@ fn check_removed(group: &Group) {
 }
 
 fn lost(group: &Group) -> Vec<LostWrite> {
-    let conflicts = queries::conflicts(&group.kv, None, 99).unwrap().into_iter();
+    let conflicts = conflicts::conflicts(&group.kv, None, 99).unwrap().into_iter();
     conflicts.filter_map(|row| if let ConflictRow::Object { lost, .. } = row { Some(lost) } else { None }).collect()
 }
 
@@ -266,14 +266,14 @@ fn a_version_that_outlives_its_rename_is_known_to_share_its_chunks() {
     a.propose(put("a", 1));
     b.pull(&a);
     b.propose(annotate("a", None, Change::LegalHold(true)));
-    assert!(!queries::may_share_chunks(&b.kv, BUCKET).unwrap());
+    assert!(!versions::may_share_chunks(&b.kv, BUCKET).unwrap());
     let (bucket, version) = (BUCKET, a.row("a").unwrap().stamp);
     let lent = a.propose(RenameOperation::LendChunks { bucket, key: key("a"), version, to: key("b") });
     let Outcome::Loan(LoanOutcome::Lent { at: lent }) = lent else { panic!("{lent:?}") };
     a.propose(RenameOperation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true });
     for group in after_every_order(&[a, b, c]) {
         check_kept(&group);
-        assert!(queries::may_share_chunks(&group.kv, BUCKET).unwrap());
+        assert!(versions::may_share_chunks(&group.kv, BUCKET).unwrap());
     }
 }
 

@@ -6,15 +6,15 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
 
+use crate::apply::stable;
 use crate::command::{Command, Operation, Outcome, Refusal};
 use crate::objects::attributes::Change;
 use crate::objects::operations::{Condition, ObjectOutcome};
-use crate::partition::copy;
 use crate::renames::moves::{self, LoanDecision, LoanName};
 use crate::renames::old_names;
 use crate::renames::operations::{LoanOutcome, RenameOperation};
 use crate::testing::{BUCKET, Group, annotate, attempt, dc, delete, key, put};
-use crate::{queries, reclaim};
+use crate::{full_copy, partition, reclaim};
 
 fn lend(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {
     let version = group.row(from).unwrap().stamp;
@@ -28,7 +28,7 @@ fn lent(outcome: Outcome) -> LoanName {
 
 fn take(group: &mut Group, source: &Group, from: &str, to: &str, name: LoanName) -> Outcome {
     let version = source.row(from).unwrap();
-    let old_names = queries::old_names(&source.kv, dc(1), &key(from), &version).unwrap().unwrap();
+    let old_names = old_names::old_names(&source.kv, dc(1), &key(from), &version).unwrap().unwrap();
     let (body, condition) = (Box::new(version.body().unwrap().clone()), Condition::None);
     group.propose(RenameOperation::TakeChunks { bucket: BUCKET, key: key(to), body, condition, name, old_names })
 }
@@ -77,7 +77,7 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     other.pull(&old);
     assert!(other.object("a").is_none());
     assert_eq!(dead_chunks(&mut other), 0);
-    assert!(queries::state(&other.kv).unwrap().conflicts == 0);
+    assert!(partition::state(&other.kv).unwrap().conflicts == 0);
 }
 
 fn open_renames(group: &Group) -> Vec<crate::OpenRename> {
@@ -106,7 +106,7 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     assert!(other_old.object("a").is_none() && removed_at.is_some());
     assert_eq!(other_old.propose(remove), Outcome::Loan(LoanOutcome::Ended));
     assert_eq!(old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
-    assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
+    assert_eq!((dead_chunks(&mut other_old), partition::state(&other_old.kv).unwrap().conflicts), (0, 0));
     // The first datacenter was only cut off, and now reconnects. Both datacenters have removed the old name, and the
     // two removals must yield the same row.
     other_old.pull(&old);
@@ -115,7 +115,7 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
 
     assert!(old_names::has_renames_before(&other_new.kv, dc(1), Incarnation(1)).unwrap());
     assert!(!old_names::has_renames_before(&other_new.kv, dc(1), Incarnation(0)).unwrap());
-    let (copied, _) = copy::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
+    let (copied, _) = full_copy::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
     assert!(copied.iter().any(|row| row.key.starts_with(b"R")), "the rename row must be copied");
     other_new.apply(&Command::History(Box::new(crate::HistoryStep::EndRenames {
         stamps: vec![rename.stamp],
@@ -146,7 +146,7 @@ fn an_object_has_a_limited_number_of_old_names() {
             return false;
         };
         let (row, name) = (group.row(&from).unwrap(), LoanName { from: PartitionId(0), lent });
-        let old_names = queries::old_names(&group.kv, dc(1), &key(&from), &row).unwrap().unwrap();
+        let old_names = old_names::old_names(&group.kv, dc(1), &key(&from), &row).unwrap().unwrap();
         let (body, condition) = (Box::new(row.body().unwrap().clone()), Condition::None);
         group.propose(RenameOperation::TakeChunks { bucket: BUCKET, key: key(&to), body, condition, name, old_names });
         end(group, &from, version, name, true) == Outcome::Loan(LoanOutcome::Ended)
@@ -335,6 +335,6 @@ fn forget(group: &mut Group) {
 
 fn forget_settled(group: &mut Group, settled: Timestamp) {
     let times = StableTimes { meta: settled, data: settled, settled };
-    assert!(queries::is_stable_due(&group.kv, group.machine.datacenter, times).is_ok());
+    assert!(stable::is_stable_due(&group.kv, group.machine.datacenter, times).is_ok());
     group.apply(&Command::Stable(times));
 }

@@ -5,13 +5,14 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
 
+use crate::objects::list;
 use crate::reclaim::{self, ENTRIES_TRIMMED_MAX, Reclaimable};
 use crate::testing::{
     BUCKET, Group, body, create_upload, dc, delete, key, place, put, put_in, remove, time, upload_id,
 };
 use crate::{
     Command, Condition, ListQuery, ObjectOperation, ObjectOutcome, Operation, Outcome, PartChoice, Refusal, Response,
-    UploadOperation, UploadOutcome, VersionId, VersionKind, VersionMode, queries,
+    UploadOperation, UploadOutcome, VersionId, VersionKind, VersionMode, partition, scans,
 };
 
 fn stable(group: &mut Group, through: u64) {
@@ -114,19 +115,19 @@ fn trimming_removes_only_released_log_entries_and_keeps_the_last_entry() {
     for number in 1..=5 {
         group.propose(put("a", number));
     }
-    let hash = |group: &Group, at| queries::entry_hash_at(&group.kv, dc(1), Incarnation(0), Sequence(at)).unwrap();
+    let hash = |group: &Group, at| partition::entry_hash_at(&group.kv, dc(1), Incarnation(0), Sequence(at)).unwrap();
     let (second, third) = (hash(&group, 2), hash(&group, 3));
     assert!(!trim(&mut group, 1, 9));
-    assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(1), "unreleased entries were trimmed");
+    assert_eq!(partition::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(1), "unreleased entries were trimmed");
     stable(&mut group, 3);
     trim(&mut group, 1, 2);
-    assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(3));
+    assert_eq!(partition::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(3));
     assert_eq!((hash(&group, 1), hash(&group, 2), hash(&group, 3)), (None, second, third));
     trim(&mut group, 1, 9);
-    assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));
+    assert_eq!(partition::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));
     stable(&mut group, 9);
     trim(&mut group, 1, 9);
-    assert_eq!((queries::oldest_kept(&group.kv, dc(1)).unwrap(), group.rows_of(b'l').len()), (Sequence(5), 1));
+    assert_eq!((partition::oldest_kept(&group.kv, dc(1)).unwrap(), group.rows_of(b'l').len()), (Sequence(5), 1));
 
     // Another datacenter that had already applied the removed entries can still pull from the trimmed log.
     let mut other = Group::new(2);
@@ -175,7 +176,7 @@ fn tombstones_are_stored_separately_from_objects() {
     group.propose(put("again", 2));
     assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2));
     let query = ListQuery { limit: 9, ..ListQuery::default() };
-    let listed = queries::list(&group.kv, BUCKET, &query).unwrap().entries;
+    let listed = list::list(&group.kv, BUCKET, &query).unwrap().entries;
     assert_eq!(listed.iter().map(|object| object.key.as_str()).collect::<Vec<_>>(), ["again"]);
 
     // The tombstone of a removed version is also stored separately.
@@ -183,10 +184,10 @@ fn tombstones_are_stored_separately_from_objects() {
     let stamp = group.object("v").unwrap().stamp;
     group.propose(remove("v", VersionId::Stamp(stamp)));
     assert_eq!((group.row("v"), group.rows_of(b'z').len()), (None, 3));
-    let tombstones = queries::state(&group.kv).unwrap().tombstones;
+    let tombstones = partition::state(&group.kv).unwrap().tombstones;
     assert_eq!(tombstones, 3);
     stable(&mut group, 99);
-    assert_eq!((queries::state(&group.kv).unwrap().tombstones, group.rows_of(b'z').len()), (0, 0));
+    assert_eq!((partition::state(&group.kv).unwrap().tombstones, group.rows_of(b'z').len()), (0, 0));
     assert_eq!(group.rows_of(b'o').len(), 1);
 }
 
@@ -206,7 +207,7 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
     assert_eq!(group.propose(part(2)), Outcome::Upload(UploadOutcome::PartStored));
     for to in [needles, time(5)] {
         assert_eq!(group.apply(&Command::RaiseHorizon { to }), Response::Done);
-        assert_eq!(reclaim::horizon(&group.kv).unwrap(), needles, "the horizon must never move back");
+        assert_eq!(partition::horizon(&group.kv).unwrap(), needles, "the horizon must never move back");
     }
     assert_eq!(group.propose(put("a", 3)), Outcome::Refused(Refusal::TookTooLong));
     assert_eq!(group.propose(part(4)), Outcome::Refused(Refusal::TookTooLong));
@@ -221,7 +222,7 @@ fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
 
     // The deleted object is still in the history and in the reclaim queue, so its needles also count as used.
     let mut used = Vec::new();
-    reclaim::visit_chunks(&group.kv, &mut |chunk| used.push(chunk.fid.key)).unwrap();
+    scans::visit_chunks(&group.kv, &mut |chunk| used.push(chunk.fid.key)).unwrap();
     assert_eq!(used, [1, 2, 1].map(|number| body(number).chunks[0].fid.key));
 
     let mut chunk = body(5).chunks[0];

@@ -11,8 +11,8 @@ use crate::testing::{
 };
 use crate::{
     BucketOperation, Command, Condition, ConflictRow, LostWrite, Mutation, ObjectOutcome, Operation, Outcome, Part,
-    PartChoice, ReclaimRow, Refusal, RemoteOutcome, UploadOperation, UploadOutcome, VersionKind, VersionMode, queries,
-    reclaim,
+    PartChoice, ReclaimRow, Refusal, RemoteOutcome, UploadOperation, UploadOutcome, VersionKind, VersionMode,
+    conflicts, partition, reclaim,
 };
 
 #[test]
@@ -22,12 +22,12 @@ fn applied_batches_advance_the_cursor_and_keep_their_entries() {
     a.propose(put("y", 2));
     a.apply(&Command::Close(time(70)));
     let outcome = b.deliver(a.batch(&b.cursor(1), 99));
-    let position = queries::log_head(&a.kv, dc(1)).unwrap().position;
+    let position = partition::log_head(&a.kv, dc(1)).unwrap().position;
     assert_eq!(outcome, RemoteOutcome::Applied(Cursor { position, applied_through: time(70) }));
-    assert_eq!((b.cursor(1).position, queries::cursors(&b.kv).unwrap().len()), (position, 1));
+    assert_eq!((b.cursor(1).position, partition::cursors(&b.kv).unwrap().len()), (position, 1));
     assert_eq!((b.row("x"), b.row("y")), (a.row("x"), a.row("y")));
     assert_eq!(b.rows_of(b'l'), a.rows_of(b'l'), "entries must be stored unchanged, for relays");
-    let state = queries::state(&b.kv).unwrap();
+    let state = partition::state(&b.kv).unwrap();
     assert_eq!((state.greatest, state.closed, state.cursors), (time(2), time(0), seen(&[(1, 2)])));
 }
 
@@ -73,7 +73,7 @@ fn writes_after_a_merge_get_greater_stamps() {
     a.pull(&b);
     assert_eq!(a.object("x").unwrap().body().unwrap(), &body(2));
     for group in [&a, &b] {
-        assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty(), "sequential writes must not conflict");
+        assert!(conflicts::conflicts(&group.kv, None, 9).unwrap().is_empty(), "sequential writes must not conflict");
     }
 }
 
@@ -94,8 +94,8 @@ fn concurrent_writes_converge_and_the_loser_is_recorded() {
             loser: lost.stamp,
             lost: LostWrite::Object { size: 1001, etag: body(1).etag },
         };
-        assert_eq!(queries::conflicts(&group.kv, None, 9).unwrap(), [conflict]);
-        assert!(queries::conflicts(&group.kv, Some(lost.stamp), 9).unwrap().is_empty());
+        assert_eq!(conflicts::conflicts(&group.kv, None, 9).unwrap(), [conflict]);
+        assert!(conflicts::conflicts(&group.kv, Some(lost.stamp), 9).unwrap().is_empty());
         let queue = reclaim::superseded_after(&group.kv, None, won.stamp.timestamp, 9).unwrap();
         assert_eq!((queue.len(), queue[0].superseding), (1, won.stamp));
         assert_eq!(queue[0].row, ReclaimRow::Version(lost.clone()));
@@ -112,7 +112,7 @@ fn late_entries_do_not_undo_a_delete() {
     assert_eq!(c.row("x").unwrap().kind, VersionKind::Tombstone);
     c.pull(&a);
     assert_eq!(c.object("x"), None);
-    assert!(queries::conflicts(&c.kv, None, 9).unwrap().is_empty(), "a delete after a write must not conflict");
+    assert!(conflicts::conflicts(&c.kv, None, 9).unwrap().is_empty(), "a delete after a write must not conflict");
     assert_eq!(c.rows_of(b'q').len(), 1, "a write that loses on arrival must be queued");
 }
 
@@ -122,7 +122,7 @@ fn deletes_that_lose_a_conflict_are_recorded() {
     a.propose(delete("x"));
     b.propose(put("x", 2));
     a.pull(&b);
-    let conflicts = queries::conflicts(&a.kv, None, 9).unwrap();
+    let conflicts = conflicts::conflicts(&a.kv, None, 9).unwrap();
     assert!(matches!(conflicts[..], [ConflictRow::Object { lost: LostWrite::Delete, .. }]));
     assert!(a.object("x").is_some());
 }
@@ -166,7 +166,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
         let (name, owner) = ("photos".parse().unwrap(), String::new());
         let settings = crate::BucketSettings::default();
         group.propose(BucketOperation::Create { name, settings, owner });
-        let found = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 1, usize::MAX).unwrap();
+        let found = partition::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 1, usize::MAX).unwrap();
         LogEntry::decode(&found[0]).unwrap().mutation
     };
     let cases = [
@@ -209,7 +209,7 @@ fn lost_entries_of_the_local_log_are_recovered_from_another_datacenter() {
     assert!(matches!(last.deliver(batch), RemoteOutcome::Ignored(_)), "the batch was applied twice");
     assert_eq!(last.head_of(dc(1)), a.head_of(dc(1)));
     assert_eq!((last.row("x"), last.row("y"), last.rows_of(b'l')), (a.row("x"), a.row("y"), a.rows_of(b'l')));
-    assert!(queries::conflicts(&last.kv, None, 9).unwrap().is_empty());
+    assert!(conflicts::conflicts(&last.kv, None, 9).unwrap().is_empty());
 
     // The log of the surviving replica continues under a new incarnation. `b` has the last entries of the old
     // incarnation, and `c` does not. Both `b` and `c` must be able to pull the new incarnation.

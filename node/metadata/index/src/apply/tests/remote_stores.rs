@@ -3,12 +3,13 @@
 use crate::command::Outcome;
 use crate::comparison::compared_rows::ComparedRow;
 use crate::log::mutations::Mutation;
-use crate::objects::row::Row;
+use crate::record::Row;
 use crate::tables::kms_keys::KmsKeyRow;
+use crate::tables::members;
 use crate::tables::remotes::{RemoteChange, RemoteRow, remote_row};
 use crate::tables::table::Table;
 use crate::testing::{Group, stamp};
-use crate::{CatalogOperation, ClassList, RemoteLocation, queries};
+use crate::{CatalogOperation, ClassList, RemoteLocation};
 
 fn at(url: &str) -> RemoteLocation {
     RemoteLocation { url: url.to_owned(), endpoint: None }
@@ -32,7 +33,7 @@ fn resealing_and_removal_keep_the_location_and_concurrent_credentials() {
     let [row, other] = [&a, &b].map(|group| remote_row(&group.kv, "r").unwrap().unwrap());
     assert_eq!(row, other);
     assert_eq!((row.location, row.sealed, row.is_removed), (at("one"), vec![2], true));
-    assert!(queries::groups(&a.kv).unwrap().is_empty() && KmsKeyRow::all(&a.kv).unwrap().is_empty());
+    assert!(members::groups(&a.kv).unwrap().is_empty() && KmsKeyRow::all(&a.kv).unwrap().is_empty());
     assert!(ClassList::read(&a.kv).unwrap().0.is_empty());
 }
 

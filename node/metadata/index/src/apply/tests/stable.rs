@@ -5,10 +5,11 @@
 use bytes::Bytes;
 use meridian_replicator::StableTimes;
 
-use crate::apply::RELEASES_IN_COMMAND_MAX;
+use crate::apply::{RELEASES_IN_COMMAND_MAX, stable};
 use crate::kv::WriteSet;
+use crate::objects::versions;
 use crate::testing::{BUCKET, Group, dc, delete, key, put, put_if, time};
-use crate::{Command, Condition, ObjectOutcome, Outcome, Response, VersionKind, keys, queries, reclaim};
+use crate::{Command, Condition, ObjectOutcome, Outcome, Response, VersionKind, keys, partition, reclaim};
 
 fn stable(meta: u64, data: u64, settled: u64) -> StableTimes {
     StableTimes { meta: time(meta), data: time(data), settled: time(settled) }
@@ -22,7 +23,7 @@ fn release(group: &mut Group, times: StableTimes) -> bool {
 }
 
 fn tombstones(group: &Group) -> u64 {
-    queries::state(&group.kv).unwrap().tombstones
+    partition::state(&group.kv).unwrap().tombstones
 }
 
 #[test]
@@ -56,7 +57,7 @@ fn a_damaged_row_stays_and_others_are_released() {
     group.kv.apply(WriteSet::from([damaged]));
     release(&mut group, stable(2, 2, 2));
     assert_eq!(group.row("b"), None);
-    assert!(queries::object_row(&group.kv, BUCKET, &key("a")).is_err());
+    assert!(versions::object_row(&group.kv, BUCKET, &key("a")).is_err());
 }
 
 #[test]
@@ -67,7 +68,7 @@ fn older_stable_times_change_nothing() {
     let before = group.kv.clone();
     release(&mut group, stable(5, 8, 1));
     assert_eq!(group.kv, before);
-    assert_eq!(queries::stable(&group.kv).unwrap(), stable(9, 8, 7));
+    assert_eq!(partition::stable(&group.kv).unwrap(), stable(9, 8, 7));
 }
 
 #[test]
@@ -92,12 +93,12 @@ fn stable_rows_drop_their_cursors_and_remote_tombstones_are_removed() {
     b.propose(put("x", 2));
     assert!(!b.row("x").unwrap().cursors.is_empty());
     let greatest = b.greatest().raw();
-    assert!(queries::is_stable_due(&b.kv, dc(2), stable(greatest, 0, greatest)).unwrap());
+    assert!(stable::is_stable_due(&b.kv, dc(2), stable(greatest, 0, greatest)).unwrap());
     release(&mut b, stable(greatest, 0, greatest));
     let row = b.row("x").unwrap();
     assert!(row.cursors.is_empty() && row.body().is_some());
     assert_eq!((b.row("y"), tombstones(&b)), (None, 0));
-    assert!(!queries::is_stable_due(&b.kv, dc(2), stable(greatest, 0, greatest)).unwrap());
+    assert!(!stable::is_stable_due(&b.kv, dc(2), stable(greatest, 0, greatest)).unwrap());
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn superseded_rows_are_reclaimed_only_past_the_stable_data_time() {
     group.propose(put("a", 2));
     release(&mut group, stable(2, 1, 2));
     assert!(reclaim::reclaimable(&group.kv, 9).unwrap().is_empty());
-    assert!(queries::is_stable_due(&group.kv, dc(1), stable(2, 2, 2)).unwrap());
+    assert!(stable::is_stable_due(&group.kv, dc(1), stable(2, 2, 2)).unwrap());
     release(&mut group, stable(2, 2, 2));
     assert_eq!(reclaim::reclaimable(&group.kv, 9).unwrap().len(), 1);
     assert_eq!(group.rows_of(b'q').len(), 1, "the row must stay queued until it is reclaimed");

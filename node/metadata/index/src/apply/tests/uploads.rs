@@ -4,10 +4,11 @@ use md5::{Digest, Md5};
 use meridian_types::limits::{CHUNK_SIZE_MAX, OBJECT_SIZE_MAX, PART_NUMBER_MAX, PART_SIZE_MIN};
 use meridian_types::{Sequence, UploadId};
 
+use crate::objects::versions;
 use crate::testing::{BUCKET, Group, attempt, chunk, create_upload, dc, key, put, stamp, time, upload_id};
 use crate::{
     Checksum, ChecksumAlgorithm, ChunkRef, Command, Condition, Operation, Outcome, Part, PartChoice, PartSize,
-    ReclaimRow, Refusal, UploadOperation, UploadOutcome, VersionId, VersionMode, queries, reclaim,
+    ReclaimRow, Refusal, UploadOperation, UploadOutcome, VersionId, VersionMode, partition, reclaim, uploads,
 };
 
 fn part(number: u64, size: u64) -> Part {
@@ -105,7 +106,7 @@ fn completed_uploads_consist_of_the_selected_parts() {
         checksum: checksum(number),
     });
     assert_eq!(body.parts, sizes);
-    assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap().position.sequence, Sequence(1));
+    assert_eq!(partition::log_head(&group.kv, dc(1)).unwrap().position.sequence, Sequence(1));
     assert_eq!(queued_parts(&group), [(3, part(3, 10))], "the unused part must be queued for reclaim");
     assert_eq!((group.rows_of(b'u').len(), group.rows_of(b'p').len()), (0, 0));
 }
@@ -200,7 +201,7 @@ fn a_reuploaded_part_replaces_the_previous_one() {
     let (mut group, upload) = uploading();
     group.propose(put_part(upload, 3, part(33, 11)));
     assert_eq!(queued_parts(&group), [(3, part(3, 10))]);
-    let parts = queries::parts(&group.kv, BUCKET, &key("k"), upload, 1, 2).unwrap();
+    let parts = uploads::parts(&group.kv, BUCKET, &key("k"), upload, 1, 2).unwrap();
     assert_eq!(parts, [(2, part(2, PART_SIZE_MIN + 1)), (3, part(33, 11))]);
     assert_eq!(group.propose(complete(upload, &[(3, 3)])), Outcome::Upload(UploadOutcome::InvalidPart(3)));
     for number in [0, 10_001] {
@@ -209,7 +210,7 @@ fn a_reuploaded_part_replaces_the_previous_one() {
             Outcome::Upload(UploadOutcome::InvalidPart(number))
         );
     }
-    assert!(queries::parts(&group.kv, BUCKET, &key("k"), upload, u16::MAX, 9).unwrap().is_empty());
+    assert!(uploads::parts(&group.kv, BUCKET, &key("k"), upload, u16::MAX, 9).unwrap().is_empty());
 }
 
 #[test]
@@ -228,7 +229,7 @@ fn a_write_freeze_refuses_uploads_but_allows_aborts() {
     assert_eq!(group.propose(create_upload("k", upload_id(1, 8))), Outcome::Refused(Refusal::Frozen));
     assert_eq!(group.propose(put_part(upload, 1, part(1, 1))), Outcome::Refused(Refusal::Frozen));
     assert_eq!(group.propose(complete(upload, &[(1, 1)])), Outcome::Refused(Refusal::Frozen));
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), "a bucket with only uploads must be empty");
+    assert!(versions::bucket_is_empty(&group.kv, BUCKET).unwrap(), "a bucket with only uploads must be empty");
     assert_eq!(group.propose(abort(upload)), Outcome::Upload(UploadOutcome::Aborted));
 }
 
@@ -246,7 +247,7 @@ fn uploads_are_listed_by_key_and_id() {
     let list = |prefix: &str, after: Option<(&str, Option<u8>)>, limit| -> Vec<(String, UploadId)> {
         let after = after.map(|(text, number)| (key(text), number.map(|number| upload_id(1, number))));
         let after = after.as_ref().map(|(key, upload)| (key, *upload));
-        let found = queries::uploads(&group.kv, BUCKET, prefix, after, limit).unwrap();
+        let found = uploads::uploads(&group.kv, BUCKET, prefix, after, limit).unwrap();
         found.into_iter().map(|row| (row.key.as_str().to_owned(), row.upload)).collect()
     };
     let named = |text: &str, number| (text.to_owned(), upload_id(1, number));

@@ -4,7 +4,7 @@ use crate::tables::members;
 use crate::testing::{Group, stamp};
 use crate::{
     AccessKey, CatalogOperation, GroupChange, MemberKind, Operation, Outcome, Profile, REGISTERS_MAX, Register, Secret,
-    UserChange, UserRefusal, merge_user, present, queries,
+    UserChange, UserRefusal, merge_user, present,
 };
 
 fn key(text: &str) -> AccessKey {
@@ -29,7 +29,7 @@ fn delete_key(name: &str, access_key: &str) -> Operation {
 }
 
 fn holder(catalog: &Group, key: &str) -> Option<String> {
-    queries::user_by_access_key(&catalog.kv, key).unwrap().map(|user| user.name)
+    members::user_by_access_key(&catalog.kv, key).unwrap().map(|user| user.name)
 }
 
 fn refused(refusal: UserRefusal) -> Outcome {
@@ -41,17 +41,17 @@ fn a_user_is_found_by_access_key_until_the_key_or_the_user_is_deleted() {
     let mut catalog = Group::catalog(1);
     assert_eq!(catalog.propose(create("bob", "K1")), Outcome::User(Ok(())));
     assert_eq!(catalog.propose(add_key("bob", "K2")), Outcome::User(Ok(())));
-    assert_eq!(queries::user(&catalog.kv, "bob").unwrap().unwrap().updated, stamp(2, 1));
+    assert_eq!(members::user(&catalog.kv, "bob").unwrap().unwrap().updated, stamp(2, 1));
     assert_eq!((holder(&catalog, "K1"), holder(&catalog, "K")), (Some("bob".to_owned()), None));
     assert_eq!((holder(&catalog, ""), holder(&catalog, "K1\0b")), (None, None));
-    let before = queries::user_changes(&catalog.kv).unwrap();
+    let before = members::user_changes(&catalog.kv).unwrap();
     catalog.propose(delete_key("bob", "K1"));
-    assert_eq!(queries::user_changes(&catalog.kv).unwrap(), before + 1);
+    assert_eq!(members::user_changes(&catalog.kv).unwrap(), before + 1);
     assert_eq!((holder(&catalog, "K1"), holder(&catalog, "K2")), (None, Some("bob".to_owned())));
     assert_eq!(members::users(&catalog.kv).unwrap().len(), 1);
     catalog.propose(change("bob", UserChange::Delete));
     assert_eq!((holder(&catalog, "K2"), members::users(&catalog.kv).unwrap().len()), (None, 0));
-    assert_eq!(queries::user(&catalog.kv, "bob").unwrap(), None);
+    assert_eq!(members::user(&catalog.kv, "bob").unwrap(), None);
     assert_eq!(catalog.propose(add_key("bob", "K3")), refused(UserRefusal::NotFound));
 }
 
@@ -63,7 +63,7 @@ fn a_resealed_access_key_does_not_undo_a_concurrent_delete() {
     };
     let mut one = Group::catalog(1);
     one.propose(create("bob", "K1"));
-    let row = |catalog: &Group| queries::user(&catalog.kv, "bob").unwrap().unwrap();
+    let row = |catalog: &Group| members::user(&catalog.kv, "bob").unwrap().unwrap();
     let shared = row(&one);
     assert_eq!(one.propose(reseal("secret of K1", "new")), Outcome::User(Ok(())));
     let resealed = row(&one);
@@ -91,7 +91,7 @@ fn names_ids_addresses_and_access_keys_are_unique() {
     assert_eq!(catalog.propose(make("cy", profile("id-cy", "a@x"))), refused(UserRefusal::EmailTaken));
     let renamed = Profile { display_name: "Al".to_owned(), ..profile("other", "al@x") };
     assert_eq!(catalog.propose(change("al", UserChange::Profile(renamed))), Outcome::User(Ok(())));
-    let al = queries::user(&catalog.kv, "al").unwrap().unwrap();
+    let al = members::user(&catalog.kv, "al").unwrap().unwrap();
     assert_eq!((al.profile.id.as_str(), al.profile.display_name.as_str()), ("id-al", "Al"), "the id changed");
     for bad in [create("", "K8"), create("a\0", "K8"), create("a", "")] {
         assert_eq!(catalog.propose(bad), refused(UserRefusal::Malformed));
@@ -107,7 +107,7 @@ fn a_new_user_inherits_nothing_from_a_deleted_user_of_the_same_name() {
     catalog.propose(change("bob", policy));
     catalog.propose(change("bob", UserChange::Delete));
     assert_eq!(catalog.propose(create("bob", "K2")), Outcome::User(Ok(())));
-    let bob = queries::user(&catalog.kv, "bob").unwrap().unwrap();
+    let bob = members::user(&catalog.kv, "bob").unwrap().unwrap();
     assert_eq!(present(&bob.access_keys).map(|(key, _)| key).collect::<Vec<_>>(), ["K2"]);
     assert_eq!(present(&bob.policies).count(), 0);
     assert_eq!(holder(&catalog, "K1"), None);
@@ -155,13 +155,13 @@ fn groups_grant_policies_and_must_exist_to_be_joined() {
     assert_eq!(a.propose(group(policy(Some("{}")))), Outcome::User(Ok(())));
     assert_eq!(a.propose(join("ops")), Outcome::User(Ok(())));
     b.pull(&a);
-    let bob = queries::user(&b.kv, "bob").unwrap().unwrap();
+    let bob = members::user(&b.kv, "bob").unwrap().unwrap();
     assert_eq!(present(&bob.groups).map(|(group, _)| group).collect::<Vec<_>>(), ["ops"]);
-    let ops = queries::group(&b.kv, "ops").unwrap().unwrap();
+    let ops = members::group(&b.kv, "ops").unwrap().unwrap();
     assert_eq!(present(&ops.policies).collect::<Vec<_>>(), [("p", &"{}".to_owned())]);
     assert_eq!(b.propose(group(GroupChange::Delete)), Outcome::User(Ok(())));
     a.pull(&b);
-    assert!(queries::groups(&a.kv).unwrap().is_empty());
+    assert!(members::groups(&a.kv).unwrap().is_empty());
 }
 
 #[test]
@@ -198,10 +198,10 @@ fn member_names_are_unique_within_an_account_only() {
     let renamed = Profile { display_name: "ANN".to_owned(), path: "/".to_owned(), ..Profile::default() };
     assert_eq!(catalog.propose(change("A4", UserChange::Profile(renamed.clone()))), refused(UserRefusal::Exists));
     assert_eq!(catalog.propose(change("A1", UserChange::Profile(renamed))), Outcome::User(Ok(())));
-    let ann = queries::user(&catalog.kv, "A1").unwrap().unwrap();
+    let ann = members::user(&catalog.kv, "A1").unwrap().unwrap();
     assert_eq!((ann.profile.display_name.as_str(), ann.account()), ("ANN", "acme"), "the account changed");
     assert_eq!(members::users(&catalog.kv).unwrap().len(), 3, "a role must not be listed as a user");
-    assert_eq!(queries::all_members(&catalog.kv).unwrap().len(), 4);
+    assert_eq!(members::all_members(&catalog.kv).unwrap().len(), 4);
 }
 
 #[test]
@@ -216,12 +216,12 @@ fn an_account_member_can_join_groups_and_have_policies_attached_and_detached() {
     assert_eq!(a.propose(join("A1")), refused(UserRefusal::NoSuchGroup));
     assert_eq!(a.propose(join("G1")), Outcome::User(Ok(())));
     b.pull(&a);
-    let ann = queries::user(&b.kv, "A1").unwrap().unwrap();
+    let ann = members::user(&b.kv, "A1").unwrap().unwrap();
     assert_eq!(present(&ann.attached).map(|(arn, ())| arn).collect::<Vec<_>>(), ["arn:p"]);
     assert_eq!(present(&ann.groups).map(|(group, ())| group).collect::<Vec<_>>(), ["G1"]);
     assert_eq!(b.propose(attach(false)), Outcome::User(Ok(())));
     a.pull(&b);
-    assert_eq!(present(&queries::user(&a.kv, "A1").unwrap().unwrap().attached).count(), 0);
+    assert_eq!(present(&members::user(&a.kv, "A1").unwrap().unwrap().attached).count(), 0);
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn a_disabling_outlasts_concurrent_changes_and_keys() {
     there.propose(change("A1", UserChange::Profile(Profile { path: "/".to_owned(), ..Profile::default() })));
     here.pull(&there);
     there.pull(&here);
-    let standing = |catalog: &Group| queries::user(&catalog.kv, "A1").unwrap().unwrap().standing.value.unwrap();
+    let standing = |catalog: &Group| members::user(&catalog.kv, "A1").unwrap().unwrap().standing.value.unwrap();
     assert!(standing(&here).is_disabled && standing(&there).is_disabled);
     here.propose(change("A1", UserChange::Enable { revived: vec!["K1".to_owned()] }));
     let enabled = standing(&here);

@@ -2,12 +2,12 @@
 
 use meridian_types::Stamp;
 
-use crate::objects::version_list;
+use crate::objects::{list, version_list, versions};
 use crate::testing::{BUCKET, Group, annotate, body, delete, delete_in, key, put, put_in, remove, stamp, time};
 use crate::{
     Change, Command, Condition, ImportOperation, ListQuery, Mutation, ObjectOperation, ObjectOutcome, ObjectVersion,
     Operation, Original, Outcome, ReclaimRow, Refusal, RemoteOutcome, Retention, RetentionMode, VersionId, VersionKind,
-    VersionListQuery, VersionMode, Wanted, queries, reclaim,
+    VersionListQuery, VersionMode, Wanted, reclaim,
 };
 
 const ENABLED: VersionMode = VersionMode::Versioned;
@@ -67,11 +67,11 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
     assert!(matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: true, marker: false, version, .. })
             if version == Some(second)));
     assert_eq!(etag(&group), Some(body(1).etag));
-    assert_eq!(queries::object_version(&group.kv, BUCKET, &key("a"), second).unwrap(), None);
+    assert_eq!(versions::object_version(&group.kv, BUCKET, &key("a"), second).unwrap(), None);
     assert_eq!(queued(&group), [second.stamp().unwrap()]);
     group.propose(remove("a", first));
     assert_eq!(group.object("a"), None);
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap());
+    assert!(versions::bucket_is_empty(&group.kv, BUCKET).unwrap());
     let rows = group.object_rows().len();
     assert!(
         matches!(group.propose(remove("a", first)), Outcome::Object(ObjectOutcome::Deleted { existed: false, .. })),
@@ -111,7 +111,7 @@ fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
     for group in [&one, &two] {
         let current = group.object("a").unwrap();
         assert_eq!((current.version, current.modified_ms()), (last, MODIFIED_MS + 3));
-        let page = queries::list(&group.kv, BUCKET, &ListQuery { limit: 9, ..ListQuery::default() }).unwrap();
+        let page = list::list(&group.kv, BUCKET, &ListQuery { limit: 9, ..ListQuery::default() }).unwrap();
         assert_eq!(page.entries[0].modified_ms, MODIFIED_MS + 3);
         let query = VersionListQuery { limit: 9, ..VersionListQuery::default() };
         let page = version_list::list_versions(&group.kv, BUCKET, &query).unwrap();
@@ -121,7 +121,7 @@ fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
         let named = |version, id: &str, number| (version, id.to_owned(), number);
         assert_eq!(listed, [named(last, "last", 3), named(marker, "marker", 2), named(first, "first", 1)]);
         for (id, version) in [("first", Some(first)), ("marker", Some(marker)), ("other", None)] {
-            let found = queries::imported_version(&group.kv, BUCKET, &key("a"), id).unwrap();
+            let found = versions::imported_version(&group.kv, BUCKET, &key("a"), id).unwrap();
             assert_eq!(found.map(|row| row.version), version, "{id}");
         }
     }
@@ -143,7 +143,7 @@ fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
     ));
     two.pull(&one);
     assert!(two.row("a").unwrap().version == marker);
-    assert_eq!(queries::imported_version(&two.kv, BUCKET, &key("a"), "last").unwrap(), None);
+    assert_eq!(versions::imported_version(&two.kv, BUCKET, &key("a"), "last").unwrap(), None);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_version_deletion_that_arrives_before_its_version_still_applies() {
     c.pull(&a);
     a.pull(&b);
     for group in [&a, &b, &c] {
-        let row = queries::version_row(&group.kv, BUCKET, &key("a"), version).unwrap();
+        let row = versions::version_row(&group.kv, BUCKET, &key("a"), version).unwrap();
         assert_eq!((group.object("a"), row.map(|row| row.kind)), (None, Some(VersionKind::Tombstone)));
         assert_eq!(queued(group), [version.stamp().unwrap()]);
         assert!(group.rows_of(b'k').is_empty(), "a removal must not count as a conflict");
@@ -227,7 +227,7 @@ fn annotations_change_one_version_and_not_its_data() {
         Outcome::Object(ObjectOutcome::Annotated { version: first })
     );
     let read = |version| {
-        let row = queries::object_version(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap();
+        let row = versions::object_version(&group.kv, BUCKET, &key("a"), version).unwrap().unwrap();
         (row.stamp, row.body().unwrap().attributes_now().tags[0].0.clone(), row.body().unwrap().chunks.clone())
     };
     assert_eq!(read(second), (second.stamp().unwrap(), "x".to_owned(), body(2).chunks));

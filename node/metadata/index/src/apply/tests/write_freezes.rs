@@ -13,7 +13,7 @@ use crate::kv::{KvError, KvRead, MemoryKv, Visit};
 use crate::testing::{BUCKET, Group, attempt, dc, put};
 use crate::{
     ATTEMPTS_MAX, BucketOperation, BucketOutcome, BucketSettings, Command, Draft, ObjectOutcome, Operation, Outcome,
-    Refusal, Response, SettingChange, WriteFreezeAttempt, WriteFreezeOutcome, queries,
+    Refusal, Response, SettingChange, WriteFreezeAttempt, WriteFreezeOutcome,
 };
 
 fn name() -> BucketName {
@@ -45,7 +45,7 @@ fn delete(bucket: BucketId) -> Operation {
 }
 
 fn outcome(catalog: &Group, bucket: BucketId, number: u64) -> WriteFreezeOutcome {
-    queries::write_freeze_outcome(&catalog.kv, bucket, attempt(1, number)).unwrap()
+    write_freezes::write_freeze_outcome(&catalog.kv, bucket, attempt(1, number)).unwrap()
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn concurrent_attempts_end_only_their_own_write_freezes() {
     let mut group = Group::new(1);
     let mut is_frozen_after = |datacenter, number, raised| {
         write_freeze(&mut group, BUCKET, attempt(datacenter, number), raised);
-        queries::is_frozen(&group.kv, BUCKET).unwrap()
+        write_freezes::is_frozen(&group.kv, BUCKET).unwrap()
     };
     assert!(is_frozen_after(1, 1, true));
     assert!(is_frozen_after(2, 7, true));
@@ -200,7 +200,10 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     assert_eq!(look(&group).0, 100);
     assert_eq!(group.apply(&Command::Deleted { buckets: deleted.clone() }), Response::Done);
     assert_eq!(look(&group), (0, 1));
-    assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "the freezes must remain");
+    assert!(
+        deleted.iter().all(|bucket| write_freezes::is_frozen(&group.kv, *bucket).unwrap()),
+        "the freezes must remain"
+    );
 
     // The write freezes of deleted buckets are permanent. They no longer count as open, that is, as waiting for the
     // outcome of an attempt. So finding the only open freeze takes three reads: the count of open freezes, one key in
@@ -215,7 +218,7 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     write_freeze(&mut group, deleted[0], attempt(2, 1), true);
     assert_eq!(look(&group).0, 1);
     write_freeze(&mut group, deleted[0], attempt(2, 1), false);
-    assert!(queries::is_frozen(&group.kv, deleted[0]).unwrap());
+    assert!(write_freezes::is_frozen(&group.kv, deleted[0]).unwrap());
 }
 
 #[test]

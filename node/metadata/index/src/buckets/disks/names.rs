@@ -9,7 +9,7 @@ use crate::buckets::row::BucketRow;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::read;
+use crate::record::read;
 
 /// The disk with this name, or whose bucket has it. It may be deleted.
 pub(crate) fn disk(kv: &dyn KvRead, name: &BucketName) -> Result<Option<DiskBucket>, IndexError> {

@@ -6,7 +6,7 @@ use crate::buckets::row::BucketRow;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::read;
+use crate::record::read;
 
 /// Gives a stored row the name that clients use. `deletions` belongs to the name, because the id of the next ordinary
 /// bucket derives from both.

@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use proptest::prelude::{Just, Strategy, prop_assert, prop_assert_eq, prop_oneof, proptest};
 
+use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvError, KvRead, MemoryKv, Visit, WriteSet};
 use crate::objects::list::{ListPage, ListQuery, list};
-use crate::objects::row::{ObjectVersion, VersionId, VersionKind};
+use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::versions;
 use crate::testing::{BUCKET, body, key, stamp, version};
 
 /// Pieces of keys, prefixes, delimiters and markers. They cover edge cases: bytes close to the separators of the row
@@ -255,5 +257,5 @@ fn damaged_rows_cause_an_error_not_an_omission() {
     damaged[9] ^= 1;
     kv.apply(WriteSet::from([(row, Some(Bytes::from(damaged)))]));
     assert!(list(&kv, BUCKET, &ListQuery { limit: 9, ..ListQuery::default() }).is_err());
-    assert!(crate::queries::object(&kv, BUCKET, &key("a")).is_err());
+    assert!(versions::object(&kv, BUCKET, &key("a")).is_err());
 }

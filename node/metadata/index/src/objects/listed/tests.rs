@@ -3,12 +3,12 @@
 
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 
+use crate::ids::VersionId;
 use crate::objects::attributes::{Attributes, Change, Retention, RetentionMode};
 use crate::objects::encryption::{Encryption, EncryptionMethod};
 use crate::objects::listed::{ListedKind, ListedVersion};
-use crate::objects::row::{
-    Checksum, ChecksumAlgorithm, ObjectBody, ObjectVersion, Original, PartSize, Row, VersionId, VersionKind,
-};
+use crate::objects::row::{Checksum, ChecksumAlgorithm, ObjectBody, ObjectVersion, Original, PartSize, VersionKind};
+use crate::record::Row;
 use crate::testing::{chunk, key, place, seen, stamp};
 
 fn text() -> impl Strategy<Value = Option<String>> {

@@ -3,13 +3,15 @@
 use meridian_types::{BucketId, BucketName, Stamp};
 use proptest::prelude::{Just, Strategy, prop_assert_eq, prop_oneof, proptest};
 
+use crate::buckets::merge::merge_bucket;
 use crate::buckets::row::{
     BucketRow, BucketSettings, BucketState, DocumentKind, SettingName, SettingStamp, StoredBucket, Versioning,
 };
 use crate::objects::attributes::{Change, Retention, RetentionMode};
-use crate::objects::merge::{Merge, merge, merge_bucket, merge_group, merge_user};
+use crate::objects::merge::{Merge, merge};
 use crate::objects::row::{ObjectVersion, Original, VersionKind};
 use crate::tables::users::{AccessKey, GroupRow, Profile, Register, Registers, Secret, UserRow, UserState};
+use crate::tables::users::{merge_group, merge_user};
 use crate::testing::{body, place, seen, stamp, version};
 
 /// Derives each version from its stamp. Real stamps are unique, so equal stamps must give equal versions.

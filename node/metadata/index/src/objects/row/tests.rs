@@ -8,14 +8,18 @@ use crate::buckets::row::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingName, SettingStamp,
     StoredBucket, Versioning,
 };
+use crate::buckets::write_freezes::WriteFreezeRow;
+use crate::conflicts::{ConflictRow, LostWrite};
+use crate::ids::VersionId;
 use crate::objects::attributes::{Change, Retention, RetentionMode};
 use crate::objects::encryption::{Encryption, EncryptionMethod};
-use crate::objects::row::{
-    Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectVersion, Original, Part, PartSize, PartitionState,
-    ReclaimRow, Row, StableRow, UploadChecksum, UploadRow, VersionId, VersionKind, WriteFreezeRow,
-};
+use crate::objects::row::{Checksum, ChecksumAlgorithm, ObjectVersion, Original, PartSize, VersionKind};
+use crate::partition::{PartitionState, StableRow};
+use crate::reclaim::ReclaimRow;
+use crate::record::Row;
 use crate::tables::users::{AccessKey, GroupRow, MemberKind, Profile, Register, Secret, Standing, UserRow, UserState};
 use crate::testing::{BUCKET, attempt, body, chunk, home, key, place, seen, stamp, time, upload_id, version};
+use crate::uploads::{Part, UploadChecksum, UploadRow};
 use crate::usage::{Stored, Usage};
 
 fn simple_object() -> ObjectVersion {

@@ -7,8 +7,9 @@ use meridian_types::Stamp;
 use proptest::prelude::{Strategy, prop_assert_eq, proptest};
 
 use crate::objects::version_list::{VersionListQuery, list_versions};
+use crate::objects::{list, versions};
 use crate::testing::{BUCKET, Group, delete, delete_in, key, put, put_in, remove};
-use crate::{ObjectOutcome, Outcome, VersionId, VersionMode, queries};
+use crate::{ObjectOutcome, Outcome, VersionId, VersionMode};
 
 const KEYS: [&str; 5] = ["a", "a/b", "a/c", "a\u{1}", "b"];
 
@@ -124,16 +125,16 @@ proptest! {
         let mut visible = Vec::new();
         for text in KEYS {
             let latest = model.live.iter().find(|((at, _), _)| *at == text);
-            let object = queries::object(&group.kv, BUCKET, &key(text)).unwrap();
+            let object = versions::object(&group.kv, BUCKET, &key(text)).unwrap();
             let wanted = latest.filter(|(_, (_, marker))| !marker).map(|((_, Reverse(stamp)), _)| *stamp);
             prop_assert_eq!(object.map(|row| row.stamp), wanted);
             visible.extend(wanted.map(|stamp| (text.to_owned(), stamp)));
         }
         visible.sort();
         let query = crate::ListQuery { limit: 100, ..crate::ListQuery::default() };
-        let page = crate::queries::list(&group.kv, BUCKET, &query).unwrap();
+        let page = list::list(&group.kv, BUCKET, &query).unwrap();
         let listed: Vec<_> = page.entries.iter().map(|object| (object.key.as_str().to_owned(), object.stamp)).collect();
         prop_assert_eq!(listed, visible);
-        prop_assert_eq!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), model.live.is_empty());
+        prop_assert_eq!(versions::bucket_is_empty(&group.kv, BUCKET).unwrap(), model.live.is_empty());
     }
 }

@@ -6,12 +6,14 @@ use meridian_types::PartitionId;
 use proptest::prelude::{any, prop, proptest};
 
 use super::*;
-use crate::RestoreOperation;
+use crate::objects::{list, versions};
+use crate::partition::{self, copy};
+use crate::renames::old_names;
 use crate::restores::row::{RestoreContent, RestoreWrite};
 use crate::testing::remove;
 use crate::{
     CopiedPart, CopyPhase, LoanName, LoanOutcome, Mutation, ObjectOperation, Operation, Outcome, RemoteOutcome,
-    RenameOperation, is_derived,
+    RenameOperation, RestoreOperation, full_copy, is_derived,
 };
 
 /// The last key has versions and locks.
@@ -43,7 +45,7 @@ impl World {
         let group = &mut self.groups[at];
         let (before, own) = (group.head_of(group.machine.datacenter).position, group.machine.datacenter);
         let outcome = write(group, self.now, operation);
-        let new = queries::log_entries(&group.kv, own, before.incarnation, before.sequence.next(), 9, usize::MAX);
+        let new = partition::log_entries(&group.kv, own, before.incarnation, before.sequence.next(), 9, usize::MAX);
         self.logs[at].extend(new.unwrap().iter().map(|entry| LogEntry::decode(entry).unwrap()));
         // Derived rows with equal stamps have one place in the reclaim queue. The sweep finds the needles of the other.
         for listed in versions(&group.kv).iter().filter(|listed| !is_derived(listed.row.stamp)) {
@@ -119,7 +121,7 @@ impl World {
 
     /// Leaves the loan open.
     fn rename(&mut self, at: usize, (from, to): (ObjectKey, &str), row: ObjectVersion) {
-        let old_names = queries::old_names(&self.groups[at].kv, dc(at as u8 + 1), &from, &row).unwrap();
+        let old_names = old_names::old_names(&self.groups[at].kv, dc(at as u8 + 1), &from, &row).unwrap();
         let Some(old_names) = old_names.filter(|_| from != key(to)) else { return };
         let (bucket, version, condition) = (BUCKET, row.stamp, Condition::None);
         let lend = Operation::Rename(RenameOperation::LendChunks { bucket, key: from.clone(), version, to: key(to) });
@@ -161,9 +163,9 @@ impl World {
     /// Every part comes from a new view.
     fn copy_part(&mut self, size: usize) -> bool {
         let Some(at) = (size..size + 3).map(|it| it % 3).find(|at| self.is_copying(*at)) else { return false };
-        let (source, copy) = (&self.groups[(at + 1) % 3], queries::copy_row(&self.groups[at].kv).unwrap().unwrap());
-        let (rows, through) = queries::copied_rows(&source.kv, &copy.after, size).unwrap();
-        let (logs, began) = (queries::copied_logs(&source.kv, source.machine.datacenter).unwrap(), copy.began);
+        let (source, copy) = (&self.groups[(at + 1) % 3], copy::copy_row(&self.groups[at].kv).unwrap().unwrap());
+        let (rows, through) = full_copy::copied_rows(&source.kv, &copy.after, size).unwrap();
+        let (logs, began) = (copy::copied_logs(&source.kv, source.machine.datacenter).unwrap(), copy.began);
         let part = CopiedPart { began, after: copy.after, through, rows, logs };
         assert!(matches!(self.groups[at].apply(&Command::Adopt(Box::new(part))), Response::Copy { refusal: None, .. }));
         for phase in [CopyPhase::Rows, CopyPhase::Logs] {
@@ -215,8 +217,8 @@ impl World {
         assert!(needles_of(&fresh.kv).is_disjoint(&self.deleted), "{moment:?} has lost needles");
         let read = |kv: &dyn KvRead| {
             let query = ListQuery { delimiter: Some("/".into()), limit: 2, ..ListQuery::default() };
-            let objects = KEYS.map(|name| queries::object(kv, BUCKET, &key(name)).unwrap().map(|row| row.kind));
-            (versions(kv), objects, queries::list(kv, BUCKET, &query).unwrap())
+            let objects = KEYS.map(|name| versions::object(kv, BUCKET, &key(name)).unwrap().map(|row| row.kind));
+            (versions(kv), objects, list::list(kv, BUCKET, &query).unwrap())
         };
         for at in (0..3).filter(|at| self.can_read(*at, moment)) {
             let past = PastView::new(&self.groups[at].kv, BUCKET, moment).unwrap();
