@@ -71,14 +71,14 @@ pub(crate) fn apply(
         logged: None,
     };
     let response = match command {
-        Command::Local(proposals) => Response::Local(apply.local(proposals)?),
-        Command::Remote(batch) => Response::Remote(apply.remote(&batch)?),
+        Command::Local(proposals) => Response::Local(local::local(&mut apply, proposals)?),
+        Command::Remote(batch) => Response::Remote(remote::remote(&mut apply, &batch)?),
         // The closed timestamp is a promise that all later writes get greater timestamps. A datacenter that has lost
         // its log does not advance this timestamp until the log is restored.
         Command::Close(_) if apply.state.is_incomplete => Response::Closed(apply.state.closed),
         Command::Close(at) => Response::Closed(apply.close(at)),
         Command::WriteFreeze { bucket, attempt, raised } => {
-            if apply.write_freeze(bucket, attempt, raised)? {
+            if write_freezes::write_freeze(&mut apply, bucket, attempt, raised)? {
                 Response::Done
             } else {
                 Response::TooManyWriteFreezes
@@ -88,34 +88,38 @@ pub(crate) fn apply(
             apply.raise_incarnation(to);
             Response::Done
         }
-        Command::Stable(times) => Response::Progress { more: apply.stable(times)? },
+        Command::Stable(times) => Response::Progress { more: stable::stable(&mut apply, times)? },
         Command::Settle { bucket, attempt, home } => {
-            apply.settle(bucket, attempt, home)?;
+            write_freezes::settle(&mut apply, bucket, attempt, home)?;
             Response::Done
         }
         Command::Deleted { buckets } => {
-            buckets.into_iter().try_for_each(|bucket| apply.mark_open(bucket, false))?;
+            buckets.into_iter().try_for_each(|bucket| write_freezes::mark_open(&mut apply, bucket, false))?;
             Response::Done
         }
         Command::Reclaimed { rows } => {
-            apply.reclaimed(&rows)?;
+            reclaim::reclaimed(&mut apply, &rows)?;
             Response::Done
         }
-        Command::TrimLog { origin, through } => Response::Progress { more: apply.trim_log(origin, through)? },
+        Command::TrimLog { origin, through } => {
+            Response::Progress { more: reclaim::trim_log(&mut apply, origin, through)? }
+        }
         Command::RaiseHorizon { to } => {
-            apply.raise_horizon(to)?;
+            reclaim::raise_horizon(&mut apply, to)?;
             Response::Done
         }
-        Command::StartCopy { reason, began, again } => apply.start_copy(reason, began, again)?,
-        Command::Adopt(part) => apply.adopt(*part)?,
-        Command::EndCopyPhase { began, phase } => apply.end_copy_phase(began, phase)?,
-        Command::CutLog { origin, through } => Response::Progress { more: apply.cut_log(origin, through)? },
+        Command::StartCopy { reason, began, again } => adopt::start_copy(&mut apply, reason, began, again)?,
+        Command::Adopt(part) => adopt::adopt(&mut apply, *part)?,
+        Command::EndCopyPhase { began, phase } => adopt::end_copy_phase(&mut apply, began, phase)?,
+        Command::CutLog { origin, through } => {
+            Response::Progress { more: log_cut::cut_log(&mut apply, origin, through)? }
+        }
         Command::Correct { corrections } => {
-            apply.correct(corrections)?;
+            correct::correct(&mut apply, corrections)?;
             Response::Done
         }
         Command::MoveEvents { moves } => {
-            apply.move_events(moves)?;
+            events::move_events(&mut apply, moves)?;
             Response::Done
         }
         Command::StepBackup { backup, step } => {

@@ -18,9 +18,9 @@ use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
 use meridian_types::{BucketId, ObjectKey, Planted, Sequence, Stamp, Timestamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::supersede::history::CopiedHistory;
+use crate::apply::{Apply, buckets, fall_backs, holds, log_cut, moves, write_freezes};
 use crate::buckets::row::StoredBucket;
 use crate::buckets::write_freezes::WriteFreezeRow;
 use crate::command::Response;
@@ -101,287 +101,287 @@ impl Copied {
     }
 }
 
-impl Apply<'_, '_> {
-    pub(super) fn start_copy(
-        &mut self,
-        reason: CopyReason,
-        began: Timestamp,
-        again: bool,
-    ) -> Result<Response, MachineError> {
-        let known = copy_row(self.view)?;
-        let row = match known {
-            // An unfinished copy continues if the new command has the same `reason`. The `reason` does not matter if
-            // the partition is incomplete, that is, if it serves no requests because rows may be missing.
-            Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
-            Some(row) if row.began >= began => row,
-            _ => {
-                let row = CopyRow::new(reason, began);
-                if row.is_incomplete() && self.state.next == Sequence::ZERO.next() {
-                    // The closed timestamp is a promise that no later entry of this datacenter's log is stamped at or
-                    // below it. This datacenter is about to restore the entries of its own log, and they may be older
-                    // than a promise that it has made since it restarted. So withdraw the promise.
-                    self.state.closed = Timestamp::ZERO;
-                }
-                self.view.put(keys::COPY.to_vec(), row.to_record());
-                row
+pub(super) fn start_copy(
+    apply: &mut Apply<'_, '_>,
+    reason: CopyReason,
+    began: Timestamp,
+    again: bool,
+) -> Result<Response, MachineError> {
+    let known = copy_row(apply.view)?;
+    let row = match known {
+        // An unfinished copy continues if the new command has the same `reason`. The `reason` does not matter if
+        // the partition is incomplete, that is, if it serves no requests because rows may be missing.
+        Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
+        Some(row) if row.began >= began => row,
+        _ => {
+            let row = CopyRow::new(reason, began);
+            if row.is_incomplete() && apply.state.next == Sequence::ZERO.next() {
+                // The closed timestamp is a promise that no later entry of this datacenter's log is stamped at or
+                // below it. This datacenter is about to restore the entries of its own log, and they may be older
+                // than a promise that it has made since it restarted. So withdraw the promise.
+                apply.state.closed = Timestamp::ZERO;
             }
-        };
-        self.state.is_incomplete = row.is_incomplete();
-        Ok(Response::Copy { row: Some(Box::new(row)), refusal: None })
-    }
-
-    pub(super) fn adopt(&mut self, part: CopiedPart) -> Result<Response, MachineError> {
-        let response = |row: Option<CopyRow>, refusal| Ok(Response::Copy { row: row.map(Box::new), refusal });
-        let Some(mut copy) = copy_row(self.view)? else { return response(None, None) };
-        if copy.phase != CopyPhase::Rows || copy.began != part.began || copy.after != part.after {
-            return response(Some(copy), None);
+            apply.view.put(keys::COPY.to_vec(), row.to_record());
+            row
         }
-        let copied: Result<Vec<Copied>, String> = part.rows.iter().map(|row| self.copied(row)).collect();
-        let copied = match copied {
-            Ok(copied) if part.through > part.after => copied,
-            Ok(_) => return response(Some(copy), Some("the part ends before it begins".to_owned())),
-            Err(reason) => return response(Some(copy), Some(reason)),
-        };
-        // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
-        self.state.greatest = self.state.greatest.max(part.greatest());
-        copied.into_iter().try_for_each(|row| self.merge_copied(row))?;
-        self.change_history(|_| ())?;
-        copy.rows += part.rows.len() as u64;
-        copy.bytes += part.rows.iter().map(|row| (row.key.len() + row.value.len()) as u64).sum::<u64>();
-        copy.logs = if copy.after.is_empty() { part.logs } else { contained_in_both(&copy.logs, &part.logs) };
-        copy.after = part.through;
-        self.view.put(keys::COPY.to_vec(), copy.to_record());
-        response(Some(copy), None)
-    }
+    };
+    apply.state.is_incomplete = row.is_incomplete();
+    Ok(Response::Copy { row: Some(Box::new(row)), refusal: None })
+}
 
-    pub(super) fn end_copy_phase(&mut self, began: Timestamp, phase: CopyPhase) -> Result<Response, MachineError> {
-        let Some(mut copy) = copy_row(self.view)? else { return Ok(Response::Copy { row: None, refusal: None }) };
-        if copy.began == began && copy.phase == phase {
-            match phase {
-                CopyPhase::Rows => {
-                    let may_end = copy.has_all_rows() || Planted::CursorBeforeCopiedRows.is_enabled();
-                    if may_end && self.take_logs(&copy)? {
-                        copy.phase = CopyPhase::Logs;
-                    }
+pub(super) fn adopt(apply: &mut Apply<'_, '_>, part: CopiedPart) -> Result<Response, MachineError> {
+    let response = |row: Option<CopyRow>, refusal| Ok(Response::Copy { row: row.map(Box::new), refusal });
+    let Some(mut copy) = copy_row(apply.view)? else { return response(None, None) };
+    if copy.phase != CopyPhase::Rows || copy.began != part.began || copy.after != part.after {
+        return response(Some(copy), None);
+    }
+    let copied: Result<Vec<Copied>, String> = part.rows.iter().map(|row| copied(apply, row)).collect();
+    let copied = match copied {
+        Ok(copied) if part.through > part.after => copied,
+        Ok(_) => return response(Some(copy), Some("the part ends before it begins".to_owned())),
+        Err(reason) => return response(Some(copy), Some(reason)),
+    };
+    // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
+    apply.state.greatest = apply.state.greatest.max(part.greatest());
+    copied.into_iter().try_for_each(|row| merge_copied(apply, row))?;
+    apply.change_history(|_| ())?;
+    copy.rows += part.rows.len() as u64;
+    copy.bytes += part.rows.iter().map(|row| (row.key.len() + row.value.len()) as u64).sum::<u64>();
+    copy.logs = if copy.after.is_empty() { part.logs } else { contained_in_both(&copy.logs, &part.logs) };
+    copy.after = part.through;
+    apply.view.put(keys::COPY.to_vec(), copy.to_record());
+    response(Some(copy), None)
+}
+
+pub(super) fn end_copy_phase(
+    apply: &mut Apply<'_, '_>,
+    began: Timestamp,
+    phase: CopyPhase,
+) -> Result<Response, MachineError> {
+    let Some(mut copy) = copy_row(apply.view)? else { return Ok(Response::Copy { row: None, refusal: None }) };
+    if copy.began == began && copy.phase == phase {
+        match phase {
+            CopyPhase::Rows => {
+                let may_end = copy.has_all_rows() || Planted::CursorBeforeCopiedRows.is_enabled();
+                if may_end && take_logs(apply, &copy)? {
+                    copy.phase = CopyPhase::Logs;
                 }
-                CopyPhase::Logs => (copy.phase, copy.logs) = (CopyPhase::Done, Vec::new()),
-                CopyPhase::Done => {}
             }
-            self.state.is_incomplete = copy.is_incomplete();
-            self.view.put(keys::COPY.to_vec(), copy.to_record());
+            CopyPhase::Logs => (copy.phase, copy.logs) = (CopyPhase::Done, Vec::new()),
+            CopyPhase::Done => {}
         }
-        Ok(Response::Copy { row: Some(Box::new(copy)), refusal: None })
+        apply.state.is_incomplete = copy.is_incomplete();
+        apply.view.put(keys::COPY.to_vec(), copy.to_record());
     }
+    Ok(Response::Copy { row: Some(Box::new(copy)), refusal: None })
+}
 
-    /// Moves the cursors to the log positions that the copied rows cover. A log's older entries are removed first, in
-    /// batches. Returns false if some of them remain.
-    fn take_logs(&mut self, copy: &CopyRow) -> Result<bool, MachineError> {
-        for log in &copy.logs {
-            let (origin, to) = (log.origin(), log.at());
-            if origin == self.datacenter() {
-                if copy.is_incomplete() && !self.take_head(log)? {
-                    return Ok(false);
-                }
-                continue;
-            }
-            let known = partition::cursor(self.view, origin)?;
-            if to <= OriginCursor::from(known.position) {
-                continue;
-            }
-            if self.remove_entries(origin, |_| true)? {
+/// Moves the cursors to the log positions that the copied rows cover. A log's older entries are removed first, in
+/// batches. Returns false if some of them remain.
+fn take_logs(apply: &mut Apply<'_, '_>, copy: &CopyRow) -> Result<bool, MachineError> {
+    for log in &copy.logs {
+        let (origin, to) = (log.origin(), log.at());
+        if origin == apply.datacenter() {
+            if copy.is_incomplete() && !take_head(apply, log)? {
                 return Ok(false);
             }
-            let applied_through = known.applied_through.max(log.cursor.applied_through);
-            self.view.put(keys::cursor(origin), Cursor { applied_through, ..log.cursor }.to_record());
-            self.begin_log_behind(log);
-            self.state.cursors.advance(origin, to);
+            continue;
         }
-        Ok(true)
-    }
-
-    /// Moves the head of this datacenter's own log to the last entry that other datacenters have. This is needed after
-    /// this datacenter has lost its disks. Nothing was written to the log since the loss, because an incomplete
-    /// partition refuses writes.
-    fn take_head(&mut self, log: &CopiedLog) -> Result<bool, MachineError> {
-        let Cursor { position, applied_through } = log.cursor;
-        if position.sequence < self.state.next {
-            return Ok(true);
+        let known = partition::cursor(apply.view, origin)?;
+        if to <= OriginCursor::from(known.position) {
+            continue;
         }
-        if self.remove_entries(log.origin(), |_| true)? {
+        if log_cut::remove_entries(apply, origin, |_| true)? {
             return Ok(false);
         }
-        self.begin_log_behind(log);
-        self.state.next = position.sequence.next();
-        (self.state.head, self.state.head_incarnation) = (position.hash, position.incarnation);
-        self.state.incarnation = self.state.incarnation.max(position.incarnation);
-        self.close(applied_through);
-        Ok(true)
+        let applied_through = known.applied_through.max(log.cursor.applied_through);
+        apply.view.put(keys::cursor(origin), Cursor { applied_through, ..log.cursor }.to_record());
+        begin_log_behind(apply, log);
+        apply.state.cursors.advance(origin, to);
     }
+    Ok(true)
+}
 
-    fn begin_log_behind(&mut self, log: &CopiedLog) {
-        let last = Cursor { applied_through: log.last, ..log.cursor };
-        self.view.put(keys::log_trimmed(log.origin()), last.to_record());
+/// Moves the head of this datacenter's own log to the last entry that other datacenters have. This is needed after
+/// this datacenter has lost its disks. Nothing was written to the log since the loss, because an incomplete
+/// partition refuses writes.
+fn take_head(apply: &mut Apply<'_, '_>, log: &CopiedLog) -> Result<bool, MachineError> {
+    let Cursor { position, applied_through } = log.cursor;
+    if position.sequence < apply.state.next {
+        return Ok(true);
     }
+    if log_cut::remove_entries(apply, log.origin(), |_| true)? {
+        return Ok(false);
+    }
+    begin_log_behind(apply, log);
+    apply.state.next = position.sequence.next();
+    (apply.state.head, apply.state.head_incarnation) = (position.hash, position.incarnation);
+    apply.state.incarnation = apply.state.incarnation.max(position.incarnation);
+    apply.close(applied_through);
+    Ok(true)
+}
 
-    /// Decodes a row, and checks that it is valid for this raft group. The row comes from another datacenter, so it is
-    /// not trusted.
-    fn copied(&self, row: &CopiedRow) -> Result<Copied, String> {
-        let CopiedRow { key: place, value } = row;
-        let misplaced = || format!("an invalid row with the key {}", hex::encode(&place[..place.len().min(40)]));
-        let prefix = place.get(..1).ok_or_else(misplaced)?;
-        if !copied_prefixes(self.machine.partition.is_catalog()).any(|known| known == prefix) {
-            return Err(format!("{} does not belong to partition {}", misplaced(), self.machine.partition));
+fn begin_log_behind(apply: &mut Apply<'_, '_>, log: &CopiedLog) {
+    let last = Cursor { applied_through: log.last, ..log.cursor };
+    apply.view.put(keys::log_trimmed(log.origin()), last.to_record());
+}
+
+/// Decodes a row, and checks that it is valid for this raft group. The row comes from another datacenter, so it is
+/// not trusted.
+fn copied(apply: &Apply<'_, '_>, row: &CopiedRow) -> Result<Copied, String> {
+    let CopiedRow { key: place, value } = row;
+    let misplaced = || format!("an invalid row with the key {}", hex::encode(&place[..place.len().min(40)]));
+    let prefix = place.get(..1).ok_or_else(misplaced)?;
+    if !copied_prefixes(apply.machine.partition.is_catalog()).any(|known| known == prefix) {
+        return Err(format!("{} does not belong to partition {}", misplaced(), apply.machine.partition));
+    }
+    match prefix {
+        keys::OBJECTS | keys::TOMBSTONES => {
+            let object_row = keys::object_of_tombstone(place);
+            let (bucket, key) = keys::parse_object_name(&object_row).ok_or_else(misplaced)?;
+            let row: ObjectVersion = decoded(value)?;
+            let is_there = keys::object_row(bucket, &key, row.version) == object_row;
+            is_there.then(|| Copied::Version { bucket, key, row: Box::new(row) }).ok_or_else(misplaced)
         }
-        match prefix {
-            keys::OBJECTS | keys::TOMBSTONES => {
-                let object_row = keys::object_of_tombstone(place);
-                let (bucket, key) = keys::parse_object_name(&object_row).ok_or_else(misplaced)?;
-                let row: ObjectVersion = decoded(value)?;
-                let is_there = keys::object_row(bucket, &key, row.version) == object_row;
-                is_there.then(|| Copied::Version { bucket, key, row: Box::new(row) }).ok_or_else(misplaced)
-            }
-            keys::RECLAIM => {
-                let (superseding, bucket, key) = keys::parse_reclaim(place).ok_or_else(misplaced)?;
-                match decoded(value)? {
-                    ReclaimRow::Version(row) => {
-                        let is_there = keys::reclaim_version(superseding, bucket, &key, row.stamp) == place[..];
-                        let copied = Copied::Superseded { bucket, key, superseding, row: Box::new(row) };
-                        is_there.then_some(copied).ok_or_else(misplaced)
-                    }
-                    ReclaimRow::Part { .. } => Err("parts of uploads can't be copied".to_owned()),
+        keys::RECLAIM => {
+            let (superseding, bucket, key) = keys::parse_reclaim(place).ok_or_else(misplaced)?;
+            match decoded(value)? {
+                ReclaimRow::Version(row) => {
+                    let is_there = keys::reclaim_version(superseding, bucket, &key, row.stamp) == place[..];
+                    let copied = Copied::Superseded { bucket, key, superseding, row: Box::new(row) };
+                    is_there.then_some(copied).ok_or_else(misplaced)
                 }
+                ReclaimRow::Part { .. } => Err("parts of uploads can't be copied".to_owned()),
             }
-            keys::CHANGES | keys::RETIRED => {
-                CopiedHistory::parse(place, value).map(Copied::History).ok_or_else(misplaced)
-            }
-            keys::CONFLICTS => {
-                let (bucket, key) = keys::parse_conflict(place).ok_or_else(misplaced)?;
-                Ok(Copied::Conflict { bucket, key, row: decoded(value)? })
-            }
-            keys::WRITE_FREEZES => {
-                let bucket = keys::parse_write_freeze(place).ok_or_else(misplaced)?;
-                Ok(Copied::WriteFreeze { bucket, row: decoded(value)? })
-            }
-            keys::MOVED => {
-                let (bucket, key, version) = keys::parse_moved(place).ok_or_else(misplaced)?;
-                Ok(Copied::Moved { bucket, key, version, row: decoded(value)? })
-            }
-            keys::RENAMES => {
-                let (stamp, row): (_, RenameRow) = (keys::parse_rename(place).ok_or_else(misplaced)?, decoded(value)?);
-                are_valid(&row.old_names, stamp).then_some(Copied::Rename { stamp, row }).ok_or_else(misplaced)
-            }
-            keys::BUCKETS => {
-                let stored: StoredBucket = decoded(value)?;
-                let is_there = keys::bucket(&stored.row.name) == place[..];
-                (stored.row.is_valid() && is_there).then(|| Copied::Bucket(Box::new(stored))).ok_or_else(misplaced)
-            }
-            keys::BUCKET_NAMES => {
-                keys::parse_bucket_name(place).map(|_| Copied::BucketName(place.clone())).ok_or_else(misplaced)
-            }
-            keys::HOLDS => {
-                let row: HoldRow = decoded(value)?;
-                row.is_valid().then(|| Copied::Hold(Box::new(row))).ok_or_else(misplaced)
-            }
-            _ => {
-                let row = TableRow::decode(place, value).map_err(|error| error.to_string())?;
-                row.is_valid().then_some(Copied::Table(row)).ok_or_else(misplaced)
-            }
+        }
+        keys::CHANGES | keys::RETIRED => CopiedHistory::parse(place, value).map(Copied::History).ok_or_else(misplaced),
+        keys::CONFLICTS => {
+            let (bucket, key) = keys::parse_conflict(place).ok_or_else(misplaced)?;
+            Ok(Copied::Conflict { bucket, key, row: decoded(value)? })
+        }
+        keys::WRITE_FREEZES => {
+            let bucket = keys::parse_write_freeze(place).ok_or_else(misplaced)?;
+            Ok(Copied::WriteFreeze { bucket, row: decoded(value)? })
+        }
+        keys::MOVED => {
+            let (bucket, key, version) = keys::parse_moved(place).ok_or_else(misplaced)?;
+            Ok(Copied::Moved { bucket, key, version, row: decoded(value)? })
+        }
+        keys::RENAMES => {
+            let (stamp, row): (_, RenameRow) = (keys::parse_rename(place).ok_or_else(misplaced)?, decoded(value)?);
+            are_valid(&row.old_names, stamp).then_some(Copied::Rename { stamp, row }).ok_or_else(misplaced)
+        }
+        keys::BUCKETS => {
+            let stored: StoredBucket = decoded(value)?;
+            let is_there = keys::bucket(&stored.row.name) == place[..];
+            (stored.row.is_valid() && is_there).then(|| Copied::Bucket(Box::new(stored))).ok_or_else(misplaced)
+        }
+        keys::BUCKET_NAMES => {
+            keys::parse_bucket_name(place).map(|_| Copied::BucketName(place.clone())).ok_or_else(misplaced)
+        }
+        keys::HOLDS => {
+            let row: HoldRow = decoded(value)?;
+            row.is_valid().then(|| Copied::Hold(Box::new(row))).ok_or_else(misplaced)
+        }
+        _ => {
+            let row = TableRow::decode(place, value).map_err(|error| error.to_string())?;
+            row.is_valid().then_some(Copied::Table(row)).ok_or_else(misplaced)
         }
     }
+}
 
-    /// Gives the local copies of a version the annotations that it had when it was superseded at the source. Their log
-    /// entries may never arrive, and a lock can bring the version back. `place` is its key in the reclaim queue.
-    fn join_superseded(
-        &mut self,
-        (bucket, key): (BucketId, &ObjectKey),
-        place: &[u8],
-        copied: &ObjectVersion,
-    ) -> Result<(), MachineError> {
-        if copied.body().is_none_or(|body| body.annotations.is_none()) {
-            return Ok(());
-        }
-        if let Some(live) = versions::version_row(self.view, bucket, key, copied.version)?
-            && let Merge::Joined(joined) = merge(Some(&live), copied)
-        {
-            self.place(bucket, key, *joined, Some(live))?;
-        }
-        if let Some(ReclaimRow::Version(mut queued)) = read(self.view, place)?
-            && let Merge::Joined(_) = merge(Some(&queued), copied)
-            && let VersionKind::Object(body) = &mut queued.kind
-            && let Some(new) = copied.body().and_then(|body| body.annotations.as_deref())
-        {
-            body.annotations.get_or_insert_default().join(new);
-            body.adopt_sealed_key();
-            self.view.put(place.to_vec(), ReclaimRow::Version(queued).to_record());
-        }
-        Ok(())
+/// Gives the local copies of a version the annotations that it had when it was superseded at the source. Their log
+/// entries may never arrive, and a lock can bring the version back. `place` is its key in the reclaim queue.
+fn join_superseded(
+    apply: &mut Apply<'_, '_>,
+    (bucket, key): (BucketId, &ObjectKey),
+    place: &[u8],
+    copied: &ObjectVersion,
+) -> Result<(), MachineError> {
+    if copied.body().is_none_or(|body| body.annotations.is_none()) {
+        return Ok(());
     }
+    if let Some(live) = versions::version_row(apply.view, bucket, key, copied.version)?
+        && let Merge::Joined(joined) = merge(Some(&live), copied)
+    {
+        apply.place(bucket, key, *joined, Some(live))?;
+    }
+    if let Some(ReclaimRow::Version(mut queued)) = read(apply.view, place)?
+        && let Merge::Joined(_) = merge(Some(&queued), copied)
+        && let VersionKind::Object(body) = &mut queued.kind
+        && let Some(new) = copied.body().and_then(|body| body.annotations.as_deref())
+    {
+        body.annotations.get_or_insert_default().join(new);
+        body.adopt_sealed_key();
+        apply.view.put(place.to_vec(), ReclaimRow::Version(queued).to_record());
+    }
+    Ok(())
+}
 
-    fn merge_copied(&mut self, copied: Copied) -> Result<(), MachineError> {
-        // `adopt` has raised the greatest known timestamp according to the logs of the source datacenter. But the
-        // source may itself be merging a copy, and then it has rows that are not in its logs yet. So take the row's own
-        // timestamp into account too.
-        self.state.greatest = self.state.greatest.max(copied.stamped());
-        match copied {
-            Copied::Version { bucket, key, row } => {
-                let (stamp, version, is_tombstone) = (row.stamp, row.version, row.kind == VersionKind::Tombstone);
-                if is_tombstone && Planted::CopyWithoutTombstones.is_enabled() {
-                    return Ok(());
-                }
-                let existing = versions::version_row(self.view, bucket, &key, version)?;
-                let is_locked_null = version == VersionId::Null && row.has_guards();
-                self.place_whole(bucket, &key, *row, existing)?;
-                if is_locked_null {
-                    // The copy does not show whether this version has outlived a rename.
-                    self.mark_shared_chunks(bucket);
-                }
-                if is_tombstone {
-                    self.save_tombstone(stamp, &keys::object_row(bucket, &key, version))?;
-                }
-                Ok(())
+fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), MachineError> {
+    // `adopt` has raised the greatest known timestamp according to the logs of the source datacenter. But the
+    // source may itself be merging a copy, and then it has rows that are not in its logs yet. So take the row's own
+    // timestamp into account too.
+    apply.state.greatest = apply.state.greatest.max(copied.stamped());
+    match copied {
+        Copied::Version { bucket, key, row } => {
+            let (stamp, version, is_tombstone) = (row.stamp, row.version, row.kind == VersionKind::Tombstone);
+            if is_tombstone && Planted::CopyWithoutTombstones.is_enabled() {
+                return Ok(());
             }
-            Copied::Superseded { bucket, key, superseding, row } => {
-                // The row is a superseded (overwritten or deleted) version whose space is not reclaimed yet. The
-                // stable-data time is the time up to which all datacenters have every write, including the bytes. If
-                // the superseding write is stamped at or below that time, the version is already in the local reclaim
-                // queue, or was already reclaimed here. In that case, skip the row.
-                let is_due = superseding.timestamp > partition::stable(self.view)?.data;
-                let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
-                self.mark_guarded(bucket, &row)?;
-                self.join_superseded((bucket, &key), &place, &row)?;
-                self.merge_copied_list((bucket, &key), &row)?;
-                if !is_due || self.view.get(&place)?.is_some() {
-                    return Ok(());
-                }
-                // The stored row may not have seen its lock, so it competes as its log entry would.
-                if row.version == VersionId::Null
-                    && row.has_guards()
-                    && let Some(live) = versions::version_row(self.view, bucket, &key, row.version)?
-                {
-                    return self.place(bucket, &key, *row, Some(live));
-                }
-                self.view.put(place, ReclaimRow::Version(*row).to_record());
-                Ok(())
+            let existing = versions::version_row(apply.view, bucket, &key, version)?;
+            let is_locked_null = version == VersionId::Null && row.has_guards();
+            fall_backs::place_whole(apply, bucket, &key, *row, existing)?;
+            if is_locked_null {
+                // The copy does not show whether this version has outlived a rename.
+                apply.mark_shared_chunks(bucket);
             }
-            Copied::History(row) => self.merge_copied_history(row),
-            Copied::Conflict { bucket, key, row } => self.record_conflict(bucket, &key, &row),
-            Copied::Moved { bucket, key, version, row } => {
-                self.put_moved(bucket, &key, version, &row);
-                Ok(())
+            if is_tombstone {
+                log_cut::save_tombstone(apply, stamp, &keys::object_row(bucket, &key, version))?;
             }
-            Copied::Rename { stamp, row } => {
-                self.view.put(keys::rename(stamp), row.to_record());
-                Ok(())
-            }
-            Copied::WriteFreeze { bucket, row } => self.merge_write_freeze(bucket, &row),
-            Copied::Bucket(stored) => self.place_bucket(*stored),
-            Copied::BucketName(place) => {
-                self.view.put(place.to_vec(), Vec::new());
-                Ok(())
-            }
-            Copied::Table(row) => Ok(row.place(self.view)?),
-            Copied::Hold(row) => self.place_hold(*row),
+            Ok(())
         }
+        Copied::Superseded { bucket, key, superseding, row } => {
+            // The row is a superseded (overwritten or deleted) version whose space is not reclaimed yet. The
+            // stable-data time is the time up to which all datacenters have every write, including the bytes. If
+            // the superseding write is stamped at or below that time, the version is already in the local reclaim
+            // queue, or was already reclaimed here. In that case, skip the row.
+            let is_due = superseding.timestamp > partition::stable(apply.view)?.data;
+            let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
+            apply.mark_guarded(bucket, &row)?;
+            join_superseded(apply, (bucket, &key), &place, &row)?;
+            apply.merge_copied_list((bucket, &key), &row)?;
+            if !is_due || apply.view.get(&place)?.is_some() {
+                return Ok(());
+            }
+            // The stored row may not have seen its lock, so it competes as its log entry would.
+            if row.version == VersionId::Null
+                && row.has_guards()
+                && let Some(live) = versions::version_row(apply.view, bucket, &key, row.version)?
+            {
+                return apply.place(bucket, &key, *row, Some(live));
+            }
+            apply.view.put(place, ReclaimRow::Version(*row).to_record());
+            Ok(())
+        }
+        Copied::History(row) => apply.merge_copied_history(row),
+        Copied::Conflict { bucket, key, row } => apply.record_conflict(bucket, &key, &row),
+        Copied::Moved { bucket, key, version, row } => {
+            moves::put_moved(apply, bucket, &key, version, &row);
+            Ok(())
+        }
+        Copied::Rename { stamp, row } => {
+            apply.view.put(keys::rename(stamp), row.to_record());
+            Ok(())
+        }
+        Copied::WriteFreeze { bucket, row } => write_freezes::merge_write_freeze(apply, bucket, &row),
+        Copied::Bucket(stored) => buckets::place_bucket(apply, *stored),
+        Copied::BucketName(place) => {
+            apply.view.put(place.to_vec(), Vec::new());
+            Ok(())
+        }
+        Copied::Table(row) => Ok(row.place(apply.view)?),
+        Copied::Hold(row) => holds::place_hold(apply, *row),
     }
 }
 

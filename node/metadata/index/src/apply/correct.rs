@@ -14,8 +14,8 @@
 
 use meridian_types::{BucketId, ObjectKey, Timestamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::{Apply, buckets, fall_backs, holds};
 use crate::comparison::compared_rows::{ComparedRow, Correction, Stored};
 use crate::comparison::logged::newest_kept;
 use crate::kv::KvRead;
@@ -25,96 +25,94 @@ use crate::objects::versions;
 use crate::record::Row;
 use crate::{keys, partition};
 
-impl Apply<'_, '_> {
-    pub(super) fn correct(&mut self, corrections: Vec<Correction>) -> Result<(), MachineError> {
-        // The corrections come from another datacenter, so they are not trusted.
-        let is_catalog = self.machine.partition.is_catalog();
-        let corrections = corrections.into_iter().filter(|correction| correction.row.is_of_catalog() == is_catalog);
-        for Correction { row, settled } in corrections {
-            let place = row.row_key();
-            let value = match self.view.get(&place)? {
-                None if place.starts_with(keys::OBJECTS) => self.view.get(&keys::tombstone(&place))?,
-                value => value,
-            };
-            let stored = Stored::read(&place, value.as_ref());
-            if is_catalog && stored == Stored::Damaged {
-                self.view.delete(place.clone());
-            }
-            match row {
-                ComparedRow::Version { bucket, key, version } => {
-                    self.correct_version(&place, (bucket, &key), *version, (stored, settled))?;
-                }
-                ComparedRow::Bucket(stored) => self.place_bucket(*stored)?,
-                ComparedRow::Hold(row) if stored == Stored::Damaged => self.view.put(place, row.to_record()),
-                ComparedRow::Hold(row) => self.place_hold(*row)?,
-                ComparedRow::Table(row) => row.place(self.view)?,
-            }
-        }
-        Ok(())
-    }
-
-    fn correct_version(
-        &mut self,
-        place: &[u8],
-        (bucket, key): (BucketId, &ObjectKey),
-        mut right: ObjectVersion,
-        (stored, settled): (Stored, Timestamp),
-    ) -> Result<(), MachineError> {
-        let settled_now = partition::stable(self.view)?.settled;
-        let is_settled = |row: &ObjectVersion| {
-            let is_kept = row.is_removal_during_import();
-            row.kind == VersionKind::Tombstone && !is_kept && row.stamp.timestamp <= settled_now
+pub(super) fn correct(apply: &mut Apply<'_, '_>, corrections: Vec<Correction>) -> Result<(), MachineError> {
+    // The corrections come from another datacenter, so they are not trusted.
+    let is_catalog = apply.machine.partition.is_catalog();
+    let corrections = corrections.into_iter().filter(|correction| correction.row.is_of_catalog() == is_catalog);
+    for Correction { row, settled } in corrections {
+        let place = row.row_key();
+        let value = match apply.view.get(&place)? {
+            None if place.starts_with(keys::OBJECTS) => apply.view.get(&keys::tombstone(&place))?,
+            value => value,
         };
-        let mut may_leave_tombstone = right.kind == VersionKind::Tombstone;
-        match stored {
-            // The object may have been deleted since the comparison, and its tombstone removed.
-            Stored::Nothing if is_settled(&right) || settled_now > settled => return Ok(()),
-            Stored::Nothing => self.place_whole(bucket, key, right, None)?,
-            // The bucket's usage already counts the damaged row, so it is not updated here.
-            Stored::Damaged => {
-                // The damaged row may be newer than the row of the other datacenter. In that case a log still has the
-                // entry that wrote the damaged row, so rebuild the row from that entry. If the log can't be read, the
-                // correction is still better than the damaged row.
-                let newest = newest_kept(self.view, self.datacenter(), (bucket, key), &right);
-                right = newest.ok().flatten().unwrap_or(right);
-                may_leave_tombstone = right.kind == VersionKind::Tombstone;
-                // The damaged row may already be counted as a tombstone, but count it again to be safe. Writes look for
-                // tombstones only while the count is above zero. A count that is too high therefore costs only a
-                // look-up, but a count that is too low can make a write miss a tombstone.
-                self.state.tombstones += u64::from(may_leave_tombstone);
-                self.view.delete(place.to_vec());
-                self.view.delete(keys::tombstone(place));
-                self.write_version(place, &right, None);
-            }
-            Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
-                if let Merge::Joined(joined) = merge(Some(&right), &known) {
-                    // Keep the annotations (values changed after the write, such as tags) that this datacenter has
-                    // added since the comparison.
-                    right = *joined;
-                }
-                right.cursors.clone_from(&known.cursors);
-                self.state.tombstones += u64::from(may_leave_tombstone && known.kind != VersionKind::Tombstone);
-                self.write_version(place, &right, Some(&known));
-            }
-            Stored::Row(ComparedRow::Version { version: known, .. }) => {
-                // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries the
-                // writing datacenter had applied. Advance the cursors of the correction so that they include the log
-                // entry that wrote the local row. The merge then does not treat the two writes as concurrent, and
-                // records no conflict.
-                right.cursors.advance(known.stamp.datacenter, known.origin);
-                self.place_whole(bucket, key, right, Some(*known))?;
-            }
-            Stored::Row(_) => {
-                return Err(MachineError::Invariant("a catalog row is stored under the key of an object".to_owned()));
-            }
+        let stored = Stored::read(&place, value.as_ref());
+        if is_catalog && stored == Stored::Damaged {
+            apply.view.delete(place.clone());
         }
-        if may_leave_tombstone {
-            let left = versions::place_and_version(self.view, place.to_vec())?;
-            if let Some((place, _)) = left.filter(|(_, version)| is_settled(version)) {
-                self.view.delete(place);
-                self.state.tombstones = self.state.tombstones.saturating_sub(1);
+        match row {
+            ComparedRow::Version { bucket, key, version } => {
+                correct_version(apply, &place, (bucket, &key), *version, (stored, settled))?;
             }
+            ComparedRow::Bucket(stored) => buckets::place_bucket(apply, *stored)?,
+            ComparedRow::Hold(row) if stored == Stored::Damaged => apply.view.put(place, row.to_record()),
+            ComparedRow::Hold(row) => holds::place_hold(apply, *row)?,
+            ComparedRow::Table(row) => row.place(apply.view)?,
         }
-        Ok(())
     }
+    Ok(())
+}
+
+fn correct_version(
+    apply: &mut Apply<'_, '_>,
+    place: &[u8],
+    (bucket, key): (BucketId, &ObjectKey),
+    mut right: ObjectVersion,
+    (stored, settled): (Stored, Timestamp),
+) -> Result<(), MachineError> {
+    let settled_now = partition::stable(apply.view)?.settled;
+    let is_settled = |row: &ObjectVersion| {
+        let is_kept = row.is_removal_during_import();
+        row.kind == VersionKind::Tombstone && !is_kept && row.stamp.timestamp <= settled_now
+    };
+    let mut may_leave_tombstone = right.kind == VersionKind::Tombstone;
+    match stored {
+        // The object may have been deleted since the comparison, and its tombstone removed.
+        Stored::Nothing if is_settled(&right) || settled_now > settled => return Ok(()),
+        Stored::Nothing => fall_backs::place_whole(apply, bucket, key, right, None)?,
+        // The bucket's usage already counts the damaged row, so it is not updated here.
+        Stored::Damaged => {
+            // The damaged row may be newer than the row of the other datacenter. In that case a log still has the
+            // entry that wrote the damaged row, so rebuild the row from that entry. If the log can't be read, the
+            // correction is still better than the damaged row.
+            let newest = newest_kept(apply.view, apply.datacenter(), (bucket, key), &right);
+            right = newest.ok().flatten().unwrap_or(right);
+            may_leave_tombstone = right.kind == VersionKind::Tombstone;
+            // The damaged row may already be counted as a tombstone, but count it again to be safe. Writes look for
+            // tombstones only while the count is above zero. A count that is too high therefore costs only a
+            // look-up, but a count that is too low can make a write miss a tombstone.
+            apply.state.tombstones += u64::from(may_leave_tombstone);
+            apply.view.delete(place.to_vec());
+            apply.view.delete(keys::tombstone(place));
+            apply.write_version(place, &right, None);
+        }
+        Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
+            if let Merge::Joined(joined) = merge(Some(&right), &known) {
+                // Keep the annotations (values changed after the write, such as tags) that this datacenter has
+                // added since the comparison.
+                right = *joined;
+            }
+            right.cursors.clone_from(&known.cursors);
+            apply.state.tombstones += u64::from(may_leave_tombstone && known.kind != VersionKind::Tombstone);
+            apply.write_version(place, &right, Some(&known));
+        }
+        Stored::Row(ComparedRow::Version { version: known, .. }) => {
+            // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries the
+            // writing datacenter had applied. Advance the cursors of the correction so that they include the log
+            // entry that wrote the local row. The merge then does not treat the two writes as concurrent, and
+            // records no conflict.
+            right.cursors.advance(known.stamp.datacenter, known.origin);
+            fall_backs::place_whole(apply, bucket, key, right, Some(*known))?;
+        }
+        Stored::Row(_) => {
+            return Err(MachineError::Invariant("a catalog row is stored under the key of an object".to_owned()));
+        }
+    }
+    if may_leave_tombstone {
+        let left = versions::place_and_version(apply.view, place.to_vec())?;
+        if let Some((place, _)) = left.filter(|(_, version)| is_settled(version)) {
+            apply.view.delete(place);
+            apply.state.tombstones = apply.state.tombstones.saturating_sub(1);
+        }
+    }
+    Ok(())
 }

@@ -5,8 +5,8 @@
 
 use meridian_types::{BucketId, Planted, Stamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::{Apply, buckets};
 use crate::buckets::disks::names::disk;
 use crate::buckets::disks::{DESCRIPTOR_KEY, DiskFence, DiskPass, DiskWriter};
 use crate::record::{Row, read};
@@ -15,72 +15,73 @@ use crate::{
     RecoveryOperation, Refusal, RenameOperation, UploadOperation, keys,
 };
 
-impl Apply<'_, '_> {
-    pub(super) fn change_disk(&mut self, stamp: Stamp, change: DiskOperation) -> Result<Outcome, MachineError> {
-        match change {
-            DiskOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
-                Ok(Outcome::Refused(Refusal::TookTooLong))
-            }
-            DiskOperation::Create { own_name, mut label, mut settings, owner, .. } => {
-                label.turn = match disk(self.view, &label.name)? {
-                    Some(known) if known.row.is_active() => {
-                        return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: known.row.id, existed: true }));
-                    }
-                    Some(deleted) => deleted.label.turn + 1,
-                    None => 0,
-                };
-                settings.documents.insert(DocumentKind::Disk, label.document());
-                self.create_bucket(stamp, own_name, settings.without_home(), owner)
-            }
-            DiskOperation::Fence { bucket, generation, writer } => {
-                let (place, new) = (keys::disk_fence(bucket), self.fence_of(generation, writer));
-                if let Some(old) = read::<DiskFence>(self.view, &place)? {
-                    // Writes of the host may have been lost with the old incarnation. A node repeats its work.
-                    let least =
-                        if old.incarnation == new.incarnation { old.writer } else { old.writer.max(DiskWriter::Node) };
-                    if (generation, writer) < (old.generation, least) {
-                        return Ok(Outcome::Refused(Refusal::GenerationEnded));
-                    }
+pub(super) fn change_disk(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    change: DiskOperation,
+) -> Result<Outcome, MachineError> {
+    match change {
+        DiskOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
+            Ok(Outcome::Refused(Refusal::TookTooLong))
+        }
+        DiskOperation::Create { own_name, mut label, mut settings, owner, .. } => {
+            label.turn = match disk(apply.view, &label.name)? {
+                Some(known) if known.row.is_active() => {
+                    return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: known.row.id, existed: true }));
                 }
-                self.view.put(place, new.to_record());
-                self.stamped(stamp);
-                Ok(Outcome::DiskFenced { stamp })
+                Some(deleted) => deleted.label.turn + 1,
+                None => 0,
+            };
+            settings.documents.insert(DocumentKind::Disk, label.document());
+            buckets::create_bucket(apply, stamp, own_name, settings.without_home(), owner)
+        }
+        DiskOperation::Fence { bucket, generation, writer } => {
+            let (place, new) = (keys::disk_fence(bucket), fence_of(apply, generation, writer));
+            if let Some(old) = read::<DiskFence>(apply.view, &place)? {
+                // Writes of the host may have been lost with the old incarnation. A node repeats its work.
+                let least =
+                    if old.incarnation == new.incarnation { old.writer } else { old.writer.max(DiskWriter::Node) };
+                if (generation, writer) < (old.generation, least) {
+                    return Ok(Outcome::Refused(Refusal::GenerationEnded));
+                }
             }
+            apply.view.put(place, new.to_record());
+            apply.stamped(stamp);
+            Ok(Outcome::DiskFenced { stamp })
         }
     }
+}
 
-    fn fence_of(&self, generation: u64, writer: DiskWriter) -> DiskFence {
-        DiskFence { generation, writer, incarnation: self.state.incarnation }
-    }
+fn fence_of(apply: &Apply<'_, '_>, generation: u64, writer: DiskWriter) -> DiskFence {
+    DiskFence { generation, writer, incarnation: apply.state.incarnation }
+}
 
-    /// Whether a bucket can have a write freeze. A disk has fences instead.
-    pub(super) fn can_freeze(bucket: BucketId) -> bool {
-        !bucket.is_disk()
-    }
+/// Whether a bucket can have a write freeze. A disk has fences instead.
+pub(super) fn can_freeze(bucket: BucketId) -> bool {
+    !bucket.is_disk()
+}
 
-    /// The outcome with which a disk refuses an operation. `None` also if the operation changes no disk.
-    pub(super) fn disk_refusal(
-        &self,
-        operation: &Operation,
-        pass: Option<DiskPass>,
-    ) -> Result<Option<Outcome>, MachineError> {
-        let Some(bucket) = operation.guarded_bucket().filter(|bucket| bucket.is_disk()) else { return Ok(None) };
-        let key = match operation {
-            Operation::Object(ObjectOperation::Put { key, .. } | ObjectOperation::Delete { key, .. }) => Some(key),
-            Operation::Restore(step) => step.write().map(|write| &write.key),
-            Operation::Import(ImportOperation::Put { .. }) if pass == Some(DiskPass::Inherited) => return Ok(None),
-            _ => None,
-        };
-        Ok(match (pass, key.map(|key| key.as_str() == DESCRIPTOR_KEY)) {
-            (Some(DiskPass::Descriptor), Some(true)) => None,
-            (Some(DiskPass::Generation(generation, writer @ (DiskWriter::Host | DiskWriter::Node))), Some(false)) => {
-                let is_current = read(self.view, &keys::disk_fence(bucket))? == Some(self.fence_of(generation, writer));
-                (!is_current && !Planted::FenceIgnored.is_enabled())
-                    .then_some(Outcome::Refused(Refusal::GenerationEnded))
-            }
-            _ => Some(Outcome::Refused(Refusal::NotForDisks)),
-        })
-    }
+/// The outcome with which a disk refuses an operation. `None` also if the operation changes no disk.
+pub(super) fn disk_refusal(
+    apply: &Apply<'_, '_>,
+    operation: &Operation,
+    pass: Option<DiskPass>,
+) -> Result<Option<Outcome>, MachineError> {
+    let Some(bucket) = operation.guarded_bucket().filter(|bucket| bucket.is_disk()) else { return Ok(None) };
+    let key = match operation {
+        Operation::Object(ObjectOperation::Put { key, .. } | ObjectOperation::Delete { key, .. }) => Some(key),
+        Operation::Restore(step) => step.write().map(|write| &write.key),
+        Operation::Import(ImportOperation::Put { .. }) if pass == Some(DiskPass::Inherited) => return Ok(None),
+        _ => None,
+    };
+    Ok(match (pass, key.map(|key| key.as_str() == DESCRIPTOR_KEY)) {
+        (Some(DiskPass::Descriptor), Some(true)) => None,
+        (Some(DiskPass::Generation(generation, writer @ (DiskWriter::Host | DiskWriter::Node))), Some(false)) => {
+            let is_current = read(apply.view, &keys::disk_fence(bucket))? == Some(fence_of(apply, generation, writer));
+            (!is_current && !Planted::FenceIgnored.is_enabled()).then_some(Outcome::Refused(Refusal::GenerationEnded))
+        }
+        _ => Some(Outcome::Refused(Refusal::NotForDisks)),
+    })
 }
 
 impl Operation {

@@ -9,8 +9,8 @@
 use meridian_types::limits::CHUNKS_IN_ROW_MAX;
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::{Apply, derived, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::drives::row::DriveStep;
 use crate::ids::IMPORTED_PLACES_END;
@@ -27,66 +27,65 @@ const FORGET_AGE_MS: u64 = 5_000;
 /// above every tombstone that was released here and still exists in another datacenter.
 const ROOM_MS: u64 = 1_000;
 
-impl Apply<'_, '_> {
-    /// The outcome is `DriveChanged`, or `PreconditionFailed` if the key's row does not have the stamp `read`, or if
-    /// the step is not allowed yet.
-    pub(super) fn drive_step(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        read: Option<Stamp>,
-        step: DriveStep,
-    ) -> Result<Outcome, MachineError> {
-        // A home restricts only the writes of clients. A deleted bucket stays frozen.
-        if self.refusal(bucket)? == Some(Outcome::Refused(Refusal::Frozen)) && step != DriveStep::Purge {
-            return Ok(Outcome::Refused(Refusal::Frozen));
-        }
-        let existing = versions::null_version(self.view, bucket, &key)?;
-        if existing.as_ref().map(|row| row.stamp) != read {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        if let DriveStep::Confirm(_) | DriveStep::Resend = step {
-            let Some(row) = existing.clone().and_then(|row| confirmed(row, stamp, step)) else {
-                return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-            };
-            let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
-            self.append_log(stamp, mutation.encode());
-            return self.place(bucket, &key, row, existing).map(|()| Outcome::DriveChanged);
-        }
-        let times = partition::stable(self.view)?;
-        // No client has written this early, so the time serves until the first stable time is known.
-        let settled = times.settled.max(IMPORTED_PLACES_END);
-        let first = || derived_at(Timestamp::from_unix_ms(settled.unix_ms() - ROOM_MS));
-        let mut position = existing.as_ref().map_or_else(first, directly_after);
-        let is_in_time = match &step {
-            DriveStep::Discover { stable, .. } => read.is_some() || times.settled <= stable.plus_ms(FORGET_AGE_MS),
-            DriveStep::Forget => position.timestamp.plus_ms(FORGET_AGE_MS) <= stamp.timestamp,
-            DriveStep::Fill { chunks, .. } => !self.is_behind_horizon(chunks),
-            _ => true,
-        };
-        let is_stable = position.timestamp <= times.meta.max(settled) || step == DriveStep::Purge;
-        if !is_in_time || !is_stable || position >= stamp {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        if Planted::CacheChangeIsNewWrite.is_enabled() {
-            position = derived_at(Timestamp::from_raw(stamp.timestamp.raw() - 1));
-        }
-        // With a mark, the key falls back to the row without bytes if the new ones are lost with a datacenter.
-        let mark = matches!(step, DriveStep::Fill { .. }).then(Vec::new);
-        let Some((kind, modified_ms)) = successor(existing, stamp, step) else {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        };
-        let original = Box::new(match modified_ms {
-            Some(_) => Original { modified_ms, version_id: None, restored_at: None },
-            None => Original::withdrawn(),
-        });
-        let row = ObjectVersion { kind, original: Some(original), ..self.removal(stamp, position, VersionMode::Null) };
-        Ok(if self.write_derived(stamp, (bucket, key), row, mark)? {
-            Outcome::DriveChanged
-        } else {
-            Outcome::Refused(Refusal::TooLarge)
-        })
+/// The outcome is `DriveChanged`, or `PreconditionFailed` if the key's row does not have the stamp `read`, or if
+/// the step is not allowed yet.
+pub(super) fn drive_step(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    read: Option<Stamp>,
+    step: DriveStep,
+) -> Result<Outcome, MachineError> {
+    // A home restricts only the writes of clients. A deleted bucket stays frozen.
+    if write_freezes::refusal(apply, bucket)? == Some(Outcome::Refused(Refusal::Frozen)) && step != DriveStep::Purge {
+        return Ok(Outcome::Refused(Refusal::Frozen));
     }
+    let existing = versions::null_version(apply.view, bucket, &key)?;
+    if existing.as_ref().map(|row| row.stamp) != read {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    if let DriveStep::Confirm(_) | DriveStep::Resend = step {
+        let Some(row) = existing.clone().and_then(|row| confirmed(row, stamp, step)) else {
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+        };
+        let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
+        apply.append_log(stamp, mutation.encode());
+        return apply.place(bucket, &key, row, existing).map(|()| Outcome::DriveChanged);
+    }
+    let times = partition::stable(apply.view)?;
+    // No client has written this early, so the time serves until the first stable time is known.
+    let settled = times.settled.max(IMPORTED_PLACES_END);
+    let first = || derived_at(Timestamp::from_unix_ms(settled.unix_ms() - ROOM_MS));
+    let mut position = existing.as_ref().map_or_else(first, directly_after);
+    let is_in_time = match &step {
+        DriveStep::Discover { stable, .. } => read.is_some() || times.settled <= stable.plus_ms(FORGET_AGE_MS),
+        DriveStep::Forget => position.timestamp.plus_ms(FORGET_AGE_MS) <= stamp.timestamp,
+        DriveStep::Fill { chunks, .. } => !reclaim::is_behind_horizon(apply, chunks),
+        _ => true,
+    };
+    let is_stable = position.timestamp <= times.meta.max(settled) || step == DriveStep::Purge;
+    if !is_in_time || !is_stable || position >= stamp {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    if Planted::CacheChangeIsNewWrite.is_enabled() {
+        position = derived_at(Timestamp::from_raw(stamp.timestamp.raw() - 1));
+    }
+    // With a mark, the key falls back to the row without bytes if the new ones are lost with a datacenter.
+    let mark = matches!(step, DriveStep::Fill { .. }).then(Vec::new);
+    let Some((kind, modified_ms)) = successor(existing, stamp, step) else {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    };
+    let original = Box::new(match modified_ms {
+        Some(_) => Original { modified_ms, version_id: None, restored_at: None },
+        None => Original::withdrawn(),
+    });
+    let row =
+        ObjectVersion { kind, original: Some(original), ..derived::removal(apply, stamp, position, VersionMode::Null) };
+    Ok(if derived::write_derived(apply, stamp, (bucket, key), row, mark)? {
+        Outcome::DriveChanged
+    } else {
+        Outcome::Refused(Refusal::TooLarge)
+    })
 }
 
 /// The row after `Confirm` or `Resend`. `None` if the step does not apply to it.

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{Planted, Stamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::apply::objects::New;
+use crate::apply::objects::{self, New};
+use crate::apply::uploads::drop_upload;
+use crate::apply::{Apply, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::operations::{Edit, ObjectOutcome};
@@ -18,47 +19,44 @@ use crate::objects::row::VersionKind;
 use crate::renames::old_names::editable;
 use crate::{keys, uploads};
 
-impl Apply<'_, '_> {
-    pub(super) fn edit(&mut self, stamp: Stamp, edit: Edit) -> Result<Outcome, MachineError> {
-        let Edit { bucket, key, mode, read, mut body, upload } = edit;
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        let base = editable(self.view, (self.datacenter(), self.state.incarnation), bucket, &key)?;
-        let Some(base) = base.filter(|row| row.change_stamps() == read || Planted::EditUnconditional.is_enabled())
-        else {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        };
-        let (mut adopted, mut unused) = (Vec::new(), Vec::new());
-        if let Some((upload, numbers)) = &upload {
-            let named: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
-            let is_named = |chunk: &ChunkRef| named.contains(&(chunk.fid.volume, chunk.fid.key));
-            let parts = uploads::parts(self.view, bucket, &key, *upload, 0, usize::MAX)?;
-            (adopted, unused) = parts.into_iter().partition(|(_, part)| part.chunks.iter().any(is_named));
-            // The upload may have ended, or a part may have been sent again. Its chunks are then being reclaimed.
-            if !adopted.iter().map(|(number, _)| number).eq(numbers) {
-                return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-            }
-        }
-        let known = base.chunks().iter().chain(adopted.iter().flat_map(|(_, part)| &part.chunks));
-        if self.is_behind_horizon(&outside_of(known, &body.chunks)) {
-            return Ok(Outcome::Refused(Refusal::TookTooLong));
-        }
-        body.mark_shared();
-        let (new, before) = (New::of(mode, VersionKind::Object(body)), self.before(bucket, &key)?);
-        if let Some(refusal) = self.store(stamp, bucket, key.clone(), new, before)? {
-            return Ok(refusal);
-        }
-        if let Some((upload, _)) = upload {
-            for (number, part) in adopted {
-                let row = keys::part(bucket, &key, upload, number);
-                self.part_replaced(bucket, Some(part.size), None)?;
-                self.view.delete(row);
-            }
-            self.drop_upload(stamp, bucket, &key, upload, unused)?;
-        }
-        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version: mode.version_id(stamp), replaced: true }))
+pub(super) fn edit(apply: &mut Apply<'_, '_>, stamp: Stamp, edit: Edit) -> Result<Outcome, MachineError> {
+    let Edit { bucket, key, mode, read, mut body, upload } = edit;
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
+    let base = editable(apply.view, (apply.datacenter(), apply.state.incarnation), bucket, &key)?;
+    let Some(base) = base.filter(|row| row.change_stamps() == read || Planted::EditUnconditional.is_enabled()) else {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    };
+    let (mut adopted, mut unused) = (Vec::new(), Vec::new());
+    if let Some((upload, numbers)) = &upload {
+        let named: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
+        let is_named = |chunk: &ChunkRef| named.contains(&(chunk.fid.volume, chunk.fid.key));
+        let parts = uploads::parts(apply.view, bucket, &key, *upload, 0, usize::MAX)?;
+        (adopted, unused) = parts.into_iter().partition(|(_, part)| part.chunks.iter().any(is_named));
+        // The upload may have ended, or a part may have been sent again. Its chunks are then being reclaimed.
+        if !adopted.iter().map(|(number, _)| number).eq(numbers) {
+            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+        }
+    }
+    let known = base.chunks().iter().chain(adopted.iter().flat_map(|(_, part)| &part.chunks));
+    if reclaim::is_behind_horizon(apply, &outside_of(known, &body.chunks)) {
+        return Ok(Outcome::Refused(Refusal::TookTooLong));
+    }
+    body.mark_shared();
+    let (new, before) = (New::of(mode, VersionKind::Object(body)), objects::before(apply, bucket, &key)?);
+    if let Some(refusal) = objects::store(apply, stamp, bucket, key.clone(), new, before)? {
+        return Ok(refusal);
+    }
+    if let Some((upload, _)) = upload {
+        for (number, part) in adopted {
+            let row = keys::part(bucket, &key, upload, number);
+            apply.part_replaced(bucket, Some(part.size), None)?;
+            apply.view.delete(row);
+        }
+        drop_upload(apply, stamp, bucket, &key, upload, unused)?;
+    }
+    Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version: mode.version_id(stamp), replaced: true }))
 }
 
 /// Those of `chunks` that do not lie within one of `runs`.

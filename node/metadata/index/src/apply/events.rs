@@ -11,18 +11,16 @@ use crate::events::progress::EventMove;
 use crate::keys;
 use crate::record::{Row, read};
 
-impl Apply<'_, '_> {
-    pub(super) fn move_events(&mut self, moves: Vec<EventMove>) -> Result<(), MachineError> {
-        for EventMove { target, progress } in moves {
-            let row = keys::event_progress(target.bucket, &target.id);
-            let Some(progress) = progress else {
-                self.view.delete(row);
-                continue;
-            };
-            let known: Option<DeliveryProgress> = read(self.view, &row)?;
-            let latest = known.map_or(progress, |known| known.latest(progress));
-            self.view.put(row, latest.to_record());
-        }
-        Ok(())
+pub(super) fn move_events(apply: &mut Apply<'_, '_>, moves: Vec<EventMove>) -> Result<(), MachineError> {
+    for EventMove { target, progress } in moves {
+        let row = keys::event_progress(target.bucket, &target.id);
+        let Some(progress) = progress else {
+            apply.view.delete(row);
+            continue;
+        };
+        let known: Option<DeliveryProgress> = read(apply.view, &row)?;
+        let latest = known.map_or(progress, |known| known.latest(progress));
+        apply.view.put(row, latest.to_record());
     }
+    Ok(())
 }

@@ -10,9 +10,9 @@
 use meridian_replicator::{RequestKind, Requester};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
+use crate::apply::{Apply, derived, write_freezes};
 use crate::command::{Draft, Operation, Outcome, Refusal};
 use crate::ids::VersionId;
 use crate::keys;
@@ -88,103 +88,99 @@ impl Operation {
     }
 }
 
-impl Apply<'_, '_> {
-    /// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row in the reclaim queue
-    /// that holds the version to restore.
-    pub(super) fn fall_back(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        (version, lost): (VersionId, Stamp),
-        to: Option<ReclaimName>,
-    ) -> Result<Outcome, MachineError> {
-        // Ignore the bucket's home datacenter, because the home may be the lost datacenter. If only the home could
-        // apply a fall-back, the keys could never be repaired.
-        match self.refusal(bucket)? {
-            None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
-            Some(refusal) => return Ok(refusal),
-        }
-        let existing = versions::version_row(self.view, bucket, &key, version)?;
-        let is_old_name = |row: &ObjectVersion| match to.as_ref().map(|to| to.superseded) {
-            Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !Planted::OldNameNotRestored.is_enabled(),
-            Some(Superseded::Part { .. }) | None => false,
-        };
-        let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row)))
-        else {
-            // An old name that was written again.
-            let is_rename =
-                to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
-            return match is_rename {
-                true => self.keep_stranded(stamp, (bucket, key), lost),
-                false => Ok(Outcome::Refused(Refusal::NoSuchVersion)),
-            };
-        };
-        let outcome = Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: true });
-        if let VersionId::Stamp(removed) = version {
-            let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
-            self.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: removed }.encode());
-            let kind = VersionKind::Tombstone;
-            let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
-            self.place(bucket, &key, tombstone, Some(existing))?;
-            return Ok(outcome);
-        }
-        let returned = match &to {
-            None => None,
-            Some(name) => match read(self.view, &name.row_key())? {
-                Some(ReclaimRow::Version(returned)) => Some(returned),
-                Some(ReclaimRow::Part { .. }) | None => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
-            },
-        };
-        let row = replacement(&existing, returned.as_ref());
-        let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
-        self.append_log(stamp, mutation.encode());
-        self.place_whole(bucket, &key, row, Some(existing))?;
-        Ok(outcome)
+/// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row in the reclaim queue
+/// that holds the version to restore.
+pub(super) fn fall_back(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    (version, lost): (VersionId, Stamp),
+    to: Option<ReclaimName>,
+) -> Result<Outcome, MachineError> {
+    // Ignore the bucket's home datacenter, because the home may be the lost datacenter. If only the home could
+    // apply a fall-back, the keys could never be repaired.
+    match write_freezes::refusal(apply, bucket)? {
+        None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
+        Some(refusal) => return Ok(refusal),
     }
-
-    /// Applies a fall-back. If it takes effect, the same write set records the lost write.
-    pub(super) fn revert_lost(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        (version, lost): (VersionId, Stamp),
-        to: Option<ReclaimName>,
-        lost_with: DatacenterId,
-    ) -> Result<Outcome, MachineError> {
-        let existing = versions::version_row(self.view, bucket, &key, version)?;
-        let returned: Option<ReclaimRow> = match &to {
-            Some(name) => read(self.view, &name.row_key())?,
-            None => None,
+    let existing = versions::version_row(apply.view, bucket, &key, version)?;
+    let is_old_name = |row: &ObjectVersion| match to.as_ref().map(|to| to.superseded) {
+        Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !Planted::OldNameNotRestored.is_enabled(),
+        Some(Superseded::Part { .. }) | None => false,
+    };
+    let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row))) else {
+        // An old name that was written again.
+        let is_rename =
+            to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
+        return match is_rename {
+            true => derived::keep_stranded(apply, stamp, (bucket, key), lost),
+            false => Ok(Outcome::Refused(Refusal::NoSuchVersion)),
         };
-        let outcome = self.fall_back(stamp, (bucket, key.clone()), (version, lost), to)?;
-        if let (Outcome::Object(ObjectOutcome::Stored { replaced: true, .. }), Some(existing)) = (&outcome, existing) {
-            let place = keys::lost_write(lost_with, lost, bucket, &key);
-            self.view.put(place, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
-        }
-        Ok(outcome)
+    };
+    let outcome = Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: true });
+    if let VersionId::Stamp(removed) = version {
+        let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+        apply.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: removed }.encode());
+        let kind = VersionKind::Tombstone;
+        let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
+        apply.place(bucket, &key, tombstone, Some(existing))?;
+        return Ok(outcome);
     }
+    let returned = match &to {
+        None => None,
+        Some(name) => match read(apply.view, &name.row_key())? {
+            Some(ReclaimRow::Version(returned)) => Some(returned),
+            Some(ReclaimRow::Part { .. }) | None => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
+        },
+    };
+    let row = replacement(&existing, returned.as_ref());
+    let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
+    apply.append_log(stamp, mutation.encode());
+    place_whole(apply, bucket, &key, row, Some(existing))?;
+    Ok(outcome)
+}
 
-    /// Merges a complete row from a log entry. If the row is a fall-back, it restores an earlier version. That version
-    /// is removed from the reclaim queue, because its bytes are in use again.
-    pub(super) fn place_whole(
-        &mut self,
-        bucket: BucketId,
-        key: &ObjectKey,
-        row: ObjectVersion,
-        existing: Option<ObjectVersion>,
-    ) -> Result<(), MachineError> {
-        let replaced =
-            existing.as_ref().filter(|existing| existing.order() < row.order()).map(|existing| existing.stamp);
-        if let (Some(replaced), Some(body)) = (replaced, row.body())
-            && row.version == VersionId::Null
-            && row.restored_at().is_none()
-        {
-            for queued in superseded_by(self.view, bucket, key, replaced)? {
-                if !body.chunks.is_empty() && queued.chunks() == body.chunks {
-                    self.view.delete(queued.name().row_key());
-                }
+/// Applies a fall-back. If it takes effect, the same write set records the lost write.
+pub(super) fn revert_lost(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    (version, lost): (VersionId, Stamp),
+    to: Option<ReclaimName>,
+    lost_with: DatacenterId,
+) -> Result<Outcome, MachineError> {
+    let existing = versions::version_row(apply.view, bucket, &key, version)?;
+    let returned: Option<ReclaimRow> = match &to {
+        Some(name) => read(apply.view, &name.row_key())?,
+        None => None,
+    };
+    let outcome = fall_back(apply, stamp, (bucket, key.clone()), (version, lost), to)?;
+    if let (Outcome::Object(ObjectOutcome::Stored { replaced: true, .. }), Some(existing)) = (&outcome, existing) {
+        let place = keys::lost_write(lost_with, lost, bucket, &key);
+        apply.view.put(place, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
+    }
+    Ok(outcome)
+}
+
+/// Merges a complete row from a log entry. If the row is a fall-back, it restores an earlier version. That version
+/// is removed from the reclaim queue, because its bytes are in use again.
+pub(super) fn place_whole(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    row: ObjectVersion,
+    existing: Option<ObjectVersion>,
+) -> Result<(), MachineError> {
+    let replaced = existing.as_ref().filter(|existing| existing.order() < row.order()).map(|existing| existing.stamp);
+    if let (Some(replaced), Some(body)) = (replaced, row.body())
+        && row.version == VersionId::Null
+        && row.restored_at().is_none()
+    {
+        for queued in superseded_by(apply.view, bucket, key, replaced)? {
+            if !body.chunks.is_empty() && queued.chunks() == body.chunks {
+                apply.view.delete(queued.name().row_key());
             }
         }
-        self.place(bucket, key, row, existing)
     }
+    apply.place(bucket, key, row, existing)
 }

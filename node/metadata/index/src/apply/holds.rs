@@ -27,117 +27,115 @@ const WINDOWS_MAX: usize = 256;
 /// `FollowOwner` changes this many rows at a time.
 const OWNERS_CHANGED_MAX: usize = 256;
 
-impl Apply<'_, '_> {
-    pub(super) fn hold(&mut self, stamp: Stamp, operation: HoldOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            HoldOperation::Change { bucket, grace_ms, is_by_admin, change } => {
-                return self.change_holds(stamp, bucket, grace_ms, is_by_admin, change);
-            }
-            // A copy may still bring the row as it was before its removal.
-            HoldOperation::Purge { .. } if copy::copy_row(self.view)?.is_some_and(|copy| !copy.is_done()) => {}
-            HoldOperation::Purge { bucket, grace_ms, at } => {
-                let (at, settled) = (at.min(self.state.closed), partition::stable(self.view)?.settled);
-                for row in BucketHolds::read(self.view, bucket)?.rows {
-                    if !row.counts(at, grace_ms) && row.updated.timestamp <= settled {
-                        self.view.delete(keys::hold(bucket, row.id));
-                    }
+pub(super) fn hold(apply: &mut Apply<'_, '_>, stamp: Stamp, operation: HoldOperation) -> Result<Outcome, MachineError> {
+    match operation {
+        HoldOperation::Change { bucket, grace_ms, is_by_admin, change } => {
+            return change_holds(apply, stamp, bucket, grace_ms, is_by_admin, change);
+        }
+        // A copy may still bring the row as it was before its removal.
+        HoldOperation::Purge { .. } if copy::copy_row(apply.view)?.is_some_and(|copy| !copy.is_done()) => {}
+        HoldOperation::Purge { bucket, grace_ms, at } => {
+            let (at, settled) = (at.min(apply.state.closed), partition::stable(apply.view)?.settled);
+            for row in BucketHolds::read(apply.view, bucket)?.rows {
+                if !row.counts(at, grace_ms) && row.updated.timestamp <= settled {
+                    apply.view.delete(keys::hold(bucket, row.id));
                 }
             }
         }
-        Ok(Outcome::Hold(Ok(())))
     }
+    Ok(Outcome::Hold(Ok(())))
+}
 
-    fn change_holds(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        grace_ms: u64,
-        is_by_admin: bool,
-        change: HoldChange,
-    ) -> Result<Outcome, MachineError> {
-        let holds = BucketHolds::read(self.view, bucket)?;
-        let (bucket_name, owner) = match (names::bucket_by_id(self.view, bucket)?, holds.latest()) {
-            (Some(row), _) => (row.name, row.owner),
-            (None, Some(row)) => (row.bucket_name.clone(), row.owner.clone()),
-            (None, None) => return Ok(Outcome::Refused(Refusal::NoSuchBucket)),
-        };
-        let new = |id, kind| HoldRow {
-            id,
-            bucket,
-            bucket_name: bucket_name.clone(),
-            owner: owner.clone(),
-            kind,
-            moment: Moment::at(holds.floor(stamp.timestamp, grace_ms)),
-            is_incomplete: false,
-            created: stamp,
-            updated: stamp,
-            is_confirmed: true,
-            has_suffix: false,
-            locked_until_unix_ms: 0,
-            removed: None,
-            changes: Default::default(),
-            loss: None,
-            is_by_admin,
-        };
-        let mut changing = Changing { holds: &holds, stamp, is_by_admin, rows: Vec::new() };
-        let result = match change {
-            HoldChange::Add { kind, .. } if !kind.has_moment() => Err(HoldRefusal::Malformed),
-            HoldChange::Add { id, kind, moment, is_incomplete } => {
-                changing.add(HoldRow { moment, is_incomplete, is_confirmed: false, ..new(id, kind) })
-            }
-            HoldChange::Confirm { id, watermark, locked_until_unix_ms } => {
-                changing.confirm(id, watermark, grace_ms, locked_until_unix_ms)
-            }
-            HoldChange::Remove { id, trusted_unix_ms } => changing.remove(id, trusted_unix_ms),
-            HoldChange::Lock { id, until_unix_ms } => changing.lock(id, until_unix_ms),
-            HoldChange::SetWindow { id, window_ms } => {
-                let row = window_ms.map(|window_ms| new(id, HoldKind::Window { window_ms }));
-                changing.replace(|kind| matches!(kind, HoldKind::Window { .. }), row)
-            }
-            HoldChange::SetSchedule { id, schedule } => {
-                let row = schedule.map(|schedule| new(id, HoldKind::Schedule(schedule)));
-                changing.replace(|kind| matches!(kind, HoldKind::Schedule(_)), row)
-            }
-            HoldChange::KeepSettings { id, settings } => {
-                let row = new(id, HoldKind::Settings(settings));
-                changing.replace(|kind| matches!(kind, HoldKind::Settings(_)), Some(row))
-            }
-            HoldChange::Lose { id, loss } => changing.unended(id).map(|row| {
-                changing.rows.push(HoldRow { loss: row.loss.max(Some(loss)), ..row });
-            }),
-            HoldChange::FollowOwner => {
-                let stale = holds.rows.iter().filter(|row| row.owner != owner && row.counts(holds.closed, 0));
-                changing.rows.extend(stale.take(OWNERS_CHANGED_MAX).cloned());
-                Ok(())
-            }
-        };
-        let changed = |mut row: HoldRow| {
-            row.changes.insert(stamp.datacenter, stamp.timestamp);
-            HoldRow { updated: stamp, owner: owner.clone(), ..row }
-        };
-        let rows: Vec<HoldRow> = changing.rows.into_iter().map(changed).collect();
-        if !rows.is_empty() {
-            self.append_log(stamp, Mutation::Holds(rows.clone()).encode());
+fn change_holds(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    grace_ms: u64,
+    is_by_admin: bool,
+    change: HoldChange,
+) -> Result<Outcome, MachineError> {
+    let holds = BucketHolds::read(apply.view, bucket)?;
+    let (bucket_name, owner) = match (names::bucket_by_id(apply.view, bucket)?, holds.latest()) {
+        (Some(row), _) => (row.name, row.owner),
+        (None, Some(row)) => (row.bucket_name.clone(), row.owner.clone()),
+        (None, None) => return Ok(Outcome::Refused(Refusal::NoSuchBucket)),
+    };
+    let new = |id, kind| HoldRow {
+        id,
+        bucket,
+        bucket_name: bucket_name.clone(),
+        owner: owner.clone(),
+        kind,
+        moment: Moment::at(holds.floor(stamp.timestamp, grace_ms)),
+        is_incomplete: false,
+        created: stamp,
+        updated: stamp,
+        is_confirmed: true,
+        has_suffix: false,
+        locked_until_unix_ms: 0,
+        removed: None,
+        changes: Default::default(),
+        loss: None,
+        is_by_admin,
+    };
+    let mut changing = Changing { holds: &holds, stamp, is_by_admin, rows: Vec::new() };
+    let result = match change {
+        HoldChange::Add { kind, .. } if !kind.has_moment() => Err(HoldRefusal::Malformed),
+        HoldChange::Add { id, kind, moment, is_incomplete } => {
+            changing.add(HoldRow { moment, is_incomplete, is_confirmed: false, ..new(id, kind) })
         }
-        rows.iter().for_each(|row| self.view.put(keys::hold(bucket, row.id), row.to_record()));
-        Ok(Outcome::Hold(result))
+        HoldChange::Confirm { id, watermark, locked_until_unix_ms } => {
+            changing.confirm(id, watermark, grace_ms, locked_until_unix_ms)
+        }
+        HoldChange::Remove { id, trusted_unix_ms } => changing.remove(id, trusted_unix_ms),
+        HoldChange::Lock { id, until_unix_ms } => changing.lock(id, until_unix_ms),
+        HoldChange::SetWindow { id, window_ms } => {
+            let row = window_ms.map(|window_ms| new(id, HoldKind::Window { window_ms }));
+            changing.replace(|kind| matches!(kind, HoldKind::Window { .. }), row)
+        }
+        HoldChange::SetSchedule { id, schedule } => {
+            let row = schedule.map(|schedule| new(id, HoldKind::Schedule(schedule)));
+            changing.replace(|kind| matches!(kind, HoldKind::Schedule(_)), row)
+        }
+        HoldChange::KeepSettings { id, settings } => {
+            let row = new(id, HoldKind::Settings(settings));
+            changing.replace(|kind| matches!(kind, HoldKind::Settings(_)), Some(row))
+        }
+        HoldChange::Lose { id, loss } => changing.unended(id).map(|row| {
+            changing.rows.push(HoldRow { loss: row.loss.max(Some(loss)), ..row });
+        }),
+        HoldChange::FollowOwner => {
+            let stale = holds.rows.iter().filter(|row| row.owner != owner && row.counts(holds.closed, 0));
+            changing.rows.extend(stale.take(OWNERS_CHANGED_MAX).cloned());
+            Ok(())
+        }
+    };
+    let changed = |mut row: HoldRow| {
+        row.changes.insert(stamp.datacenter, stamp.timestamp);
+        HoldRow { updated: stamp, owner: owner.clone(), ..row }
+    };
+    let rows: Vec<HoldRow> = changing.rows.into_iter().map(changed).collect();
+    if !rows.is_empty() {
+        apply.append_log(stamp, Mutation::Holds(rows.clone()).encode());
     }
+    rows.iter().for_each(|row| apply.view.put(keys::hold(bucket, row.id), row.to_record()));
+    Ok(Outcome::Hold(result))
+}
 
-    /// Merges a row of another datacenter. If it is missing although its creation was applied, it was purged.
-    pub(super) fn place_hold(&mut self, incoming: HoldRow) -> Result<(), MachineError> {
-        let place = keys::hold(incoming.bucket, incoming.id);
-        let Stamp { timestamp: created, datacenter } = incoming.created;
-        let is_purged = !self.state.is_incomplete
-            && incoming.created != incoming.updated
-            && created <= partition::stable(self.view)?.settled
-            && passed(self.view, self.datacenter())?.get(&datacenter) >= Some(&created);
-        match read::<HoldRow>(self.view, &place)? {
-            Some(existing) => self.view.put(place, existing.merged(&incoming).to_record()),
-            None if is_purged => {}
-            None => self.view.put(place, incoming.to_record()),
-        }
-        Ok(())
+/// Merges a row of another datacenter. If it is missing although its creation was applied, it was purged.
+pub(super) fn place_hold(apply: &mut Apply<'_, '_>, incoming: HoldRow) -> Result<(), MachineError> {
+    let place = keys::hold(incoming.bucket, incoming.id);
+    let Stamp { timestamp: created, datacenter } = incoming.created;
+    let is_purged = !apply.state.is_incomplete
+        && incoming.created != incoming.updated
+        && created <= partition::stable(apply.view)?.settled
+        && passed(apply.view, apply.datacenter())?.get(&datacenter) >= Some(&created);
+    match read::<HoldRow>(apply.view, &place)? {
+        Some(existing) => apply.view.put(place, existing.merged(&incoming).to_record()),
+        None if is_purged => {}
+        None => apply.view.put(place, incoming.to_record()),
     }
+    Ok(())
 }
 
 /// Collects the rows that one change writes.

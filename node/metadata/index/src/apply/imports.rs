@@ -9,9 +9,9 @@
 
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::apply::objects::{New, row_meets};
+use crate::apply::objects::{self, New, row_meets};
+use crate::apply::{Apply, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::ids::VersionId;
 use crate::log::mutations::Mutation;
@@ -21,126 +21,121 @@ use crate::objects::row::{ObjectVersion, Original, VersionKind, VersionMode};
 use crate::objects::versions;
 use crate::recovery::lost_versions::replacement;
 
-impl Apply<'_, '_> {
-    /// Stores an imported version. The outcome is `PreconditionFailed` if the version already exists, or if a client
-    /// has changed its row. The row then stays unchanged.
-    pub(super) fn import(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        new: New,
-        condition: &Condition,
-    ) -> Result<Outcome, MachineError> {
-        let existing = versions::version_row(self.view, bucket, &key, new.mode.version_id(stamp))?;
-        let is_taken = existing.is_some_and(|existing| !may_replace(&existing, &new));
-        if is_taken && !Planted::ImportOverwritesWrites.is_enabled() {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        self.put(stamp, bucket, key, new, condition)
+/// Stores an imported version. The outcome is `PreconditionFailed` if the version already exists, or if a client
+/// has changed its row. The row then stays unchanged.
+pub(super) fn import(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    new: New,
+    condition: &Condition,
+) -> Result<Outcome, MachineError> {
+    let existing = versions::version_row(apply.view, bucket, &key, new.mode.version_id(stamp))?;
+    let is_taken = existing.is_some_and(|existing| !may_replace(&existing, &new));
+    if is_taken && !Planted::ImportOverwritesWrites.is_enabled() {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
     }
-
-    /// Permanently removes a version from a bucket that is being imported, unless the version is locked.
-    pub(super) fn remove_imported(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        version: VersionId,
-        condition: &Condition,
-        bypass_governance: bool,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        let existing = versions::version_row(self.view, bucket, &key, version)?;
-        let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
-            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
-        };
-        if !row_meets(&existing, condition) {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        // The import must not restore the version, so the tombstone has to be kept even after every datacenter has
-        // received it. Only tombstones that have an `Original` (the version's id and time at the source) are kept that
-        // long. A version that a client wrote here has no `Original`, so its tombstone gets an empty `Original`.
-        let original = existing.original.clone().filter(|it| it.restored_at.is_none()).unwrap_or_default();
-        if self.is_locked(&existing, stamp, Bypass::governance_if(bypass_governance)) {
-            return Ok(Outcome::Refused(Refusal::Locked));
-        }
-        let (existed, marker) = (existing.kind.is_visible(), existing.kind == VersionKind::DeleteMarker);
-        let (mode, kind) = (mode_of(version), VersionKind::Tombstone);
-        let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
-        let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
-        self.append_log(stamp, mutation.encode());
-        let kind = VersionKind::Tombstone;
-        let tombstone = ObjectVersion { stamp, version, original: Some(original), kind, origin, cursors };
-        self.place(bucket, &key, tombstone, Some(existing))?;
-        Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker }))
-    }
+    objects::put(apply, stamp, bucket, key, new, condition)
 }
 
-impl Apply<'_, '_> {
-    /// Removes an imported version that no longer exists at the source. Also removes a delete marker from a bucket
-    /// without versioning; such a bucket uses delete markers only during an import. The outcome is `PreconditionFailed`
-    /// if a client has changed the row.
-    pub(super) fn withdraw(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        version: VersionId,
-        removed: Stamp,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        self.withdraw_row(stamp, (bucket, key), version, removed)
+/// Permanently removes a version from a bucket that is being imported, unless the version is locked.
+pub(super) fn remove_imported(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    version: VersionId,
+    condition: &Condition,
+    bypass_governance: bool,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
+    let existing = versions::version_row(apply.view, bucket, &key, version)?;
+    let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
+        return Ok(Outcome::Refused(Refusal::NoSuchVersion));
+    };
+    if !row_meets(&existing, condition) {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    // The import must not restore the version, so the tombstone has to be kept even after every datacenter has
+    // received it. Only tombstones that have an `Original` (the version's id and time at the source) are kept that
+    // long. A version that a client wrote here has no `Original`, so its tombstone gets an empty `Original`.
+    let original = existing.original.clone().filter(|it| it.restored_at.is_none()).unwrap_or_default();
+    if apply.is_locked(&existing, stamp, Bypass::governance_if(bypass_governance)) {
+        return Ok(Outcome::Refused(Refusal::Locked));
+    }
+    let (existed, marker) = (existing.kind.is_visible(), existing.kind == VersionKind::DeleteMarker);
+    let (mode, kind) = (mode_of(version), VersionKind::Tombstone);
+    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
+    apply.append_log(stamp, mutation.encode());
+    let kind = VersionKind::Tombstone;
+    let tombstone = ObjectVersion { stamp, version, original: Some(original), kind, origin, cursors };
+    apply.place(bucket, &key, tombstone, Some(existing))?;
+    Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker }))
+}
 
-    /// Like `withdraw`, even if the bucket refuses writes.
-    pub(super) fn withdraw_row(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        version: VersionId,
-        removed: Stamp,
-    ) -> Result<Outcome, MachineError> {
-        let existing = versions::version_row(self.view, bucket, &key, version)?;
-        let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
-            return Ok(Outcome::Refused(Refusal::NoSuchVersion));
-        };
-        let marker = existing.kind == VersionKind::DeleteMarker;
-        let is_annotated = existing.body().is_some_and(|body| body.is_annotated());
-        if existing.stamp != removed || is_annotated {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        let outcome =
-            Outcome::Object(ObjectOutcome::Deleted { stamp, existed: !marker, version: Some(version), marker });
-        if existing.is_imported() {
-            // Ignore the legal hold, because the source has allowed the deletion. A retention under COMPLIANCE still
-            // applies.
-            if self.is_locked(&existing, stamp, Bypass::GovernanceAndHold) {
-                return Ok(Outcome::Refused(Refusal::Locked));
-            }
-            let (mode, kind, original) = (mode_of(version), VersionKind::Tombstone, Box::new(Original::withdrawn()));
-            let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
-            let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
-            self.append_log(stamp, mutation.encode());
-            let (kind, original) = (VersionKind::Tombstone, Some(original));
-            let tombstone = ObjectVersion { stamp, version, original, kind, origin, cursors };
-            self.place(bucket, &key, tombstone, Some(existing))?;
-            return Ok(outcome);
-        }
-        if !marker || version != VersionId::Null {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        // `replacement` gives the tombstone a stamp directly above the marker's, as it does for a row that replaces a
-        // lost version. So a write that is newer than the marker also wins over the tombstone, even if that write has
-        // not arrived yet.
-        let row = replacement(&existing, None);
-        let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
-        self.append_log(stamp, mutation.encode());
-        self.place(bucket, &key, row, Some(existing))?;
-        Ok(outcome)
+/// Removes an imported version that no longer exists at the source. Also removes a delete marker from a bucket
+/// without versioning; such a bucket uses delete markers only during an import. The outcome is `PreconditionFailed`
+/// if a client has changed the row.
+pub(super) fn withdraw(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    version: VersionId,
+    removed: Stamp,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
+    withdraw_row(apply, stamp, (bucket, key), version, removed)
+}
+
+/// Like `withdraw`, even if the bucket refuses writes.
+pub(super) fn withdraw_row(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    version: VersionId,
+    removed: Stamp,
+) -> Result<Outcome, MachineError> {
+    let existing = versions::version_row(apply.view, bucket, &key, version)?;
+    let Some(existing) = existing.filter(|row| row.kind != VersionKind::Tombstone) else {
+        return Ok(Outcome::Refused(Refusal::NoSuchVersion));
+    };
+    let marker = existing.kind == VersionKind::DeleteMarker;
+    let is_annotated = existing.body().is_some_and(|body| body.is_annotated());
+    if existing.stamp != removed || is_annotated {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    let outcome = Outcome::Object(ObjectOutcome::Deleted { stamp, existed: !marker, version: Some(version), marker });
+    if existing.is_imported() {
+        // Ignore the legal hold, because the source has allowed the deletion. A retention under COMPLIANCE still
+        // applies.
+        if apply.is_locked(&existing, stamp, Bypass::GovernanceAndHold) {
+            return Ok(Outcome::Refused(Refusal::Locked));
+        }
+        let (mode, kind, original) = (mode_of(version), VersionKind::Tombstone, Box::new(Original::withdrawn()));
+        let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+        let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
+        apply.append_log(stamp, mutation.encode());
+        let (kind, original) = (VersionKind::Tombstone, Some(original));
+        let tombstone = ObjectVersion { stamp, version, original, kind, origin, cursors };
+        apply.place(bucket, &key, tombstone, Some(existing))?;
+        return Ok(outcome);
+    }
+    if !marker || version != VersionId::Null {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    // `replacement` gives the tombstone a stamp directly above the marker's, as it does for a row that replaces a
+    // lost version. So a write that is newer than the marker also wins over the tombstone, even if that write has
+    // not arrived yet.
+    let row = replacement(&existing, None);
+    let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
+    apply.append_log(stamp, mutation.encode());
+    apply.place(bucket, &key, row, Some(existing))?;
+    Ok(outcome)
 }
 
 /// The `VersionMode` that a mutation needs in order to write the row of `version`.

@@ -11,8 +11,8 @@
 use meridian_types::{Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
-use crate::apply::Apply;
 use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
+use crate::apply::{Apply, buckets, disks, operations};
 use crate::command::{Outcome, Proposal, Refusal};
 use crate::keys;
 use crate::objects::operations::ObjectOutcome;
@@ -34,109 +34,111 @@ pub(super) enum Remembered {
 
 row!(Remembered, RememberedRequest, 1);
 
-impl Apply<'_, '_> {
-    pub(super) fn local(&mut self, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, MachineError> {
-        if self.state.is_incomplete {
-            return Ok(vec![Outcome::Refused(Refusal::Incomplete); proposals.len()]);
-        }
-        proposals.into_iter().map(|proposal| self.propose(proposal)).collect()
+pub(super) fn local(apply: &mut Apply<'_, '_>, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, MachineError> {
+    if apply.state.is_incomplete {
+        return Ok(vec![Outcome::Refused(Refusal::Incomplete); proposals.len()]);
     }
+    proposals.into_iter().map(|proposal| propose(apply, proposal)).collect()
+}
 
-    fn propose(&mut self, proposal: Proposal) -> Result<Outcome, MachineError> {
-        let is_for_catalog = proposal.is_for_catalog();
-        let Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze } = proposal;
-        (self.trace, self.requester) = (trace, requester);
-        // retry-under-request-id: a retry must not be applied again if its first attempt was applied.
-        if let Some(outcome) = self.remembered(&keys::request(request))? {
-            return Ok(outcome);
-        }
-        if stamp.datacenter != self.datacenter() || is_for_catalog != self.machine.partition.is_catalog() {
-            return Ok(Outcome::Refused(Refusal::Misdirected));
-        }
-        // If the first attempt was applied and then forgotten, the retry would write a second row with the same chunks.
-        if let Some(above) = retry_above
-            && !self.remembers_all_above(above)?
+fn propose(apply: &mut Apply<'_, '_>, proposal: Proposal) -> Result<Outcome, MachineError> {
+    let is_for_catalog = proposal.is_for_catalog();
+    let Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze } = proposal;
+    (apply.trace, apply.requester) = (trace, requester);
+    // retry-under-request-id: a retry must not be applied again if its first attempt was applied.
+    if let Some(outcome) = remembered(apply, &keys::request(request))? {
+        return Ok(outcome);
+    }
+    if stamp.datacenter != apply.datacenter() || is_for_catalog != apply.machine.partition.is_catalog() {
+        return Ok(Outcome::Refused(Refusal::Misdirected));
+    }
+    // If the first attempt was applied and then forgotten, the retry would write a second row with the same chunks.
+    if let Some(above) = retry_above
+        && !remembers_all_above(apply, above)?
+    {
+        return Ok(Outcome::Refused(Refusal::TookTooLong));
+    }
+    // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
+    // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
+    // proposal was stamped. Most operations on uploads write no entry to the replication log. Their stamps are
+    // still checked, because these stamps determine the order of the reclaim queue, in which rows wait until their
+    // bytes may be deleted.
+    let is_late = stamp.timestamp <= apply.state.greatest;
+    if is_late && !Planted::StampOrderNotChecked.is_enabled() {
+        return Ok(Outcome::Refused(Refusal::Restamp { above: apply.state.greatest }));
+    }
+    let outcome = match write_freeze.map(|write_freeze| *write_freeze) {
+        Some((bucket, _)) if !disks::can_freeze(bucket) => Outcome::Refused(Refusal::NotForDisks),
+        Some((bucket, attempt)) => buckets::under_write_freeze(apply, stamp, bucket, attempt, operation)?,
+        None => match disks::disk_refusal(apply, &operation, pass)? {
+            Some(refusal) => refusal,
+            None => operations::operation(apply, stamp, operation)?,
+        },
+    };
+    remember_request(apply, request, &outcome)?;
+    Ok(outcome)
+}
+
+/// The remembered outcome that is stored under `key`.
+pub(super) fn remembered(apply: &Apply<'_, '_>, key: &[u8]) -> Result<Option<Outcome>, MachineError> {
+    match read(apply.view, key)? {
+        None => Ok(None),
+        Some(Remembered::Outcome(outcome)) => Ok(Some(outcome)),
+        Some(other) => Err(MachineError::Invariant(format!("expected a remembered outcome, found {other:?}"))),
+    }
+}
+
+/// Whether the partition certainly remembers every request that was applied with a stamp above `above`. Stamps
+/// rise, so this is true if a remembered outcome has a stamp at or below `above`.
+fn remembers_all_above(apply: &Apply<'_, '_>, above: Timestamp) -> Result<bool, MachineError> {
+    if apply.state.requests <= REQUESTS_REMEMBERED_MAX {
+        return Ok(true);
+    }
+    // The next slot of a full ring holds the oldest request.
+    for count in apply.state.requests..apply.state.requests + OLDEST_OUTCOMES_READ_MAX {
+        let slot = keys::request_slot(ring_slot(count, REQUESTS_REMEMBERED_MAX));
+        if let Some(Remembered::Request(request)) = read(apply.view, &slot)?
+            && let Some(
+                Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
+                | Outcome::DiskFenced { stamp },
+            ) = remembered(apply, &keys::request(request))?
         {
-            return Ok(Outcome::Refused(Refusal::TookTooLong));
+            return Ok(stamp.timestamp <= above);
         }
-        // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
-        // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
-        // proposal was stamped. Most operations on uploads write no entry to the replication log. Their stamps are
-        // still checked, because these stamps determine the order of the reclaim queue, in which rows wait until their
-        // bytes may be deleted.
-        let is_late = stamp.timestamp <= self.state.greatest;
-        if is_late && !Planted::StampOrderNotChecked.is_enabled() {
-            return Ok(Outcome::Refused(Refusal::Restamp { above: self.state.greatest }));
-        }
-        let outcome = match write_freeze.map(|write_freeze| *write_freeze) {
-            Some((bucket, _)) if !Self::can_freeze(bucket) => Outcome::Refused(Refusal::NotForDisks),
-            Some((bucket, attempt)) => self.under_write_freeze(stamp, bucket, attempt, operation)?,
-            None => match self.disk_refusal(&operation, pass)? {
-                Some(refusal) => refusal,
-                None => self.operation(stamp, operation)?,
-            },
-        };
-        self.remember_request(request, &outcome)?;
-        Ok(outcome)
     }
+    Ok(false)
+}
 
-    /// The remembered outcome that is stored under `key`.
-    pub(super) fn remembered(&self, key: &[u8]) -> Result<Option<Outcome>, MachineError> {
-        match read(self.view, key)? {
-            None => Ok(None),
-            Some(Remembered::Outcome(outcome)) => Ok(Some(outcome)),
-            Some(other) => Err(MachineError::Invariant(format!("expected a remembered outcome, found {other:?}"))),
-        }
+fn remember_request(apply: &mut Apply<'_, '_>, request: RequestId, outcome: &Outcome) -> Result<(), MachineError> {
+    let slot = ring_slot(apply.state.requests, REQUESTS_REMEMBERED_MAX);
+    if apply.state.requests >= REQUESTS_REMEMBERED_MAX
+        && let Some(Remembered::Request(oldest)) = read(apply.view, &keys::request_slot(slot))?
+    {
+        apply.view.delete(keys::request(oldest));
     }
+    apply.view.put(keys::request_slot(slot), Remembered::Request(request).to_record());
+    apply.view.put(keys::request(request), Remembered::Outcome(outcome.clone()).to_record());
+    apply.state.requests += 1;
+    Ok(())
+}
 
-    /// Whether the partition certainly remembers every request that was applied with a stamp above `above`. Stamps
-    /// rise, so this is true if a remembered outcome has a stamp at or below `above`.
-    fn remembers_all_above(&self, above: Timestamp) -> Result<bool, MachineError> {
-        if self.state.requests <= REQUESTS_REMEMBERED_MAX {
-            return Ok(true);
-        }
-        // The next slot of a full ring holds the oldest request.
-        for count in self.state.requests..self.state.requests + OLDEST_OUTCOMES_READ_MAX {
-            let slot = keys::request_slot(ring_slot(count, REQUESTS_REMEMBERED_MAX));
-            if let Some(Remembered::Request(request)) = read(self.view, &slot)?
-                && let Some(
-                    Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
-                    | Outcome::DiskFenced { stamp },
-                ) = self.remembered(&keys::request(request))?
-            {
-                return Ok(stamp.timestamp <= above);
-            }
-        }
-        Ok(false)
+/// Remembers the outcome of a completed upload. A repeated CompleteMultipartUpload gets this outcome, even if the
+/// object has changed in the meantime (upload-has-one-datacenter).
+pub(super) fn remember_completion(
+    apply: &mut Apply<'_, '_>,
+    upload: UploadId,
+    outcome: &Outcome,
+) -> Result<(), MachineError> {
+    let slot = ring_slot(apply.state.completions, UPLOADS_REMEMBERED_MAX);
+    if apply.state.completions >= UPLOADS_REMEMBERED_MAX
+        && let Some(Remembered::Upload(oldest)) = read(apply.view, &keys::completion_slot(slot))?
+    {
+        apply.view.delete(keys::completion(oldest));
     }
-
-    fn remember_request(&mut self, request: RequestId, outcome: &Outcome) -> Result<(), MachineError> {
-        let slot = ring_slot(self.state.requests, REQUESTS_REMEMBERED_MAX);
-        if self.state.requests >= REQUESTS_REMEMBERED_MAX
-            && let Some(Remembered::Request(oldest)) = read(self.view, &keys::request_slot(slot))?
-        {
-            self.view.delete(keys::request(oldest));
-        }
-        self.view.put(keys::request_slot(slot), Remembered::Request(request).to_record());
-        self.view.put(keys::request(request), Remembered::Outcome(outcome.clone()).to_record());
-        self.state.requests += 1;
-        Ok(())
-    }
-
-    /// Remembers the outcome of a completed upload. A repeated CompleteMultipartUpload gets this outcome, even if the
-    /// object has changed in the meantime (upload-has-one-datacenter).
-    pub(super) fn remember_completion(&mut self, upload: UploadId, outcome: &Outcome) -> Result<(), MachineError> {
-        let slot = ring_slot(self.state.completions, UPLOADS_REMEMBERED_MAX);
-        if self.state.completions >= UPLOADS_REMEMBERED_MAX
-            && let Some(Remembered::Upload(oldest)) = read(self.view, &keys::completion_slot(slot))?
-        {
-            self.view.delete(keys::completion(oldest));
-        }
-        self.view.put(keys::completion_slot(slot), Remembered::Upload(upload).to_record());
-        self.view.put(keys::completion(upload), Remembered::Outcome(outcome.clone()).to_record());
-        self.state.completions += 1;
-        Ok(())
-    }
+    apply.view.put(keys::completion_slot(slot), Remembered::Upload(upload).to_record());
+    apply.view.put(keys::completion(upload), Remembered::Outcome(outcome.clone()).to_record());
+    apply.state.completions += 1;
+    Ok(())
 }
 
 /// The slot of the `count`th entry of a ring.

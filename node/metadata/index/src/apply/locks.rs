@@ -11,9 +11,9 @@
 
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
+use crate::apply::{Apply, log_cut};
 use crate::command::Operation;
 use crate::history::row::ChangeRow;
 use crate::history::row_keys;
@@ -151,7 +151,7 @@ impl Apply<'_, '_> {
         } else {
             self.replace_version((bucket, key), place, winner, Some(existing))?;
             if !is_same(winner, incoming) {
-                self.save_tombstone(winner.stamp, place)?;
+                log_cut::save_tombstone(self, winner.stamp, place)?;
             }
         }
         self.requeue((bucket, key), &rivals, &queued, [existing.stamp, incoming.stamp])?;

@@ -7,8 +7,8 @@
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::{Apply, moves, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::ids::VersionId;
 use crate::keys;
@@ -124,276 +124,274 @@ impl Before {
     }
 }
 
-impl Apply<'_, '_> {
-    pub(super) fn put(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        new: New,
-        condition: &Condition,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        if new.kind.body().is_some_and(|body| self.is_behind_horizon(&body.chunks)) {
-            return Ok(Outcome::Refused(Refusal::TookTooLong));
-        }
-        let before = self.before(bucket, &key)?;
-        if !before.meets(condition) {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        let (version, replaced) = (new.mode.version_id(stamp), before.is_visible());
-        if let Some(refusal) = self.store(stamp, bucket, key, new, before)? {
-            return Ok(refusal);
-        }
-        Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced }))
+pub(super) fn put(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    new: New,
+    condition: &Condition,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
-
-    pub(super) fn delete(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        mode: VersionMode,
-        condition: &Condition,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        let before = self.before(bucket, &key)?;
-        let existed = before.is_visible() || before.inherited_meets(condition).is_some();
-        if !condition.is_none() && !existed {
-            // If there is no object, a conditional delete succeeds and changes nothing (S3 DeleteObject).
-            return Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed: false, version: None, marker: false }));
-        }
-        if !before.meets(condition) {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        let (kind, version) = match mode {
-            VersionMode::Null => (VersionKind::Tombstone, None),
-            VersionMode::Versioned | VersionMode::Suspended | VersionMode::At(_) => {
-                (VersionKind::DeleteMarker, Some(mode.version_id(stamp)))
-            }
-        };
-        if let Some(refusal) = self.store(stamp, bucket, key, New::of(mode, kind), before)? {
-            return Ok(refusal);
-        }
-        Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version, marker: version.is_some() }))
+    if new.kind.body().is_some_and(|body| reclaim::is_behind_horizon(apply, &body.chunks)) {
+        return Ok(Outcome::Refused(Refusal::TookTooLong));
     }
-
-    /// Removes one version permanently, unless it is locked.
-    pub(super) fn delete_version(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        version: VersionId,
-        condition: &Condition,
-        bypass_governance: bool,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        let existing = versions::version_row(self.view, bucket, &key, version)?;
-        let live = existing.as_ref().filter(|row| row.kind != VersionKind::Tombstone);
-        let existed = live.is_some_and(|row| row.kind.is_visible());
-        let marker = live.is_some_and(|row| row.kind == VersionKind::DeleteMarker);
-        let outcome = Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker });
-        match live {
-            Some(row) => {
-                let is_named_marker = marker && *condition == Condition::Matches(Wanted::stamped(row.stamp));
-                if !is_named_marker && !meets(Visible::of(row).as_ref(), condition) {
-                    return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-                }
-                if self.is_locked(row, stamp, Bypass::governance_if(bypass_governance)) {
-                    return Ok(Outcome::Refused(Refusal::Locked));
-                }
-            }
-            // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
-            // override the version. But the version can't exist if its stamp is later than the stamp of this delete.
-            None => {
-                let is_possible = match version {
-                    VersionId::Null => false,
-                    VersionId::Stamp(removed) => {
-                        let may_be_first = removed.datacenter != stamp.datacenter;
-                        existing.is_none()
-                            && removed < stamp
-                            && (may_be_first || versions::has_versions(self.view, bucket)?)
-                    }
-                };
-                if *condition != Condition::None || !is_possible {
-                    return Ok(outcome);
-                }
-            }
-        }
-        let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
-        let mutation = match version {
-            VersionId::Null => {
-                Mutation::Object { bucket, key: key.clone(), mode: VersionMode::Null, kind: VersionKind::Tombstone }
-            }
-            VersionId::Stamp(version) => Mutation::Removed { bucket, key: key.clone(), version },
-        };
-        self.append_log(stamp, mutation.encode());
-        let tombstone = ObjectVersion { stamp, version, original: None, kind: VersionKind::Tombstone, origin, cursors };
-        self.place(bucket, &key, tombstone, existing)?;
-        Ok(outcome)
+    let before = before(apply, bucket, &key)?;
+    if !before.meets(condition) {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
     }
+    let (version, replaced) = (new.mode.version_id(stamp), before.is_visible());
+    if let Some(refusal) = store(apply, stamp, bucket, key, new, before)? {
+        return Ok(refusal);
+    }
+    Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced }))
+}
 
-    /// Changes the annotations of a version. The log entry contains the whole row, so that a datacenter can merge it
-    /// even if the version's write has not arrived there yet. With `read`, the version must have that stamp.
-    pub(super) fn annotate(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        (version, read): (Option<VersionId>, Option<Stamp>),
-        change: Change,
-        bypass_governance: bool,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
+pub(super) fn delete(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    mode: VersionMode,
+    condition: &Condition,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
+    }
+    let before = before(apply, bucket, &key)?;
+    let existed = before.is_visible() || before.inherited_meets(condition).is_some();
+    if !condition.is_none() && !existed {
+        // If there is no object, a conditional delete succeeds and changes nothing (S3 DeleteObject).
+        return Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed: false, version: None, marker: false }));
+    }
+    if !before.meets(condition) {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    let (kind, version) = match mode {
+        VersionMode::Null => (VersionKind::Tombstone, None),
+        VersionMode::Versioned | VersionMode::Suspended | VersionMode::At(_) => {
+            (VersionKind::DeleteMarker, Some(mode.version_id(stamp)))
         }
-        let existing = match version {
-            Some(version) => versions::version_row(self.view, bucket, &key, version)?,
-            None => versions::object_row(self.view, bucket, &key)?,
-        };
-        let Some(existing) = existing else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
-        if read.is_some_and(|read| read != existing.stamp) {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    };
+    if let Some(refusal) = store(apply, stamp, bucket, key, New::of(mode, kind), before)? {
+        return Ok(refusal);
+    }
+    Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version, marker: version.is_some() }))
+}
+
+/// Removes one version permanently, unless it is locked.
+pub(super) fn delete_version(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    version: VersionId,
+    condition: &Condition,
+    bypass_governance: bool,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
+    }
+    let existing = versions::version_row(apply.view, bucket, &key, version)?;
+    let live = existing.as_ref().filter(|row| row.kind != VersionKind::Tombstone);
+    let existed = live.is_some_and(|row| row.kind.is_visible());
+    let marker = live.is_some_and(|row| row.kind == VersionKind::DeleteMarker);
+    let outcome = Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker });
+    match live {
+        Some(row) => {
+            let is_named_marker = marker && *condition == Condition::Matches(Wanted::stamped(row.stamp));
+            if !is_named_marker && !meets(Visible::of(row).as_ref(), condition) {
+                return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+            }
+            if apply.is_locked(row, stamp, Bypass::governance_if(bypass_governance)) {
+                return Ok(Outcome::Refused(Refusal::Locked));
+            }
         }
-        if self.is_lent(bucket, &key, existing.stamp)? {
-            // The version is being renamed. A change made now would not reach its new name, so refuse it.
-            return Ok(Outcome::Refused(Refusal::BeingRenamed));
+        // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
+        // override the version. But the version can't exist if its stamp is later than the stamp of this delete.
+        None => {
+            let is_possible = match version {
+                VersionId::Null => false,
+                VersionId::Stamp(removed) => {
+                    let may_be_first = removed.datacenter != stamp.datacenter;
+                    existing.is_none()
+                        && removed < stamp
+                        && (may_be_first || versions::has_versions(apply.view, bucket)?)
+                }
+            };
+            if *condition != Condition::None || !is_possible {
+                return Ok(outcome);
+            }
         }
-        let mut row = existing.clone();
-        let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
-        let bypass = Bypass::governance_if(bypass_governance);
-        let is_allowed = match &change {
-            Change::Retention(new) => body.locks().allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
-            // User metadata is part of the version. Clients that encrypt keep their wrapped key there.
-            Change::Metadata(_) if body.annotations.as_ref().is_some_and(|it| it.locked_metadata.is_some()) => false,
-            Change::Metadata(_) => !self.is_locked(&existing, stamp, Bypass::Nothing),
-            // As in S3, a lock does not protect these.
-            Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) | Change::SealedKey(_) => true,
-        };
-        if !is_allowed {
-            return Ok(Outcome::Refused(Refusal::Locked));
+    }
+    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    let mutation = match version {
+        VersionId::Null => {
+            Mutation::Object { bucket, key: key.clone(), mode: VersionMode::Null, kind: VersionKind::Tombstone }
         }
-        if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
-            // Record the end of the COMPLIANCE retention that was set with the write, so that no merge can shorten the
-            // retention.
-            let annotations = body.annotations.get_or_insert_default();
-            annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
-        }
+        VersionId::Stamp(version) => Mutation::Removed { bucket, key: key.clone(), version },
+    };
+    apply.append_log(stamp, mutation.encode());
+    let tombstone = ObjectVersion { stamp, version, original: None, kind: VersionKind::Tombstone, origin, cursors };
+    apply.place(bucket, &key, tombstone, existing)?;
+    Ok(outcome)
+}
+
+/// Changes the annotations of a version. The log entry contains the whole row, so that a datacenter can merge it
+/// even if the version's write has not arrived there yet. With `read`, the version must have that stamp.
+pub(super) fn annotate(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    (version, read): (Option<VersionId>, Option<Stamp>),
+    change: Change,
+    bypass_governance: bool,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
+    }
+    let existing = match version {
+        Some(version) => versions::version_row(apply.view, bucket, &key, version)?,
+        None => versions::object_row(apply.view, bucket, &key)?,
+    };
+    let Some(existing) = existing else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
+    if read.is_some_and(|read| read != existing.stamp) {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    if moves::is_lent(apply, bucket, &key, existing.stamp)? {
+        // The version is being renamed. A change made now would not reach its new name, so refuse it.
+        return Ok(Outcome::Refused(Refusal::BeingRenamed));
+    }
+    let mut row = existing.clone();
+    let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::Refused(Refusal::NoSuchVersion)) };
+    let bypass = Bypass::governance_if(bypass_governance);
+    let is_allowed = match &change {
+        Change::Retention(new) => body.locks().allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
+        // User metadata is part of the version. Clients that encrypt keep their wrapped key there.
+        Change::Metadata(_) if body.annotations.as_ref().is_some_and(|it| it.locked_metadata.is_some()) => false,
+        Change::Metadata(_) => !apply.is_locked(&existing, stamp, Bypass::Nothing),
+        // As in S3, a lock does not protect these.
+        Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) | Change::SealedKey(_) => true,
+    };
+    if !is_allowed {
+        return Ok(Outcome::Refused(Refusal::Locked));
+    }
+    if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
+        // Record the end of the COMPLIANCE retention that was set with the write, so that no merge can shorten the
+        // retention.
         let annotations = body.annotations.get_or_insert_default();
-        annotations.guards.record(stamp, self.next_place(), &change);
-        if matches!(change, Change::Retention(Some(_)) | Change::LegalHold(true)) {
-            annotations.lock_metadata(stamp);
-        }
-        annotations.set(stamp, change);
-        body.adopt_sealed_key();
-        let version = row.version;
-        let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
-        if encoded.len() > MUTATION_SIZE_MAX {
-            return Ok(Outcome::Refused(Refusal::TooLarge));
-        }
-        self.append_log(stamp, encoded);
-        self.place(bucket, &key, row, Some(existing))?;
-        Ok(Outcome::Object(ObjectOutcome::Annotated { version }))
+        annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
     }
+    let annotations = body.annotations.get_or_insert_default();
+    annotations.guards.record(stamp, apply.next_place(), &change);
+    if matches!(change, Change::Retention(Some(_)) | Change::LegalHold(true)) {
+        annotations.lock_metadata(stamp);
+    }
+    annotations.set(stamp, change);
+    body.adopt_sealed_key();
+    let version = row.version;
+    let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
+    if encoded.len() > MUTATION_SIZE_MAX {
+        return Ok(Outcome::Refused(Refusal::TooLarge));
+    }
+    apply.append_log(stamp, encoded);
+    apply.place(bucket, &key, row, Some(existing))?;
+    Ok(Outcome::Object(ObjectOutcome::Annotated { version }))
+}
 
-    /// The current state of `key`. This takes one look-up if the partition has neither versioned buckets nor
-    /// tombstones.
-    pub(super) fn before(&self, bucket: BucketId, key: &ObjectKey) -> Result<Before, MachineError> {
-        let null = match self.state.tombstones {
-            0 => read(self.view, &keys::object_null(bucket, key))?,
-            _ => versions::null_version(self.view, bucket, key)?,
-        };
-        let newest = match self.state.versioned_buckets {
-            0 => None,
-            _ => versions::newest_version(self.view, bucket, key)?,
-        };
-        let current = versions::current(null.as_ref(), newest.as_ref());
-        let visible = current.and_then(Visible::of);
-        Ok(Before { null, visible })
-    }
+/// The current state of `key`. This takes one look-up if the partition has neither versioned buckets nor
+/// tombstones.
+pub(super) fn before(apply: &Apply<'_, '_>, bucket: BucketId, key: &ObjectKey) -> Result<Before, MachineError> {
+    let null = match apply.state.tombstones {
+        0 => read(apply.view, &keys::object_null(bucket, key))?,
+        _ => versions::null_version(apply.view, bucket, key)?,
+    };
+    let newest = match apply.state.versioned_buckets {
+        0 => None,
+        _ => versions::newest_version(apply.view, bucket, key)?,
+    };
+    let current = versions::current(null.as_ref(), newest.as_ref());
+    let visible = current.and_then(Visible::of);
+    Ok(Before { null, visible })
+}
 
-    /// Writes a new version to its row and to the log. Returns a refusal and writes nothing if the version is too large
-    /// for a row or a log entry, or if it would replace a locked version.
-    pub(super) fn store(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        new: New,
-        before: Before,
-    ) -> Result<Option<Outcome>, MachineError> {
-        self.store_named(stamp, (bucket, key), new, before, Source::Written)
-    }
+/// Writes a new version to its row and to the log. Returns a refusal and writes nothing if the version is too large
+/// for a row or a log entry, or if it would replace a locked version.
+pub(super) fn store(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    new: New,
+    before: Before,
+) -> Result<Option<Outcome>, MachineError> {
+    store_named(apply, stamp, (bucket, key), new, before, Source::Written)
+}
 
-    /// Like `store`, for an object that may have had another name.
-    pub(super) fn store_named(
-        &mut self,
-        stamp: Stamp,
-        (bucket, key): (BucketId, ObjectKey),
-        new: New,
-        before: Before,
-        source: Source,
-    ) -> Result<Option<Outcome>, MachineError> {
-        let New { mode, mut kind, original } = new;
-        if kind.body().is_some_and(|body| body.chunks.len() > CHUNKS_IN_ROW_MAX) {
-            return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
-        }
-        let existing = match mode.version_id(stamp) {
-            VersionId::Null => before.null,
-            // A version with a new stamp has no row yet.
-            VersionId::Stamp(place) if place == stamp => None,
-            id @ VersionId::Stamp(_) => versions::version_row(self.view, bucket, &key, id)?,
-        };
-        // The proposer chooses the mode from its copy of the bucket's settings, which may not show object lock yet.
-        if let Some(existing) = &existing
-            && self.is_locked(existing, stamp, Bypass::Nothing)
-        {
-            return Ok(Some(Outcome::Refused(Refusal::Locked)));
-        }
-        if let VersionKind::Object(body) = &mut kind
-            && body.attributes.has_lock()
-        {
-            body.guard_written_locks(stamp, self.next_place());
-        }
-        let mutation = match (original, kind, source) {
-            (None, VersionKind::Object(body), Source::Copied(from)) => {
-                Mutation::Copied { bucket, key, mode, body: Box::new(body), from }
-            }
-            (None, VersionKind::Object(body), Source::Renamed(old_names)) if !old_names.is_empty() => {
-                Mutation::Renamed { bucket, key, body: Box::new(body), old_names }
-            }
-            (None, kind, _) => Mutation::Object { bucket, key, mode, kind },
-            (Some(original), kind, _) => Mutation::Imported { bucket, key, mode, kind, original },
-        };
-        let encoded = mutation.encode();
-        if encoded.len() > MUTATION_SIZE_MAX {
-            return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
-        }
-        let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
-        self.append_log(stamp, encoded);
-        let (key, kind, original) = match mutation {
-            Mutation::Object { key, kind, .. } => (key, kind, None),
-            Mutation::Imported { key, kind, original, .. } => (key, kind, Some(original)),
-            Mutation::Renamed { key, body, old_names, .. } => {
-                self.note_rename((stamp, self.state.incarnation), bucket, old_names, &body);
-                (key, VersionKind::Object(*body), None)
-            }
-            Mutation::Copied { key, body, from, .. } => {
-                let (from_bucket, old_name) = *from;
-                self.note_rename((stamp, self.state.incarnation), from_bucket, vec![old_name], &body);
-                (key, VersionKind::Object(*body), None)
-            }
-            _ => unreachable!("made above"),
-        };
-        let version = ObjectVersion { stamp, version: mode.version_id(stamp), original, kind, origin, cursors };
-        self.place(bucket, &key, version, existing)?;
-        Ok(None)
+/// Like `store`, for an object that may have had another name.
+pub(super) fn store_named(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    (bucket, key): (BucketId, ObjectKey),
+    new: New,
+    before: Before,
+    source: Source,
+) -> Result<Option<Outcome>, MachineError> {
+    let New { mode, mut kind, original } = new;
+    if kind.body().is_some_and(|body| body.chunks.len() > CHUNKS_IN_ROW_MAX) {
+        return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
     }
+    let existing = match mode.version_id(stamp) {
+        VersionId::Null => before.null,
+        // A version with a new stamp has no row yet.
+        VersionId::Stamp(place) if place == stamp => None,
+        id @ VersionId::Stamp(_) => versions::version_row(apply.view, bucket, &key, id)?,
+    };
+    // The proposer chooses the mode from its copy of the bucket's settings, which may not show object lock yet.
+    if let Some(existing) = &existing
+        && apply.is_locked(existing, stamp, Bypass::Nothing)
+    {
+        return Ok(Some(Outcome::Refused(Refusal::Locked)));
+    }
+    if let VersionKind::Object(body) = &mut kind
+        && body.attributes.has_lock()
+    {
+        body.guard_written_locks(stamp, apply.next_place());
+    }
+    let mutation = match (original, kind, source) {
+        (None, VersionKind::Object(body), Source::Copied(from)) => {
+            Mutation::Copied { bucket, key, mode, body: Box::new(body), from }
+        }
+        (None, VersionKind::Object(body), Source::Renamed(old_names)) if !old_names.is_empty() => {
+            Mutation::Renamed { bucket, key, body: Box::new(body), old_names }
+        }
+        (None, kind, _) => Mutation::Object { bucket, key, mode, kind },
+        (Some(original), kind, _) => Mutation::Imported { bucket, key, mode, kind, original },
+    };
+    let encoded = mutation.encode();
+    if encoded.len() > MUTATION_SIZE_MAX {
+        return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
+    }
+    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    apply.append_log(stamp, encoded);
+    let (key, kind, original) = match mutation {
+        Mutation::Object { key, kind, .. } => (key, kind, None),
+        Mutation::Imported { key, kind, original, .. } => (key, kind, Some(original)),
+        Mutation::Renamed { key, body, old_names, .. } => {
+            moves::note_rename(apply, (stamp, apply.state.incarnation), bucket, old_names, &body);
+            (key, VersionKind::Object(*body), None)
+        }
+        Mutation::Copied { key, body, from, .. } => {
+            let (from_bucket, old_name) = *from;
+            moves::note_rename(apply, (stamp, apply.state.incarnation), from_bucket, vec![old_name], &body);
+            (key, VersionKind::Object(*body), None)
+        }
+        _ => unreachable!("made above"),
+    };
+    let version = ObjectVersion { stamp, version: mode.version_id(stamp), original, kind, origin, cursors };
+    apply.place(bucket, &key, version, existing)?;
+    Ok(None)
 }

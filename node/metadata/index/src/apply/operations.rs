@@ -2,10 +2,12 @@
 
 use meridian_types::Stamp;
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::apply::objects::{New, Source};
-use crate::apply::uploads::Choice;
+use crate::apply::objects::{self, New, Source};
+use crate::apply::uploads::{self, Choice};
+use crate::apply::{
+    Apply, buckets, derived, disks, drives, edits, fall_backs, forks, holds, imports, moves, restores, users,
+};
 use crate::log::mutations::Mutation;
 use crate::tables::classes::ClassRow;
 use crate::tables::datacenters::DatacenterRow;
@@ -17,176 +19,206 @@ use crate::{
     Refusal, RenameOperation, SettingChange, TableRow, UploadOperation, UploadRow, VersionKind, VersionMode, keys,
 };
 
-impl Apply<'_, '_> {
-    pub(super) fn operation(&mut self, stamp: Stamp, operation: Operation) -> Result<Outcome, MachineError> {
-        match operation {
-            Operation::Object(operation) => self.object_operation(stamp, operation),
-            Operation::Upload(operation) => self.upload_operation(stamp, operation),
-            Operation::Rename(operation) => self.rename_operation(stamp, operation),
-            Operation::Import(operation) => self.import_operation(stamp, operation),
-            Operation::Drive { bucket, key, read, step } => self.drive_step(stamp, (bucket, key), read, step),
-            Operation::Recovery(operation) => self.recovery_operation(stamp, operation),
-            Operation::Restore(operation) => self.restore_step(stamp, *operation),
-            Operation::Fork(operation) => self.change_fork(stamp, *operation),
-            Operation::Disk(operation) => self.change_disk(stamp, *operation),
-            Operation::Bucket(operation) => self.bucket_operation(stamp, operation),
-            Operation::Hold(operation) => self.hold(stamp, *operation),
-            Operation::Catalog(operation) => self.catalog_operation(stamp, operation),
+pub(super) fn operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: Operation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        Operation::Object(operation) => object_operation(apply, stamp, operation),
+        Operation::Upload(operation) => upload_operation(apply, stamp, operation),
+        Operation::Rename(operation) => rename_operation(apply, stamp, operation),
+        Operation::Import(operation) => import_operation(apply, stamp, operation),
+        Operation::Drive { bucket, key, read, step } => drives::drive_step(apply, stamp, (bucket, key), read, step),
+        Operation::Recovery(operation) => recovery_operation(apply, stamp, operation),
+        Operation::Restore(operation) => restores::restore_step(apply, stamp, *operation),
+        Operation::Fork(operation) => forks::change_fork(apply, stamp, *operation),
+        Operation::Disk(operation) => disks::change_disk(apply, stamp, *operation),
+        Operation::Bucket(operation) => bucket_operation(apply, stamp, operation),
+        Operation::Hold(operation) => holds::hold(apply, stamp, *operation),
+        Operation::Catalog(operation) => catalog_operation(apply, stamp, operation),
+    }
+}
+
+fn object_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: ObjectOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        ObjectOperation::Put { bucket, key, mode, body, condition } => {
+            objects::put(apply, stamp, bucket, key, New::of(mode, VersionKind::Object(body)), &condition)
+        }
+        ObjectOperation::Edit(edit) => edits::edit(apply, stamp, *edit),
+        ObjectOperation::Delete { bucket, key, mode, condition } => {
+            objects::delete(apply, stamp, bucket, key, mode, &condition)
+        }
+        ObjectOperation::DeleteVersion { bucket, key, version, condition, bypass_governance } => {
+            objects::delete_version(apply, stamp, bucket, key, version, &condition, bypass_governance)
+        }
+        ObjectOperation::Annotate { bucket, key, version, change, bypass_governance, read } => {
+            objects::annotate(apply, stamp, bucket, key, (version, read), change, bypass_governance)
+        }
+        ObjectOperation::ReplaceRead { bucket, key, mode, body, read } => {
+            derived::replace_read(apply, stamp, (bucket, key), (mode, *body), read)
+        }
+        ObjectOperation::DeleteRead { bucket, key, mode, read } => {
+            derived::delete_read(apply, stamp, (bucket, key), mode, read)
+        }
+        ObjectOperation::RemoveRead { bucket, key, version, read } => {
+            derived::remove_read(apply, stamp, (bucket, key), version, read)
+        }
+        ObjectOperation::Transition(change) => apply.transition(stamp, *change),
+    }
+}
+
+fn upload_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: UploadOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        UploadOperation::Create { bucket, key, upload, attributes, initiated, checksum } => {
+            let row = UploadRow { key, upload, attributes, initiated, checksum };
+            uploads::create_upload(apply, stamp, bucket, row)
+        }
+        UploadOperation::PutPart { bucket, key, upload, number, part } => {
+            uploads::put_part(apply, stamp, bucket, &key, upload, number, part)
+        }
+        UploadOperation::Complete { bucket, key, upload, parts, mode, condition, checksums } => {
+            let choice = Choice { parts, mode, condition, checksums };
+            uploads::complete_upload(apply, stamp, bucket, key, upload, choice)
+        }
+        UploadOperation::Abort { bucket, key, upload } => uploads::abort_upload(apply, stamp, bucket, &key, upload),
+    }
+}
+
+fn rename_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: RenameOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        RenameOperation::LendChunks { bucket, key, version, to } => {
+            moves::lend_chunks(apply, stamp, bucket, &key, version, to)
+        }
+        RenameOperation::TakeChunks { bucket, key, body, condition, name, old_names } => {
+            let from = (name, Source::Renamed(old_names));
+            moves::take_chunks(apply, stamp, (bucket, key), (VersionMode::Null, *body), &condition, from)
+        }
+        RenameOperation::ClaimName { bucket, key, mode, read, to, chunks } => {
+            derived::claim_name(apply, stamp, (bucket, key), (mode, read), to, chunks)
+        }
+        RenameOperation::TakeCopy { bucket, key, mode, body, condition, name, from } => {
+            moves::take_chunks(apply, stamp, (bucket, key), (mode, *body), &condition, (name, Source::Copied(from)))
+        }
+        RenameOperation::DecideLoan { name } => moves::decide_loan(apply, stamp, name),
+        RenameOperation::EndLoan { bucket, key, version, lent, is_taken } => {
+            moves::end_loan(apply, stamp, (bucket, key), version, lent, is_taken)
+        }
+        RenameOperation::RemoveOldName { bucket, name, chunks } => {
+            moves::remove_old_name(apply, stamp, bucket, name, chunks)
+        }
+        RenameOperation::RemoveCopiedName { bucket, key, mode, after, chunks } => {
+            derived::complete_copied_name(apply, stamp, (bucket, key), (after, mode), chunks)
+        }
+        RenameOperation::RestoreCopiedName { bucket, key, after } => {
+            derived::restore_copied_name(apply, stamp, (bucket, key), after)
         }
     }
+}
 
-    fn object_operation(&mut self, stamp: Stamp, operation: ObjectOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            ObjectOperation::Put { bucket, key, mode, body, condition } => {
-                self.put(stamp, bucket, key, New::of(mode, VersionKind::Object(body)), &condition)
-            }
-            ObjectOperation::Edit(edit) => self.edit(stamp, *edit),
-            ObjectOperation::Delete { bucket, key, mode, condition } => {
-                self.delete(stamp, bucket, key, mode, &condition)
-            }
-            ObjectOperation::DeleteVersion { bucket, key, version, condition, bypass_governance } => {
-                self.delete_version(stamp, bucket, key, version, &condition, bypass_governance)
-            }
-            ObjectOperation::Annotate { bucket, key, version, change, bypass_governance, read } => {
-                self.annotate(stamp, bucket, key, (version, read), change, bypass_governance)
-            }
-            ObjectOperation::ReplaceRead { bucket, key, mode, body, read } => {
-                self.replace_read(stamp, (bucket, key), (mode, *body), read)
-            }
-            ObjectOperation::DeleteRead { bucket, key, mode, read } => {
-                self.delete_read(stamp, (bucket, key), mode, read)
-            }
-            ObjectOperation::RemoveRead { bucket, key, version, read } => {
-                self.remove_read(stamp, (bucket, key), version, read)
-            }
-            ObjectOperation::Transition(change) => self.transition(stamp, *change),
+fn import_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: ImportOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        ImportOperation::Put { bucket, key, mode, body, original, condition } => {
+            let kind = body.map_or(VersionKind::DeleteMarker, |body| VersionKind::Object(*body));
+            imports::import(apply, stamp, bucket, key, New { mode, kind, original: Some(original) }, &condition)
+        }
+        ImportOperation::Remove { bucket, key, version, condition, bypass_governance } => {
+            imports::remove_imported(apply, stamp, (bucket, key), version, &condition, bypass_governance)
+        }
+        ImportOperation::Withdraw { bucket, key, version, stamp: removed } => {
+            imports::withdraw(apply, stamp, (bucket, key), version, removed)
         }
     }
+}
 
-    fn upload_operation(&mut self, stamp: Stamp, operation: UploadOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            UploadOperation::Create { bucket, key, upload, attributes, initiated, checksum } => {
-                let row = UploadRow { key, upload, attributes, initiated, checksum };
-                self.create_upload(stamp, bucket, row)
-            }
-            UploadOperation::PutPart { bucket, key, upload, number, part } => {
-                self.put_part(stamp, bucket, &key, upload, number, part)
-            }
-            UploadOperation::Complete { bucket, key, upload, parts, mode, condition, checksums } => {
-                let choice = Choice { parts, mode, condition, checksums };
-                self.complete_upload(stamp, bucket, key, upload, choice)
-            }
-            UploadOperation::Abort { bucket, key, upload } => self.abort_upload(stamp, bucket, &key, upload),
-        }
-    }
-
-    fn rename_operation(&mut self, stamp: Stamp, operation: RenameOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            RenameOperation::LendChunks { bucket, key, version, to } => {
-                self.lend_chunks(stamp, bucket, &key, version, to)
-            }
-            RenameOperation::TakeChunks { bucket, key, body, condition, name, old_names } => {
-                let from = (name, Source::Renamed(old_names));
-                self.take_chunks(stamp, (bucket, key), (VersionMode::Null, *body), &condition, from)
-            }
-            RenameOperation::ClaimName { bucket, key, mode, read, to, chunks } => {
-                self.claim_name(stamp, (bucket, key), (mode, read), to, chunks)
-            }
-            RenameOperation::TakeCopy { bucket, key, mode, body, condition, name, from } => {
-                self.take_chunks(stamp, (bucket, key), (mode, *body), &condition, (name, Source::Copied(from)))
-            }
-            RenameOperation::DecideLoan { name } => self.decide_loan(stamp, name),
-            RenameOperation::EndLoan { bucket, key, version, lent, is_taken } => {
-                self.end_loan(stamp, (bucket, key), version, lent, is_taken)
-            }
-            RenameOperation::RemoveOldName { bucket, name, chunks } => {
-                self.remove_old_name(stamp, bucket, name, chunks)
-            }
-            RenameOperation::RemoveCopiedName { bucket, key, mode, after, chunks } => {
-                self.complete_copied_name(stamp, (bucket, key), (after, mode), chunks)
-            }
-            RenameOperation::RestoreCopiedName { bucket, key, after } => {
-                self.restore_copied_name(stamp, (bucket, key), after)
+fn recovery_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: RecoveryOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        RecoveryOperation::FallBack { bucket, key, version, lost, to, lost_with } => {
+            let (name, to) = ((bucket, key), to.map(|to| *to));
+            match lost_with {
+                Some(lost_with) => fall_backs::revert_lost(apply, stamp, name, (version, lost), to, lost_with),
+                None => fall_backs::fall_back(apply, stamp, name, (version, lost), to),
             }
         }
-    }
-
-    fn import_operation(&mut self, stamp: Stamp, operation: ImportOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            ImportOperation::Put { bucket, key, mode, body, original, condition } => {
-                let kind = body.map_or(VersionKind::DeleteMarker, |body| VersionKind::Object(*body));
-                self.import(stamp, bucket, key, New { mode, kind, original: Some(original) }, &condition)
-            }
-            ImportOperation::Remove { bucket, key, version, condition, bypass_governance } => {
-                self.remove_imported(stamp, (bucket, key), version, &condition, bypass_governance)
-            }
-            ImportOperation::Withdraw { bucket, key, version, stamp: removed } => {
-                self.withdraw(stamp, (bucket, key), version, removed)
-            }
+        RecoveryOperation::ExpectLateWrites { bucket, from } => {
+            apply.view.put(keys::takeover(bucket, from), Vec::new());
+            Ok(Outcome::LateWritesExpected)
         }
     }
+}
 
-    fn recovery_operation(&mut self, stamp: Stamp, operation: RecoveryOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            RecoveryOperation::FallBack { bucket, key, version, lost, to, lost_with } => {
-                let (name, to) = ((bucket, key), to.map(|to| *to));
-                match lost_with {
-                    Some(lost_with) => self.revert_lost(stamp, name, (version, lost), to, lost_with),
-                    None => self.fall_back(stamp, name, (version, lost), to),
-                }
-            }
-            RecoveryOperation::ExpectLateWrites { bucket, from } => {
-                self.view.put(keys::takeover(bucket, from), Vec::new());
-                Ok(Outcome::LateWritesExpected)
-            }
+fn bucket_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: BucketOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        BucketOperation::Create { name, settings, owner } => {
+            buckets::create_bucket(apply, stamp, name, settings.without_home(), owner)
+        }
+        BucketOperation::Delete { name, bucket } => buckets::delete_bucket(apply, stamp, &name, bucket),
+        // A bucket's home changes only under a write freeze.
+        BucketOperation::Change { change: SettingChange::Home(_), .. } => Ok(Outcome::Refused(Refusal::Misdirected)),
+        BucketOperation::Change { bucket, change } => buckets::change_setting(apply, stamp, bucket, change),
+    }
+}
+
+fn catalog_operation(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    operation: CatalogOperation,
+) -> Result<Outcome, MachineError> {
+    match operation {
+        CatalogOperation::ChangeUser { name, change } => users::change_user(apply, stamp, name, *change),
+        CatalogOperation::ChangeGroup { name, change } => users::change_group(apply, stamp, name, change),
+        CatalogOperation::ChangeKmsKey { id, change } => {
+            write_row(apply, change.applied(stamp, &id, KmsKeyRow::named(apply.view, &id)?)).map(Outcome::KmsKey)
+        }
+        CatalogOperation::PutClass { name, settings, seen } => {
+            let known = ClassRow::named(apply.view, &name)?;
+            write_row(apply, ClassRow { name, settings, updated: stamp }.replacing(known, seen)).map(Outcome::Row)
+        }
+        CatalogOperation::PutRemote { name, change, seen } => {
+            let known = RemoteRow::named(apply.view, &name)?;
+            write_row(apply, change.applied(stamp, name, known, seen)).map(Outcome::Row)
+        }
+        CatalogOperation::ChangeDatacenter { row, before } => {
+            let refusal = row.refusal(&DatacenterRow::all(apply.view)?, before);
+            write_row(apply, refusal.map_or(Ok(DatacenterRow { changed: stamp, ..*row }), Err)).map(Outcome::Datacenter)
         }
     }
+}
 
-    fn bucket_operation(&mut self, stamp: Stamp, operation: BucketOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            BucketOperation::Create { name, settings, owner } => {
-                self.create_bucket(stamp, name, settings.without_home(), owner)
-            }
-            BucketOperation::Delete { name, bucket } => self.delete_bucket(stamp, &name, bucket),
-            // A bucket's home changes only under a write freeze.
-            BucketOperation::Change { change: SettingChange::Home(_), .. } => {
-                Ok(Outcome::Refused(Refusal::Misdirected))
-            }
-            BucketOperation::Change { bucket, change } => self.change_setting(stamp, bucket, change),
-        }
-    }
-
-    fn catalog_operation(&mut self, stamp: Stamp, operation: CatalogOperation) -> Result<Outcome, MachineError> {
-        match operation {
-            CatalogOperation::ChangeUser { name, change } => self.change_user(stamp, name, *change),
-            CatalogOperation::ChangeGroup { name, change } => self.change_group(stamp, name, change),
-            CatalogOperation::ChangeKmsKey { id, change } => {
-                self.write_row(change.applied(stamp, &id, KmsKeyRow::named(self.view, &id)?)).map(Outcome::KmsKey)
-            }
-            CatalogOperation::PutClass { name, settings, seen } => {
-                let known = ClassRow::named(self.view, &name)?;
-                self.write_row(ClassRow { name, settings, updated: stamp }.replacing(known, seen)).map(Outcome::Row)
-            }
-            CatalogOperation::PutRemote { name, change, seen } => {
-                let known = RemoteRow::named(self.view, &name)?;
-                self.write_row(change.applied(stamp, name, known, seen)).map(Outcome::Row)
-            }
-            CatalogOperation::ChangeDatacenter { row, before } => {
-                let refusal = row.refusal(&DatacenterRow::all(self.view)?, before);
-                self.write_row(refusal.map_or(Ok(DatacenterRow { changed: stamp, ..*row }), Err))
-                    .map(Outcome::Datacenter)
-            }
-        }
-    }
-
-    /// Logs and stores the new row of a table, unless the change was refused.
-    fn write_row<E>(&mut self, changed: Result<impl Into<TableRow>, E>) -> Result<Result<(), E>, MachineError> {
-        let row: TableRow = match changed {
-            Ok(row) => row.into(),
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        row.place(self.view)?;
-        self.append_log(row.updated(), Mutation::Table(row).encode());
-        Ok(Ok(()))
-    }
+/// Logs and stores the new row of a table, unless the change was refused.
+fn write_row<E>(
+    apply: &mut Apply<'_, '_>,
+    changed: Result<impl Into<TableRow>, E>,
+) -> Result<Result<(), E>, MachineError> {
+    let row: TableRow = match changed {
+        Ok(row) => row.into(),
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    row.place(apply.view)?;
+    apply.append_log(row.updated(), Mutation::Table(row).encode());
+    Ok(Ok(()))
 }

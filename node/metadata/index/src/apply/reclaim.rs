@@ -13,6 +13,7 @@ use meridian_types::{DatacenterId, EntryHash, LogPosition, Planted, Sequence, Ti
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::moves::is_lent;
 use crate::error::IndexError;
 use crate::events::progress::EventHold;
 use crate::keys;
@@ -23,79 +24,81 @@ use crate::reclaim::{ENTRIES_TRIMMED_MAX, ReclaimName, Superseded};
 use crate::record::{Row, scan};
 use crate::renames::moves;
 
-impl Apply<'_, '_> {
-    pub(super) fn reclaimed(&mut self, rows: &[ReclaimName]) -> Result<(), MachineError> {
-        let through = partition::stable(self.view)?.data;
-        let has_loans = !moves::open_loans(self.view, 1)?.is_empty();
-        for row in rows.iter().filter(|row| row.superseding.timestamp <= through) {
-            if has_loans
-                && let Superseded::Version(version) = row.superseded
-                && self.is_lent(row.bucket, &row.key, version)?
-            {
-                // Keep the row. A rename has borrowed the chunks of this version, so they may be used again.
-                continue;
-            }
-            self.view.delete(row.row_key());
+pub(super) fn reclaimed(apply: &mut Apply<'_, '_>, rows: &[ReclaimName]) -> Result<(), MachineError> {
+    let through = partition::stable(apply.view)?.data;
+    let has_loans = !moves::open_loans(apply.view, 1)?.is_empty();
+    for row in rows.iter().filter(|row| row.superseding.timestamp <= through) {
+        if has_loans
+            && let Superseded::Version(version) = row.superseded
+            && is_lent(apply, row.bucket, &row.key, version)?
+        {
+            // Keep the row. A rename has borrowed the chunks of this version, so they may be used again.
+            continue;
         }
-        Ok(())
+        apply.view.delete(row.row_key());
     }
+    Ok(())
+}
 
-    pub(super) fn raise_horizon(&mut self, to: Timestamp) -> Result<(), MachineError> {
-        let before = partition::horizon(self.view)?;
-        if to > before {
-            self.view.put(keys::HORIZON.to_vec(), to.raw().to_be_bytes().to_vec());
+pub(super) fn raise_horizon(apply: &mut Apply<'_, '_>, to: Timestamp) -> Result<(), MachineError> {
+    let before = partition::horizon(apply.view)?;
+    if to > before {
+        apply.view.put(keys::HORIZON.to_vec(), to.raw().to_be_bytes().to_vec());
+    }
+    Ok(())
+}
+
+/// Whether any of these new chunks has a stamp at or below the horizon. The needles of such a chunk may have been
+/// deleted (horizon-before-sweep). A `ChunkRef` may name several consecutive needles (a run), but has only one
+/// stamp. Checking that stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and all stamps of a run lie
+/// between the same two multiples. So either all needles of a run are at or below the horizon, or none is.
+pub(super) fn is_behind_horizon(apply: &Apply<'_, '_>, chunks: &[ChunkRef]) -> bool {
+    let has_horizon = apply.horizon > Timestamp::ZERO && !Planted::HorizonIgnored.is_enabled();
+    has_horizon && chunks.iter().any(|chunk| chunk.stamp <= apply.horizon)
+}
+
+/// Removes the released entries of a log up to `through`, but never the newest entry of the log. Returns true if
+/// more entries remain to be removed.
+pub(super) fn trim_log(
+    apply: &mut Apply<'_, '_>,
+    origin: DatacenterId,
+    through: OriginCursor,
+) -> Result<bool, MachineError> {
+    let released = partition::stable_row(apply.view)?.released.get(origin);
+    let last = if origin == apply.datacenter() {
+        OriginCursor { incarnation: apply.state.head_incarnation, sequence: Sequence(apply.state.next.0 - 1) }
+    } else {
+        apply.state.cursors.get(origin)
+    };
+    let through = through.min(released);
+    // events-wait-for-accept: keep the local entries whose events the webhooks have not accepted yet.
+    let hold = match origin == apply.datacenter() && !Planted::EventLogTrimmed.is_enabled() {
+        true => EventHold::read(apply.view, last.sequence)?,
+        false => None,
+    };
+    let (start, end) = partition::kept_log(apply.view, origin)?;
+    let (mut removed, mut more, mut trimmed) = (Vec::new(), false, None);
+    scan(apply.view, &start, &end, |row, value| {
+        let (incarnation, sequence) = keys::parse_log(row).ok_or_else(|| IndexError::key(row))?;
+        let at = OriginCursor { incarnation, sequence };
+        if at > through || at >= last || hold.is_some_and(|hold| hold.keeps(at)) {
+            return Ok(Step::Stop);
         }
-        Ok(())
-    }
-
-    /// Whether any of these new chunks has a stamp at or below the horizon. The needles of such a chunk may have been
-    /// deleted (horizon-before-sweep). A `ChunkRef` may name several consecutive needles (a run), but has only one
-    /// stamp. Checking that stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and all stamps of a run lie
-    /// between the same two multiples. So either all needles of a run are at or below the horizon, or none is.
-    pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
-        let has_horizon = self.horizon > Timestamp::ZERO && !Planted::HorizonIgnored.is_enabled();
-        has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)
-    }
-
-    /// Removes the released entries of a log up to `through`, but never the newest entry of the log. Returns true if
-    /// more entries remain to be removed.
-    pub(super) fn trim_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
-        let released = partition::stable_row(self.view)?.released.get(origin);
-        let last = if origin == self.datacenter() {
-            OriginCursor { incarnation: self.state.head_incarnation, sequence: Sequence(self.state.next.0 - 1) }
-        } else {
-            self.state.cursors.get(origin)
-        };
-        let through = through.min(released);
-        // events-wait-for-accept: keep the local entries whose events the webhooks have not accepted yet.
-        let hold = match origin == self.datacenter() && !Planted::EventLogTrimmed.is_enabled() {
-            true => EventHold::read(self.view, last.sequence)?,
-            false => None,
-        };
-        let (start, end) = partition::kept_log(self.view, origin)?;
-        let (mut removed, mut more, mut trimmed) = (Vec::new(), false, None);
-        scan(self.view, &start, &end, |row, value| {
-            let (incarnation, sequence) = keys::parse_log(row).ok_or_else(|| IndexError::key(row))?;
-            let at = OriginCursor { incarnation, sequence };
-            if at > through || at >= last || hold.is_some_and(|hold| hold.keeps(at)) {
-                return Ok(Step::Stop);
-            }
-            if removed.len() == ENTRIES_TRIMMED_MAX {
-                more = true;
-                return Ok(Step::Stop);
-            }
-            let (hash, entry) = value.split_first_chunk::<LOG_HASH_LENGTH>().ok_or_else(|| IndexError::key(row))?;
-            removed.push(row.to_vec());
-            // Only the stamp of the last entry is needed.
-            trimmed = Some((LogPosition { origin, incarnation, sequence, hash: EntryHash(*hash) }, entry.to_vec()));
-            Ok(Step::Next)
-        })?;
-        if let (Some((position, entry)), Some(row)) = (trimmed, removed.last()) {
-            let entry = LogEntry::decode(&entry).map_err(|error| IndexError::row(row, error))?;
-            let cursor = Cursor { position, applied_through: entry.stamp.timestamp };
-            self.view.put(keys::log_trimmed(origin), cursor.to_record());
+        if removed.len() == ENTRIES_TRIMMED_MAX {
+            more = true;
+            return Ok(Step::Stop);
         }
-        removed.into_iter().for_each(|row| self.view.delete(row));
-        Ok(more)
+        let (hash, entry) = value.split_first_chunk::<LOG_HASH_LENGTH>().ok_or_else(|| IndexError::key(row))?;
+        removed.push(row.to_vec());
+        // Only the stamp of the last entry is needed.
+        trimmed = Some((LogPosition { origin, incarnation, sequence, hash: EntryHash(*hash) }, entry.to_vec()));
+        Ok(Step::Next)
+    })?;
+    if let (Some((position, entry)), Some(row)) = (trimmed, removed.last()) {
+        let entry = LogEntry::decode(&entry).map_err(|error| IndexError::row(row, error))?;
+        let cursor = Cursor { position, applied_through: entry.stamp.timestamp };
+        apply.view.put(keys::log_trimmed(origin), cursor.to_record());
     }
+    removed.into_iter().for_each(|row| apply.view.delete(row));
+    Ok(more)
 }

@@ -15,9 +15,10 @@ use bytes::Bytes;
 use meridian_replicator::{Batch, CheckedBatch, Cursor, LogEntry, LogHead, OriginCursor, check_batch};
 use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp};
 
-use crate::apply::Apply;
+use crate::apply::derived::{place_derived, place_stranded};
 use crate::apply::machine::MachineError;
-use crate::apply::moves::is_end_of_loan;
+use crate::apply::moves::{self, is_end_of_loan};
+use crate::apply::{Apply, buckets, fall_backs, holds, uploads, write_freezes};
 use crate::buckets::row::StoredBucket;
 use crate::command::RemoteOutcome;
 use crate::history::row::Role;
@@ -31,196 +32,204 @@ use crate::partition::{self, LOG_HASH_LENGTH};
 use crate::record::Row;
 use crate::renames::old_names::are_valid;
 
-impl Apply<'_, '_> {
-    pub(super) fn remote(&mut self, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
-        let origin = batch.after.origin;
-        // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
-        let is_own = origin == self.datacenter();
-        let cursor = if is_own { self.head()? } else { partition::cursor(self.view, origin)? };
-        let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
-            Ok(checked) => checked,
-            Err(error) if error.is_not_next() => return Ok(RemoteOutcome::Ignored(cursor)),
-            Err(error) => return Ok(RemoteOutcome::Rejected { cursor, reason: error.to_string() }),
-        };
-        // All entries are decoded before the first is applied: an invalid entry is never skipped, and replication of
-        // this log stops at that entry (entry-never-skipped).
-        let mut mutations = Vec::with_capacity(entries.len());
-        for (entry, _, _) in &entries {
-            match self.remote_mutation(entry) {
-                Ok(mutation) => mutations.push(mutation),
-                Err(reason) => {
-                    let reason = format!("entry {} of datacenter {origin}: {reason}", entry.sequence);
-                    return Ok(RemoteOutcome::Rejected { cursor, reason });
-                }
+pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
+    let origin = batch.after.origin;
+    // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
+    let is_own = origin == apply.datacenter();
+    let cursor = if is_own { head(apply)? } else { partition::cursor(apply.view, origin)? };
+    let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
+        Ok(checked) => checked,
+        Err(error) if error.is_not_next() => return Ok(RemoteOutcome::Ignored(cursor)),
+        Err(error) => return Ok(RemoteOutcome::Rejected { cursor, reason: error.to_string() }),
+    };
+    // All entries are decoded before the first is applied: an invalid entry is never skipped, and replication of
+    // this log stops at that entry (entry-never-skipped).
+    let mut mutations = Vec::with_capacity(entries.len());
+    for (entry, _, _) in &entries {
+        match remote_mutation(apply, entry) {
+            Ok(mutation) => mutations.push(mutation),
+            Err(reason) => {
+                let reason = format!("entry {} of datacenter {origin}: {reason}", entry.sequence);
+                return Ok(RemoteOutcome::Rejected { cursor, reason });
             }
         }
-        // This deliberate bug, which the simulation must find, saves the cursor before the rows, so that a crash
-        // between the two loses a row.
-        let rows_lost = usize::from(Planted::CursorBeforeRows.is_enabled());
-        mutations.truncate(mutations.len().saturating_sub(rows_lost));
-        for ((entry, hash, encoded), mutation) in entries.into_iter().zip(mutations) {
-            self.keep_entry(&entry, hash, &encoded);
-            if is_own {
-                self.take_back(&entry, hash, &mutation)?;
-            }
-            self.merge_mutation(entry, mutation)?;
-        }
+    }
+    // This deliberate bug, which the simulation must find, saves the cursor before the rows, so that a crash
+    // between the two loses a row.
+    let rows_lost = usize::from(Planted::CursorBeforeRows.is_enabled());
+    mutations.truncate(mutations.len().saturating_sub(rows_lost));
+    for ((entry, hash, encoded), mutation) in entries.into_iter().zip(mutations) {
+        keep_entry(apply, &entry, hash, &encoded);
         if is_own {
-            self.close(reached.applied_through);
-            return Ok(RemoteOutcome::Applied(reached));
+            take_back(apply, &entry, hash, &mutation)?;
         }
-        self.state.cursors.advance(origin, OriginCursor::from(reached.position));
-        if reached != cursor {
-            self.view.put(keys::cursor(origin), reached.to_record());
-        }
-        Ok(RemoteOutcome::Applied(reached))
+        merge_mutation(apply, entry, mutation)?;
     }
+    if is_own {
+        apply.close(reached.applied_through);
+        return Ok(RemoteOutcome::Applied(reached));
+    }
+    apply.state.cursors.advance(origin, OriginCursor::from(reached.position));
+    if reached != cursor {
+        apply.view.put(keys::cursor(origin), reached.to_record());
+    }
+    Ok(RemoteOutcome::Applied(reached))
+}
 
-    /// Returns the end of the local log as a `Cursor`, the type in which other datacenters track this log.
-    fn head(&self) -> Result<Cursor, MachineError> {
-        let LogHead { position, closed } = partition::log_head(self.view, self.datacenter())?;
-        Ok(Cursor { position, applied_through: closed })
-    }
+/// Returns the end of the local log as a `Cursor`, the type in which other datacenters track this log.
+fn head(apply: &Apply<'_, '_>) -> Result<Cursor, MachineError> {
+    let LogHead { position, closed } = partition::log_head(apply.view, apply.datacenter())?;
+    Ok(Cursor { position, applied_through: closed })
+}
 
-    /// Restores an entry of the local log from another datacenter. This is needed when a raft group was restarted from
-    /// its last surviving replica, and that replica never received the entry (`explicit-restart`). If the entry
-    /// completed a multipart upload, the upload is ended here too, because the uploaded parts now belong to the object.
-    fn take_back(&mut self, entry: &LogEntry, hash: EntryHash, mutation: &Mutation) -> Result<(), MachineError> {
-        if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
-            self.end_completed_uploads(entry.stamp, *bucket, key, body)?;
-        }
-        self.state.head = hash;
-        self.state.head_incarnation = entry.incarnation;
-        self.state.next = entry.sequence.next();
-        self.stamped(entry.stamp);
-        Ok(())
+/// Restores an entry of the local log from another datacenter. This is needed when a raft group was restarted from
+/// its last surviving replica, and that replica never received the entry (`explicit-restart`). If the entry
+/// completed a multipart upload, the upload is ended here too, because the uploaded parts now belong to the object.
+fn take_back(
+    apply: &mut Apply<'_, '_>,
+    entry: &LogEntry,
+    hash: EntryHash,
+    mutation: &Mutation,
+) -> Result<(), MachineError> {
+    if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
+        uploads::end_completed_uploads(apply, entry.stamp, *bucket, key, body)?;
     }
+    apply.state.head = hash;
+    apply.state.head_incarnation = entry.incarnation;
+    apply.state.next = entry.sequence.next();
+    apply.stamped(entry.stamp);
+    Ok(())
+}
 
-    /// Decodes an entry's mutation, if this group can apply it.
-    fn remote_mutation(&self, entry: &LogEntry) -> Result<Mutation, String> {
-        let mutation = Mutation::decode(&entry.mutation).map_err(|error| error.to_string())?;
-        let is_for_catalog = mutation.is_for_catalog();
-        if is_for_catalog != self.machine.partition.is_catalog() {
-            return Err(format!("its mutation does not belong to partition {}", self.machine.partition));
-        }
-        match &mutation {
-            Mutation::Object { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. }
-            | Mutation::Imported { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. } => {
-                Err("it stores a tombstone as a new version".to_owned())
-            }
-            Mutation::Object { mode: VersionMode::At(_), .. } => {
-                Err("only imports may set the position of a version among the versions of its key".to_owned())
-            }
-            Mutation::Imported { mode: VersionMode::At(place), .. } if *place >= entry.stamp => {
-                Err(format!("it imports a version at {place}, which is not older than the entry"))
-            }
-            Mutation::Removed { version, .. } if *version >= entry.stamp => {
-                Err(format!("it removes version {version}, which is not older than the entry"))
-            }
-            Mutation::Annotated { row, .. }
-                if row.stamp >= entry.stamp || (row.body().is_none() && row.version != VersionId::Null) =>
-            {
-                Err("its target is not an older object version".to_owned())
-            }
-            Mutation::Annotated { row, .. }
-                if row.original.is_none() && row.version.stamp().is_some_and(|stamp| stamp != row.stamp) =>
-            {
-                Err("its version and its stamp differ".to_owned())
-            }
-            Mutation::Moved { version, row, .. } if *version >= entry.stamp || !is_end_of_loan(row, *version) => {
-                Err("it is not a valid move of an older version".to_owned())
-            }
-            Mutation::Renamed { old_names, .. } if !are_valid(old_names, entry.stamp) => {
-                Err("its old names are not earlier writes of the same datacenter".to_owned())
-            }
-            Mutation::Derived { row, .. } if !derived::is_valid(row, entry.stamp) => {
-                Err("its row does not directly follow an older version".to_owned())
-            }
-            Mutation::Copied { mode, from, .. }
-                if matches!(mode, VersionMode::At(_)) || !are_valid(std::slice::from_ref(&from.1), entry.stamp) =>
-            {
-                Err("it is not a valid copy of an older version".to_owned())
-            }
-            Mutation::Object { .. }
-            | Mutation::Derived { .. }
-            | Mutation::Stranded { .. }
-            | Mutation::Copied { .. }
-            | Mutation::Renamed { .. }
-            | Mutation::Moved { .. }
-            | Mutation::Removed { .. }
-            | Mutation::Annotated { .. }
-            | Mutation::Imported { .. } => Ok(mutation),
-            Mutation::Bucket(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
-            Mutation::Bucket(row) if !row.is_valid() => {
-                Err(format!("bucket {} has an id that does not derive from its name", row.name))
-            }
-            Mutation::Bucket(row) if row.changes.values().any(|change| change.stamp > row.updated) => {
-                Err(format!("a setting of bucket {} is newer than the bucket's row", row.name))
-            }
-            Mutation::Holds(rows) if rows.iter().any(|row| row.updated != entry.stamp || !row.is_valid()) => {
-                Err("a hold is invalid or has a different stamp".to_owned())
-            }
-            Mutation::Table(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
-            Mutation::Table(row) if !row.is_valid() => Err(format!("the row of {:?} is invalid", row.in_words())),
-            Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => Ok(mutation),
-        }
+/// Decodes an entry's mutation, if this group can apply it.
+fn remote_mutation(apply: &Apply<'_, '_>, entry: &LogEntry) -> Result<Mutation, String> {
+    let mutation = Mutation::decode(&entry.mutation).map_err(|error| error.to_string())?;
+    let is_for_catalog = mutation.is_for_catalog();
+    if is_for_catalog != apply.machine.partition.is_catalog() {
+        return Err(format!("its mutation does not belong to partition {}", apply.machine.partition));
     }
+    match &mutation {
+        Mutation::Object { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. }
+        | Mutation::Imported { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. } => {
+            Err("it stores a tombstone as a new version".to_owned())
+        }
+        Mutation::Object { mode: VersionMode::At(_), .. } => {
+            Err("only imports may set the position of a version among the versions of its key".to_owned())
+        }
+        Mutation::Imported { mode: VersionMode::At(place), .. } if *place >= entry.stamp => {
+            Err(format!("it imports a version at {place}, which is not older than the entry"))
+        }
+        Mutation::Removed { version, .. } if *version >= entry.stamp => {
+            Err(format!("it removes version {version}, which is not older than the entry"))
+        }
+        Mutation::Annotated { row, .. }
+            if row.stamp >= entry.stamp || (row.body().is_none() && row.version != VersionId::Null) =>
+        {
+            Err("its target is not an older object version".to_owned())
+        }
+        Mutation::Annotated { row, .. }
+            if row.original.is_none() && row.version.stamp().is_some_and(|stamp| stamp != row.stamp) =>
+        {
+            Err("its version and its stamp differ".to_owned())
+        }
+        Mutation::Moved { version, row, .. } if *version >= entry.stamp || !is_end_of_loan(row, *version) => {
+            Err("it is not a valid move of an older version".to_owned())
+        }
+        Mutation::Renamed { old_names, .. } if !are_valid(old_names, entry.stamp) => {
+            Err("its old names are not earlier writes of the same datacenter".to_owned())
+        }
+        Mutation::Derived { row, .. } if !derived::is_valid(row, entry.stamp) => {
+            Err("its row does not directly follow an older version".to_owned())
+        }
+        Mutation::Copied { mode, from, .. }
+            if matches!(mode, VersionMode::At(_)) || !are_valid(std::slice::from_ref(&from.1), entry.stamp) =>
+        {
+            Err("it is not a valid copy of an older version".to_owned())
+        }
+        Mutation::Object { .. }
+        | Mutation::Derived { .. }
+        | Mutation::Stranded { .. }
+        | Mutation::Copied { .. }
+        | Mutation::Renamed { .. }
+        | Mutation::Moved { .. }
+        | Mutation::Removed { .. }
+        | Mutation::Annotated { .. }
+        | Mutation::Imported { .. } => Ok(mutation),
+        Mutation::Bucket(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
+        Mutation::Bucket(row) if !row.is_valid() => {
+            Err(format!("bucket {} has an id that does not derive from its name", row.name))
+        }
+        Mutation::Bucket(row) if row.changes.values().any(|change| change.stamp > row.updated) => {
+            Err(format!("a setting of bucket {} is newer than the bucket's row", row.name))
+        }
+        Mutation::Holds(rows) if rows.iter().any(|row| row.updated != entry.stamp || !row.is_valid()) => {
+            Err("a hold is invalid or has a different stamp".to_owned())
+        }
+        Mutation::Table(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
+        Mutation::Table(row) if !row.is_valid() => Err(format!("the row of {:?} is invalid", row.in_words())),
+        Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => Ok(mutation),
+    }
+}
 
-    /// Stores the entry unchanged, so that it can be relayed to other datacenters.
-    fn keep_entry(&mut self, entry: &LogEntry, hash: EntryHash, encoded: &Bytes) {
-        let mut row = Vec::with_capacity(LOG_HASH_LENGTH + encoded.len());
-        row.extend_from_slice(&hash.0);
-        row.extend_from_slice(encoded);
-        self.view.put(keys::log(entry.stamp.datacenter, entry.incarnation, entry.sequence), row);
-    }
+/// Stores the entry unchanged, so that it can be relayed to other datacenters.
+fn keep_entry(apply: &mut Apply<'_, '_>, entry: &LogEntry, hash: EntryHash, encoded: &Bytes) {
+    let mut row = Vec::with_capacity(LOG_HASH_LENGTH + encoded.len());
+    row.extend_from_slice(&hash.0);
+    row.extend_from_slice(encoded);
+    apply.view.put(keys::log(entry.stamp.datacenter, entry.incarnation, entry.sequence), row);
+}
 
-    fn merge_mutation(&mut self, entry: LogEntry, mutation: Mutation) -> Result<(), MachineError> {
-        let (stamp, origin) = (entry.stamp, entry.cursor());
-        self.logged = Some((stamp, Role::Logged));
-        // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
-        if !Planted::RemoteStampNotMerged.is_enabled() {
-            self.state.greatest = self.state.greatest.max(stamp.timestamp);
-        }
-        if let Mutation::Renamed { bucket, body, old_names, .. } = &mutation {
-            self.note_rename((stamp, entry.incarnation), *bucket, old_names.clone(), body);
-        }
-        if let Mutation::Copied { body, from, .. } = &mutation {
-            self.note_rename((stamp, entry.incarnation), from.0, vec![from.1.clone()], body);
-        }
-        match mutation {
-            Mutation::Derived { bucket, key, row, mark } => self.place_derived(stamp, (bucket, &key), *row, mark),
-            Mutation::Stranded { bucket, key, after } => self.place_stranded(stamp, (bucket, &key), after).map(drop),
-            Mutation::Annotated { bucket, key, row } => {
-                let existing = versions::version_row(self.view, bucket, &key, row.version)?;
-                // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write
-                // of this version. A missing row then means that the version was deleted, and that its tombstone was
-                // removed later. Do not restore such a version.
-                if existing.is_none() && row.stamp.timestamp <= partition::stable(self.view)?.settled {
-                    return Ok(());
-                }
-                self.place_whole(bucket, &key, *row, existing)
-            }
-            Mutation::Moved { bucket, key, version, row, chunks } => {
-                self.give_away((bucket, &key), &chunks)?;
-                self.place_moved(stamp, bucket, &key, version, *row, chunks)
-            }
-            Mutation::Bucket(row) => self.place_bucket(StoredBucket { row, origin, cursors: entry.cursors }),
-            Mutation::Table(row) => Ok(row.place(self.view)?),
-            Mutation::Holds(rows) => rows.into_iter().try_for_each(|row| self.place_hold(row)),
-            mutation => match version_of(entry, mutation) {
-                Some((bucket, key, row)) => {
-                    self.record_if_late(stamp, (bucket, &key), &row.kind)?;
-                    self.merge_version(bucket, &key, row)
-                }
-                None => Ok(()),
-            },
-        }
+fn merge_mutation(apply: &mut Apply<'_, '_>, entry: LogEntry, mutation: Mutation) -> Result<(), MachineError> {
+    let (stamp, origin) = (entry.stamp, entry.cursor());
+    apply.logged = Some((stamp, Role::Logged));
+    // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
+    if !Planted::RemoteStampNotMerged.is_enabled() {
+        apply.state.greatest = apply.state.greatest.max(stamp.timestamp);
     }
+    if let Mutation::Renamed { bucket, body, old_names, .. } = &mutation {
+        moves::note_rename(apply, (stamp, entry.incarnation), *bucket, old_names.clone(), body);
+    }
+    if let Mutation::Copied { body, from, .. } = &mutation {
+        moves::note_rename(apply, (stamp, entry.incarnation), from.0, vec![from.1.clone()], body);
+    }
+    match mutation {
+        Mutation::Derived { bucket, key, row, mark } => place_derived(apply, stamp, (bucket, &key), *row, mark),
+        Mutation::Stranded { bucket, key, after } => place_stranded(apply, stamp, (bucket, &key), after).map(drop),
+        Mutation::Annotated { bucket, key, row } => {
+            let existing = versions::version_row(apply.view, bucket, &key, row.version)?;
+            // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write
+            // of this version. A missing row then means that the version was deleted, and that its tombstone was
+            // removed later. Do not restore such a version.
+            if existing.is_none() && row.stamp.timestamp <= partition::stable(apply.view)?.settled {
+                return Ok(());
+            }
+            fall_backs::place_whole(apply, bucket, &key, *row, existing)
+        }
+        Mutation::Moved { bucket, key, version, row, chunks } => {
+            apply.give_away((bucket, &key), &chunks)?;
+            moves::place_moved(apply, stamp, bucket, &key, version, *row, chunks)
+        }
+        Mutation::Bucket(row) => buckets::place_bucket(apply, StoredBucket { row, origin, cursors: entry.cursors }),
+        Mutation::Table(row) => Ok(row.place(apply.view)?),
+        Mutation::Holds(rows) => rows.into_iter().try_for_each(|row| holds::place_hold(apply, row)),
+        mutation => match version_of(entry, mutation) {
+            Some((bucket, key, row)) => {
+                write_freezes::record_if_late(apply, stamp, (bucket, &key), &row.kind)?;
+                merge_version(apply, bucket, &key, row)
+            }
+            None => Ok(()),
+        },
+    }
+}
 
-    fn merge_version(&mut self, bucket: BucketId, key: &ObjectKey, row: ObjectVersion) -> Result<(), MachineError> {
-        let existing = versions::version_row(self.view, bucket, key, row.version)?;
-        self.place(bucket, key, row, existing)
-    }
+fn merge_version(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    row: ObjectVersion,
+) -> Result<(), MachineError> {
+    let existing = versions::version_row(apply.view, bucket, key, row.version)?;
+    apply.place(bucket, key, row, existing)
 }
 
 fn stamped_otherwise(stamp: Stamp) -> String {

@@ -16,8 +16,8 @@
 use meridian_replicator::{LogEntry, StableTimes};
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Planted, Stamp, Timestamp};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::{Apply, log_cut, moves};
 use crate::buckets::names;
 use crate::error::IndexError;
 use crate::ids::VersionId;
@@ -66,127 +66,125 @@ enum Target {
     Nothing,
 }
 
-impl Apply<'_, '_> {
-    /// Records the stable times and releases the rows that are stamped up to them. Returns true if more rows may be
-    /// due.
-    ///
-    /// A partition releases nothing while it merges rows that it copies from another datacenter. A copied row may be
-    /// older than a local tombstone, and without that tombstone the deleted key would reappear (absence-is-merged).
-    pub(super) fn stable(&mut self, times: StableTimes) -> Result<bool, MachineError> {
-        let copy = copy::copy_row(self.view)?;
-        if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
-            return Ok(false);
-        }
-        let before = partition::stable_row(self.view)?;
-        let mut row = StableRow { times: before.times.max(times), released: before.released.clone() };
-        let through = if Planted::TombstoneDroppedEarly.is_enabled() {
-            self.state.closed
-        } else {
-            row.times.settled // reclaim-after-all-members: only rows that all members have seen
-        };
-        let others: Vec<DatacenterId> = self.state.cursors.iter().map(|(origin, _)| origin).collect();
-        let mut room = RELEASES_IN_COMMAND_MAX;
-        for origin in others.into_iter().chain([self.datacenter()]) {
-            for due in self.due(origin, &row, through, room)? {
-                self.release(due.stamp, due.target)?;
-                row.released.advance(origin, due.entry);
-                room -= 1;
-            }
-        }
-        room -= self.release_saved_tombstones(through, room)?;
-        room -= self.forget_moves(through, room)?;
-        room -= self.forget_lists(through, room)?;
-        if row != before {
-            self.view.put(keys::STABLE.to_vec(), row.to_record());
-        }
-        Ok(room == 0)
+/// Records the stable times and releases the rows that are stamped up to them. Returns true if more rows may be
+/// due.
+///
+/// A partition releases nothing while it merges rows that it copies from another datacenter. A copied row may be
+/// older than a local tombstone, and without that tombstone the deleted key would reappear (absence-is-merged).
+pub(super) fn stable(apply: &mut Apply<'_, '_>, times: StableTimes) -> Result<bool, MachineError> {
+    let copy = copy::copy_row(apply.view)?;
+    if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
+        return Ok(false);
     }
+    let before = partition::stable_row(apply.view)?;
+    let mut row = StableRow { times: before.times.max(times), released: before.released.clone() };
+    let through = if Planted::TombstoneDroppedEarly.is_enabled() {
+        apply.state.closed
+    } else {
+        row.times.settled // reclaim-after-all-members: only rows that all members have seen
+    };
+    let others: Vec<DatacenterId> = apply.state.cursors.iter().map(|(origin, _)| origin).collect();
+    let mut room = RELEASES_IN_COMMAND_MAX;
+    for origin in others.into_iter().chain([apply.datacenter()]) {
+        for due in due(apply, origin, &row, through, room)? {
+            release(apply, due.stamp, due.target)?;
+            row.released.advance(origin, due.entry);
+            room -= 1;
+        }
+    }
+    room -= log_cut::release_saved_tombstones(apply, through, room)?;
+    room -= moves::forget_moves(apply, through, room)?;
+    room -= apply.forget_lists(through, room)?;
+    if row != before {
+        apply.view.put(keys::STABLE.to_vec(), row.to_record());
+    }
+    Ok(room == 0)
+}
 
-    /// Up to `limit` entries of an origin's log that are stamped at or below `through` and not released yet.
-    fn due(
-        &self,
-        origin: DatacenterId,
-        row: &StableRow,
-        through: Timestamp,
-        limit: usize,
-    ) -> Result<Vec<Due>, MachineError> {
-        let mut found = Vec::new();
-        let (start, end) = partition::unreleased(row, origin);
-        scan(self.view, &start, &end, |key, value| {
-            if found.len() == limit {
-                return Ok(Step::Stop);
-            }
-            let encoded = value.get(LOG_HASH_LENGTH..).ok_or_else(|| IndexError::key(key))?;
-            let entry = LogEntry::decode(encoded).map_err(|error| IndexError::row(key, error))?;
-            if entry.stamp.timestamp > through {
-                return Ok(Step::Stop);
-            }
-            found.push(Due { entry: entry.cursor(), stamp: entry.stamp, target: target(&entry) });
-            Ok(Step::Next)
-        })?;
-        Ok(found)
-    }
+/// Up to `limit` entries of an origin's log that are stamped at or below `through` and not released yet.
+fn due(
+    apply: &Apply<'_, '_>,
+    origin: DatacenterId,
+    row: &StableRow,
+    through: Timestamp,
+    limit: usize,
+) -> Result<Vec<Due>, MachineError> {
+    let mut found = Vec::new();
+    let (start, end) = partition::unreleased(row, origin);
+    scan(apply.view, &start, &end, |key, value| {
+        if found.len() == limit {
+            return Ok(Step::Stop);
+        }
+        let encoded = value.get(LOG_HASH_LENGTH..).ok_or_else(|| IndexError::key(key))?;
+        let entry = LogEntry::decode(encoded).map_err(|error| IndexError::row(key, error))?;
+        if entry.stamp.timestamp > through {
+            return Ok(Step::Stop);
+        }
+        found.push(Due { entry: entry.cursor(), stamp: entry.stamp, target: target(&entry) });
+        Ok(Step::Next)
+    })?;
+    Ok(found)
+}
 
-    /// Releases the row that an entry wrote, unless the row has changed since.
-    fn release(&mut self, stamp: Stamp, target: Target) -> Result<(), MachineError> {
-        match target {
-            Target::Null { bucket, key } => self.release_version(stamp, keys::object_null(bucket, &key)),
-            Target::Version { bucket, key, version } => {
-                self.release_version(stamp, keys::object_version(bucket, &key, version))
-            }
-            Target::Lost { bucket, key, stamp } => self.release_version(stamp, keys::object_null(bucket, &key)),
-            Target::Bucket(name) => self.release_bucket(stamp, &name),
-            Target::Nothing => Ok(()),
+/// Releases the row that an entry wrote, unless the row has changed since.
+fn release(apply: &mut Apply<'_, '_>, stamp: Stamp, target: Target) -> Result<(), MachineError> {
+    match target {
+        Target::Null { bucket, key } => release_version(apply, stamp, keys::object_null(bucket, &key)),
+        Target::Version { bucket, key, version } => {
+            release_version(apply, stamp, keys::object_version(bucket, &key, version))
         }
+        Target::Lost { bucket, key, stamp } => release_version(apply, stamp, keys::object_null(bucket, &key)),
+        Target::Bucket(name) => release_bucket(apply, stamp, &name),
+        Target::Nothing => Ok(()),
     }
+}
 
-    /// Releases the version in an object's row, if the row still has this stamp.
-    pub(super) fn release_version(&mut self, stamp: Stamp, place: Vec<u8>) -> Result<(), MachineError> {
-        let found = match versions::place_and_version(self.view, place) {
-            // Skip a damaged row. A comparison with another datacenter will replace it.
-            Err(IndexError::Row { .. }) => None,
-            found => found?,
-        };
-        let Some((place, mut version)) = found else { return Ok(()) };
-        if version.stamp != stamp {
-            return Ok(());
-        }
-        if version.is_removal_during_import() {
-            // Keep the tombstone. Without it, the import would restore a version that a client removed (import-yields).
-            return Ok(());
-        }
-        if version.kind == VersionKind::Tombstone {
-            self.view.delete(place);
-            self.state.tombstones = self.state.tombstones.saturating_sub(1);
-        } else if !version.cursors.is_empty() && !self.may_meet_locks(&place, &version)? {
-            version.cursors = Default::default();
-            self.view.put(place, version.encode());
-        }
-        Ok(())
+/// Releases the version in an object's row, if the row still has this stamp.
+pub(super) fn release_version(apply: &mut Apply<'_, '_>, stamp: Stamp, place: Vec<u8>) -> Result<(), MachineError> {
+    let found = match versions::place_and_version(apply.view, place) {
+        // Skip a damaged row. A comparison with another datacenter will replace it.
+        Err(IndexError::Row { .. }) => None,
+        found => found?,
+    };
+    let Some((place, mut version)) = found else { return Ok(()) };
+    if version.stamp != stamp {
+        return Ok(());
     }
+    if version.is_removal_during_import() {
+        // Keep the tombstone. Without it, the import would restore a version that a client removed (import-yields).
+        return Ok(());
+    }
+    if version.kind == VersionKind::Tombstone {
+        apply.view.delete(place);
+        apply.state.tombstones = apply.state.tombstones.saturating_sub(1);
+    } else if !version.cursors.is_empty() && !may_meet_locks(apply, &place, &version)? {
+        version.cursors = Default::default();
+        apply.view.put(place, version.encode());
+    }
+    Ok(())
+}
 
-    /// Whether the row may be compared with a locked version that it has replaced. Only its cursors show that it has
-    /// seen the lock.
-    fn may_meet_locks(&self, place: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
-        match keys::parse_bucket(place).filter(|_| version.version == VersionId::Null) {
-            Some(bucket) if self.state.versioned_buckets > 0 => {
-                Ok(self.view.get(&keys::guarded_nulls(bucket))?.is_some())
-            }
-            _ => Ok(false),
+/// Whether the row may be compared with a locked version that it has replaced. Only its cursors show that it has
+/// seen the lock.
+fn may_meet_locks(apply: &Apply<'_, '_>, place: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
+    match keys::parse_bucket(place).filter(|_| version.version == VersionId::Null) {
+        Some(bucket) if apply.state.versioned_buckets > 0 => {
+            Ok(apply.view.get(&keys::guarded_nulls(bucket))?.is_some())
         }
+        _ => Ok(false),
     }
+}
 
-    /// Removes the cursors from a bucket's row. The row itself is never removed (bucket-id-from-name).
-    fn release_bucket(&mut self, stamp: Stamp, name: &BucketName) -> Result<(), MachineError> {
-        if let Some(mut stored) = names::stored_bucket(self.view, name)?
-            && stored.row.updated == stamp
-            && !stored.cursors.is_empty()
-        {
-            stored.cursors = Default::default();
-            self.view.put(keys::bucket(name), stored.to_record());
-        }
-        Ok(())
+/// Removes the cursors from a bucket's row. The row itself is never removed (bucket-id-from-name).
+fn release_bucket(apply: &mut Apply<'_, '_>, stamp: Stamp, name: &BucketName) -> Result<(), MachineError> {
+    if let Some(mut stored) = names::stored_bucket(apply.view, name)?
+        && stored.row.updated == stamp
+        && !stored.cursors.is_empty()
+    {
+        stored.cursors = Default::default();
+        apply.view.put(keys::bucket(name), stored.to_record());
     }
+    Ok(())
 }
 
 /// The key of the row in which an entry may have written a tombstone. The caller must check whether the row is a

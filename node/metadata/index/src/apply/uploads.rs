@@ -13,9 +13,9 @@ use md5::{Digest, Md5};
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, PART_NUMBER_MAX, PART_SIZE_MIN};
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp, UploadId};
 
-use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::apply::objects::New;
+use crate::apply::objects::{self, New};
+use crate::apply::{Apply, local, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::keys;
 use crate::objects::attributes::Attributes;
@@ -35,188 +35,186 @@ pub(super) struct Choice {
     pub(super) checksums: Vec<Checksum>,
 }
 
-impl Apply<'_, '_> {
-    pub(super) fn create_upload(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        row: UploadRow,
-    ) -> Result<Outcome, MachineError> {
-        if row.upload.datacenter() != self.datacenter() {
-            return Ok(Outcome::Refused(Refusal::Misdirected));
-        }
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        if uploads::upload(self.view, bucket, &row.key, row.upload)?.is_none() {
-            self.view.put(keys::upload(bucket, &row.key, row.upload), row.to_record());
-            self.count_uploads(bucket, 1)?;
-            self.stamped(stamp);
-        }
-        Ok(Outcome::Upload(UploadOutcome::Created))
+pub(super) fn create_upload(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    row: UploadRow,
+) -> Result<Outcome, MachineError> {
+    if row.upload.datacenter() != apply.datacenter() {
+        return Ok(Outcome::Refused(Refusal::Misdirected));
     }
-
-    pub(super) fn put_part(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: &ObjectKey,
-        upload: UploadId,
-        number: u16,
-        part: Part,
-    ) -> Result<Outcome, MachineError> {
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        if uploads::upload(self.view, bucket, key, upload)?.is_none() {
-            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
-        }
-        if !(1..=PART_NUMBER_MAX).contains(&number) {
-            return Ok(Outcome::Upload(UploadOutcome::InvalidPart(number)));
-        }
-        if part.chunks.len() > CHUNKS_IN_ROW_MAX {
-            return Ok(Outcome::Refused(Refusal::TooLarge));
-        }
-        if self.is_behind_horizon(&part.chunks) {
-            return Ok(Outcome::Refused(Refusal::TookTooLong));
-        }
-        let row = keys::part(bucket, key, upload, number);
-        let replaced: Option<Part> = read(self.view, &row)?;
-        self.part_replaced(bucket, replaced.as_ref().map(|part| part.size), Some(part.size))?;
-        // Put the replaced part into the reclaim queue only if its chunks differ from those of the new part. If a
-        // request is applied twice, both parts have the same chunks, which are still in use
-        // (retry-under-request-id).
-        if let Some(replaced) = replaced.filter(|replaced| replaced.chunks != part.chunks) {
-            self.queue_part(stamp, bucket, key, upload, number, replaced);
-        }
-        self.view.put(row, part.to_record());
-        self.stamped(stamp);
-        Ok(Outcome::Upload(UploadOutcome::PartStored))
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
-
-    pub(super) fn complete_upload(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: ObjectKey,
-        upload: UploadId,
-        choice: Choice,
-    ) -> Result<Outcome, MachineError> {
-        let Choice { parts: choices, mode, condition, checksums } = choice;
-        if let Some(response) = self.remembered(&keys::completion(upload))? {
-            return Ok(response);
-        }
-        if let Some(refusal) = self.refusal(bucket)? {
-            return Ok(refusal);
-        }
-        let Some(row) = uploads::upload(self.view, bucket, &key, upload)? else {
-            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
-        };
-        let mut stored: BTreeMap<u16, Part> =
-            uploads::parts(self.view, bucket, &key, upload, 0, usize::MAX)?.into_iter().collect();
-        let chosen = match choose(&mut stored, &choices) {
-            Ok(chosen) => chosen,
-            Err(outcome) => return Ok(outcome),
-        };
-        let before = self.before(bucket, &key)?;
-        if !before.meets(&condition) {
-            return Ok(Outcome::Refused(Refusal::PreconditionFailed));
-        }
-        let used: Vec<(u16, u64)> = chosen.iter().map(|(number, part)| (*number, part.size)).collect();
-        let also_queued = if Planted::CompletedPartsReclaimed.is_enabled() { chosen.clone() } else { Vec::new() };
-        let body = match assemble(chosen, row.attributes, checksums) {
-            Ok(body) => body,
-            Err(outcome) => return Ok(outcome),
-        };
-        let (etag, size, version) = (body.etag.clone(), body.size, mode.version_id(stamp));
-        let response =
-            Outcome::Upload(UploadOutcome::Completed { stamp, etag, size, version, checksums: body.checksums.clone() });
-        if let Some(refusal) =
-            self.store(stamp, bucket, key.clone(), New::of(mode, VersionKind::Object(body)), before)?
-        {
-            return Ok(refusal);
-        }
-        for (number, size) in used {
-            let row = keys::part(bucket, &key, upload, number);
-            self.part_replaced(bucket, Some(size), None)?;
-            self.view.delete(row);
-        }
-        self.drop_upload(stamp, bucket, &key, upload, stored.into_iter().chain(also_queued))?;
-        self.remember_completion(upload, &response)?;
-        Ok(response)
+    if uploads::upload(apply.view, bucket, &row.key, row.upload)?.is_none() {
+        apply.view.put(keys::upload(bucket, &row.key, row.upload), row.to_record());
+        apply.count_uploads(bucket, 1)?;
+        apply.stamped(stamp);
     }
+    Ok(Outcome::Upload(UploadOutcome::Created))
+}
 
-    /// Aborts an upload. An abort adds nothing to the bucket, so it is allowed even while writes to the bucket are
-    /// blocked (a write freeze).
-    pub(super) fn abort_upload(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: &ObjectKey,
-        upload: UploadId,
-    ) -> Result<Outcome, MachineError> {
-        if uploads::upload(self.view, bucket, key, upload)?.is_none() {
-            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
-        }
-        let parts = uploads::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
-        self.drop_upload(stamp, bucket, key, upload, parts)?;
-        self.stamped(stamp);
-        Ok(Outcome::Upload(UploadOutcome::Aborted))
+pub(super) fn put_part(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: &ObjectKey,
+    upload: UploadId,
+    number: u16,
+    part: Part,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
-
-    /// Ends the uploads whose parts make up `body`. This is called when this datacenter has lost the log entry of a
-    /// successful Complete, and restores that entry from another datacenter. The rows of the upload still exist here,
-    /// but the parts now belong to the object.
-    pub(super) fn end_completed_uploads(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: &ObjectKey,
-        body: &ObjectBody,
-    ) -> Result<(), MachineError> {
-        if body.parts.is_empty() && !body.shares_chunks() {
-            return Ok(());
-        }
-        let chunks: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
-        let (start, end) = (keys::uploads_from(bucket, key.as_str()), keys::uploads_after(bucket, key));
-        let uploads: Vec<UploadRow> =
-            collect(self.view, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?;
-        for UploadRow { upload, .. } in uploads {
-            let parts = uploads::parts(self.view, bucket, key, upload, 0, usize::MAX)?;
-            let is_used = |part: &Part| part.chunks.iter().any(|c| chunks.contains(&(c.fid.volume, c.fid.key)));
-            let (used, left): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(_, part)| is_used(part));
-            if used.is_empty() {
-                continue;
-            }
-            for (number, part) in used {
-                let row = keys::part(bucket, key, upload, number);
-                self.part_replaced(bucket, Some(part.size), None)?;
-                self.view.delete(row);
-            }
-            self.drop_upload(stamp, bucket, key, upload, left)?;
-        }
-        Ok(())
+    if uploads::upload(apply.view, bucket, key, upload)?.is_none() {
+        return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
     }
+    if !(1..=PART_NUMBER_MAX).contains(&number) {
+        return Ok(Outcome::Upload(UploadOutcome::InvalidPart(number)));
+    }
+    if part.chunks.len() > CHUNKS_IN_ROW_MAX {
+        return Ok(Outcome::Refused(Refusal::TooLarge));
+    }
+    if reclaim::is_behind_horizon(apply, &part.chunks) {
+        return Ok(Outcome::Refused(Refusal::TookTooLong));
+    }
+    let row = keys::part(bucket, key, upload, number);
+    let replaced: Option<Part> = read(apply.view, &row)?;
+    apply.part_replaced(bucket, replaced.as_ref().map(|part| part.size), Some(part.size))?;
+    // Put the replaced part into the reclaim queue only if its chunks differ from those of the new part. If a
+    // request is applied twice, both parts have the same chunks, which are still in use
+    // (retry-under-request-id).
+    if let Some(replaced) = replaced.filter(|replaced| replaced.chunks != part.chunks) {
+        apply.queue_part(stamp, bucket, key, upload, number, replaced);
+    }
+    apply.view.put(row, part.to_record());
+    apply.stamped(stamp);
+    Ok(Outcome::Upload(UploadOutcome::PartStored))
+}
 
-    /// Removes an upload's row, and moves its remaining parts into the reclaim queue.
-    pub(super) fn drop_upload(
-        &mut self,
-        stamp: Stamp,
-        bucket: BucketId,
-        key: &ObjectKey,
-        upload: UploadId,
-        parts: impl IntoIterator<Item = (u16, Part)>,
-    ) -> Result<(), MachineError> {
-        self.view.delete(keys::upload(bucket, key, upload));
-        self.count_uploads(bucket, -1)?;
-        for (number, part) in parts {
+pub(super) fn complete_upload(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    upload: UploadId,
+    choice: Choice,
+) -> Result<Outcome, MachineError> {
+    let Choice { parts: choices, mode, condition, checksums } = choice;
+    if let Some(response) = local::remembered(apply, &keys::completion(upload))? {
+        return Ok(response);
+    }
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
+    }
+    let Some(row) = uploads::upload(apply.view, bucket, &key, upload)? else {
+        return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
+    };
+    let mut stored: BTreeMap<u16, Part> =
+        uploads::parts(apply.view, bucket, &key, upload, 0, usize::MAX)?.into_iter().collect();
+    let chosen = match choose(&mut stored, &choices) {
+        Ok(chosen) => chosen,
+        Err(outcome) => return Ok(outcome),
+    };
+    let before = objects::before(apply, bucket, &key)?;
+    if !before.meets(&condition) {
+        return Ok(Outcome::Refused(Refusal::PreconditionFailed));
+    }
+    let used: Vec<(u16, u64)> = chosen.iter().map(|(number, part)| (*number, part.size)).collect();
+    let also_queued = if Planted::CompletedPartsReclaimed.is_enabled() { chosen.clone() } else { Vec::new() };
+    let body = match assemble(chosen, row.attributes, checksums) {
+        Ok(body) => body,
+        Err(outcome) => return Ok(outcome),
+    };
+    let (etag, size, version) = (body.etag.clone(), body.size, mode.version_id(stamp));
+    let response =
+        Outcome::Upload(UploadOutcome::Completed { stamp, etag, size, version, checksums: body.checksums.clone() });
+    if let Some(refusal) =
+        objects::store(apply, stamp, bucket, key.clone(), New::of(mode, VersionKind::Object(body)), before)?
+    {
+        return Ok(refusal);
+    }
+    for (number, size) in used {
+        let row = keys::part(bucket, &key, upload, number);
+        apply.part_replaced(bucket, Some(size), None)?;
+        apply.view.delete(row);
+    }
+    drop_upload(apply, stamp, bucket, &key, upload, stored.into_iter().chain(also_queued))?;
+    local::remember_completion(apply, upload, &response)?;
+    Ok(response)
+}
+
+/// Aborts an upload. An abort adds nothing to the bucket, so it is allowed even while writes to the bucket are
+/// blocked (a write freeze).
+pub(super) fn abort_upload(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: &ObjectKey,
+    upload: UploadId,
+) -> Result<Outcome, MachineError> {
+    if uploads::upload(apply.view, bucket, key, upload)?.is_none() {
+        return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
+    }
+    let parts = uploads::parts(apply.view, bucket, key, upload, 0, usize::MAX)?;
+    drop_upload(apply, stamp, bucket, key, upload, parts)?;
+    apply.stamped(stamp);
+    Ok(Outcome::Upload(UploadOutcome::Aborted))
+}
+
+/// Ends the uploads whose parts make up `body`. This is called when this datacenter has lost the log entry of a
+/// successful Complete, and restores that entry from another datacenter. The rows of the upload still exist here,
+/// but the parts now belong to the object.
+pub(super) fn end_completed_uploads(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: &ObjectKey,
+    body: &ObjectBody,
+) -> Result<(), MachineError> {
+    if body.parts.is_empty() && !body.shares_chunks() {
+        return Ok(());
+    }
+    let chunks: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
+    let (start, end) = (keys::uploads_from(bucket, key.as_str()), keys::uploads_after(bucket, key));
+    let uploads: Vec<UploadRow> =
+        collect(apply.view, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?;
+    for UploadRow { upload, .. } in uploads {
+        let parts = uploads::parts(apply.view, bucket, key, upload, 0, usize::MAX)?;
+        let is_used = |part: &Part| part.chunks.iter().any(|c| chunks.contains(&(c.fid.volume, c.fid.key)));
+        let (used, left): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(_, part)| is_used(part));
+        if used.is_empty() {
+            continue;
+        }
+        for (number, part) in used {
             let row = keys::part(bucket, key, upload, number);
-            self.part_replaced(bucket, Some(part.size), None)?;
-            self.view.delete(row);
-            self.queue_part(stamp, bucket, key, upload, number, part);
+            apply.part_replaced(bucket, Some(part.size), None)?;
+            apply.view.delete(row);
         }
-        Ok(())
+        drop_upload(apply, stamp, bucket, key, upload, left)?;
     }
+    Ok(())
+}
+
+/// Removes an upload's row, and moves its remaining parts into the reclaim queue.
+pub(super) fn drop_upload(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: &ObjectKey,
+    upload: UploadId,
+    parts: impl IntoIterator<Item = (u16, Part)>,
+) -> Result<(), MachineError> {
+    apply.view.delete(keys::upload(bucket, key, upload));
+    apply.count_uploads(bucket, -1)?;
+    for (number, part) in parts {
+        let row = keys::part(bucket, key, upload, number);
+        apply.part_replaced(bucket, Some(part.size), None)?;
+        apply.view.delete(row);
+        apply.queue_part(stamp, bucket, key, upload, number, part);
+    }
+    Ok(())
 }
 
 /// Takes the chosen parts out of `stored`, in their order, or returns why the choice is invalid (S3,

@@ -31,150 +31,152 @@ use crate::record::{Row, count, read};
 /// freezes within seconds, so a greater number means that something is wrong.
 pub const ATTEMPTS_MAX: usize = 64;
 
-impl Apply<'_, '_> {
-    /// Sets (`raised` is true) or lifts one attempt's write freeze. Returns false if the freeze could not be set
-    /// because `ATTEMPTS_MAX` other attempts have already frozen the bucket.
-    pub(super) fn write_freeze(
-        &mut self,
-        bucket: BucketId,
-        attempt: WriteFreezeAttempt,
-        raised: bool,
-    ) -> Result<bool, MachineError> {
-        let mut is_done = true;
-        self.change_write_freezes(bucket, |row| match raised {
-            true => is_done = raise(row, attempt),
-            false => lift(row, attempt),
-        })?;
-        if raised && is_done {
-            self.mark_open(bucket, true)?;
-        }
-        Ok(is_done)
+/// Sets (`raised` is true) or lifts one attempt's write freeze. Returns false if the freeze could not be set
+/// because `ATTEMPTS_MAX` other attempts have already frozen the bucket.
+pub(super) fn write_freeze(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+    raised: bool,
+) -> Result<bool, MachineError> {
+    let mut is_done = true;
+    change_write_freezes(apply, bucket, |row| match raised {
+        true => is_done = raise(row, attempt),
+        false => lift(row, attempt),
+    })?;
+    if raised && is_done {
+        mark_open(apply, bucket, true)?;
     }
+    Ok(is_done)
+}
 
-    /// Adopts a bucket's home from the catalog, unless a newer home is already known. Also lifts one attempt's write
-    /// freeze.
-    pub(super) fn settle(
-        &mut self,
-        bucket: BucketId,
-        attempt: WriteFreezeAttempt,
-        home: BucketHome,
-    ) -> Result<(), MachineError> {
-        self.change_write_freezes(bucket, |row| {
-            if row.home.is_none_or(|known| known.changed < home.changed) {
-                row.home = Some(home);
-            }
-            lift(row, attempt);
-        })
-    }
+/// Adopts a bucket's home from the catalog, unless a newer home is already known. Also lifts one attempt's write
+/// freeze.
+pub(super) fn settle(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+    home: BucketHome,
+) -> Result<(), MachineError> {
+    change_write_freezes(apply, bucket, |row| {
+        if row.home.is_none_or(|known| known.changed < home.changed) {
+            row.home = Some(home);
+        }
+        lift(row, attempt);
+    })
+}
 
-    /// Merges another datacenter's write freezes and home into the local row. A copied freeze may belong to an attempt
-    /// that has already ended. Such a freeze is treated as abandoned: it is lifted later, once the coordinator's
-    /// datacenter has reported the outcome.
-    pub(super) fn merge_write_freeze(&mut self, bucket: BucketId, other: &WriteFreezeRow) -> Result<(), MachineError> {
-        let mut has_new = false;
-        self.change_write_freezes(bucket, |row| {
-            for attempt in &other.attempts {
-                has_new |= !row.attempts.contains(attempt) && raise(row, *attempt);
-            }
-            if let Some(home) = other.home
-                && row.home.is_none_or(|known| known.changed < home.changed)
-            {
-                row.home = Some(home);
-            }
-        })?;
-        if has_new { self.mark_open(bucket, true) } else { Ok(()) }
-    }
+/// Merges another datacenter's write freezes and home into the local row. A copied freeze may belong to an attempt
+/// that has already ended. Such a freeze is treated as abandoned: it is lifted later, once the coordinator's
+/// datacenter has reported the outcome.
+pub(super) fn merge_write_freeze(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    other: &WriteFreezeRow,
+) -> Result<(), MachineError> {
+    let mut has_new = false;
+    change_write_freezes(apply, bucket, |row| {
+        for attempt in &other.attempts {
+            has_new |= !row.attempts.contains(attempt) && raise(row, *attempt);
+        }
+        if let Some(home) = other.home
+            && row.home.is_none_or(|known| known.changed < home.changed)
+        {
+            row.home = Some(home);
+        }
+    })?;
+    if has_new { mark_open(apply, bucket, true) } else { Ok(()) }
+}
 
-    fn change_write_freezes(
-        &mut self,
-        bucket: BucketId,
-        change: impl FnOnce(&mut WriteFreezeRow),
-    ) -> Result<(), MachineError> {
-        let key = keys::write_freeze(bucket);
-        let before: WriteFreezeRow = read(self.view, &key)?.unwrap_or_default();
-        let mut row = before.clone();
-        change(&mut row);
-        if row == before {
-            return Ok(());
-        }
-        if row.attempts.is_empty() {
-            self.mark_open(bucket, false)?;
-        }
-        if row == WriteFreezeRow::default() {
-            self.view.delete(key);
-            self.state.write_freezes = self.state.write_freezes.saturating_sub(1);
-        } else {
-            self.view.put(key, row.to_record());
-            self.state.write_freezes += u32::from(before == WriteFreezeRow::default());
-        }
-        Ok(())
+fn change_write_freezes(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    change: impl FnOnce(&mut WriteFreezeRow),
+) -> Result<(), MachineError> {
+    let key = keys::write_freeze(bucket);
+    let before: WriteFreezeRow = read(apply.view, &key)?.unwrap_or_default();
+    let mut row = before.clone();
+    change(&mut row);
+    if row == before {
+        return Ok(());
     }
+    if row.attempts.is_empty() {
+        mark_open(apply, bucket, false)?;
+    }
+    if row == WriteFreezeRow::default() {
+        apply.view.delete(key);
+        apply.state.write_freezes = apply.state.write_freezes.saturating_sub(1);
+    } else {
+        apply.view.put(key, row.to_record());
+        apply.state.write_freezes += u32::from(before == WriteFreezeRow::default());
+    }
+    Ok(())
+}
 
-    pub(super) fn mark_open(&mut self, bucket: BucketId, open: bool) -> Result<(), MachineError> {
-        let marker = keys::open_write_freeze(bucket);
-        if self.view.get(&marker)?.is_some() == open {
-            return Ok(());
-        }
-        let count = count(self.view, keys::OPEN_WRITE_FREEZE_COUNT)?.unwrap_or(0);
-        let count = if open {
-            self.view.put(marker, Vec::new());
-            count + 1
-        } else {
-            self.view.delete(marker);
-            count.saturating_sub(1)
-        };
-        self.view.put(keys::OPEN_WRITE_FREEZE_COUNT.to_vec(), count.to_be_bytes().to_vec());
-        Ok(())
+pub(super) fn mark_open(apply: &mut Apply<'_, '_>, bucket: BucketId, open: bool) -> Result<(), MachineError> {
+    let marker = keys::open_write_freeze(bucket);
+    if apply.view.get(&marker)?.is_some() == open {
+        return Ok(());
     }
+    let count = count(apply.view, keys::OPEN_WRITE_FREEZE_COUNT)?.unwrap_or(0);
+    let count = if open {
+        apply.view.put(marker, Vec::new());
+        count + 1
+    } else {
+        apply.view.delete(marker);
+        count.saturating_sub(1)
+    };
+    apply.view.put(keys::OPEN_WRITE_FREEZE_COUNT.to_vec(), count.to_be_bytes().to_vec());
+    Ok(())
+}
 
-    /// The outcome with which this partition refuses the bucket's mutations, or `None` if it accepts them.
-    pub(super) fn refusal(&self, bucket: BucketId) -> Result<Option<Outcome>, MachineError> {
-        if self.state.write_freezes == 0 {
-            return Ok(None);
-        }
-        let Some(row) = read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))? else {
-            return Ok(None);
-        };
-        if !row.attempts.is_empty() && !Planted::WriteFreezeIgnored.is_enabled() {
-            return Ok(Some(Outcome::Refused(Refusal::Frozen)));
-        }
-        let home = row.home.and_then(|home| home.datacenter).filter(|home| *home != self.datacenter());
-        Ok(home
-            .filter(|_| !Planted::HomeIgnored.is_enabled())
-            .map(|home| Outcome::Refused(Refusal::HomeElsewhere { home })))
+/// The outcome with which this partition refuses the bucket's mutations, or `None` if it accepts them.
+pub(super) fn refusal(apply: &Apply<'_, '_>, bucket: BucketId) -> Result<Option<Outcome>, MachineError> {
+    if apply.state.write_freezes == 0 {
+        return Ok(None);
     }
+    let Some(row) = read::<WriteFreezeRow>(apply.view, &keys::write_freeze(bucket))? else {
+        return Ok(None);
+    };
+    if !row.attempts.is_empty() && !Planted::WriteFreezeIgnored.is_enabled() {
+        return Ok(Some(Outcome::Refused(Refusal::Frozen)));
+    }
+    let home = row.home.and_then(|home| home.datacenter).filter(|home| *home != apply.datacenter());
+    Ok(home
+        .filter(|_| !Planted::HomeIgnored.is_enabled())
+        .map(|home| Outcome::Refused(Refusal::HomeElsewhere { home })))
+}
 
-    /// Records a write of another datacenter as a conflict, if this one has taken the bucket over from it and is still
-    /// the home. An ordinary move applies all earlier writes first, so only a takeover leaves such writes.
-    pub(super) fn record_if_late(
-        &mut self,
-        write: Stamp,
-        (bucket, key): (BucketId, &ObjectKey),
-        kind: &VersionKind,
-    ) -> Result<(), MachineError> {
-        if self.state.write_freezes == 0 || self.view.get(&keys::takeover(bucket, write.datacenter))?.is_none() {
-            return Ok(());
-        }
-        let row: WriteFreezeRow = read(self.view, &keys::write_freeze(bucket))?.unwrap_or_default();
-        let home = row.home.filter(|home| home.datacenter == Some(self.datacenter()));
-        // During a move, the next home may already accept writes, and their stamps are later than the takeover.
-        let Some(home) = home.filter(|home| row.attempts.is_empty() || write < home.changed) else { return Ok(()) };
-        if Planted::LateWriteNotListed.is_enabled() {
-            return Ok(());
-        }
-        let late = ConflictRow::Late { bucket, key: key.clone(), takeover: home.changed, write, kind: kind.into() };
-        self.record_conflict(bucket, key.as_str(), &late)
+/// Records a write of another datacenter as a conflict, if this one has taken the bucket over from it and is still
+/// the home. An ordinary move applies all earlier writes first, so only a takeover leaves such writes.
+pub(super) fn record_if_late(
+    apply: &mut Apply<'_, '_>,
+    write: Stamp,
+    (bucket, key): (BucketId, &ObjectKey),
+    kind: &VersionKind,
+) -> Result<(), MachineError> {
+    if apply.state.write_freezes == 0 || apply.view.get(&keys::takeover(bucket, write.datacenter))?.is_none() {
+        return Ok(());
     }
+    let row: WriteFreezeRow = read(apply.view, &keys::write_freeze(bucket))?.unwrap_or_default();
+    let home = row.home.filter(|home| home.datacenter == Some(apply.datacenter()));
+    // During a move, the next home may already accept writes, and their stamps are later than the takeover.
+    let Some(home) = home.filter(|home| row.attempts.is_empty() || write < home.changed) else { return Ok(()) };
+    if Planted::LateWriteNotListed.is_enabled() {
+        return Ok(());
+    }
+    let late = ConflictRow::Late { bucket, key: key.clone(), takeover: home.changed, write, kind: kind.into() };
+    apply.record_conflict(bucket, key.as_str(), &late)
+}
 
-    /// Whether an attempt still holds its write freeze here.
-    pub(super) fn holds_write_freeze(
-        &self,
-        bucket: BucketId,
-        attempt: WriteFreezeAttempt,
-    ) -> Result<bool, MachineError> {
-        let row = read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))?;
-        Ok(row.is_some_and(|row| row.attempts.contains(&attempt)))
-    }
+/// Whether an attempt still holds its write freeze here.
+pub(super) fn holds_write_freeze(
+    apply: &Apply<'_, '_>,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+) -> Result<bool, MachineError> {
+    let row = read::<WriteFreezeRow>(apply.view, &keys::write_freeze(bucket))?;
+    Ok(row.is_some_and(|row| row.attempts.contains(&attempt)))
 }
 
 fn raise(row: &mut WriteFreezeRow, attempt: WriteFreezeAttempt) -> bool {

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
-use crate::apply::Apply;
 use crate::apply::locks::is_same;
 use crate::apply::machine::MachineError;
+use crate::apply::{Apply, moves, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::conflicts::ConflictRow;
 use crate::ids::VersionId;
@@ -41,7 +41,7 @@ impl Apply<'_, '_> {
     pub(in crate::apply) fn transition(&mut self, stamp: Stamp, change: ListChange) -> Result<Outcome, MachineError> {
         let ListChange { bucket, key, version, read, to } = change;
         // The home may not store the class. No condition of a client depends on a transition.
-        match self.refusal(bucket)? {
+        match write_freezes::refusal(self, bucket)? {
             None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
             Some(refusal) => return Ok(refusal),
         }
@@ -53,10 +53,10 @@ impl Apply<'_, '_> {
         };
         let mut row = existing.clone();
         match to {
-            NewList::Copy { .. } if self.is_lent(bucket, &key, row.stamp)? => {
+            NewList::Copy { .. } if moves::is_lent(self, bucket, &key, row.stamp)? => {
                 return Ok(Outcome::Refused(Refusal::BeingRenamed));
             }
-            NewList::Copy { list, .. } if self.is_behind_horizon(&list.chunks) => {
+            NewList::Copy { list, .. } if reclaim::is_behind_horizon(self, &list.chunks) => {
                 return Ok(Outcome::Refused(Refusal::TookTooLong));
             }
             NewList::Copy { class, list } => row.set_list(stamp, Some(&class), list),
