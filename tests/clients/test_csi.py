@@ -24,7 +24,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_tools import protoc
 from nodes import Nodes, eventually
 
-PROTO = Path(__file__).parents[2] / "node/clients/csi/proto"
+PROTO = Path(__file__).parents[2] / "node/drivers/csi/proto"
 DEADLINE_S = 120
 DATA = os.urandom(MIB)
 

@@ -10,11 +10,12 @@ use crate::{PURE_CRATES, demand_none, root, rust_files, shown};
 
 /// The folders of the workspace, the lowest layer first. A crate may depend on the crates of its own and of lower
 /// layers. Cargo itself refuses a cycle inside a layer.
-const LAYERS: [&[&str]; 15] = [
+const LAYERS: [&[&str]; 16] = [
     &["proto/types", "proto/vdisk"],
     &["topology", "replicator"],
     &["node/base", "gossip", "proto/wire"],
     &["node/clients"],
+    &["node/drivers"],
     &["node/metadata"],
     &["node/data"],
     &["node/objects"],
@@ -100,17 +101,17 @@ fn nodes_reach_threads_sockets_and_files_only_through_env() {
     const SOCKETS: &[&str] = &["tokio :: net", "std :: net :: Tcp", "std :: net :: Udp"];
     const FILES: &[&str] = &["std :: fs", "tokio :: fs", " RealDisk"];
     // These don't run inside a node, or they are the way to the machine.
-    const OUTSIDE: [&str; 4] = ["node/base/env", "node/cli", "node/clients/csi", "node/clients/mount"];
+    const OUTSIDE: [&str; 4] = ["node/base/env", "node/cli", "node/drivers/csi", "node/drivers/mount"];
     let exceptions = [
         (THREADS, "node/base/traces"),                          // the exporter
         (THREADS, "node/base/workers"),                         // only on request
         (THREADS, "node/data/chunks/src/md5_lanes.rs"),         // not used in a simulation
         (THREADS, "node/gateways/http/listener/src/access.rs"), // the access log
         (THREADS, "node/metadata/raft/src/salvage.rs"),         // RocksDB's tables
-        (THREADS, "node/clients/vdisk/src/machine/"),           // devices and images of a host
-        (SOCKETS, "node/clients/vdisk/src/machine/"),           // NBD
+        (THREADS, "node/drivers/vdisk/src/machine/"),           // devices and images of a host
+        (SOCKETS, "node/drivers/vdisk/src/machine/"),           // NBD
         (SOCKETS, "node/server/src/config/address.rs"),         // DNS
-        (FILES, "node/clients/vdisk/src/machine/"),             // images
+        (FILES, "node/drivers/vdisk/src/machine/"),             // images
         (FILES, "node/base/authorities"),                       // certificates
         (FILES, "node/gateways/http/listener"),                 // certificates and the access log
         (FILES, "node/maintenance/src/disks/smart.rs"),         // sysfs, and reports that only root may write
