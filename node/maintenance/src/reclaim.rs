@@ -554,7 +554,7 @@ impl Reclaim {
         floor: Timestamp,
     ) -> Result<Option<Batch>, String> {
         let mut pace = self.pace.lock().await;
-        tokio::time::sleep_until(pace.free_at).await;
+        tokio::time::sleep_until(pace.free_at()).await;
         let (began, reclaim) = (Instant::now(), Arc::clone(self));
         let is_idle = pace.is_idle(began, self.local.meta.request_count());
         let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.caught_up_at);

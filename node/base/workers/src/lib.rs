@@ -4,6 +4,7 @@
 //! Invariants: a panic in anything that was started here reaches the supervisor's panic handler, which ends the process
 //! of a node. A worker is listed from its start until its future is dropped.
 
+mod pacer;
 mod panics;
 mod report;
 mod supervisor;
@@ -11,6 +12,7 @@ mod supervisor;
 mod tests;
 mod worker;
 
+pub use pacer::Pacer;
 pub use panics::{contain_blocking_panics, contain_panics, end_process, end_process_on_panic};
 pub use report::{Health, WorkError, WorkerReport, WorkerState};
 pub use supervisor::Workers;

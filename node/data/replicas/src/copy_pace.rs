@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use meridian_workers::Pacer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -52,13 +53,13 @@ struct Pace {
     /// The total latency and the number of the appends since the last piece.
     recent: (Duration, u32),
     factor: u32,
-    /// The end of the last pause. The pauses of concurrent copies run one after another and do not overlap.
-    free_at: Option<Instant>,
+    /// The pauses of concurrent copies run one after another and do not overlap.
+    pauses: Pacer,
 }
 
 impl Pace {
     fn appended(&mut self, now: Instant, latency: Duration) {
-        if self.free_at.is_some_and(|free_at| now < free_at + COPYING_FOR) {
+        if self.pauses.free_at().is_some_and(|free_at| now < free_at + COPYING_FOR) {
             self.recent = (self.recent.0 + latency, self.recent.1 + 1);
             return;
         }
@@ -73,9 +74,7 @@ impl Pace {
         let latencies = sum.checked_div(count).zip(self.usual);
         let is_delayed = latencies.is_some_and(|(recent, usual)| recent > 2 * usual + DELAY_ALLOWED);
         self.factor = if is_delayed { (2 * self.factor).clamp(1, PAUSE_FACTOR_MAX) } else { self.factor / 2 };
-        let free_at = self.free_at.map_or(now, |free_at| free_at.max(now)) + (took * self.factor).min(PAUSE_MAX);
-        self.free_at = Some(free_at);
-        free_at
+        self.pauses.reserve(now, (took * self.factor).min(PAUSE_MAX))
     }
 }
 

@@ -101,7 +101,7 @@ impl Reclaim {
             return Ok(Reviews::default());
         }
         let mut pace = self.pace.lock().await;
-        tokio::time::sleep_until(pace.free_at).await;
+        tokio::time::sleep_until(pace.free_at()).await;
         let (began, reclaim, unread) = (Instant::now(), Arc::clone(self), self.unread(partition));
         let is_idle = pace.is_idle(began, self.local.meta.request_count());
         let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.reviewed_at);

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use meridian_workers::Pacer;
 use tokio::time::Instant;
 
 /// The maximum number of rows per second, summed over the partitions that this node leads.
@@ -27,8 +28,7 @@ const MEASURED_FOR: Duration = Duration::from_millis(200);
 
 /// Shared by the partitions of one node.
 pub(crate) struct ReclaimPace {
-    /// When the next batch may begin.
-    pub(crate) free_at: Instant,
+    batches: Pacer,
     /// When the current measurement began, and the node's count of requests at that time.
     measured: (Instant, u64),
     requests_per_second: u64,
@@ -36,7 +36,7 @@ pub(crate) struct ReclaimPace {
 
 impl ReclaimPace {
     pub(crate) fn new(now: Instant, requests: u64) -> Self {
-        Self { free_at: now, measured: (now, requests), requests_per_second: 0 }
+        Self { batches: Pacer::default(), measured: (now, requests), requests_per_second: 0 }
     }
 
     /// Whether the node is idle. `requests` is the total number of requests since the node started.
@@ -55,7 +55,12 @@ impl ReclaimPace {
             Speed::Full => ROWS_PER_SECOND_MAX,
             Speed::Reduced => (ROWS_PER_SECOND_BUSY + self.requests_per_second).min(ROWS_PER_SECOND_MAX),
         };
-        self.free_at = began + Duration::from_micros(rows as u64 * 1_000_000 / rate);
+        self.batches.reserve_at_rate(began, rows, rate);
+    }
+
+    /// When the next batch may begin.
+    pub(crate) fn free_at(&self) -> Instant {
+        self.batches.free_at().unwrap_or(self.measured.0)
     }
 }
 
@@ -91,7 +96,7 @@ mod tests {
         let (now, count) = (pace.measured.0 + Duration::from_secs(1), pace.measured.1 + requests);
         let speed = Speed::of(pace.is_idle(now, count), true, Duration::ZERO);
         pace.note_batch(speed, now, 100_000);
-        (100_000.0 / (pace.free_at - now).as_secs_f64()).round() as u64
+        (100_000.0 / (pace.free_at() - now).as_secs_f64()).round() as u64
     }
 
     #[test]

@@ -26,7 +26,6 @@
 //! or the import refuses or reports the difference (import-never-weakens).
 
 mod archive;
-mod bandwidth;
 pub mod base;
 mod copier;
 pub mod document;

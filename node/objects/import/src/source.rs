@@ -25,11 +25,11 @@ use meridian_object::{ByteStream, StreamError};
 use meridian_s3_client::xml::{Element, XmlError};
 use meridian_s3_client::{HttpClient, RequestBody, SendError, Signer, read_body, whole_body};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Scope, SecretKey};
+use meridian_workers::Pacer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::addressing::{Address, LiteralForms};
-use crate::bandwidth::Bandwidth;
 use crate::link::ImportLink;
 use crate::object_head::{ObjectHead, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
@@ -150,7 +150,9 @@ pub struct Source {
     /// The cached `Traits` of the bucket, with the time when they were requested.
     traits: Mutex<Option<(Traits, Instant)>>,
     literal: Mutex<LiteralForms>,
-    bandwidth: Bandwidth,
+    /// For all transfers together. 0 means no limit.
+    bytes_per_second: u64,
+    pacer: Mutex<Pacer>,
 }
 
 impl Source {
@@ -173,7 +175,8 @@ impl Source {
             signer: Signer::new(credentials, Scope::new(link.region.clone(), "s3"), Arc::new(SystemClock::new())),
             traits: Mutex::new(None),
             literal: Mutex::default(),
-            bandwidth: Bandwidth::new(link.bytes_per_second),
+            bytes_per_second: link.bytes_per_second,
+            pacer: Mutex::default(),
         })
     }
 
@@ -576,7 +579,11 @@ fn paced(body: Incoming, source: Arc<Source>) -> ByteStream {
         match tokio::time::timeout(IDLE_MAX, body.next()).await {
             Ok(None) => None,
             Ok(Some(Ok(bytes))) => {
-                source.bandwidth.take(bytes.len()).await;
+                if source.bytes_per_second > 0 {
+                    let until =
+                        source.pacer.lock().reserve_at_rate(Instant::now(), bytes.len(), source.bytes_per_second);
+                    tokio::time::sleep_until(until).await;
+                }
                 Some((Ok(bytes), Some((body, source))))
             }
             Ok(Some(Err(error))) => Some((Err(failed(format!("the transfer from the source failed: {error}"))), None)),
