@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use meridian_env::Cache;
 use meridian_index::needle_owners_with_history;
 use meridian_replication::Local;
 use meridian_types::{NeedleKey, VolumeId};
-use parking_lot::Mutex;
 
 /// The maximum number of objects that a search returns from one partition.
 const OBJECTS_FOUND_MAX: usize = 1000;
+const NEEDLES_KEPT_MAX: usize = 65_536;
 
 /// A bucket and a key.
 type Object = (String, String);
@@ -21,17 +22,17 @@ type Object = (String, String);
 pub(crate) struct NeedleObjects {
     local: Arc<Local>,
     /// For each needle that was searched, its object, or `None` if the object was not found.
-    found: Mutex<BTreeMap<(VolumeId, NeedleKey), Option<Object>>>,
+    found: Cache<(VolumeId, NeedleKey), Option<Object>, NEEDLES_KEPT_MAX>,
 }
 
 impl NeedleObjects {
     pub fn new(local: &Arc<Local>) -> Arc<Self> {
-        Arc::new(Self { local: Arc::clone(local), found: Mutex::default() })
+        Arc::new(Self { local: Arc::clone(local), found: Cache::default() })
     }
 
     /// Searches the partitions on this node for the objects that `needles` belong to.
     pub(crate) async fn find_objects(&self, mut needles: BTreeSet<(VolumeId, NeedleKey)>) {
-        needles.retain(|needle| !self.found.lock().contains_key(needle));
+        needles.retain(|needle| !self.found.contains_key(needle));
         if needles.is_empty() {
             return;
         }
@@ -51,16 +52,12 @@ impl NeedleObjects {
         let found: BTreeMap<_, _> = owners
             .map(|owner| ((owner.volume, owner.needle), (self.local.bucket_name(owner.bucket), owner.key.to_string())))
             .collect();
-        let mut known = self.found.lock();
-        if known.len() > OBJECTS_FOUND_MAX {
-            known.clear();
-        }
-        known.extend(needles.into_iter().map(|needle| (needle, found.get(&needle).cloned())));
+        needles.into_iter().for_each(|needle| self.found.insert(needle, found.get(&needle).cloned()));
     }
 
     /// The bucket and the key of the object that a needle belongs to, if `find_objects` has found it.
     pub(crate) fn object_of(&self, needle: (VolumeId, NeedleKey)) -> Option<Object> {
-        self.found.lock().get(&needle).cloned().flatten()
+        self.found.get(&needle).flatten()
     }
 }
 

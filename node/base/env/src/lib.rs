@@ -11,6 +11,7 @@
 
 mod backoff;
 mod bound;
+mod cache;
 mod clock;
 pub mod disk;
 mod disk_room;
@@ -25,6 +26,7 @@ mod stop_point;
 
 pub use backoff::Backoff;
 pub use bound::BoundError;
+pub use cache::Cache;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use disk::{Disk, DiskError, DiskFile, OnDemandDisk, RealDisk};
 pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};

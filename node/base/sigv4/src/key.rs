@@ -7,11 +7,11 @@
 //! Invariants: the cache holds at most `KEYS_CACHED_MAX` keys; only verified requests add keys, so that unauthenticated
 //! clients cannot fill the cache.
 
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use aws_lc_rs::{digest, hmac};
+use quick_cache::sync::Cache;
 use zeroize::Zeroizing;
 
 use crate::seal::ClusterKey;
@@ -119,38 +119,29 @@ impl Derived {
 }
 
 /// The signing keys of verified requests. Only the latest signing key is kept for each access key.
-pub(crate) struct KeyCache(Mutex<HashMap<String, Derived>>);
+pub(crate) struct KeyCache(Cache<String, Arc<Derived>>);
 
 impl KeyCache {
     pub fn new() -> Self {
-        Self(Mutex::new(HashMap::new()))
+        Self(Cache::new(KEYS_CACHED_MAX))
     }
 
     /// The cached key of `access_key`, if its secret, day and scope match.
     pub fn get(&self, access_key: &str, secret: &SecretKey, day: &str, scope: &Scope) -> Option<Arc<SigningKey>> {
-        let keys = self.lock();
-        keys.get(access_key).filter(|derived| derived.is_of(secret, day, scope)).map(|derived| Arc::clone(&derived.key))
+        self.0
+            .get(access_key)
+            .filter(|derived| derived.is_of(secret, day, scope))
+            .map(|derived| Arc::clone(&derived.key))
     }
 
     pub fn insert(&self, access_key: &str, secret: &SecretKey, day: &str, scope: &Scope, key: Arc<SigningKey>) {
-        let mut keys = self.lock();
-        if keys.len() >= KEYS_CACHED_MAX {
-            // Clear the whole cache instead of evicting by age. That is simpler, and all keys become stale after a day
-            // anyway.
-            keys.clear();
-        }
         let derived = Derived { secret: secret.clone(), day: day.to_owned(), scope: scope.clone(), key };
-        keys.insert(access_key.to_owned(), derived);
+        self.0.insert(access_key.to_owned(), Arc::new(derived));
     }
 
     #[cfg(test)]
     pub fn len(&self) -> usize {
-        self.lock().len()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, Derived>> {
-        // Poisoning can be ignored, because a panic can't leave this map of plain values half changed.
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0.len()
     }
 }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, ready};
+use lru::LruCache;
 use parking_lot::Mutex;
 
 use crate::client::Client;
@@ -44,7 +45,7 @@ pub(crate) struct StoredVersion {
 }
 
 /// A range of an object that is loaded with one request. The last block of an object may be shorter than `size`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Block {
     /// A multiple of `size`.
     start: u64,
@@ -68,52 +69,35 @@ pub struct ReadCache(Arc<Mutex<Blocks>>);
 struct Blocks {
     limit_bytes: u64,
     used_bytes: u64,
-    /// The cached blocks, each with the value of the counter `uses` at its last use.
-    ready: BTreeMap<BlockId, (Bytes, u64)>,
-    by_use: BTreeMap<u64, BlockId>,
+    ready: LruCache<BlockId, Bytes>,
     loading: BTreeMap<BlockId, Loading>,
-    uses: u64,
 }
 
 impl Blocks {
-    fn get(&mut self, id: &BlockId) -> Option<Bytes> {
-        self.uses += 1;
-        let (bytes, used) = self.ready.get_mut(id)?;
-        self.by_use.remove(used);
-        *used = self.uses;
-        self.by_use.insert(self.uses, id.clone());
-        Some(bytes.clone())
-    }
-
     fn contains(&self, id: &BlockId) -> bool {
-        self.ready.contains_key(id) || self.loading.contains_key(id)
+        self.ready.contains(id) || self.loading.contains_key(id)
     }
 
     fn insert(&mut self, id: BlockId, bytes: Bytes) {
         self.remove(&id);
-        self.uses += 1;
         self.used_bytes += bytes.len() as u64;
-        self.by_use.insert(self.uses, id.clone());
-        self.ready.insert(id, (bytes, self.uses));
+        self.ready.put(id, bytes);
         while self.used_bytes > self.limit_bytes
-            && let Some((_, oldest)) = self.by_use.pop_first()
+            && let Some((_, oldest)) = self.ready.pop_lru()
         {
-            self.remove(&oldest);
+            self.used_bytes -= oldest.len() as u64;
         }
     }
 
     fn remove(&mut self, id: &BlockId) {
-        if let Some((bytes, used)) = self.ready.remove(id) {
-            self.used_bytes -= bytes.len() as u64;
-            self.by_use.remove(&used);
-        }
+        self.used_bytes -= self.ready.pop(id).map_or(0, |bytes| bytes.len() as u64);
     }
 }
 
 impl ReadCache {
     pub fn new(limit_bytes: u64) -> Self {
-        let (ready, by_use, loading) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(Blocks { limit_bytes, used_bytes: 0, ready, by_use, loading, uses: 0 })))
+        let (ready, loading) = (LruCache::unbounded(), BTreeMap::new());
+        Self(Arc::new(Mutex::new(Blocks { limit_bytes, used_bytes: 0, ready, loading })))
     }
 
     /// Returns a reader that reads one version of an object through this cache.
@@ -200,7 +184,7 @@ impl CachedReader {
                 .find(|block| blocks.contains(&self.id(*block)))
                 .unwrap_or(Block::containing(offset, size));
             let id = self.id(block);
-            let loading = match blocks.get(&id) {
+            let loading = match blocks.ready.get(&id).cloned() {
                 Some(bytes) => ready(Ok(bytes)).boxed().shared(),
                 None => blocks.loading.entry(id).or_insert_with(|| self.request(block)).clone(),
             };

@@ -1,6 +1,5 @@
 //! The routes of WebDAV: signs a user in, applies the limits, and passes the request to its method.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +13,12 @@ use axum::routing::any;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt;
+use meridian_env::Cache;
 use meridian_http_api::{Caller, S3Handler, TooMany, refuse};
 use meridian_http_listener::{KeyLimits, KeyPermit, Peer};
 use meridian_object::Objects;
 use meridian_sigv4::{Credentials, SecretKey};
 use meridian_workers::contain_panics;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
@@ -52,7 +51,7 @@ struct DavState {
     requests: Arc<KeyLimits>,
     buffers: Arc<KeyLimits>,
     /// The verified key pairs, each with its account and the time when its entry expires.
-    known: Arc<Mutex<BTreeMap<KeyPair, (String, Instant)>>>,
+    known: Arc<Cache<KeyPair, (String, Instant), KNOWN_MAX>>,
 }
 
 /// The routes below `/dav`. `is_on` is `rest.webdav` of `node.toml`.
@@ -164,16 +163,12 @@ impl DavState {
         let pair = (access_key.clone(), secret_key.digest());
         let (transport, keys) = (InMemory { s3: Arc::clone(&self.s3), peer }, Credentials { access_key, secret_key });
         let session = Session::new(transport, keys, &self.objects, self.locks.clone());
-        let cached = self.known.lock().get(&pair).filter(|(_, until)| *until > Instant::now()).cloned();
+        let cached = self.known.get(&pair).filter(|(_, until)| *until > Instant::now());
         if let Some((account, _)) = cached {
             return Ok((session, account));
         }
         let account = session.account().await?;
-        let mut known = self.known.lock();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
-        }
-        known.insert(pair, (account.clone(), Instant::now() + KNOWN_FOR));
+        self.known.insert(pair, (account.clone(), Instant::now() + KNOWN_FOR));
         Ok((session, account))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use meridian_env::Cache;
 use meridian_index::query::{Group, Rights};
 use meridian_index::{GroupRow, MemberKind, UserRow, present};
 use meridian_rows::ObjectError;
@@ -143,11 +144,14 @@ pub(crate) struct UserDirectory {
     pub(crate) drivers: HashMap<String, Vec<String>>,
 }
 
+/// The most access keys in the cache.
+const IDENTITIES_MAX: usize = 4096;
+
 #[derive(Default)]
 pub(crate) struct Remembered {
     /// The catalog's count of changes when these entries were cached. They are valid until that count changes.
     changes: u64,
-    pub(crate) keys: HashMap<String, KeyHolder>,
+    pub(crate) keys: Cache<String, KeyHolder, IDENTITIES_MAX>,
     pub(crate) people: Option<Arc<UserDirectory>>,
 }
 

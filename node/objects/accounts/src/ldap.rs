@@ -4,12 +4,12 @@
 //! 5.1.2). What the directory has said about a user counts for at most `LdapConfig::refresh`. A wrong name and a wrong
 //! password get the same error.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
+use meridian_env::Cache;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::sync::Semaphore;
@@ -21,7 +21,7 @@ use crate::identity::SignOnError;
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Concurrent checks of passwords. Anonymous clients can cause them, so look-ups for sessions do not count.
 const LOGINS_MAX: usize = 32;
-/// When the cache has this many users, it is emptied.
+/// The most users in the cache.
 const USERS_MAX: usize = 4096;
 const LOGIN_LENGTH_MAX: usize = 256;
 /// After a failed look-up, the requests of that user fail at once for this long.
@@ -67,12 +67,12 @@ type Known = tokio::sync::Mutex<Option<(Instant, Result<Option<Person>, String>)
 pub(crate) struct Directory {
     pub config: LdapConfig,
     logins: Semaphore,
-    known: Mutex<BTreeMap<String, Arc<Known>>>,
+    known: Cache<String, Arc<Known>, USERS_MAX>,
 }
 
 impl Directory {
     pub fn new(config: LdapConfig) -> Self {
-        Self { config, logins: Semaphore::new(LOGINS_MAX), known: Mutex::default() }
+        Self { config, logins: Semaphore::new(LOGINS_MAX), known: Cache::default() }
     }
 
     pub async fn sign_in(&self, login: &str, password: &str) -> Result<Person, SignOnError> {
@@ -84,13 +84,14 @@ impl Directory {
         let _slot = timeout(DEADLINE, self.logins.acquire()).await.map_err(busy)?;
         let asked = Instant::now();
         let person = self.look_up(login, Some(password)).await.map_err(SignOnError::Unreachable)?.ok_or_else(wrong)?;
-        *self.entry(login).lock().await = Some((asked + self.config.refresh, Ok(Some(person.clone()))));
+        *self.known.get_or_make(&login.to_owned(), Arc::default).lock().await =
+            Some((asked + self.config.refresh, Ok(Some(person.clone()))));
         Ok(person)
     }
 
     /// `None` if the directory no longer has the user. Concurrent calls for one user share a look-up.
     pub async fn person(&self, login: &str) -> Result<Option<Person>, String> {
-        let (entry, began) = (self.entry(login), Instant::now());
+        let (entry, began) = (self.known.get_or_make(&login.to_owned(), Arc::default), Instant::now());
         let mut known = entry.lock().await;
         if let Some((_, found)) = known.as_ref().filter(|(until, _)| began < *until) {
             return found.clone();
@@ -105,14 +106,6 @@ impl Directory {
     /// Binds and searches as for a user, without the cache.
     pub async fn probe(&self) -> Result<(), String> {
         self.look_up(PROBED_LOGIN, None).await.map(drop)
-    }
-
-    fn entry(&self, login: &str) -> Arc<Known> {
-        let mut known = self.known.lock();
-        if known.len() >= USERS_MAX {
-            known.clear();
-        }
-        Arc::clone(known.entry(login.to_owned()).or_default())
     }
 
     /// Tries the servers in order, until one responds.

@@ -26,10 +26,6 @@ use crate::key_format::check_key_version;
 use crate::quota::Quota;
 use crate::user::unsealed_text;
 
-/// The maximum number of cached access keys. If the cache is full when a key is added, all cached keys are removed
-/// first.
-const IDENTITIES_MAX: usize = 4096;
-
 impl Accounts {
     /// The user of an access key; `None` when there is no such key, or when the key or its user is disabled.
     ///
@@ -40,7 +36,7 @@ impl Accounts {
         check_key_version(&self.cluster_keys, access_key)?;
         if self.rows.meta().is_current(PartitionId::CATALOG) {
             let changes = queries::user_changes(&self.rows.local_view(PartitionId::CATALOG)?).map_err(index_error)?;
-            if let Some(found) = self.identities.at(changes, |remembered| remembered.keys.get(access_key).cloned()) {
+            if let Some(found) = self.identities.at(changes, |remembered| remembered.keys.get(access_key)) {
                 return Ok(Some(found));
             }
         }
@@ -49,9 +45,6 @@ impl Accounts {
         let found = self.opened(rights, access_key)?;
         if let Some(found) = &found {
             self.identities.at(changes, |remembered| {
-                if remembered.keys.len() >= IDENTITIES_MAX {
-                    remembered.keys.clear();
-                }
                 remembered.keys.insert(access_key.to_owned(), found.clone());
             });
         }

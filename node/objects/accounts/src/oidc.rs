@@ -6,7 +6,6 @@
 //!
 //! Source: <https://openid.net/specs/openid-connect-core-1_0.html>, section 3.1.3.7; RFC 7636
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use http::header::CONTENT_TYPE;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
 use jsonwebtoken::{DecodingKey, Validation};
 use meridian_authorities::{Authorities, with_thumbprints};
+use meridian_env::Cache;
 use meridian_s3_client::HttpClient;
 use parking_lot::Mutex;
 use rustls::RootCertStore;
@@ -33,7 +33,7 @@ const KEYS_FRESH: Duration = Duration::from_secs(300);
 const KEYS_AGE_MAX: Duration = Duration::from_secs(3600);
 const REFETCH_PAUSE: Duration = Duration::from_secs(5);
 const KEYS_MAX: usize = 100;
-/// When this many providers are cached, the cache is emptied.
+/// The most providers in the cache.
 const ISSUERS_MAX: usize = 256;
 /// Concurrent exchanges of codes. Anonymous clients can cause them.
 const EXCHANGES_MAX: usize = 32;
@@ -107,13 +107,13 @@ struct Issuer {
 pub(crate) struct Issuers {
     roots: OnceCell<RootCertStore>,
     /// By the URL, followed by the thumbprints.
-    known: Mutex<BTreeMap<Vec<String>, Arc<Issuer>>>,
+    known: Cache<Vec<String>, Arc<Issuer>, ISSUERS_MAX>,
     exchanges: Semaphore,
 }
 
 impl Issuers {
     pub fn new(roots: Option<RootCertStore>) -> Self {
-        Self { roots: OnceCell::new_with(roots), known: Mutex::default(), exchanges: Semaphore::new(EXCHANGES_MAX) }
+        Self { roots: OnceCell::new_with(roots), known: Cache::default(), exchanges: Semaphore::new(EXCHANGES_MAX) }
     }
 
     pub async fn verify(
@@ -180,15 +180,11 @@ impl Issuers {
     async fn issuer(&self, settings: &ProviderSettings) -> Arc<Issuer> {
         let system = async || meridian_env::spawn_blocking(|| Authorities::System.load().ok()).await.ok().flatten();
         let roots = self.roots.get_or_init(async || system().await.unwrap_or_else(RootCertStore::empty)).await;
-        let mut known = self.known.lock();
-        if known.len() >= ISSUERS_MAX {
-            known.clear();
-        }
         let place = std::iter::once(&settings.url).chain(&settings.thumbprints).cloned().collect();
-        Arc::clone(known.entry(place).or_insert_with(|| {
+        self.known.get_or_make(&place, || {
             let client = HttpClient::new(with_thumbprints(roots.clone(), &settings.thumbprints), None);
             Arc::new(Issuer { client, published: Mutex::default(), last_fetch: Default::default() })
-        }))
+        })
     }
 }
 

@@ -15,29 +15,28 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use self::upkeep::DriveUsage;
 use async_trait::async_trait;
 use meridian_backup::Drive;
 use meridian_boxed::boxed;
-use meridian_index::BaseKind;
+use meridian_env::Cache;
 use meridian_index::query::{self, Which};
 use meridian_index::{
-    BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
+    BaseKind, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
 use meridian_object::{Base, ListPage, ListRequest, Objects, Place, ReadRow, read_row};
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
-use meridian_types::BucketName;
-use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
+use meridian_types::{BucketId, BucketName, ObjectKey, Stamp, Timestamp};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::bytes::{DriveBytes, Fill};
 use self::store::{DriveStore, Found};
+use self::upkeep::DriveUsage;
 
 /// For this long after a comparison with the remote, a node trusts a row.
 const TRUST: Duration = Duration::from_secs(10);
-/// The most comparisons that a node remembers. Beyond it, it forgets all.
+/// The most comparisons that a node remembers.
 const TRUSTED_MAX: usize = 16_384;
 /// How long the read of a cached object waits for the comparison.
 const CACHED_WAIT: Duration = Duration::from_secs(1);
@@ -52,7 +51,7 @@ pub struct DriveState {
     pub misses: AtomicU64,
     pub evicted_bytes: AtomicU64,
     /// The remote's ETag of a key, and when it was seen.
-    pub(crate) trusted: Mutex<HashMap<(BucketId, ObjectKey), (String, Instant)>>,
+    pub(crate) trusted: Cache<(BucketId, ObjectKey), (String, Instant), TRUSTED_MAX>,
     fills: Mutex<HashMap<(BucketId, ObjectKey), Fill>>,
     pub(crate) usage: Mutex<BTreeMap<BucketId, DriveUsage>>,
     pub(crate) workers: OnceLock<Workers>,
@@ -65,15 +64,11 @@ impl DriveState {
     }
 
     fn trusts(&self, name: &(BucketId, ObjectKey), etag: &str) -> bool {
-        self.trusted.lock().get(name).is_some_and(|(seen, at)| seen == etag && at.elapsed() < TRUST)
+        self.trusted.get(name).is_some_and(|(seen, at)| seen == etag && at.elapsed() < TRUST)
     }
 
     fn trust(&self, name: (BucketId, ObjectKey), etag: &str) {
-        let mut trusted = self.trusted.lock();
-        if trusted.len() >= TRUSTED_MAX {
-            trusted.clear();
-        }
-        trusted.insert(name, (etag.to_owned(), Instant::now()));
+        self.trusted.insert(name, (etag.to_owned(), Instant::now()));
     }
 }
 

@@ -15,7 +15,7 @@
 //! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Nor is the
 //! delete of an object.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use meridian_accounts::{Accounts, Quota};
 use meridian_boxed::boxed;
+use meridian_env::Cache;
 use meridian_index::{BucketRow, Stored, VersionId, VersionMode, query};
 use meridian_rows::{ObjectError, Rows, meta_error};
 use meridian_types::{BucketId, ObjectKey, PartitionId, UploadId, short_bytes};
@@ -39,8 +40,7 @@ const USAGE_WAIT: Duration = Duration::from_secs(2);
 /// its quota would cause a read of all partitions with each write. Writes that need an exact reading within the
 /// interval wait until the interval ends, and then share one reading.
 const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// The maximum number of buckets and accounts whose usage is cached. When it would be exceeded, the whole cache is
-/// cleared.
+/// The maximum number of buckets and accounts whose usage is cached.
 const SUBJECTS_MAX: usize = 1024;
 /// The most buckets of an account, with its forks and disks, as in S3.
 const BUCKETS_OF_ACCOUNT_MAX: u64 = 10_000;
@@ -180,18 +180,7 @@ impl Known {
 
 /// The usage of buckets and accounts that have a quota. The entry of a bucket or account is locked while its usage is
 /// read, so that concurrent writes share one reading.
-#[derive(Default)]
-struct KnownUsage(Mutex<HashMap<Subject, Arc<tokio::sync::Mutex<Known>>>>);
-
-impl KnownUsage {
-    fn of(&self, subject: &Subject) -> Arc<tokio::sync::Mutex<Known>> {
-        let mut subjects = self.0.lock();
-        if subjects.len() >= SUBJECTS_MAX && !subjects.contains_key(subject) {
-            subjects.clear();
-        }
-        Arc::clone(subjects.entry(subject.clone()).or_default())
-    }
-}
+type KnownUsage = Cache<Subject, Arc<tokio::sync::Mutex<Known>>, SUBJECTS_MAX>;
 
 /// Checks writes against the quotas of their buckets and of the buckets' owners.
 pub struct Quotas {
@@ -319,7 +308,8 @@ impl Quotas {
     #[boxed]
     pub async fn check_reservation(&self, owner: &str, bytes: u64) -> Result<(), ObjectError> {
         for limit in self.limits_of_account(owner)?.into_iter().filter(|_| bytes > 0) {
-            let (added, known) = (Stored { count: 0, bytes }, self.known_usage.of(&limit.subject));
+            let (added, known) =
+                (Stored { count: 0, bytes }, self.known_usage.get_or_make(&limit.subject, Arc::default));
             // Another node may just have reserved a whole disk.
             self.rows.query(PartitionId::CATALOG, query::FullCopy {}).await?;
             self.read_usage(&limit.subject, &mut *known.lock().await, true).await;
@@ -397,7 +387,7 @@ impl Quotas {
 
     /// Returns the current usage if a write would exceed the limit. For `exact_since` see `Known::decide`.
     async fn exceeds(&self, limit: &Limit, added: Stored, exact_since: Option<Instant>) -> Option<Stored> {
-        let subject = self.known_usage.of(&limit.subject);
+        let subject = self.known_usage.get_or_make(&limit.subject, Arc::default);
         loop {
             let mut known = subject.lock().await;
             match known.decide(limit.quota, added, exact_since, Instant::now()) {

@@ -1,9 +1,10 @@
-//! A cache for parts of objects, which drops the least recently used. It uses no hashing, so simulations repeat.
+//! A cache for parts of objects, which drops the least recently used.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lru::LruCache;
 
 use super::format::{Entry, Name, PageSpan};
 
@@ -12,18 +13,22 @@ const OVERHEAD_BYTES: usize = 256;
 
 #[derive(Default)]
 pub struct Cache {
-    /// By object and offset, with the time of the last use.
-    items: BTreeMap<(Name, u64), (u64, Item)>,
+    /// By object and offset.
+    items: BTreeMap<(Name, u64), Item>,
     /// The data and the map, each in the order of use. They are apart, so that a scan does not displace the map.
     shares: [Share; 2],
-    clock: u64,
     capacity_bytes: usize,
 }
 
-#[derive(Default)]
 struct Share {
-    uses: BTreeMap<u64, (Name, u64)>,
+    uses: LruCache<(Name, u64), ()>,
     bytes: usize,
+}
+
+impl Default for Share {
+    fn default() -> Self {
+        Self { uses: LruCache::unbounded(), bytes: 0 }
+    }
 }
 
 #[derive(Clone)]
@@ -57,30 +62,26 @@ impl Cache {
         self.capacity_bytes = capacity_bytes;
         while self.bytes() > capacity_bytes {
             let share = &self.shares[usize::from(self.shares[0].bytes <= capacity_bytes / 4)];
-            self.remove(*share.uses.values().next().expect("a share above its size has items"));
+            self.remove(*share.uses.peek_lru().expect("a share above its size has items").0);
         }
     }
 
     /// The item at `offset`, or data that covers it, with the offset at which it begins.
     pub fn get(&mut self, name: Name, offset: u64) -> Option<(u64, Item)> {
-        let (key, (used, item)) = self.items.range_mut((name, 0)..=(name, offset)).next_back()?;
+        let (key, item) = self.items.range((name, 0)..=(name, offset)).next_back()?;
         if key.1 != offset && !matches!(item, Item::Data(data) if offset < key.1 + data.len() as u64) {
             return None;
         }
-        let uses = &mut self.shares[item.share()].uses;
-        self.clock += 1;
-        uses.remove(&std::mem::replace(used, self.clock));
-        uses.insert(self.clock, *key);
+        self.shares[item.share()].uses.promote(key);
         Some((key.1, item.clone()))
     }
 
     pub fn insert(&mut self, name: Name, offset: u64, item: Item) {
         self.remove((name, offset));
-        self.clock += 1;
         let share = &mut self.shares[item.share()];
         share.bytes += item.bytes();
-        share.uses.insert(self.clock, (name, offset));
-        self.items.insert((name, offset), (self.clock, item));
+        share.uses.put((name, offset), ());
+        self.items.insert((name, offset), item);
         self.resize(self.capacity_bytes);
     }
 
@@ -91,9 +92,9 @@ impl Cache {
     }
 
     fn remove(&mut self, key: (Name, u64)) {
-        if let Some((used, item)) = self.items.remove(&key) {
+        if let Some(item) = self.items.remove(&key) {
             let share = &mut self.shares[item.share()];
-            share.uses.remove(&used);
+            share.uses.pop(&key);
             share.bytes -= item.bytes();
         }
     }

@@ -113,7 +113,7 @@ impl DriveBytes {
         let range = wanted.start / BLOCK_BYTES * BLOCK_BYTES..wanted.end.next_multiple_of(BLOCK_BYTES).min(size);
         let source = self.store.read(key, &copy.etag, range.clone()).await.map_err(|error| {
             // The object may have changed, which the client's retry must notice.
-            self.drives.state.trusted.lock().remove(&(self.bucket.id, key.clone()));
+            self.drives.state.trusted.remove(&(self.bucket.id, key.clone()));
             if let ObjectError::Unavailable { reason, .. } = error { reason } else { error.to_string() }
         })?;
         let md5 = self.store.md5_in(&copy.etag).filter(|_| copy.sums.is_empty() && range == (0..size));

@@ -86,7 +86,7 @@ impl Drives {
             }
             Some(found) if found.body.etag == copy.etag => Some(row),
             found => {
-                self.state.trusted.lock().remove(&(bucket.id, key.clone()));
+                self.state.trusted.remove(&(bucket.id, key.clone()));
                 if found.is_none() {
                     // After a failure, the next listing tries again.
                     self.drive_step(bucket, &key, Some(row.stamp), DriveStep::Forget).await.ok();

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use meridian_boxed::boxed;
+use meridian_env::Cache;
 use meridian_index::{BucketHolds, BucketRow, HoldId, HoldKind, HoldRow, ObjectVersion, query};
 use meridian_rows::{ObjectError, meta_error};
 use meridian_types::{BucketId, BucketName, PartitionId, Timestamp};
@@ -112,7 +113,7 @@ pub(super) struct Scans {
     /// The scans of each account. The first account is served next.
     waiting: Mutex<VecDeque<(String, VecDeque<Scan>)>>,
     wanted: Notify,
-    measured: Mutex<BTreeMap<BucketId, Measurement>>,
+    measured: Cache<BucketId, Measurement, MEASUREMENTS_MAX>,
 }
 
 enum Scan {
@@ -148,7 +149,7 @@ impl Scans {
     }
 
     fn is_fresh(&self, bucket: BucketId) -> bool {
-        self.measured.lock().get(&bucket).is_some_and(|last| Instant::now() < last.reused_until)
+        self.measured.get(&bucket).is_some_and(|last| Instant::now() < last.reused_until)
     }
 
     /// Measures these buckets unless that was done recently, and waits at most `wait` for it.
@@ -256,7 +257,7 @@ impl History {
     ) -> Result<u64, ObjectError> {
         let held = self.held_buckets(buckets, owners).await?;
         self.node.scans.refresh(held.clone(), if is_exact { MEASURE_WAIT } else { QUOTA_WAIT }).await;
-        let measured = self.node.scans.measured.lock();
+        let measured = &self.node.scans.measured;
         Ok(held.iter().filter_map(|(id, _)| measured.get(id)).map(|it| it.space.total_bytes).sum())
     }
 
@@ -274,7 +275,7 @@ impl History {
         row: Option<&BucketRow>,
         holds: &BucketHolds,
     ) -> BucketHistory {
-        let measured = self.node.scans.measured.lock().get(&id).filter(|_| keeps_history(holds)).cloned();
+        let measured = self.node.scans.measured.get(&id).filter(|_| keeps_history(holds));
         let longer = holds.windows(holds.closed).filter(|(_, ms)| Some(*ms) > holds.window_ms());
         let ending = longer.filter_map(|(row, window_ms)| {
             Some(EndingWindow { window_ms, until_unix_ms: row.ended()?.timestamp.unix_ms().saturating_add(window_ms) })
@@ -375,11 +376,10 @@ impl History {
             space.window_bytes += part.window_bytes;
             part.of_hold.into_iter().for_each(|(id, bytes)| *of_hold.entry(id).or_default() += bytes);
         }
-        let mut measured = self.node.scans.measured.lock();
-        if measured.len() >= MEASUREMENTS_MAX {
-            measured.clear();
-        }
-        measured.insert(bucket, Measurement { space, of_hold, reused_until: began + began.elapsed() * REUSE_FACTOR });
+        self.node
+            .scans
+            .measured
+            .insert(bucket, Measurement { space, of_hold, reused_until: began + began.elapsed() * REUSE_FACTOR });
         Ok(())
     }
 }

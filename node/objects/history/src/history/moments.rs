@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_index::Capability;
-use meridian_index::{BucketHolds, BucketRow, BucketState, DatacenterState, HoldId, HoldRow, Moment, query};
+use meridian_env::Cache;
+use meridian_index::{
+    BucketHolds, BucketRow, BucketState, Capability, DatacenterState, HoldId, HoldRow, Moment, query,
+};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Planted, Timestamp};
 use parking_lot::RwLock;
@@ -20,7 +22,6 @@ use super::History;
 /// How long a read waits for the logs to pass its moment. Idle logs advance every three seconds.
 const LOGS_WAIT: Duration = Duration::from_secs(5);
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// The cache of holds is cleared when it has this many buckets.
 const CACHED_BUCKETS_MAX: usize = 256;
 
 /// A past state of a bucket that can be read.
@@ -46,7 +47,7 @@ impl Past {
 #[derive(Default)]
 pub(super) struct MomentCache {
     /// The number of applied entries of the catalog, and the holds at that point.
-    holds: RwLock<(u64, BTreeMap<BucketId, Arc<BucketHolds>>)>,
+    holds: Cache<BucketId, (u64, Arc<BucketHolds>), CACHED_BUCKETS_MAX>,
     /// How far all partitions have the log of each datacenter.
     passed: RwLock<BTreeMap<DatacenterId, Timestamp>>,
 }
@@ -66,20 +67,12 @@ impl History {
         let (meta, cache) = (self.rows().meta(), &self.node.moments.holds);
         let is_current = meta.is_current(PartitionId::CATALOG);
         let applied = meta.applied(PartitionId::CATALOG).ok().filter(|_| is_current);
-        let cached = {
-            let known = cache.read();
-            known.1.get(&bucket).filter(|_| Some(known.0) == applied).cloned()
-        };
-        if let Some(holds) = cached {
+        if let Some((_, holds)) = cache.get(&bucket).filter(|(read, _)| Some(*read) == applied) {
             return Ok(holds);
         }
         let holds = Arc::new(self.rows().query(PartitionId::CATALOG, query::HoldsOf { bucket }).await?);
         if let Some(applied) = applied {
-            let mut known = cache.write();
-            if known.0 != applied || known.1.len() >= CACHED_BUCKETS_MAX {
-                *known = (applied, BTreeMap::new());
-            }
-            known.1.insert(bucket, Arc::clone(&holds));
+            cache.insert(bucket, (applied, Arc::clone(&holds)));
         }
         Ok(holds)
     }

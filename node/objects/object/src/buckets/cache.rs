@@ -7,44 +7,30 @@
 //! Invariants: a cached row is returned only while the number of applied catalog entries is unchanged, so a change is
 //! visible as soon as it is applied here. At most `BUCKETS_MAX` rows are cached.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use meridian_env::Cache;
 use meridian_index::BucketRow;
 use meridian_types::BucketName;
-use parking_lot::RwLock;
 
-/// The maximum number of cached buckets. When it would be exceeded, the whole cache is cleared.
+/// The maximum number of cached buckets.
 const BUCKETS_MAX: usize = 1024;
 
+/// Each row has the number of catalog entries that were applied when it was read.
 #[derive(Default)]
-struct Known {
-    /// The number of catalog entries that were applied when the rows were read.
-    applied: u64,
-    rows: HashMap<BucketName, Arc<BucketRow>>,
-}
-
-#[derive(Default)]
-pub(super) struct BucketCache(RwLock<Known>);
+pub(super) struct BucketCache(Cache<BucketName, (u64, Arc<BucketRow>), BUCKETS_MAX>);
 
 impl BucketCache {
     /// Returns the cached row, if it was cached when exactly `applied` catalog entries had been applied.
     pub(super) fn get(&self, applied: u64, name: &BucketName) -> Option<Arc<BucketRow>> {
-        let known = self.0.read();
-        if known.applied == applied { known.rows.get(name).cloned() } else { None }
+        self.0.get(name).filter(|(read, _)| *read == applied).map(|(_, row)| row)
     }
 
     /// Caches a row. At least `applied` catalog entries must have been applied when the row was read.
     pub(super) fn remember(&self, applied: u64, row: &Arc<BucketRow>) {
-        let mut known = self.0.write();
-        if known.applied > applied {
-            // The catalog has advanced since this row was read, so the row may be stale.
-            return;
+        if self.0.peek(&row.name).is_none_or(|(read, _)| read <= applied) {
+            self.0.insert(row.name.clone(), (applied, Arc::clone(row)));
         }
-        if known.applied < applied || known.rows.len() >= BUCKETS_MAX {
-            *known = Known { applied, rows: HashMap::new() };
-        }
-        known.rows.insert(row.name.clone(), Arc::clone(row));
     }
 }
 
@@ -89,7 +75,7 @@ mod tests {
         let known = BucketCache::default();
         for number in 0..3 * BUCKETS_MAX {
             known.remember(1, &row(&format!("bucket-{number}"), "ann"));
-            assert!(known.0.read().rows.len() <= BUCKETS_MAX);
+            assert!(known.0.len() <= BUCKETS_MAX);
         }
     }
 }

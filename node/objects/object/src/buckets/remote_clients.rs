@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use meridian_env::{block_in_place, entropy};
+use meridian_env::{Cache, block_in_place, entropy};
 use meridian_index::{RemoteRow, query, remote_row};
 use meridian_remote::object_store::ObjectStore;
 use meridian_remote::object_store::list::PaginatedListStore;
@@ -31,7 +31,7 @@ pub(super) struct RemoteClients {
 struct Kept {
     traffic: Arc<Traffic>,
     sealed: Vec<u8>,
-    by_bucket: BTreeMap<Option<String>, Client>,
+    by_bucket: Cache<Option<String>, Client, CLIENTS_MAX>,
 }
 
 /// No access key contains a slash, so these texts can't be opened as the secrets of users.
@@ -73,7 +73,7 @@ impl RemoteClients {
             let mut all = self.kept.lock();
             let kept = all.entry(row.name.clone()).or_default();
             match kept.by_bucket.get(&key).filter(|_| kept.sealed == row.sealed) {
-                Some(client) => return Ok(client.clone()),
+                Some(client) => return Ok(client),
                 None => Arc::clone(&kept.traffic),
             }
         };
@@ -81,7 +81,7 @@ impl RemoteClients {
         let client = block_in_place(|| settings.client(bucket, &self.sender, traffic))?;
         let mut all = self.kept.lock();
         let kept = all.entry(row.name.clone()).or_default();
-        if kept.sealed != row.sealed || kept.by_bucket.len() >= CLIENTS_MAX {
+        if kept.sealed != row.sealed {
             kept.sealed.clone_from(&row.sealed);
             kept.by_bucket.clear();
         }

@@ -17,7 +17,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http::{HeaderValue, Request, StatusCode};
-use meridian_env::entropy;
+use meridian_env::{Cache, entropy};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_s3_client::HttpClient;
 use parking_lot::Mutex;
@@ -32,7 +32,6 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const REQUESTS_MAX: usize = 32;
 /// After this time a node makes a new wrapping key.
 const WRAPPING_KEY_AGE_MAX: Duration = Duration::from_secs(3600);
-/// When the cache has this many keys, it is emptied.
 const CACHED_KEYS_MAX: usize = 16_384;
 /// The longest ciphertext that is stored, in bytes.
 const CIPHERTEXT_LENGTH_MAX: usize = 1024;
@@ -71,12 +70,12 @@ pub(super) struct Transit {
     /// By the name of the key.
     current: Mutex<BTreeMap<String, Current>>,
     /// By name and ciphertext: the wrapping key, and when the KMS was asked.
-    opened: Mutex<BTreeMap<(String, String), (WrappingKey, Instant)>>,
+    opened: Cache<(String, String), (WrappingKey, Instant), CACHED_KEYS_MAX>,
 }
 
 impl Transit {
     pub fn new(config: TransitConfig) -> Self {
-        Self { config, requests: Semaphore::new(REQUESTS_MAX), current: Mutex::default(), opened: Mutex::default() }
+        Self { config, requests: Semaphore::new(REQUESTS_MAX), current: Mutex::default(), opened: Cache::default() }
     }
 
     /// The wrapping key for a new object, and its ciphertext.
@@ -110,8 +109,8 @@ impl Transit {
     /// `KMS.KMSInvalidStateException` if the key or its version does not exist there.
     pub async fn open(&self, name: &str, ciphertext: &str) -> Result<WrappingKey, ObjectError> {
         let place = (name.to_owned(), ciphertext.to_owned());
-        if let Some((key, _)) = self.opened.lock().get(&place).filter(|(_, at)| at.elapsed() < self.config.cache) {
-            return Ok(Arc::clone(key));
+        if let Some((key, _)) = self.opened.get(&place).filter(|(_, at)| at.elapsed() < self.config.cache) {
+            return Ok(key);
         }
         self.decrypt(name, ciphertext).await
     }
@@ -121,11 +120,7 @@ impl Transit {
         let plaintext = self.call("decrypt", name, json!({ "ciphertext": ciphertext }), "plaintext").await?;
         let key = BASE64.decode(&*plaintext).ok().map(Zeroizing::new).and_then(|key| key[..].try_into().ok());
         let key = Arc::new(Zeroizing::new(key.ok_or_else(|| self.unavailable("it has returned no key of 256 bits"))?));
-        let mut opened = self.opened.lock();
-        if opened.len() >= CACHED_KEYS_MAX {
-            opened.clear();
-        }
-        opened.insert(place, (Arc::clone(&key), asked));
+        self.opened.insert(place, (Arc::clone(&key), asked));
         Ok(key)
     }
 
