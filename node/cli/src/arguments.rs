@@ -109,6 +109,11 @@ pub enum Command {
     /// Mute health checks, and list their changes.
     #[command(subcommand)]
     Health(HealthCommand),
+    /// List the jobs on buckets: restores, imports, backups, forks, snapshot schedules and lifecycle rules.
+    Jobs {
+        #[command(subcommand)]
+        command: Option<JobsCommand>,
+    },
     /// List the background workers of a node, with their states and their last errors. The exit code is 1 if a worker
     /// keeps failing. Otherwise it is 0.
     Workers {
@@ -421,6 +426,16 @@ pub enum HealthCommand {
         /// How long, at most 30 days. 0s ends the mute.
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
         lasts: Duration,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum JobsCommand {
+    /// Cancel a job. For one that follows from a setting, the error says how to end it.
+    Cancel {
+        /// As `meridian jobs` shows it.
+        kind: String,
+        bucket: String,
     },
 }
 

@@ -103,6 +103,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Volume(VolumeCommand::Compact { no_wait }) => commands::compact(&cli.connection, !no_wait).await,
         Command::Dev(args) => running::dev(&args, cli.connection.ready_file.as_deref()).await,
         Command::Ready => commands::ready(&cli.connection).await,
+        Command::Jobs { command } => commands::jobs(&cli.connection, command).await,
         Command::Workers { node } => commands::workers(&cli.connection, node.as_deref()).await,
         Command::Status { details } => commands::status(&cli.connection, details).await,
         Command::Health(command) => commands::health(&cli.connection, &command).await,

@@ -11,6 +11,7 @@ mod drill;
 mod import;
 mod inspect;
 mod inventory;
+mod jobs;
 mod kms;
 mod layouts;
 mod leaving_datacenters;
@@ -40,6 +41,7 @@ pub use inspect::{
     replication_conflicts, replication_explain, replication_parked, replication_restore, replication_retry, time_of,
 };
 pub use inventory::{node_command, volumes};
+pub use jobs::jobs;
 pub use kms::kms;
 pub use layouts::{compact, volume_status};
 pub use mount::{Reach, file_layer, file_store, mount};

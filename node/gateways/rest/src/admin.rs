@@ -18,6 +18,7 @@ mod events;
 pub(crate) mod handlers;
 pub(crate) mod history;
 mod imports;
+mod jobs;
 pub(crate) mod kms;
 mod layout_rules;
 pub(crate) mod nodes;
@@ -157,6 +158,7 @@ pub(crate) struct AdminState {
     /// The recent history of replication.
     pub history: Arc<History>,
     pub imports: Arc<Imports>,
+    pub jobs: meridian_jobs::Jobs,
     pub drives: meridian_drives::Drives,
     pub audit: Option<Arc<meridian_events::Audit>>,
 }
@@ -183,6 +185,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
         remotes::routes,
         events::routes,
         imports::routes,
+        jobs::routes,
         backups::routes,
         vdisks::routes,
     ];

@@ -77,6 +77,7 @@ pub struct RestConfig {
     /// Passes the S3 requests of the web console to the S3 gateway.
     pub s3: S3Handler,
     pub imports: Arc<Imports>,
+    pub jobs: meridian_jobs::Jobs,
     pub drives: meridian_drives::Drives,
     pub blobs: Arc<meridian_blobs::Blobs>,
     /// Runs the background work of the gateway, until this group stops.
@@ -236,6 +237,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         unauthenticated: Arc::clone(&config.unauthenticated),
         history: Arc::clone(history),
         imports: Arc::clone(&config.imports),
+        jobs: config.jobs.clone(),
         drives: config.drives.clone(),
         audit: config.audit.clone(),
     };

@@ -10,7 +10,6 @@ use std::time::Duration;
 use http::HeaderValue;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
 use meridian_env::Cache;
-use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};

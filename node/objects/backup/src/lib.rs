@@ -29,4 +29,4 @@ pub use settings::{
     Backup, BackupRequest, BackupUses, Destination, acknowledge_misses, add_backup, allow_backup, allowed_destinations,
     backups, destination, remove_backup, set_backup_rules, verify_backups,
 };
-pub use worker::start;
+pub use worker::{BackupJobs, start};

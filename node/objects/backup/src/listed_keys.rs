@@ -1,13 +1,15 @@
 //! Lists the keys that the backups of a bucket have not stored under their own names.
 
-use crate::settings::backups;
 use meridian_boxed::boxed;
 use meridian_index::{BackupState, query};
+use meridian_jobs::runs_here;
 use meridian_object::Objects;
 use meridian_rows::ObjectError;
 use meridian_types::{BucketName, ObjectKey, PartitionId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::settings::backups;
 
 const PAGE_MAX: usize = 1000;
 const STATES: [BackupState; 4] = [BackupState::Missed, BackupState::Failed, BackupState::Skipped, BackupState::Escaped];
@@ -43,7 +45,7 @@ pub async fn backup_keys(
     let (first, mut after): (usize, Option<(u64, ObjectKey)>) =
         position.map_err(|error| invalid(error.to_string()))?.unwrap_or_default();
     let (bucket, mut lists) = (objects.buckets().bucket_row_linearizable(name).await?, Vec::new());
-    for backup in backups(&bucket).iter().filter(|it| objects.buckets().runs_job_of(it.datacenter, &bucket)) {
+    for backup in backups(&bucket).iter().filter(|it| runs_here(objects.rows(), it.datacenter, &bucket)) {
         for partition in (0..objects.rows().partitions()).map(PartitionId) {
             lists.extend(STATES.map(|state| (backup.id, backup.to.to_string(), partition, state)));
         }

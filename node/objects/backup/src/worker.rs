@@ -2,22 +2,25 @@
 //!
 //! Invariant: nothing is sent while this datacenter may be missing rows, or has left the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Backup, backups};
-use meridian_index::{BackupProgress, BucketRow, all_backup_progress, queries, query};
+use async_trait::async_trait;
+use meridian_index::{BackupBacklog, BackupProgress, BackupState, BucketRow, all_backup_progress, queries, query};
+use meridian_jobs::{Dispatch, JobKind, JobReport, dispatch, runner_of, runs_here};
 use meridian_object::Objects;
 use meridian_replicator::CursorVector;
+use meridian_rows::ObjectError;
 use meridian_types::{PartitionId, Sequence};
-use meridian_workers::{Next, WorkError, Worker, Workers};
+use meridian_workers::{WorkError, Workers};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::follower::Follower;
 use crate::transfer::{MEMORY_KIB_MAX, Transfers};
+use crate::{Backup, backups};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time the buckets are read even if the catalog's logs are unchanged, because repairs write no log entry.
@@ -25,116 +28,157 @@ const BUCKETS_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Starts the worker that runs the backups of this datacenter in the partitions that this node leads.
 pub fn start(objects: &Objects, workers: &Workers) {
-    workers.spawn(Backups {
-        objects: objects.clone(),
-        workers: workers.clone(),
-        memory: Arc::new(Semaphore::new(MEMORY_KIB_MAX as usize)),
-        configured: Vec::new(),
-        read_at: None,
-        running: BTreeMap::new(),
-    });
+    let (memory, (configured, read_at, running, chosen)) =
+        (Arc::new(Semaphore::new(MEMORY_KIB_MAX as usize)), Default::default());
+    dispatch(
+        Backups { objects: objects.clone(), memory, configured, read_at, running, chosen },
+        objects.rows(),
+        workers,
+    );
 }
 
 struct Backups {
     objects: Objects,
-    workers: Workers,
     memory: Arc<Semaphore>,
     /// The backups of all datacenters, and the position of the catalog's logs at which they were read.
     configured: Vec<(BucketRow, Backup)>,
     read_at: Option<((Sequence, CursorVector), Instant)>,
-    running: BTreeMap<u64, Running>,
+    /// The backups that this datacenter runs, by id.
+    running: BTreeMap<u64, Arc<Transfers>>,
+    /// The stored progress of the followers that the last round has chosen to start.
+    chosen: BTreeMap<(u64, PartitionId), BackupProgress>,
 }
 
-struct Running {
-    transfers: Arc<Transfers>,
-    followers: BTreeMap<PartitionId, AbortOnDropHandle<()>>,
-}
+impl Dispatch for Backups {
+    /// The id of a backup, and the partition that its follower reads.
+    type Task = (u64, PartitionId);
+    const NAME: &'static str = "backups";
+    const PAUSE: Duration = ROUND_INTERVAL;
 
-impl Worker for Backups {
-    fn name(&self) -> String {
-        "backups".to_owned()
+    fn start(&mut self, task: &Self::Task, workers: &Workers) -> JoinHandle<()> {
+        let (&(id, partition), progress) = (task, self.chosen.remove(task).expect("`adjust` has chosen it"));
+        let follower = Follower::new(Arc::clone(&self.running[&id]), partition, progress);
+        workers.task("backup", async move {
+            if let Err(error) = follower.run().await {
+                tracing::warn!(%error, %partition, "a backup is interrupted, and will continue");
+            }
+        })
     }
 
-    async fn step(&mut self) -> Result<Next, WorkError> {
+    async fn choose(&mut self, tasks: &mut BTreeSet<Self::Task>) -> Result<(), WorkError> {
         let rows = self.objects.rows().clone();
         let catalog = rows.local_view(PartitionId::CATALOG).ok().map(|view| queries::state(&view)).transpose()?;
         let Some(catalog) = catalog.filter(|it| !it.is_incomplete && rows.check_writable().is_ok()) else {
             self.running.clear();
-            return Ok(Next::After(ROUND_INTERVAL));
+            tasks.clear();
+            return Ok(());
         };
         let position = (catalog.next, catalog.cursors);
         if !self.read_at.as_ref().is_some_and(|(known, at)| *known == position && at.elapsed() < BUCKETS_AGE_MAX) {
             let view = rows.local_view(PartitionId::CATALOG)?;
-            self.configured = with_backups(meridian_env::spawn_blocking(move || queries::buckets(&view)).await??);
+            self.configured = with_backups(&meridian_env::spawn_blocking(move || queries::buckets(&view)).await??);
             self.read_at = Some((position, Instant::now()));
         }
-        self.choose();
-        let mut outcome = Ok(Next::After(ROUND_INTERVAL));
+        if self.update_running(tasks) {
+            // The old followers end before the next round starts new ones.
+            return Ok(());
+        }
+        let mut outcome = Ok(());
         for partition in rows.meta().partitions().filter(|it| !it.is_catalog()) {
-            outcome = self.adjust(partition).await.and(outcome);
+            outcome = self.adjust(partition, tasks).await.and(outcome);
         }
         outcome
     }
 }
 
-fn with_backups(buckets: Vec<BucketRow>) -> Vec<(BucketRow, Backup)> {
+fn with_backups(buckets: &[BucketRow]) -> Vec<(BucketRow, Backup)> {
     let active = buckets.iter().filter(|bucket| bucket.is_active());
     active.flat_map(|bucket| backups(bucket).into_iter().map(|backup| (bucket.clone(), backup))).collect()
 }
 
 impl Backups {
-    /// Updates `running`. The followers of a changed backup end.
-    fn choose(&mut self) {
-        let mut before = std::mem::take(&mut self.running);
+    /// Updates `running`. Returns whether it has ended a follower, because its backup has changed.
+    fn update_running(&mut self, tasks: &mut BTreeSet<(u64, PartitionId)>) -> bool {
+        let (before, count) = (std::mem::take(&mut self.running), tasks.len());
         for (bucket, backup) in &self.configured {
-            if !self.objects.buckets().runs_job_of(backup.datacenter, bucket) {
+            if !runs_here(self.objects.rows(), backup.datacenter, bucket) {
                 continue;
             }
             let scope = backup.scope(bucket, self.objects.datacenter());
-            let is_same = |Running { transfers, .. }: &Running| {
+            let is_same = |transfers: &&Arc<Transfers>| {
                 (&transfers.backup, &transfers.scope, transfers.bucket.created) == (backup, &scope, bucket.created)
             };
-            let running = before.remove(&backup.id).filter(is_same).unwrap_or_else(|| {
-                let (objects, memory) = (self.objects.clone(), Arc::clone(&self.memory));
-                let transfers = Transfers::new(objects, bucket.clone(), backup.clone(), memory);
-                Running { transfers: Arc::new(transfers), followers: BTreeMap::new() }
+            let transfers = before.get(&backup.id).filter(is_same).cloned().unwrap_or_else(|| {
+                tasks.retain(|(id, _)| *id != backup.id);
+                Arc::new(Transfers::new(self.objects.clone(), bucket.clone(), backup.clone(), Arc::clone(&self.memory)))
             });
-            self.running.insert(backup.id, running);
+            self.running.insert(backup.id, transfers);
         }
+        tasks.retain(|(id, _)| self.running.contains_key(id));
+        tasks.len() < count
     }
 
-    async fn adjust(&mut self, partition: PartitionId) -> Result<(), WorkError> {
+    async fn adjust(
+        &mut self,
+        partition: PartitionId,
+        tasks: &mut BTreeSet<(u64, PartitionId)>,
+    ) -> Result<(), WorkError> {
         let meta = self.objects.rows().meta();
         if !meta.serving(partition) || queries::state(&meta.local_view(partition)?)?.is_incomplete {
-            self.running.values_mut().for_each(|running| drop(running.followers.remove(&partition)));
+            tasks.retain(|(_, followed)| *followed != partition);
             return Ok(());
         }
         let stored = all_backup_progress(&meta.local_view(partition)?)?;
-        for (id, running) in &mut self.running {
+        for id in self.running.keys() {
             let progress = stored.get(id).cloned().unwrap_or_default();
-            let is_followed = running.followers.get(&partition).is_some_and(|task| !task.is_finished());
-            if !is_followed && progress.revision != BackupProgress::DROPPED {
-                let follower = Follower::new(Arc::clone(&running.transfers), partition, progress);
-                let task = self.workers.task("backup", async move {
-                    if let Err(error) = follower.run().await {
-                        tracing::warn!(%error, %partition, "a backup is interrupted, and will continue");
-                    }
-                });
-                running.followers.insert(partition, AbortOnDropHandle::new(task));
+            if progress.revision != BackupProgress::DROPPED && tasks.insert((*id, partition)) {
+                self.chosen.insert((*id, partition), progress);
             }
         }
         for (id, progress) in stored {
             let mut is_gone = progress.revision == BackupProgress::DROPPED;
             if !is_gone && !self.running.contains_key(&id) {
                 // The local replica of the catalog may be older than the progress.
-                let current = with_backups(meta.query(PartitionId::CATALOG, query::Buckets {}).await?);
-                let buckets = self.objects.buckets();
-                is_gone = !current.iter().any(|(bucket, it)| it.id == id && buckets.runs_job_of(it.datacenter, bucket));
+                let current = with_backups(&meta.query(PartitionId::CATALOG, query::Buckets {}).await?);
+                let rows = self.objects.rows();
+                is_gone = !current.iter().any(|(bucket, it)| it.id == id && runs_here(rows, it.datacenter, bucket));
             }
             if is_gone {
                 meta.step_backup(partition, id, None).await?;
             }
         }
         Ok(())
+    }
+}
+
+/// Also the write-back of cloud drives.
+pub struct BackupJobs;
+
+#[async_trait]
+impl JobKind for BackupJobs {
+    fn name(&self) -> &'static str {
+        "backup"
+    }
+
+    async fn list(&self, objects: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
+        let (rows, mut jobs) = (objects.rows(), Vec::new());
+        for (bucket, backup) in with_backups(buckets) {
+            let runner = runner_of(rows, backup.datacenter, &bucket);
+            let mut job = JobReport::new(&bucket, Some(rows.name_of(runner)), "continuous");
+            if runner == rows.datacenter() {
+                let asked =
+                    vec![query::BacklogOfBackup { scope: backup.scope(&bucket, runner) }; rows.partitions().into()];
+                let backlog = rows.query_all(asked).await?.into_iter().fold(Default::default(), BackupBacklog::join);
+                job.left =
+                    Some(backlog.counts[BackupState::Waiting as usize] + backlog.counts[BackupState::Failed as usize]);
+                job.problem = backlog.problem;
+            }
+            jobs.push(job);
+        }
+        Ok(jobs)
+    }
+
+    async fn cancel(&self, _: &Objects, _: &BucketRow) -> Result<(), ObjectError> {
+        Err(self.ended_by("end it with `meridian backup remove`"))
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::try_join_all;
 use meridian_env::Backoff;
 use meridian_index::query::{self, Query, Which};
@@ -15,9 +16,10 @@ use meridian_index::{
     HoldKind, HoldRow, ListQuery, Moment, Operation, Outcome, Refusal, SettingChange, SettingName, VersionKind,
     VersionListQuery,
 };
+use meridian_jobs::{JobKind, JobReport, leads_catalog, runner_of, runs_here};
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, RefusalCode, index_error, refusal, unexpected};
-use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
@@ -100,10 +102,7 @@ impl ForkHolds {
     }
 
     fn is_responsible(&self, fork: &BucketRow) -> bool {
-        let (members, preferred) =
-            (self.objects.rows().members(), fork.settings.home.unwrap_or(fork.created.datacenter));
-        let chosen = members.iter().find(|(id, _)| *id == preferred).or(members.first());
-        chosen.is_some_and(|(id, _)| *id == self.objects.rows().datacenter())
+        runs_here(self.objects.rows(), given_to(fork), fork)
     }
 
     /// Checks the next inherited keys, after copying all of them if the fork is deep.
@@ -217,7 +216,7 @@ impl Worker for ForkHolds {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let pause = self.objects.read_grace().max(PAUSE_MIN);
-        if !self.objects.rows().meta().serving(PartitionId::CATALOG) {
+        if !leads_catalog(self.objects.rows()) {
             self.forks.clear();
             return Ok(Next::After(pause));
         }
@@ -243,5 +242,36 @@ impl Worker for ForkHolds {
 
     fn backoff(&self) -> Backoff {
         Backoff::new(PAUSE_MIN, PAUSE_MIN)
+    }
+}
+
+fn given_to(fork: &BucketRow) -> DatacenterId {
+    fork.settings.home.unwrap_or(fork.created.datacenter)
+}
+
+/// The forks that still need their parents.
+pub struct ForkJobs;
+
+#[async_trait]
+impl JobKind for ForkJobs {
+    fn name(&self) -> &'static str {
+        "fork"
+    }
+
+    async fn list(&self, objects: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
+        let report = |row: &BucketRow| {
+            let state = match Fork::of(row)?.state {
+                ForkState::Inheriting => "inheriting",
+                ForkState::Covered { .. } | ForkState::Released => "releasing",
+                ForkState::Independent => return None,
+            };
+            let runner = runner_of(objects.rows(), given_to(row), row);
+            Some(JobReport::new(row, Some(objects.rows().name_of(runner)), state))
+        };
+        Ok(buckets.iter().filter_map(report).collect())
+    }
+
+    async fn cancel(&self, _: &Objects, _: &BucketRow) -> Result<(), ObjectError> {
+        Err(self.ended_by("it ends when the fork inherits nothing any more, or is deleted"))
     }
 }

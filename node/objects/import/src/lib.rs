@@ -46,5 +46,5 @@ mod worker;
 pub use imports::Imports;
 pub use link::{Amount, ImportFailure, ImportLink};
 pub use minio::{MinioError, MinioGroup, MinioIam, MinioKey, MinioUser, bucket_quotas, minio_bucket_policy};
-pub use report::{BucketReport, ChangeRequest, ImportReport, ImportState, StartBucket, StartRequest};
+pub use report::{BucketReport, ChangeRequest, ImportJobs, ImportReport, ImportState, StartBucket, StartRequest};
 pub use source::{Source, SourceError, SourcePage};

@@ -8,18 +8,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use meridian_boxed::boxed;
-use meridian_object::{DocumentKind, ObjectError, SettingChange};
+use meridian_index::BucketRow;
+use meridian_jobs::{JobKind, JobReport, runner_of};
+use meridian_object::{DocumentKind, ObjectError, Objects, SettingChange};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::document;
 use crate::imports::{Imports, progress_of};
 use crate::link::{Amount, ImportFailure, ImportLink, ImportProgress};
 use crate::source::Source;
-use crate::versions;
 use crate::worker::NODES_LAG_MAX;
+use crate::{document, versions};
 
 /// An import with all of its buckets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -293,15 +295,7 @@ impl Imports {
         let mut reports: BTreeMap<String, ImportReport> = BTreeMap::new();
         let now_ms = self.objects.now_unix_ms();
         for row in self.objects.buckets().list_buckets().await? {
-            let link = match document::import_of(&self.objects, &row)? {
-                Some((_, text)) => serde_json::from_str::<ImportLink>(text).ok(),
-                None => None,
-            };
-            let progress = progress_of(&row);
-            if link.is_none() && progress.is_none() {
-                continue;
-            }
-            let progress = progress.unwrap_or_default();
+            let Some((link, progress)) = stored_import(&self.objects, &row)? else { continue };
             let name = link.as_ref().map_or(&progress.name, |link| &link.name).clone();
             let report = reports.entry(name.clone()).or_insert_with(|| ImportReport {
                 name,
@@ -311,15 +305,7 @@ impl Imports {
             });
             report.add(row.name.as_str(), link.as_ref(), progress, now_ms);
         }
-        let mut reports: Vec<ImportReport> = reports.into_values().collect();
-        for report in &mut reports {
-            report.left_ms = match (report.bytes_left, report.rate) {
-                (0, _) if report.objects_left == 0 => Some(0),
-                (_, 0) => None,
-                (bytes, rate) => Some(bytes.saturating_mul(1000) / rate),
-            };
-        }
-        Ok(reports)
+        Ok(reports.into_values().collect())
     }
 }
 
@@ -377,6 +363,11 @@ impl ImportReport {
         }
         self.rate += if progress.began_ms > 0 { progress.rate } else { 0 };
         self.errors += if progress.began_ms > 0 { progress.errors } else { progress.last_errors };
+        self.left_ms = match (self.bytes_left, self.rate) {
+            (0, _) if self.objects_left == 0 => Some(0),
+            (_, 0) => None,
+            (bytes, rate) => Some(bytes.saturating_mul(1000) / rate),
+        };
         self.skipped += progress.skipped;
         self.unverified += progress.unverified;
         self.buckets.push(BucketReport {
@@ -392,6 +383,52 @@ impl ImportReport {
             problem: progress.problem,
             failures: progress.failures,
         });
+    }
+}
+
+/// `None` if the bucket was never imported. The link is missing once the import has ended.
+fn stored_import(
+    objects: &Objects,
+    row: &BucketRow,
+) -> Result<Option<(Option<ImportLink>, ImportProgress)>, ObjectError> {
+    let (link, progress) =
+        (document::import_of(objects, row)?.and_then(|(_, text)| serde_json::from_str(text).ok()), progress_of(row));
+    Ok((link.is_some() || progress.is_some()).then(|| (link, progress.unwrap_or_default())))
+}
+
+pub struct ImportJobs;
+
+#[async_trait]
+impl JobKind for ImportJobs {
+    fn name(&self) -> &'static str {
+        "import"
+    }
+
+    async fn list(&self, objects: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
+        let mut jobs = Vec::new();
+        for row in buckets {
+            let Some((link, progress)) = stored_import(objects, row)? else { continue };
+            let given = link.as_ref().map(|link| link.datacenter).or(progress.datacenter);
+            let runner = given.map(|given| objects.rows().name_of(runner_of(objects.rows(), given, row)));
+            let mut it = ImportReport::default();
+            it.add(row.name.as_str(), link.as_ref(), progress, objects.now_unix_ms());
+            for bucket in it.buckets.into_iter().filter(|bucket| bucket.state != ImportState::Finished) {
+                let job = JobReport::new(row, runner.clone(), format!("{:?}", bucket.state));
+                let problem = Some(bucket.problem).filter(|text| !text.is_empty());
+                jobs.push(JobReport {
+                    done: Some(bucket.imported),
+                    left: Some(it.objects_left),
+                    left_ms: it.left_ms,
+                    problem,
+                    ..job
+                });
+            }
+        }
+        Ok(jobs)
+    }
+
+    async fn cancel(&self, _: &Objects, _: &BucketRow) -> Result<(), ObjectError> {
+        Err(self.ended_by("use `meridian import pause`, or end it with `meridian import cut-over`"))
     }
 }
 

@@ -5,29 +5,29 @@
 //! catalog stops within a second, and the next leader continues from the saved progress. It is harmless if two nodes
 //! briefly copy the same version, because a version is stored only once.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use meridian_backup::format::{ESCAPED, key_of};
+use meridian_jobs::{Dispatch, dispatch, leads_catalog, runs_here};
 use meridian_object::{
     BucketRow, Condition, DocumentKind, ListRequest, ListVersionsRequest, ObjectError, RenameRequest, SettingChange,
     VersionName, Versioning,
 };
 use meridian_types::BucketName;
-use meridian_workers::{Health, Workers, contain_panics};
-use tokio_util::task::AbortOnDropHandle;
+use meridian_workers::{Health, WorkError, Workers, contain_panics};
+use tokio::task::JoinHandle;
 
 use crate::copier::Copier;
-use crate::document;
 use crate::imports::{Imports, Linked, progress_of};
 use crate::job::{Done, Effect, Event, Job, KeyState, Page};
 use crate::link::ImportProgress;
 use crate::reconcile::{HereVersion, SourceVersion, Step};
 use crate::source::SourcePage;
-use crate::versions;
+use crate::{document, versions};
 
 /// How often the worker checks which buckets are to be imported.
 const LOOK: Duration = Duration::from_secs(1);
@@ -48,39 +48,35 @@ const SHOW_WAIT: Duration = Duration::from_secs(5);
 const PAGE_MAX: usize = 1000;
 const REMOVED: &str = "the import was removed";
 
+struct Dispatched(Arc<Imports>);
+
+impl Dispatch for Dispatched {
+    type Task = BucketName;
+    const NAME: &'static str = "imports";
+    const PAUSE: Duration = LOOK;
+
+    /// A running import is kept, because it cleans up after its link was removed.
+    async fn choose(&mut self, tasks: &mut BTreeSet<BucketName>) -> Result<(), WorkError> {
+        if !leads_catalog(self.0.objects.rows()) {
+            tasks.clear();
+            return Ok(());
+        }
+        let (due, unreadable) = self.0.due().await?;
+        tasks.extend(due);
+        unreadable.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn start(&mut self, bucket: &BucketName, workers: &Workers) -> JoinHandle<()> {
+        workers.run(format!("import of bucket {bucket}"), |health| {
+            Arc::clone(&self.0).keep_importing(bucket.clone(), health)
+        })
+    }
+}
+
 impl Imports {
     /// Runs the imports of this datacenter whenever this node leads the catalog. Each is a worker of its own.
     pub fn start_worker(self: &Arc<Self>, workers: &Workers) {
-        workers.run("imports", |health| Arc::clone(self).run(workers.clone(), health));
-    }
-
-    async fn run(self: Arc<Self>, workers: Workers, health: Health) {
-        let mut running: HashMap<BucketName, AbortOnDropHandle<()>> = HashMap::new();
-        loop {
-            tokio::time::sleep(LOOK).await;
-            if !self.objects.buckets().leads_catalog() {
-                running.clear();
-                health.succeeded();
-                continue;
-            }
-            let (due, unreadable) = match self.due().await {
-                Ok(found) => found,
-                Err(error) => {
-                    tracing::warn!(%error, "imports: the buckets can't be read");
-                    health.failed(error);
-                    continue;
-                }
-            };
-            health.note(&unreadable.map_or(Ok(()), Err));
-            running.retain(|_, task| !task.is_finished());
-            for bucket in due {
-                running.entry(bucket).or_insert_with_key(|bucket| {
-                    let (imports, bucket) = (Arc::clone(&self), bucket.clone());
-                    let name = format!("import of bucket {bucket}");
-                    AbortOnDropHandle::new(workers.run(name, |health| imports.keep_importing(bucket, health)))
-                });
-            }
-        }
+        dispatch(Dispatched(Arc::clone(self)), self.objects.rows(), workers);
     }
 
     /// The buckets that have an unfinished import in this datacenter, and the error of a link that can't be read.
@@ -88,12 +84,11 @@ impl Imports {
         let buckets = self.objects.buckets().list_buckets().await?;
         let mut unreadable = None;
         let mut is_due = |bucket: &BucketRow| match self.linked(bucket) {
-            Ok(Some(linked)) => self.objects.buckets().runs_job_of(linked.link.datacenter, bucket),
+            Ok(Some(linked)) => runs_here(self.objects.rows(), linked.link.datacenter, bucket),
             // The bucket has no link (`ImportLink`), the setting that names its source. When an import ends, it removes
             // the link first, and cleans up afterwards. The saved progress shows whether the cleanup has finished.
             Ok(None) => progress_of(bucket).is_some_and(|progress| {
-                !progress.finished
-                    && progress.datacenter.is_some_and(|it| self.objects.buckets().runs_job_of(it, bucket))
+                !progress.finished && progress.datacenter.is_some_and(|it| runs_here(self.objects.rows(), it, bucket))
             }),
             Err(error) => {
                 tracing::warn!(%error, "imports: a bucket can't be imported");

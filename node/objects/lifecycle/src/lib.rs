@@ -16,7 +16,6 @@
 mod mover;
 mod rules;
 mod targets;
-mod turns;
 mod walk;
 mod worker;
 
@@ -24,4 +23,4 @@ pub use mover::Mover;
 pub use rules::{
     DAY_MS, Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, TransitionRule, TransitionTime, expiry_of,
 };
-pub use worker::{Lifecycle, LifecycleConfig, LifecycleCounts, ParseRules};
+pub use worker::{Lifecycle, LifecycleConfig, LifecycleCounts, LifecycleJobs, ParseRules};

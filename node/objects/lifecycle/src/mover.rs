@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use futures::{StreamExt, stream};
 use meridian_index::{BucketRow, DocumentKind, ListedVersion, VersionListQuery, earlier_list, queries, query};
+use meridian_jobs::{Turns, by_account, led_partitions};
 use meridian_object::{CopyError, Objects, TransitionTarget};
 use meridian_rows::{ObjectError, index_error, on_blocking_thread};
 use meridian_types::{PartitionId, VolumeId};
@@ -18,7 +19,6 @@ use parking_lot::Mutex;
 
 use crate::rules::LifecycleRule;
 use crate::targets::{Ages, due_class, mover_of};
-use crate::turns::{Turns, by_account};
 use crate::worker::{LifecycleConfig, LifecycleCounts, PAGE_PAUSE, PAGE_ROWS, common_prefix};
 
 /// The most versions that are moved at once. Most of them wait for mirrors; `ChunkStore` limits the copying.
@@ -62,7 +62,7 @@ impl Mover {
     /// Returns the last failure.
     async fn round(&self) -> Result<(), WorkError> {
         let (rows, last_failure) = (self.objects.rows(), Mutex::default());
-        let led: Vec<_> = (0..rows.partitions()).map(PartitionId).filter(|one| rows.meta().serving(*one)).collect();
+        let led = led_partitions(rows);
         if led.is_empty() || rows.check_writable().is_err() {
             return Ok(());
         }

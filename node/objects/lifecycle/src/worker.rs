@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::{StreamExt, stream};
 use meridian_backup::ExpiryCheck;
 use meridian_control::Control;
@@ -20,13 +21,13 @@ use meridian_index::{
     BucketRow, ChunkRef, DocumentKind, ListedVersion, ObjectOperation, ObjectOutcome, Outcome, SettingName,
     UploadOperation, UploadOutcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
+use meridian_jobs::{JobKind, JobReport, Turns, by_account, led_partitions};
 use meridian_object::{ListRequest, Objects};
 use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, meta_error, on_blocking_thread};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Planted, Timestamp};
 use meridian_workers::Workers;
 
 use crate::rules::{LifecycleRule, due_unix_ms};
-use crate::turns::{Turns, by_account};
 use crate::walk::{Action, Clock, KeyWalk, Seen, is_expired};
 
 /// The number of rows read from a partition at a time.
@@ -129,8 +130,7 @@ impl Lifecycle {
 
     /// Returns the last failure of the round. A failure in one bucket or partition does not hold up the others.
     async fn round(&self) -> Result<(), ObjectError> {
-        let led: Vec<PartitionId> =
-            (0..self.rows.partitions()).map(PartitionId).filter(|one| self.rows.meta().serving(*one)).collect();
+        let led = led_partitions(&self.rows);
         if led.is_empty() {
             return Ok(());
         }
@@ -377,7 +377,7 @@ impl Lifecycle {
 
     /// As in S3, a bucket can be deleted while it has uploads. No client can abort them afterwards.
     async fn abort_left_uploads(&self) -> Result<(), ObjectError> {
-        for partition in (0..self.rows.partitions()).map(PartitionId).filter(|one| self.rows.meta().serving(*one)) {
+        for partition in led_partitions(&self.rows) {
             let usages = self.rows.meta().query_applied(partition, query::AllUsage {}).await.map_err(meta_error)?;
             for (bucket, _) in usages.into_iter().filter(|(_, usage)| usage.uploads > 0) {
                 if queries::is_deleted(&self.rows.local_view(PartitionId::CATALOG)?, bucket).map_err(index_error)? {
@@ -477,6 +477,25 @@ pub(crate) fn common_prefix(rules: &[LifecycleRule]) -> String {
         &shared[..common.unwrap_or_else(|| shared.len().min(other.len()))]
     });
     shared.to_owned()
+}
+
+pub struct LifecycleJobs;
+
+#[async_trait]
+impl JobKind for LifecycleJobs {
+    fn name(&self) -> &'static str {
+        "lifecycle"
+    }
+
+    async fn list(&self, _: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
+        let has_work = |row: &&BucketRow| row.settings.document(DocumentKind::Lifecycle).is_some() || has_expiring(row);
+        let state = |row: &BucketRow| if row.kind().traits().expires_objects { "periodic" } else { "suspended" };
+        Ok(buckets.iter().filter(has_work).map(|row| JobReport::new(row, None, state(row))).collect())
+    }
+
+    async fn cancel(&self, _: &Objects, _: &BucketRow) -> Result<(), ObjectError> {
+        Err(self.ended_by("delete the lifecycle rules of the bucket with an S3 client"))
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ mod disks;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;
 mod home;
-pub(crate) mod jobs;
 pub(crate) mod left_write_freezes;
 pub(crate) mod limits;
 pub(crate) mod past_names;

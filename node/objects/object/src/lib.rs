@@ -23,7 +23,6 @@ pub use acks::{AckTurn, Acks};
 pub use buckets::classes::{CLASSES_MAX, TransitionTarget};
 pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
-pub use buckets::jobs::job_runner;
 pub use buckets::limits::UsageReport;
 pub use buckets::past_names::check_new_name;
 pub use buckets::remotes::RemoteUsers;

@@ -27,7 +27,6 @@ use meridian_env::Cache;
 use meridian_index::{BucketRow, Stored, VersionId, VersionMode, query};
 use meridian_rows::{ObjectError, Rows, meta_error};
 use meridian_types::{BucketId, ObjectKey, PartitionId, UploadId, short_bytes};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::buckets::Buckets;

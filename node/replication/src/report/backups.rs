@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::try_join_all;
 use meridian_backup::{Backup, backups};
 use meridian_index::{BackupBacklog, BucketRow, queries, query};
-use meridian_object::job_runner;
+use meridian_jobs::job_runner;
 use meridian_types::{DatacenterId, PartitionId};
 
 use crate::local::Local;

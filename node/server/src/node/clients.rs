@@ -5,12 +5,15 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Result;
+use meridian_backup::BackupJobs;
 use meridian_blobs::Blobs;
 use meridian_drives::Drives;
 use meridian_env::local_disk;
 use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
-use meridian_import::Imports;
-use meridian_lifecycle::{Lifecycle, LifecycleCounts, Mover};
+use meridian_history::{ForkJobs, RestoreJobs, ScheduleJobs};
+use meridian_import::{ImportJobs, Imports};
+use meridian_jobs::Jobs;
+use meridian_lifecycle::{Lifecycle, LifecycleCounts, LifecycleJobs, Mover};
 use meridian_maintenance::Maintenance;
 use meridian_object::{Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
@@ -21,12 +24,11 @@ use crate::client_ports::ClientPorts;
 use crate::config::{BlobAuthSetting, NodeConfig};
 use crate::figures::{Figures, lifecycle};
 use crate::node::consensus::Consensus;
-use crate::node::forwarding;
 use crate::node::listeners::ClientListeners;
 use crate::node::storage::Storage;
-use crate::node::traces;
 use crate::node::view::View;
 use crate::node::workers::NodeWorkers;
+use crate::node::{forwarding, traces};
 use crate::secrets::SealedSearch;
 use crate::secrets::key_list::KeyFile;
 use crate::secrets::users::Users;
@@ -138,6 +140,14 @@ pub(super) fn serve(
         unauthenticated: Arc::clone(&ports.unauthenticated),
         s3: forwarding::of_console(consensus.forwarded.clone()),
         imports,
+        jobs: Jobs(Arc::new([
+            Box::new(RestoreJobs),
+            Box::new(ForkJobs),
+            Box::new(ScheduleJobs),
+            Box::new(ImportJobs),
+            Box::new(BackupJobs),
+            Box::new(LifecycleJobs),
+        ])),
         drives,
         blobs,
         workers: serving.clone(),

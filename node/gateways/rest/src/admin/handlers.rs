@@ -18,7 +18,7 @@ use super::audit::Audited;
 use crate::openapi::{BAD_REQUEST, Described, Description, JSON, NOT_FOUND, Routes, Signature, UNAVAILABLE};
 
 /// The parameters that the path of a route may have.
-const PATH_PARAMETERS: [(&str, &str); 10] = [
+const PATH_PARAMETERS: [(&str, &str); 11] = [
     ("datacenter", "The name of a datacenter"),
     ("user", "The name of a user"),
     ("group", "The name of a group"),
@@ -29,6 +29,7 @@ const PATH_PARAMETERS: [(&str, &str); 10] = [
     ("vdisk", "The name or the id of a virtual disk"),
     ("rule", "The id of an event rule"),
     ("import", "The name of an import"),
+    ("job", "The kind of a job"),
 ];
 const ERRORS: [(u16, &str); 5] =
     [BAD_REQUEST, NOT_FOUND, (409, "It exists already, or is refused"), (413, "The body exceeds 64 KiB"), UNAVAILABLE];

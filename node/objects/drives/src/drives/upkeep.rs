@@ -4,26 +4,28 @@
 //! Invariant (cursor-follows-upload): a row is confirmed only if the backup has finished with it, and a request to the
 //! remote shows the result. The remote is asked once more before a write loses its bytes.
 
-use super::Drives;
-use super::blocks::{Check, SUMMED_BYTES_MAX};
-use super::store::{DriveStore, REQUESTS_MAX};
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use meridian_backup::format::Mark;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{BucketRow, BucketState, DriveRow, DriveStep, RemoteCopy};
+use meridian_jobs::{leads_catalog, runs_here};
 use meridian_object::read_row;
 use meridian_rows::{ObjectError, index_error, meta_error};
 use meridian_types::{BucketId, PartitionId, Planted, Stamp};
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use super::Drives;
+use super::blocks::{Check, SUMMED_BYTES_MAX};
+use super::store::{DriveStore, REQUESTS_MAX};
 
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// A longer round is followed by a pause of its own length, up to this.
@@ -98,7 +100,7 @@ impl Worker for Upkeep {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        if !self.all.objects.buckets().leads_catalog() {
+        if !leads_catalog(self.all.objects.rows()) {
             self.all.state.usage.lock().clear();
             self.applied = None;
             return Ok(Next::After(ROUND_PAUSE));
@@ -154,7 +156,7 @@ impl Watched {
             return Ok(());
         }
         let store = all.drive_store(bucket)?;
-        if job == Job::Confirm && !all.objects.buckets().runs_job_of(store.drive.datacenter, bucket) {
+        if job == Job::Confirm && !runs_here(all.objects.rows(), store.drive.datacenter, bucket) {
             return Ok(());
         }
         let ends = vec![query::LastStamps { own: all.objects.datacenter() }; all.objects.partitions().into()];

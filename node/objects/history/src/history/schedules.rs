@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::StreamExt;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::{BucketHolds, BucketRow, HoldKind, HoldOperation, Operation, queries, query};
+use meridian_jobs::{JobKind, JobReport};
+use meridian_object::Objects;
 use meridian_rows::{ObjectError, index_error};
 use meridian_types::{BucketId, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
@@ -109,4 +112,29 @@ impl History {
 
 pub(super) fn scheduled_name(began_unix_ms: u64) -> String {
     format!("{SCHEDULED_PREFIX}{}", &compact_time(began_unix_ms)[.."20261231t063700".len()])
+}
+
+pub struct ScheduleJobs;
+
+#[async_trait]
+impl JobKind for ScheduleJobs {
+    fn name(&self) -> &'static str {
+        "schedule"
+    }
+
+    async fn list(&self, objects: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
+        let (history, mut jobs) = (History::of(objects.buckets()), Vec::new());
+        for (_, id) in objects.rows().query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
+            if let Some(bucket) = buckets.iter().find(|bucket| bucket.id == id)
+                && history.holds_of(id).await?.schedule().is_some()
+            {
+                jobs.push(JobReport::new(bucket, None, "periodic"));
+            }
+        }
+        Ok(jobs)
+    }
+
+    async fn cancel(&self, _: &Objects, _: &BucketRow) -> Result<(), ObjectError> {
+        Err(self.ended_by("end it with `meridian snapshot schedule`"))
+    }
 }

@@ -3,21 +3,24 @@
 //! Invariants: a step can be dropped at any time, and two nodes may run it at once. The holds of a restore are removed
 //! only after every partition refuses its writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesOrdered;
 use meridian_accounts::Standings;
 use meridian_index::{
-    HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob, RestoreOperation, RestoreOutcome,
-    RestorePhase, RestoreProgress, query,
+    BucketRow, Capability, HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob,
+    RestoreOperation, RestoreOutcome, RestorePhase, RestoreProgress, query,
 };
-use meridian_rows::{ObjectError, meta_error, unexpected};
+use meridian_jobs::{Dispatch, JobKind, JobReport, dispatch};
+use meridian_object::Objects;
+use meridian_rows::{ObjectError, meta_error, require, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker, Workers};
-use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::Restores;
@@ -38,34 +41,22 @@ const PAUSE: Duration = Duration::from_secs(3);
 const LEFT_HOLDS_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) fn start(restores: Restores, workers: &Workers) {
-    let (running, advanced) = (BTreeMap::new(), None);
-    workers.spawn(Dispatcher { restores: restores.clone(), workers: workers.clone(), running, advanced });
+    dispatch(restores.clone(), restores.objects.rows(), workers);
     workers.every("holds of abandoned restores", LEFT_HOLDS_INTERVAL, move || {
         let restores = restores.clone();
         async move { Ok(restores.remove_left_holds().await?) }
     });
 }
 
-/// Starts and stops one `Runner` for each job.
-struct Dispatcher {
-    restores: Restores,
-    workers: Workers,
-    /// By the start of the job, and whether it is cancelled. So a cancellation interrupts long copies.
-    running: BTreeMap<(Timestamp, bool), Workers>,
-    advanced: Option<watch::Receiver<u64>>,
-}
+impl Dispatch for Restores {
+    /// The start of the job, whether it is cancelled, and its bucket. So a cancellation interrupts long copies.
+    type Task = (Timestamp, bool, BucketId);
+    const NAME: &'static str = "restores";
+    const PAUSE: Duration = PAUSE;
+    const FOLLOWS_CATALOG: bool = true;
 
-impl Worker for Dispatcher {
-    fn name(&self) -> String {
-        "restores".to_owned()
-    }
-
-    async fn step(&mut self) -> Result<Next, WorkError> {
-        let meta = self.restores.objects.rows().meta();
-        self.advanced = meta.catalog_advanced();
-        if let Some(advanced) = &mut self.advanced {
-            advanced.mark_unchanged();
-        }
+    async fn choose(&mut self, tasks: &mut BTreeSet<Self::Task>) -> Result<(), WorkError> {
+        let meta = self.objects.rows().meta();
         let mut jobs = Vec::new();
         if meta.serving(PartitionId::CATALOG) {
             jobs = meta.query_applied(PartitionId::CATALOG, query::OpenRestores {}).await.map_err(meta_error)?;
@@ -80,27 +71,12 @@ impl Worker for Dispatcher {
             ranked.push(((!job.is_cancelled, !job.is_by_admin, *count), job));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
-        let mut before = std::mem::take(&mut self.running);
-        for (_, job) in ranked.iter().take(RESTORES_MAX) {
-            let name = (job.started, job.is_cancelled);
-            let group = before.remove(&name).unwrap_or_else(|| {
-                let group = self.workers.group();
-                group.spawn(Runner { restores: self.restores.clone(), bucket: job.bucket });
-                group
-            });
-            self.running.insert(name, group);
-        }
-        before.values().for_each(Workers::stop);
-        Ok(Next::After(PAUSE))
+        *tasks = ranked.iter().take(RESTORES_MAX).map(|(_, job)| (job.started, job.is_cancelled, job.bucket)).collect();
+        Ok(())
     }
 
-    async fn wait_for_work(&mut self) {
-        if let Some(advanced) = &mut self.advanced
-            && advanced.changed().await.is_ok()
-        {
-            return;
-        }
-        std::future::pending().await
+    fn start(&mut self, &(.., bucket): &Self::Task, workers: &Workers) -> JoinHandle<()> {
+        workers.spawn(Runner { restores: self.clone(), bucket })
     }
 }
 
@@ -258,5 +234,39 @@ fn count(progress: &mut RestoreProgress, key: ObjectKey, outcome: KeyOutcome) {
             progress.failures.push((key, reason.chars().take(REASON_LENGTH_MAX).collect()));
             progress.failures.truncate(NAMED_KEYS_MAX);
         }
+    }
+}
+
+/// Only the datacenter that has started a restore knows it.
+pub struct RestoreJobs;
+
+#[async_trait]
+impl JobKind for RestoreJobs {
+    fn name(&self) -> &'static str {
+        "restore"
+    }
+
+    async fn list(&self, objects: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
+        let (restores, open) =
+            (Restores::new(objects), objects.rows().query(PartitionId::CATALOG, query::OpenRestores {}));
+        let report = |job: RestoreJob| {
+            let (bucket, it) = (buckets.iter().find(|bucket| bucket.id == job.bucket)?, restores.shown(job));
+            let done = it.restored + it.deleted + it.kept + it.failed;
+            let job = JobReport::new(bucket, Some(it.datacenter), format!("{:?}", it.state));
+            Some(JobReport {
+                done: Some(done),
+                left: Some(it.total.saturating_sub(done)),
+                left_ms: it.left_ms,
+                problem: it.problem,
+                ..job
+            })
+        };
+        Ok(open.await?.into_iter().filter_map(report).collect())
+    }
+
+    async fn cancel(&self, objects: &Objects, bucket: &BucketRow) -> Result<(), ObjectError> {
+        // A restore of a virtual disk is one step of a command, which would start it again.
+        require(bucket, Capability::Restore)?;
+        Restores::new(objects).cancel(bucket.id, true).await.map(drop)
     }
 }

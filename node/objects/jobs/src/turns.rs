@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 const PAGES_MAX: usize = 2;
 
 /// A walk holds a turn for one page. The accounts that wait get theirs in order.
-pub(crate) struct Turns(Semaphore);
+pub struct Turns(Semaphore);
 
 impl Default for Turns {
     fn default() -> Self {
@@ -24,7 +24,7 @@ impl Turns {
 }
 
 /// Runs the walks of each account one after another, and those of all accounts together. Each comes with its account.
-pub(crate) async fn by_account<T>(walks: Vec<(String, impl Future<Output = T>)>) -> Vec<T> {
+pub async fn by_account<T>(walks: Vec<(String, impl Future<Output = T>)>) -> Vec<T> {
     let mut accounts = BTreeMap::<_, Vec<_>>::new();
     walks.into_iter().for_each(|(account, walk)| accounts.entry(account).or_default().push(walk));
     let mut runs = Vec::new();

@@ -1,0 +1,85 @@
+//! Lists and cancels the jobs of all kinds.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use meridian_index::BucketRow;
+use meridian_object::Objects;
+use meridian_rows::ObjectError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A job that has not ended. Field names are part of the interface.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct JobReport {
+    /// `restore`, `import`, `backup`, `fork`, `schedule` or `lifecycle`.
+    pub kind: String,
+    pub bucket: String,
+    /// Where it runs. Missing if every datacenter takes part.
+    pub datacenter: Option<String>,
+    /// In the words of its kind.
+    pub state: String,
+    /// Numbers of keys or versions, and the estimated time until the end. Each is missing if it is not known here.
+    pub done: Option<u64>,
+    pub left: Option<u64>,
+    pub left_ms: Option<u64>,
+    /// Why it waits or has stopped.
+    pub problem: Option<String>,
+}
+
+impl JobReport {
+    /// `Jobs::list` adds the kind.
+    pub fn new(bucket: &BucketRow, datacenter: Option<String>, state: impl ToString) -> Self {
+        Self { bucket: bucket.name.to_string(), datacenter, state: state.to_string().to_lowercase(), ..Self::default() }
+    }
+}
+
+/// `objects` is the handle of the request.
+#[async_trait]
+pub trait JobKind: Send + Sync {
+    fn name(&self) -> &'static str;
+
+    /// The jobs on these buckets that have not ended.
+    async fn list(&self, objects: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError>;
+
+    /// A job that follows from a setting returns `ended_by`, because it has to end with that setting.
+    async fn cancel(&self, objects: &Objects, bucket: &BucketRow) -> Result<(), ObjectError>;
+
+    fn ended_by(&self, how: &str) -> ObjectError {
+        ObjectError::InvalidArgument { argument: "kind", reason: format!("this job can't be cancelled: {how}") }
+    }
+}
+
+/// All kinds of job. Cheap to clone.
+#[derive(Clone)]
+pub struct Jobs(pub Arc<[Box<dyn JobKind>]>);
+
+impl Jobs {
+    /// Sorted by bucket and kind.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub async fn list(&self, objects: &Objects) -> Result<Vec<JobReport>, ObjectError> {
+        let (buckets, mut all) = (objects.buckets().list_buckets().await?, Vec::new());
+        for kind in self.0.iter() {
+            let jobs = kind.list(objects, &buckets).await?;
+            all.extend(jobs.into_iter().map(|job| JobReport { kind: kind.name().to_owned(), ..job }));
+        }
+        all.sort_by(|one, other| (&one.bucket, &one.kind).cmp(&(&other.bucket, &other.kind)));
+        Ok(all)
+    }
+
+    /// # Errors
+    /// `InvalidArgument` if there is no such job, or it can't be cancelled; `Unavailable`.
+    pub async fn cancel(&self, objects: &Objects, kind: &str, bucket: &BucketRow) -> Result<(), ObjectError> {
+        match self.0.iter().find(|it| it.name() == kind) {
+            Some(kind) if !kind.list(objects, std::slice::from_ref(bucket)).await?.is_empty() => {
+                kind.cancel(objects, bucket).await
+            }
+            _ => {
+                let reason = format!("{} knows no such job on {}: see `meridian jobs`", objects.region(), bucket.name);
+                Err(ObjectError::InvalidArgument { argument: "kind", reason })
+            }
+        }
+    }
+}
