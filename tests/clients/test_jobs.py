@@ -11,7 +11,7 @@ CUSTOMER = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": b"k" * 32}
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
-    with Nodes(tmp_path_factory.mktemp("jobs"), 1, 3) as nodes:
+    with Nodes(tmp_path_factory.mktemp("jobs"), "--datacenters", 1, "--nodes", 3) as nodes:
         nodes.set("encryption", customer_keys_over_http="true")
         nodes.start()
         yield nodes

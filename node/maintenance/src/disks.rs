@@ -169,8 +169,9 @@ impl Disks {
             device_number: status.device_number,
             smart: self.smart.lock().get(&status.id).cloned(),
         };
-        let missing = self.volumes.has_failed_disk().then(|| self.missing_volumes());
-        let (disks, problem) = (self.volumes.disks().into_iter().map(info).collect(), self.problem.lock().clone());
+        let missing = self.volumes.data_disks().has_failed_disk().then(|| self.missing_volumes());
+        let (disks, problem) =
+            (self.volumes.data_disks().disks().into_iter().map(info).collect(), self.problem.lock().clone());
         NodeDisks { node: self.own_name(), disks, missing_volumes: missing.unwrap_or(0) as u64, problem }
     }
 
@@ -179,7 +180,8 @@ impl Disks {
         let (node, mut missing) = (self.local.node(), self.peers.incomplete_files(self.local.node()));
         for (placed, _) in self.local.control.all_layouts().values().flat_map(|record| record.coded()) {
             let (volume, layout) = (placed.layout.volume, placed.layout.id);
-            let is_absent = |index| self.volumes.segment(SegmentName { volume, layout, index }).is_none();
+            let is_absent =
+                |index| self.volumes.segment_files().segment(SegmentName { volume, layout, index }).is_none();
             let is_short = placed.places.iter().any(|it| !it.is_complete || (it.node == node && is_absent(it.index)));
             missing.extend(is_short.then_some(volume));
         }
@@ -299,7 +301,7 @@ impl Disks {
         }
         self.check(&request).map_err(invalid)?;
         let DiskRequest { path, action, disk_type, device, .. } = request;
-        let known = self.volumes.disks().into_iter().find(|disk| shown(&disk.path) == Path::new(&path));
+        let known = self.volumes.data_disks().disks().into_iter().find(|disk| shown(&disk.path) == Path::new(&path));
         let (id, path) = match known {
             Some(known) => (known.id, known.path),
             None if action == DiskAction::Add => (DiskId(0), Path::new(&path).components().collect()),
@@ -310,11 +312,11 @@ impl Disks {
         }
         let volumes = Arc::clone(&self.volumes);
         let changed = meridian_env::spawn_blocking(move || match action {
-            DiskAction::Add => volumes.add_disk(&path, disk_type, device),
-            DiskAction::Drain => volumes.drain_disk(id, Some("an operator has requested it".to_owned())),
-            DiskAction::Undrain => volumes.drain_disk(id, None),
-            DiskAction::Remove => volumes.remove_disk(id, false),
-            DiskAction::RemoveLost | DiskAction::ForceLost => volumes.remove_disk(id, true),
+            DiskAction::Add => volumes.data_disks().add_disk(&path, disk_type, device),
+            DiskAction::Drain => volumes.data_disks().drain_disk(id, Some("an operator has requested it".to_owned())),
+            DiskAction::Undrain => volumes.data_disks().drain_disk(id, None),
+            DiskAction::Remove => volumes.data_disks().remove_disk(id, false),
+            DiskAction::RemoveLost | DiskAction::ForceLost => volumes.data_disks().remove_disk(id, true),
         });
         changed.await.map_err(in_words).and_then(|changed| changed.map_err(in_words)).map_err(invalid)?;
         tracing::info!(disk = subject, ?action, "a data disk has changed");
@@ -337,11 +339,11 @@ impl Disks {
     /// Checks that a disk has failed, and that nothing on it is needed any more. The order matters: the volumes of a
     /// disk count as present until it has failed and they have been closed.
     async fn check_rebuilt(&self, id: DiskId) -> Result<(), String> {
-        if !self.volumes.disks().iter().any(|disk| disk.id == id && disk.failure.is_some()) {
+        if !self.volumes.data_disks().disks().iter().any(|disk| disk.id == id && disk.failure.is_some()) {
             return Err("it works; remove it without --lost".to_owned());
         }
         let volumes = Arc::clone(&self.volumes);
-        meridian_env::spawn_blocking(move || volumes.close_failed_disks())
+        meridian_env::spawn_blocking(move || volumes.data_disks().close_failed_disks())
             .await
             .map_err(in_words)?
             .map_err(in_words)?;

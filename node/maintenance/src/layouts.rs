@@ -203,6 +203,7 @@ impl Conversions {
         match control.volume(volume) {
             Some(record) => record.replicas().collect(),
             None => control
+                .mirroring()
                 .mirror_node(volume)
                 .or_else(|| {
                     (self.peers.siblings().is_empty() && self.local.has_copy(volume)).then(|| self.local.node())
@@ -294,7 +295,7 @@ impl Conversions {
             (!id.is_shared() || !self.peers.siblings().is_empty())
                 && placed.is_some_and(|(placed, _)| placed.places.iter().filter(is_own).count() > 1)
         };
-        self.volumes.crowded_layouts().into_iter().filter(counts).count() as u64
+        self.volumes.segment_files().crowded_layouts().into_iter().filter(counts).count() as u64
     }
 
     fn class_bytes(&self) -> BTreeMap<String, ClassBytes> {
@@ -309,7 +310,7 @@ impl Conversions {
             sum.data_bytes += if is_primary(file.header.volume) { file.bytes } else { 0 };
             sum.stored_bytes += file.space.occupied_bytes.saturating_sub(VOLUME_HEADER_SIZE);
         }
-        for segment in self.volumes.segments() {
+        for segment in self.volumes.segment_files().segments() {
             let record = control.layouts(segment.name.volume);
             let class = record.as_ref().and_then(|record| record.coded().next()?.1.code.class());
             sums.entry(class).or_default().stored_bytes += segment.occupied_bytes;

@@ -32,10 +32,10 @@ impl Worker for LostVolumes {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let (control, meta, began) = (&self.0.control, &self.0.meta, Instant::now());
-        if !control.is_leader() || control.is_recovery_unchecked() || control.is_repair_paused() {
+        if !control.is_leader() || control.repairs().is_recovery_unchecked() || control.repairs().is_repair_paused() {
             return Ok(Next::After(INTERVAL));
         }
-        for lost in control.volumes_of_lost_nodes().chunks(VOLUMES_IN_PASS_MAX) {
+        for lost in control.repairs().volumes_of_lost_nodes().chunks(VOLUMES_IN_PASS_MAX) {
             let (volumes, mut needles, mut used) =
                 (Vec::from_iter(lost.iter().map(|it| it.id)), BTreeSet::new(), BTreeSet::new());
             for partition in (0..meta.partition_count()).map(PartitionId) {
@@ -50,7 +50,7 @@ impl Worker for LostVolumes {
             }
             for volume in lost {
                 if !used.contains(&volume.id) {
-                    control.drop_lost_volume(volume).await?;
+                    control.repairs().drop_lost_volume(volume).await?;
                     tracing::warn!(volume = %volume.id, "a volume that was lost with its nodes is dropped");
                 }
             }

@@ -283,7 +283,7 @@ impl Reclaim {
     /// renames before it lost log entries. While such a rename is incomplete, two object keys may share the same bytes,
     /// so no bytes may be deleted (`one-owner-after-a-move`).
     async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
-        if self.local.control.is_recovery_unchecked() {
+        if self.local.control.repairs().is_recovery_unchecked() {
             self.figures
                 .problems
                 .lock()
@@ -495,7 +495,7 @@ impl Reclaim {
         needles: &mut BTreeMap<VolumeId, Needles>,
     ) -> Result<(), String> {
         let (may_share, recovery) =
-            (!needles.is_empty() && self.may_share(buckets).await?, self.local.control.recovery());
+            (!needles.is_empty() && self.may_share(buckets).await?, self.local.control.repairs().recovery());
         let is_suspect =
             |volume: &VolumeId| may_share || recovery.as_ref().is_some_and(|it| it.shared_volumes.contains(volume));
         if !needles.keys().any(is_suspect) {

@@ -91,10 +91,10 @@ impl Repair {
     pub async fn listing(&self) -> RepairListing {
         let (report, verification) = tokio::join!(self.reporter.own_report(), self.scrub.verification());
         let reclaim = ReclaimListing::of(&report);
-        let (control, view) = (&self.local.control, self.local.control.repair());
+        let (control, view) = (&self.local.control, self.local.control.repairs().repair());
         let nodes: BTreeMap<NodeId, NodeRecord> = control.nodes().into_iter().map(|node| (node.id, node)).collect();
         let name = |id: &NodeId| nodes.get(id).map_or_else(|| id.to_string(), |node| node.info.name.to_string());
-        let (short, now_ms) = (control.short_volumes(), self.local.clock.wall().unix_ms());
+        let (short, now_ms) = (control.repairs().short_volumes(), self.local.clock.wall().unix_ms());
         let missing_bytes = short.iter().map(|(volume, nodes)| size(volume) * nodes.len() as u64).sum();
         let copies: Vec<CopyProgress> = view
             .copies
@@ -124,7 +124,8 @@ impl Repair {
         };
         RepairListing {
             leaving,
-            mirrors_missing: control.mirrors().values().filter(|node| !control.is_live(**node)).count() as u64,
+            mirrors_missing: control.mirroring().mirrors().values().filter(|node| !control.is_live(**node)).count()
+                as u64,
             volumes_short_of_mirrors: control.volumes().iter().filter(lacks_mirror).count() as u64,
             datacenter: self.local.config.datacenter_name.to_string(),
             paused: view.paused,
@@ -133,7 +134,7 @@ impl Repair {
             mirrors_whole: view.mirrors_whole as u64,
             mirrors_fetched: view.mirrors_fetched_again as u64,
             deleted_bytes: self.deleted_bytes(),
-            freed_bytes: control.space().freed_bytes,
+            freed_bytes: control.repairs().space().freed_bytes,
             bytes_per_second,
             seconds_left: left(missing_bytes),
             reclaim,
@@ -156,7 +157,7 @@ impl Repair {
     /// # Errors
     /// The reason why the control group did not commit the change.
     pub async fn pause_repair(&self, paused: bool) -> Result<RepairListing, ReplicationError> {
-        self.local.control.pause_repair(paused).await?;
+        self.local.control.repairs().pause_repair(paused).await?;
         // Report the requested value of `paused`, because this node may not have applied the change yet.
         Ok(RepairListing { paused, ..self.listing().await })
     }

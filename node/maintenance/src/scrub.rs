@@ -212,8 +212,9 @@ impl Scrub {
         let registry = self.local.control.registry();
         let own = registry.volumes().iter().filter(|it| it.state == VolumeState::Sealed && it.is_on(node));
         let own = own.map(|record| record.id);
-        let mirrors = self.local.control.mirrors().into_iter();
-        let mirrors = mirrors.filter(|(volume, holder)| *holder == node && self.local.control.is_whole_mirror(*volume));
+        let mirrors = self.local.control.mirroring().mirrors().into_iter();
+        let mirrors = mirrors
+            .filter(|(volume, holder)| *holder == node && self.local.control.mirroring().is_whole_mirror(*volume));
         let placed = own.chain(mirrors.map(|(volume, _)| volume));
         let mut missing = self.state.shared.lock().deleted_files.clone();
         let is_missing = |volume: &VolumeId| self.local.volumes.state(*volume).is_none_or(|state| state.filling);
@@ -312,7 +313,7 @@ impl Scrub {
             let control = &self.local.control;
             let is_known = |id: &VolumeId| {
                 control.volume(*id).is_some()
-                    || control.mirror_node(*id).is_some()
+                    || control.mirroring().mirror_node(*id).is_some()
                     || self.local.volumes.role(*id).is_some()
             };
             VolumeId::from_raw(volume).ok().filter(is_known).ok_or(ReplicationError::NoSuchVolume { volume })?;

@@ -239,7 +239,7 @@ impl UnusedNeedles {
         for keys in used.values_mut() {
             keys.sort_unstable();
         }
-        let first_key = self.local.control.first_key_since(incarnation);
+        let first_key = self.local.control.repairs().first_key_since(incarnation);
         let first_key = first_key.ok_or("the registry does not record the last loss of rows yet")?;
         Ok((Searchable { horizon, first_key }, used))
     }

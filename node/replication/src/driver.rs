@@ -67,7 +67,7 @@ impl Replication {
         // With several nodes, the committed watermark covers the whole datacenter and says nothing about this node's
         // mirrors.
         let alone = config.siblings.is_empty();
-        let committed = control.watermarks().into_iter().filter(|_| alone);
+        let committed = control.mirroring().watermarks().into_iter().filter(|_| alone);
         let committed: BTreeMap<DatacenterId, Timestamp> =
             committed.map(|report| (report.source, report.data)).collect();
         let local = Local::new(config, meta, control, VolumeStates::of(replicas.volumes()), clock);

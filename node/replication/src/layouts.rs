@@ -184,7 +184,7 @@ impl SharedLayouts {
     async fn prepare_here(&self, layout: Layout, converter: Option<NodeId>) -> Result<(), String> {
         let (control, name, (volume, id)) =
             (&self.local.control, &self.local.config.datacenter_name, (layout.volume, layout.id));
-        if !id.is_shared() || !layout.is_well_formed() || control.is_repair_paused() {
+        if !id.is_shared() || !layout.is_well_formed() || control.repairs().is_repair_paused() {
             return Err(format!("{name} has paused repair, or can't use the layout"));
         }
         let nodes = self.place(&layout).ok_or_else(|| format!("{name} has no node with room for its segments"))?;

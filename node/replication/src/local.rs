@@ -156,7 +156,7 @@ impl Local {
         let is_named =
             |record: Arc<LayoutRecord>| record.layouts.iter().any(|it| it.layout.datacenters.contains(&self.own()));
         volume.datacenter() == self.own()
-            || self.control.mirror_node(volume).is_some()
+            || self.control.mirroring().mirror_node(volume).is_some()
             || self.volumes.role(volume).is_some()
             || self.control.layouts(volume).is_some_and(is_named)
     }
@@ -209,7 +209,7 @@ impl Local {
 
     /// The rebuild in progress.
     pub(crate) fn rebuild(&self) -> Option<RebuildRecord> {
-        self.control.rebuild().filter(|record| record.stage != RebuildStage::Complete)
+        self.control.repairs().rebuild().filter(|record| record.stage != RebuildStage::Complete)
     }
 
     /// The reason to refuse a request for the volume list; `None` if the list is complete. An incomplete list must not

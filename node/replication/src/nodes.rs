@@ -200,14 +200,14 @@ impl Nodes {
                 let record = control.layouts(volume);
                 let mut places = record.iter().flat_map(|record| &record.layouts).flat_map(|placed| &placed.places);
                 is_replica
-                    || control.mirror_node(volume) == Some(lost.node)
+                    || control.mirroring().mirror_node(volume) == Some(lost.node)
                     || places.any(|it| it.node == lost.node || it.former == Some(lost.node))
             };
             let unreadable = census.unreadable_without(|holder| holder == lost);
             unreadable.iter().filter(|shortfall| is_held(shortfall.volume)).map(|shortfall| shortfall.bytes).sum()
         });
         if !is_trial {
-            control.lose_node(node.id).await.map_err(ReplicationError::Nodes)?;
+            control.repairs().lose_node(node.id).await.map_err(ReplicationError::Nodes)?;
         }
         Ok(content)
     }
@@ -216,7 +216,9 @@ impl Nodes {
     /// datacenter of which it has yet to get a mirror count like lost ones, because no watermark waits for them.
     pub async fn missing_volumes(&self, deadline: Duration) -> BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>> {
         // Read before the files, because a mirror may become complete in between.
-        let owed = |record: &VolumeRecord| Some((record.id, self.local.control.mirror_plan(record, true)?.missing));
+        let owed = |record: &VolumeRecord| {
+            Some((record.id, self.local.control.mirroring().mirror_plan(record, true)?.missing))
+        };
         let owed: Vec<_> = self.local.control.registry().volumes().iter().filter_map(owed).collect();
         let census = self.reporter.reachable_files(deadline).await.unwrap_or_default();
         let missing_in = |id| {
@@ -238,7 +240,7 @@ impl Nodes {
     pub fn content(&self, node: NodeId, name: String) -> RemovedNode {
         self.content_among(
             &self.local.control.volumes(),
-            (&self.local.control.mirrors(), &self.local.control.segment_nodes()),
+            (&self.local.control.mirroring().mirrors(), &self.local.control.segment_nodes()),
             (node, name),
         )
     }

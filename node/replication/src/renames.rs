@@ -55,7 +55,7 @@ impl Renames {
 
     /// Completes the renames that have reached every datacenter, and drops their rows.
     async fn round(self: Arc<Self>) -> Result<(), WorkError> {
-        if self.local.control.is_recovery_unchecked() {
+        if self.local.control.repairs().is_recovery_unchecked() {
             return Ok(());
         }
         let mut outcome = Ok(());

@@ -224,7 +224,7 @@ fn severity(state: LinkState) -> u8 {
 
 fn node_report(reporter: &Reporter) -> StatusReply {
     let (leader, term) = reporter.local.control.leader().map_or((0, 0), |(node, term)| (node.0, term));
-    let committed = reporter.local.control.watermarks();
+    let committed = reporter.local.control.mirroring().watermarks();
     let nodes_registered = reporter.local.control.nodes().len() as u32;
     let own = own_log(reporter);
     let bytes = volumes_of(reporter, reporter.local.node());
@@ -376,7 +376,7 @@ fn volumes_of(reporter: &Reporter, node: NodeId) -> OwnBytes {
             *mirrored_to.entry(u32::from(datacenter.get())).or_default() += bytes;
         }
         *if record.mirrors.is_empty() { &mut unmirrored } else { &mut mirrored } += bytes;
-        if let Some(plan) = reporter.local.control.mirror_plan(record, true) {
+        if let Some(plan) = reporter.local.control.mirroring().mirror_plan(record, true) {
             for datacenter in plan.missing.iter().map(|id| u32::from(id.get())).chain(plan.wants_more.then_some(0)) {
                 *to_mirror.entry(datacenter).or_default() += reporter.peers.live_bytes(record).unwrap_or(bytes);
             }

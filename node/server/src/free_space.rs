@@ -28,14 +28,16 @@ const STEP: u64 = 16 << 20;
 /// The free space for new volumes, as if all disks were one. Placement subtracts its minimum only once, so the minimum
 /// of every further disk is subtracted here.
 pub fn for_volumes(volumes: &VolumeSet) -> u64 {
-    let free: Vec<u64> = volumes.active_directories().into_iter().map(|(_, free)| free).collect();
+    let free: Vec<u64> = volumes.data_disks().active_directories().into_iter().map(|(_, free)| free).collect();
     let minimum = free.iter().max().map_or(0, |most| PLACEMENT_FREE_BYTES_MIN.min(*most));
     minimum + free.iter().map(|free| free.saturating_sub(PLACEMENT_FREE_BYTES_MIN)).sum::<u64>()
 }
 
 /// Fails if a disk that is in use does not report its free space, and so only appears to be full.
 fn check_readable(volumes: &VolumeSet) -> Result<(), String> {
-    for disk in volumes.disks().into_iter().filter(|disk| disk.failure.is_none() && disk.free_bytes.is_none()) {
+    for disk in
+        volumes.data_disks().disks().into_iter().filter(|disk| disk.failure.is_none() && disk.free_bytes.is_none())
+    {
         let directory = disk.path.join("volumes");
         meridian_env::free_bytes(&directory)
             .map_err(|error| format!("read the free space of {}: {error}", directory.display()))?;

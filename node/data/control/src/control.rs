@@ -8,7 +8,7 @@
 mod health;
 mod layouts;
 pub(crate) mod membership;
-mod mirrors;
+pub(crate) mod mirrors;
 pub(crate) mod recovery;
 pub(crate) mod volumes;
 

@@ -25,6 +25,8 @@ mod writable;
 pub use config::{ControlConfig, WAIT_MS_MAX_DEFAULT};
 pub use control::Control;
 pub use control::membership::{GroupInput, GroupWork};
+pub use control::mirrors::Mirroring;
+pub use control::recovery::Repairs;
 pub use control::recovery::{RepairView, SpaceView};
 pub use control::volumes::KEYS_IN_ROW_MAX;
 pub use placement::PLACEMENT_FREE_BYTES_MIN;

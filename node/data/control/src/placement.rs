@@ -187,12 +187,12 @@ impl PlacementView {
 
     /// Whether this node's disk accepts no more needles (the blobs that volumes store).
     pub(crate) fn is_full_here(&self) -> bool {
-        !self.replicas.volumes().has_room()
+        !self.replicas.volumes().data_disks().has_room()
     }
 
     /// Whether this node's disks may refuse a large append.
     pub(crate) fn is_nearly_full_here(&self) -> bool {
-        self.replicas.volumes().room_bytes() < meridian_topology::APPEND_ROOM_BYTES
+        self.replicas.volumes().data_disks().room_bytes() < meridian_topology::APPEND_ROOM_BYTES
     }
 
     /// Whether an append to the volume can be acknowledged, as far as is known. The check takes no lock if this node

@@ -130,7 +130,7 @@ impl Writable {
     /// Whether the local file of a volume must be kept although it was dropped here. While the node starts, this is not
     /// known yet, so all mirrors are kept. The same holds while a failed disk may return with one.
     pub(crate) fn must_keep(&self, volume: VolumeId) -> bool {
-        if volume.datacenter() != self.place.datacenter() && self.files.has_failed_disk() {
+        if volume.datacenter() != self.place.datacenter() && self.files.data_disks().has_failed_disk() {
             return true;
         }
         let is_mirror = self.files.state(volume).is_some_and(|state| state.mirror);
@@ -158,7 +158,7 @@ impl Writable {
 
     /// Whether this node's disk has room for appends to a volume. Always true if the volume has no file on this node.
     pub(crate) fn has_room(&self, volume: VolumeId) -> bool {
-        self.files.has_room_for(volume)
+        self.files.data_disks().has_room_for(volume)
     }
 
     /// Creates a volume to write to, unless another task has just created one. After a temporary failure, retries until
@@ -267,7 +267,8 @@ impl Writable {
         let registry = self.proposing.registry();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
         for volume in open.filter(|record| record.is_on(self.proposing.node())).map(|record| record.id) {
-            let has_better_disk = self.files.is_cramped(volume) || self.files.is_on_late_disk(volume);
+            let has_better_disk =
+                self.files.data_disks().is_cramped(volume) || self.files.data_disks().is_on_late_disk(volume);
             if has_better_disk || self.files.state(volume).is_none_or(|file| file.failed.is_some()) {
                 tracing::warn!(%volume, "the file of an open volume takes no appends here; sealing the volume");
                 self.retire_orphans(vec![volume]);
@@ -289,7 +290,7 @@ impl Writable {
         // A volume that was never opened is given up without its files.
         let is_opened =
             |volume| self.proposing.registry().volume(volume).is_some_and(|it| it.state != VolumeState::Creating);
-        retiring.retain(|volume| !(self.files.is_on_late_disk(*volume) && is_opened(*volume)));
+        retiring.retain(|volume| !(self.files.data_disks().is_on_late_disk(*volume) && is_opened(*volume)));
         let seal = async |volume| match self.unless_disk_hangs(volume, self.seal(volume)).await {
             Ok(()) => {
                 self.leased.lock().retiring.remove(&volume);
@@ -309,7 +310,7 @@ impl Writable {
         loop {
             match tokio::time::timeout(DISK_LOOK_INTERVAL, &mut work).await {
                 Ok(outcome) => return outcome,
-                Err(_) if self.files.is_on_late_disk(volume) => {
+                Err(_) if self.files.data_disks().is_on_late_disk(volume) => {
                     return Err(ControlError::Unavailable { reason: format!("the disk of volume {volume} hangs") });
                 }
                 Err(_) => {}
@@ -512,7 +513,7 @@ impl Writable {
         self.proposing.clock().observe(record.created);
         let make = |node| self.unless_disk_hangs(volume, self.make_on(record, node));
         let made = join_all(record.replicas().map(make)).await;
-        if made.iter().any(Result::is_err) && self.files.is_on_late_disk(volume) {
+        if made.iter().any(Result::is_err) && self.files.data_disks().is_on_late_disk(volume) {
             self.leased.lock().retiring.insert(volume);
         }
         made.into_iter().collect::<Result<Vec<()>, ControlError>>()?;

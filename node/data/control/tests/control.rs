@@ -302,18 +302,21 @@ async fn watermarks_never_decrease_even_across_a_restart() {
         moves: 0,
     };
     let stack = Stack::start(directory.path(), 1).await;
-    stack.control.report_watermarks(vec![of_node(10, 9, 1)]).await.unwrap();
-    stack.control.report_watermarks(vec![of_node(8, 8, 2)]).await.unwrap();
-    assert_eq!(stack.control.watermarks(), [report(10, 9, 2)]);
+    stack.control.mirroring().report_watermarks(vec![of_node(10, 9, 1)]).await.unwrap();
+    stack.control.mirroring().report_watermarks(vec![of_node(8, 8, 2)]).await.unwrap();
+    assert_eq!(stack.control.mirroring().watermarks(), [report(10, 9, 2)]);
     stack.stop().await;
     let stack = Stack::start(directory.path(), 2).await;
-    assert_eq!(stack.control.watermarks(), [report(10, 9, 2)]);
-    stack.control.report_watermarks(vec![of_node(11, 5, 3)]).await.unwrap();
-    assert_eq!(stack.control.watermarks(), [report(11, 9, 3)]);
+    assert_eq!(stack.control.mirroring().watermarks(), [report(10, 9, 2)]);
+    stack.control.mirroring().report_watermarks(vec![of_node(11, 5, 3)]).await.unwrap();
+    assert_eq!(stack.control.mirroring().watermarks(), [report(11, 9, 3)]);
     let mut long = of_node(11, 9, 4);
     long.held = Some("é".repeat(1000));
-    stack.control.report_watermarks(vec![long]).await.unwrap();
-    assert_eq!(stack.control.watermarks()[0].held.as_ref().unwrap().len(), meridian_control::HELD_REASON_LENGTH_MAX);
+    stack.control.mirroring().report_watermarks(vec![long]).await.unwrap();
+    assert_eq!(
+        stack.control.mirroring().watermarks()[0].held.as_ref().unwrap().len(),
+        meridian_control::HELD_REASON_LENGTH_MAX
+    );
     stack.stop().await;
 }
 
@@ -339,7 +342,7 @@ async fn a_report_advances_the_closed_timestamp_of_the_registry_and_notifies_wat
     let stack = Stack::start(directory.path(), 1).await;
     let now = stack.clock.next_waiting().await.unwrap();
     assert!(stack.control.registry_closed() < now);
-    stack.control.report_watermarks(vec![]).await.unwrap();
+    stack.control.mirroring().report_watermarks(vec![]).await.unwrap();
     assert!(stack.control.registry_closed() > now);
     stack.until(|control| control.registry_closed() > now).await;
     let now = stack.clock.next_waiting().await.unwrap();

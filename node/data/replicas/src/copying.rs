@@ -56,7 +56,7 @@ impl Replicas {
         let placement = inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
         let Stage::Sealed { length } = placement.stage else { return Err(ReplicaError::NoSuchVolume(volume)) };
         if !inner.volumes.state(volume).is_some_and(|status| status.sealed) {
-            if inner.volumes.is_stub(volume) && !inner.layouts.has_segments(volume) {
+            if inner.volumes.stubs().is_stub(volume) && !inner.layouts.has_segments(volume) {
                 inner.volumes.remove(volume).await?; // it is unfinished, and can't be completed any more
             }
             match inner.end_here(&placement, length).await {
@@ -67,7 +67,7 @@ impl Replicas {
             }
         }
         // The volume may have returned to whole files since this node had it.
-        if inner.volumes.is_stub(volume) && !inner.layouts.wants_stub(volume) {
+        if inner.volumes.stubs().is_stub(volume) && !inner.layouts.wants_stub(volume) {
             let restored = inner.layouts.restore(volume, &|_| {}).await;
             restored.map_err(|reason| ReplicaError::Unreadable { volume, reason })?;
         }
@@ -146,7 +146,7 @@ impl Inner {
         let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
         let wants_stub = self.layouts.wants_stub(placement.volume);
         let begun = meridian_env::spawn_blocking(move || {
-            wants_stub.then(|| volumes.create_stub(header, false)).transpose()?;
+            wants_stub.then(|| volumes.stubs().create_stub(header, false)).transpose()?;
             volumes.begin_filling(header)
         });
         let begun = begun.await;
@@ -199,7 +199,7 @@ impl Inner {
         }
         let mut offset = self.begin_filling(placement).await?;
         self.fenced(volume, epoch);
-        if offset < length && self.volumes.is_stub(volume) {
+        if offset < length && self.volumes.stubs().is_stub(volume) {
             self.take_deletes_for_stub(placement, length).await?;
             offset = match self.layouts.fill_stub(volume).await {
                 Ok(()) => length,
@@ -263,8 +263,9 @@ impl Inner {
         let has_mirrors = placement.code.may_have_mirrors() && self.mirrors.get().is_some();
         let nodes = self.others(placement).into_iter().map(Source::Node);
         let is_only_holder = || self.peers.directory().is_some_and(|it| it.is_only_holder(placement.volume));
-        let is_last =
-            self.layouts.has_segments(placement.volume) && is_only_holder() && !self.volumes.has_failed_disk();
+        let is_last = self.layouts.has_segments(placement.volume)
+            && is_only_holder()
+            && !self.volumes.data_disks().has_failed_disk();
         nodes.chain(has_mirrors.then_some(Source::Mirrors)).chain(is_last.then_some(Source::Segments)).collect()
     }
 

@@ -93,7 +93,7 @@ impl Layouts {
     /// during the read.
     fn is_elsewhere(&self, volume: VolumeId, error: &VolumeError) -> bool {
         let is_of_file = matches!(error, VolumeError::Disk(_) | VolumeError::CorruptNeedle { .. });
-        matches!(error, VolumeError::Stub(_)) || (is_of_file && self.volumes.is_stub(volume))
+        matches!(error, VolumeError::Stub(_)) || (is_of_file && self.volumes.stubs().is_stub(volume))
     }
 
     /// See `VolumeSet::needle_size`.
@@ -152,7 +152,7 @@ impl VolumeLayout for Layouts {
     async fn delete(&self, fid: Fid) -> Result<(), VolumeError> {
         match self.volumes.delete(fid).await {
             Err(error) if self.is_elsewhere(fid.volume, &error) => {
-                let delete = self.volumes.find_needle(fid).await?;
+                let delete = self.volumes.stubs().find_needle(fid).await?;
                 self.checked_prefix(fid, 0).await?; // only the needle has its cookie
                 self.volumes.delete_all(fid.volume, &[delete]).await
             }

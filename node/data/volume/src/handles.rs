@@ -15,11 +15,11 @@ use crate::{
     VolumeHeader, VolumeSet, VolumeSpace, VolumeStatus,
 };
 
-/// Defines a handle whose methods call those of `VolumeSet` with the same names.
+/// Defines a handle whose methods call those of `VolumeSet` with the same names, or those of its part after `as`.
 macro_rules! handle {
     ($(#[$doc:meta])* $handle:ident {
-        $(fn $plain:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
-        $(async fn $slow:ident($($slow_name:ident: $slow_type:ty),*) -> $value:ty;)*
+        $(fn $plain:ident($($name:ident: $type:ty),*) $(-> $result:ty)? $(as $part:ident)?;)*
+        $(async fn $slow:ident($($slow_name:ident: $slow_type:ty),*) -> $value:ty $(as $slow_part:ident)?;)*
     }) => {
         $(#[$doc])*
         #[derive(Clone)]
@@ -30,14 +30,14 @@ macro_rules! handle {
                 Self(Arc::clone(set))
             }
 
-            $(#[doc = concat!("See [`VolumeSet::", stringify!($plain), "`].")]
+            $(#[doc = concat!("See `", stringify!($plain), "` of [`VolumeSet`] or its parts.")]
             pub fn $plain(&self, $($name: $type),*) $(-> $result)? {
-                self.0.$plain($($name),*)
+                self.0$(.$part())?.$plain($($name),*)
             })*
 
-            $(#[doc = concat!("See [`VolumeSet::", stringify!($slow), "`].")]
+            $(#[doc = concat!("See `", stringify!($slow), "` of [`VolumeSet`] or its parts.")]
             pub async fn $slow(&self, $($slow_name: $slow_type),*) -> Result<$value, VolumeError> {
-                self.0.$slow($($slow_name),*).await
+                self.0$(.$slow_part())?.$slow($($slow_name),*).await
             })*
         }
     };
@@ -54,12 +54,12 @@ handle! {
         fn growing_lengths() -> BTreeMap<VolumeId, u64>;
         fn growing_bytes() -> u64;
         fn sealed_lengths() -> Vec<(VolumeId, FileGeneration, u64)>;
-        fn replacements() -> u64;
-        fn has_failed_disk() -> bool;
-        fn has_room() -> bool;
-        fn room_bytes() -> u64;
-        fn segments() -> Vec<SegmentStatus>;
-        fn segment(name: SegmentName) -> Option<SegmentStatus>;
+        fn replacements() -> u64 as data_disks;
+        fn has_failed_disk() -> bool as data_disks;
+        fn has_room() -> bool as data_disks;
+        fn room_bytes() -> u64 as data_disks;
+        fn segments() -> Vec<SegmentStatus> as segment_files;
+        fn segment(name: SegmentName) -> Option<SegmentStatus> as segment_files;
         fn changed() -> watch::Receiver<u64>;
     }
 }
@@ -69,7 +69,7 @@ handle! {
     GrowingFiles {
         fn close_through(t: Timestamp);
         fn create_mirror(header: VolumeHeader) -> Result<(), VolumeError>;
-        fn create_stub(header: VolumeHeader, is_mirror: bool) -> Result<(), VolumeError>;
+        fn create_stub(header: VolumeHeader, is_mirror: bool) -> Result<(), VolumeError> as stubs;
         async fn mirror_append(volume: VolumeId, generation: FileGeneration, offset: u64, data: Bytes) -> u64;
     }
 }
@@ -81,7 +81,7 @@ handle! {
         fn damaged_volumes() -> Vec<VolumeId>;
         fn unopened() -> Vec<(String, String)>;
         async fn check(volume: VolumeId, offset: u64) -> VolumeCheck;
-        async fn check_segments(volume: VolumeId, offset: u64, size_max: u64) -> Option<CheckedPart>;
+        async fn check_segments(volume: VolumeId, offset: u64, size_max: u64) -> Option<CheckedPart> as segment_files;
         async fn recheck_damage(volume: VolumeId) -> ();
         async fn record_damage(volume: VolumeId) -> ();
         async fn repair(volume: VolumeId, generation: FileGeneration, offset: u64, data: Bytes) -> ();

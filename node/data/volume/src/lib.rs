@@ -37,11 +37,14 @@ pub use layout::VolumeLayout;
 pub use segment_file::SegmentDraft;
 pub use set::VolumeSet;
 pub use set::check::{CheckedPart, VolumeCheck};
+pub use set::data_disks::DataDisks;
 pub use set::data_disks::{DISKS_MAX, DiskSetup, DiskStatus};
 pub use set::delete_sets::DeleteCount;
 pub use set::live_needles::NeedleSum;
 pub use set::moving::DiskMove;
+pub use set::segments::SegmentFiles;
 pub use set::segments::SegmentStatus;
+pub use set::stubs::Stubs;
 pub use set::stubs::{NeedleList, Restoration};
 pub use set::unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use status::{

@@ -26,8 +26,8 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,8 +45,9 @@ use crate::format::gap;
 use crate::format::needle::NEEDLE_HEADER_SIZE;
 use crate::format::state::Phase;
 use crate::segment_file::SegmentFile;
-use crate::status::SegmentName;
-use crate::status::{Appended, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus};
+use crate::status::{
+    Appended, FenceReport, ReplicaRole, SegmentName, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus,
+};
 use crate::volume::appender::Appender;
 use crate::volume::hole_punch::HolePunch;
 use crate::volume::overview::Changes;
@@ -59,6 +60,7 @@ const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// All volumes and mirrors on one node's disks.
 pub struct VolumeSet {
+    shared: Weak<Self>,
     setup: DiskSetup,
     table: RwLock<Arc<DiskTable>>,
     /// Held while the table changes.
@@ -126,8 +128,10 @@ impl VolumeSet {
         clock: Arc<HybridClock>,
         options: VolumeOptions,
     ) -> Result<Arc<Self>, VolumeError> {
-        let set = Self {
-            table: RwLock::new(Arc::new(DiskTable::read(&setup)?)),
+        let table = RwLock::new(Arc::new(DiskTable::read(&setup)?));
+        let set = Arc::new_cyclic(|shared| Self {
+            shared: Weak::clone(shared),
+            table,
             segments: RwLock::default(),
             stubs: DataDisk::new(STUBS, setup.data().join("stubs"), (setup.new_handle)()),
             setup,
@@ -142,10 +146,15 @@ impl VolumeSet {
             creating: creating::Creating::default(),
             unopened: Mutex::default(),
             changes: Arc::new(Changes::new()),
-        };
-        set.load_disks()?;
-        set.load_stubs()?;
-        Ok(Arc::new(set))
+        });
+        set.data_disks().load_disks()?;
+        set.stubs().load_stubs()?;
+        Ok(set)
+    }
+
+    /// For work on another thread.
+    fn shared(&self) -> Arc<Self> {
+        self.shared.upgrade().expect("a set exists only in its `Arc`")
     }
 
     fn add(&self, volume: Arc<Volume>) -> Result<(), VolumeError> {
@@ -254,9 +263,10 @@ impl VolumeSet {
             let same = (volume.identity.generation, volume.code, volume.role) == (header.generation, header.code, role);
             return if same { Ok(()) } else { Err(VolumeError::Exists(header.volume)) };
         }
-        let disk = VolumeDisk::new(&self.disk_for(header)?, &format!("{}-{}", header.volume, header.generation));
+        let disk =
+            VolumeDisk::new(&self.data_disks().disk_for(header)?, &format!("{}-{}", header.volume, header.generation));
         let volume = Arc::new(open::create(&disk, &header, (role, phase), &self.changes)?);
-        self.note_written(std::slice::from_ref(&volume))?;
+        self.data_disks().note_written(std::slice::from_ref(&volume))?;
         self.add(volume)
     }
 
@@ -583,7 +593,8 @@ impl VolumeSet {
         blocking(move || {
             // A creation or a seal goes on although its caller was cancelled.
             let _creating = set.creating.lock(volume);
-            let mut disks: BTreeMap<_, _> = set.table().working().map(|(_, it)| (it.id, Arc::clone(it))).collect();
+            let mut disks: BTreeMap<_, _> =
+                set.data_disks().table().working().map(|(_, it)| (it.id, Arc::clone(it))).collect();
             if let Ok(slot) = set.slot(volume) {
                 set.close(volume);
                 slot.volume.stop();
@@ -599,7 +610,7 @@ impl VolumeSet {
             set.stubs.remove_files(&prefix).or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })?;
             set.unopened.lock().retain(|(_, stem, _)| !stem.starts_with(&prefix));
             set.forget_length(volume)?;
-            Ok(set.note_obsolete(std::iter::once((volume, None)))?)
+            Ok(set.data_disks().note_obsolete(std::iter::once((volume, None)))?)
         })
         .await
     }
@@ -620,7 +631,7 @@ impl VolumeSet {
     /// As `fence`; `Incomplete` when acknowledged bytes are missing from the replica; `Filling`; `Lost`.
     pub async fn fence_report(&self, volume: VolumeId, epoch: Epoch) -> Result<FenceReport, VolumeError> {
         let slot = self.slot(volume).map_err(|error| match self.missing_length(volume) {
-            _ if self.is_lost(volume) => VolumeError::Lost(volume),
+            _ if self.data_disks().is_lost(volume) => VolumeError::Lost(volume),
             Some(sealed) => VolumeError::Incomplete { volume, committed: 0, sealed },
             None => error,
         })?;

@@ -363,9 +363,9 @@ async fn dispatch(call: &Call<'_>, action: &str) -> Result<String, IamError> {
         "TagPolicy" => call.tag(Policy).await,
         "UntagPolicy" => call.untag(Policy).await,
         "ListPolicyTags" => call.list_tags(Policy).await,
-        "GetCallerIdentity" => Ok(call.caller_identity()),
-        "AssumeRole" => call.assume_role().await,
-        "GetSessionToken" => call.session_token().await,
+        "GetCallerIdentity" => Ok(sts::Sts(call).caller_identity()),
+        "AssumeRole" => sts::Sts(call).assume_role().await,
+        "GetSessionToken" => sts::Sts(call).session_token().await,
         _ => Err(IamError::new("InvalidAction", 400, "Could not find operation.")), // unreachable
     }
 }

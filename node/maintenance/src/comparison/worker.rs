@@ -188,7 +188,7 @@ impl ComparisonWorker {
         let (next, done) = self.cycle.next(&subjects);
         self.show(done, subjects.len());
         let comparisons = &self.comparisons;
-        if comparisons.peers.sources().is_empty() || comparisons.local.control.repair().paused {
+        if comparisons.peers.sources().is_empty() || comparisons.local.control.repairs().repair().paused {
             return LOOK_INTERVAL;
         }
         let wait_ms = self.cycle.wait_ms(done, subjects.len(), now_ms, period_ms);

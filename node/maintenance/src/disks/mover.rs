@@ -26,11 +26,13 @@ pub(super) async fn run(disks: Arc<Disks>, health: Health) {
         failed.retain(|_, (at, _)| at.elapsed() < RETRY_AFTER);
         let classes = disks.local.meta.classes().unwrap_or_default();
         let disk_types = classes.0.iter().filter_map(|class| Some((class.id(), class.settings.disk_type.clone()?)));
-        let misplaced = disks.volumes.set_disk_types(disk_types.collect());
-        let has_several = disks.volumes.probed_disks().len() > 1;
-        let next = has_several.then(|| disks.volumes.next_move(|volume| !failed.contains_key(&volume))).flatten();
-        let is_paused = next.is_some() && disks.local.control.is_repair_paused();
-        let is_draining = || disks.volumes.disks().iter().any(|disk| disk.drain.is_some() && disk.volumes > 0);
+        let misplaced = disks.volumes.data_disks().set_disk_types(disk_types.collect());
+        let has_several = disks.volumes.data_disks().probed_disks().len() > 1;
+        let next =
+            has_several.then(|| disks.volumes.data_disks().next_move(|volume| !failed.contains_key(&volume))).flatten();
+        let is_paused = next.is_some() && disks.local.control.repairs().is_repair_paused();
+        let is_draining =
+            || disks.volumes.data_disks().disks().iter().any(|disk| disk.drain.is_some() && disk.volumes > 0);
         *disks.problem.lock() = match failed.first_key_value() {
             _ if is_paused => Some("repair is paused; see `meridian repair resume`".to_owned()),
             Some((volume, (_, error))) => Some(format!("volume {volume} can't be moved: {error}")),
@@ -60,8 +62,8 @@ pub(super) async fn run(disks: Arc<Disks>, health: Health) {
 }
 
 async fn move_one(disks: &Disks, volume: VolumeId, to: DiskId) -> Result<(), VolumeError> {
-    let mut running = disks.volumes.move_to(volume, to).await?;
-    while !disks.local.control.is_repair_paused() {
+    let mut running = disks.volumes.data_disks().move_to(volume, to).await?;
+    while !disks.local.control.repairs().is_repair_paused() {
         let began = Instant::now();
         let Some((next, _)) = running.step().await? else {
             tracing::info!(%volume, "a volume has moved to another disk");

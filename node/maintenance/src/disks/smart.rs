@@ -85,7 +85,7 @@ fn report_of(disk: &DiskStatus, directory: &Path) -> Option<SmartReport> {
 }
 
 fn check(disks: &Disks, directory: &Path) -> Result<(), WorkError> {
-    let all = if directory.exists() { disks.volumes.disks() } else { Vec::new() };
+    let all = if directory.exists() { disks.volumes.data_disks().disks() } else { Vec::new() };
     let reports = all.iter().filter_map(|disk| Some((disk.id, report_of(disk, directory)?))).collect();
     *disks.smart.lock() = reports;
     let is_failing = |disk: &&DiskStatus| disks.smart.lock().get(&disk.id).is_some_and(|it| it.predicts_failure);
@@ -94,7 +94,7 @@ fn check(disks: &Disks, directory: &Path) -> Result<(), WorkError> {
     let is_busy = all.iter().any(|disk| disk.drain.is_some() && disk.volumes > 0);
     if let Some(disk) = failing.first().filter(|_| !is_busy && !healthy.is_empty()) {
         tracing::warn!(disk = %disk.path.display(), "a disk is drained, because SMART predicts its failure");
-        disks.volumes.drain_disk(disk.id, Some("SMART predicts its failure".to_owned()))?;
+        disks.volumes.data_disks().drain_disk(disk.id, Some("SMART predicts its failure".to_owned()))?;
     }
     Ok(())
 }

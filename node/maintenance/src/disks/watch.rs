@@ -49,24 +49,26 @@ pub(super) async fn run(volumes: Arc<VolumeSet>, health: Health) {
     for round in 0_u64.. {
         let writes = round.is_multiple_of(WRITING_ROUNDS);
         tokio::time::sleep(INTERVAL).await;
-        let disks = volumes.probed_disks();
+        let disks = volumes.data_disks().probed_disks();
         probes.retain(|disk, _| disks.contains(disk));
         let any_responds = probes.values().flat_map(|probe| &probe.running).any(JoinHandle::is_finished);
         for &disk in &disks {
             let (probe, probed) = (probes.entry(disk).or_default(), Arc::clone(&volumes));
             if let Some(reason) = probe.judge(any_responds).await {
-                volumes.fail_disk(disk, reason);
+                volumes.data_disks().fail_disk(disk, reason);
                 probes.remove(&disk);
             } else {
-                volumes.set_late(disk, probe.late_rounds >= LATE_ROUNDS_FOR_FILES_MAX);
-                let run = move || if writes { probed.probe_writes(disk) } else { probed.probe_disk(disk) };
+                volumes.data_disks().set_late(disk, probe.late_rounds >= LATE_ROUNDS_FOR_FILES_MAX);
+                let run = move || {
+                    if writes { probed.data_disks().probe_writes(disk) } else { probed.data_disks().probe_disk(disk) }
+                };
                 probe.running.get_or_insert_with(|| spawn_blocking(run));
             }
         }
-        if !disks.is_empty() || volumes.has_failed_disk() {
+        if !disks.is_empty() || volumes.data_disks().has_failed_disk() {
             let volumes = Arc::clone(&volumes);
             let close = move || {
-                volumes.close_failed_disks()?;
+                volumes.data_disks().close_failed_disks()?;
                 Ok::<_, VolumeError>(if writes { volumes.note_lengths() } else { Ok(()) }?)
             };
             let Ok(closed) = spawn_blocking(close).await else { return };

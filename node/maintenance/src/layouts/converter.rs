@@ -89,7 +89,7 @@ impl Worker for Converter {
         control.change_layouts(control.all_layouts().values().filter(is_own).filter_map(cancel).collect()).await?;
         let survey = conversions.survey();
         conversions.keep_failures(Task::Encode, survey.waiting().into_iter().map(|(volume, _)| volume));
-        if control.is_repair_paused() {
+        if control.repairs().is_repair_paused() {
             return Ok(Next::After(INTERVAL));
         }
         for volume in survey.beyond_parity {
@@ -131,8 +131,9 @@ impl Conversions {
             return survey;
         }
         // A datacenter that is rebuilt or departs may have outdated classes, and should begin nothing new.
-        let is_steady = control.rebuild().is_none_or(|it| it.stage == meridian_control::RebuildStage::Complete)
-            && !self.shared.is_departing(self.local.own());
+        let is_steady =
+            control.repairs().rebuild().is_none_or(|it| it.stage == meridian_control::RebuildStage::Complete)
+                && !self.shared.is_departing(self.local.own());
         let rules_of = |code| classes.of(code).filter(|_| is_steady).map(|class| &class.settings.layouts[..]);
         let (nodes, now_ms, mut mirrors) = (control.segment_nodes(), self.local.clock.confirmed().unix_ms(), None);
         let (is_short_of_space, are_members_changing) = (control.is_short_of_space(), control.are_members_changing());
@@ -181,7 +182,8 @@ impl Conversions {
                 None => file.sealed || (file.mirror && self.peers.is_sealed_mirror(volume, file.committed)),
             };
             let file = file.filter(is_complete).filter(|_| control.volume_expiry(volume).is_none());
-            let (live_bytes, stamp) = (file.map_or(0, |it| it.space.live_bytes), self.volumes.newest_stamp(volume));
+            let (live_bytes, stamp) =
+                (file.map_or(0, |it| it.space.live_bytes), self.volumes.stubs().newest_stamp(volume));
             let nodes_in =
                 |id: &DatacenterId| (*id, self.peers.sources().get(*id).map_or(0, |it| it.links_in_turn().len()));
             let staying = |own: &VolumeRecord| {
@@ -253,7 +255,7 @@ impl Conversions {
     /// Whether each holder here can store a whole file of this size, and leave room for clients (room-is-per-disk).
     fn has_room_for_files(&self, volume: VolumeId, bytes: u64, nodes: &SegmentNodes) -> bool {
         let room = |node: NodeId| match node == self.local.node() {
-            true => self.volumes.room_bytes(),
+            true => self.volumes.data_disks().room_bytes(),
             false => nodes.get(&node).map_or(u64::MAX, |it| it.node.free_bytes),
         };
         self.holders(volume).into_iter().all(|node| room(node) >= bytes + bytes.max(CLIENT_ROOM_BYTES_MIN))

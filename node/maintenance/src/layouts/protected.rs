@@ -52,7 +52,7 @@ impl Conversions {
         // A needle that gets its row after this step is found by it, and any other by the next.
         let oldest_ms = now_ms.saturating_sub(2 * self.local.config.limits.write_max.as_millis() as u64);
         let is_recent =
-            |volume: &VolumeId| self.volumes.newest_stamp(*volume).is_some_and(|it| it.unix_ms() >= oldest_ms);
+            |volume: &VolumeId| self.volumes.stubs().newest_stamp(*volume).is_some_and(|it| it.unix_ms() >= oldest_ms);
         let recent: Vec<_> = due.iter().copied().filter(|volume| !buckets.is_empty() && is_recent(volume)).collect();
         for volumes in recent.chunks(VOLUMES_IN_PASS_MAX) {
             found.extend(self.with_unfinished_writes(volumes).await?);

@@ -131,7 +131,7 @@ impl RemoteKeeper {
         let Conversions { local, layouts, shared, .. } = &*self.conversions;
         let mut records = local.control.all_layouts();
         records.retain(|_, record| !record.objects.retired.is_empty());
-        if records.is_empty() || local.control.is_repair_paused() {
+        if records.is_empty() || local.control.repairs().is_repair_paused() {
             return Ok(());
         }
         let (now, forgotten, is_hasty) =

@@ -59,13 +59,15 @@ impl Worker for SegmentKeeper {
         }
         let volumes = Arc::clone(&conversions.volumes);
         // A node without a list of disks has one, and need not look.
-        if !volumes.probed_disks().is_empty() || volumes.has_failed_disk() {
-            control.report_disks(meridian_env::spawn_blocking(move || volumes.device_counts()).await?).await?;
+        if !volumes.data_disks().probed_disks().is_empty() || volumes.data_disks().has_failed_disk() {
+            control
+                .report_disks(meridian_env::spawn_blocking(move || volumes.segment_files().device_counts()).await?)
+                .await?;
         }
         let SegmentWork { reports, missing, obsolete } = conversions.segment_work();
         control.change_layouts(reports).await?;
         conversions.keep_failures(Task::Delete, obsolete.iter().map(|name| name.volume));
-        if control.is_repair_paused() {
+        if control.repairs().is_repair_paused() {
             return Ok(Next::After(INTERVAL));
         }
         for name in obsolete.into_iter().filter(|name| conversions.may_try(Task::Delete, name.volume)) {
@@ -95,7 +97,7 @@ impl Conversions {
     pub(super) fn segment_work(&self) -> SegmentWork {
         let (control, node, mut work) = (&self.local.control, self.local.node(), SegmentWork::default());
         let (records, mut missing, mut kept) = (control.all_layouts(), Vec::new(), BTreeSet::new());
-        let (files, nodes) = (self.volumes.segments(), LazyCell::new(|| control.segment_nodes()));
+        let (files, nodes) = (self.volumes.segment_files().segments(), LazyCell::new(|| control.segment_nodes()));
         let stored: BTreeMap<SegmentName, bool> = files.iter().map(|it| (it.name, !it.is_damaged)).collect();
         for (placed, coding) in records.values().flat_map(|record| record.coded()) {
             let (volume, id) = (placed.layout.volume, placed.layout.id);
@@ -130,7 +132,7 @@ impl Conversions {
                         if *is_intact && is_free { Some(node) } else { seen }
                     }
                     // The file may return with its disk.
-                    None if seen != Some(node) || (self.volumes.has_failed_disk() && is_needed()) => seen,
+                    None if seen != Some(node) || (self.volumes.data_disks().has_failed_disk() && is_needed()) => seen,
                     _ => seen.filter(|other| *other != node),
                 };
                 work.reports
@@ -157,7 +159,7 @@ impl Conversions {
     /// The volumes whose segments a failed move may have left on a disk that is being drained.
     fn stored_volumes(&self) -> impl Iterator<Item = VolumeId> {
         let has_waited = |volume: &VolumeId| !self.may_try(Task::Rebuild, *volume);
-        self.volumes.segments().into_iter().map(|segment| segment.name.volume).filter(has_waited)
+        self.volumes.segment_files().segments().into_iter().map(|segment| segment.name.volume).filter(has_waited)
     }
 
     async fn next_segment_move(self: &Arc<Self>) -> Option<(SegmentName, u64)> {
@@ -171,17 +173,21 @@ impl Conversions {
                 }
                 conversions.may_try(Task::Rebuild, name.volume).then(|| conversions.layouts.disk_type(coding))
             };
-            let name = conversions.volumes.next_segment_move(disk_type)?;
-            Some((name, conversions.volumes.segment(name)?.occupied_bytes))
+            let name = conversions.volumes.segment_files().next_segment_move(disk_type)?;
+            Some((name, conversions.volumes.segment_files().segment(name)?.occupied_bytes))
         };
-        if self.volumes.probed_disks().len() < 2 { None } else { meridian_env::spawn_blocking(find).await.ok()? }
+        if self.volumes.data_disks().probed_disks().len() < 2 {
+            None
+        } else {
+            meridian_env::spawn_blocking(find).await.ok()?
+        }
     }
 
     async fn delete_segment(&self, name: SegmentName) -> Result<(), String> {
         let control = &self.local.control;
         control.catch_up().await.map_err(in_words)?;
         if control.layouts(name.volume).is_some_and(|record| self.is_spare_index(&record, name)) {
-            return self.volumes.remove_segment(name).await.map_err(in_words);
+            return self.volumes.segment_files().remove_segment(name).await.map_err(in_words);
         }
         let record = control.layouts(name.volume).filter(|it| it.gives_up(name.layout, name.index, self.local.node()));
         let Some(record) = record else { return Ok(()) };
@@ -192,6 +198,6 @@ impl Conversions {
         if let Some(moved) = record.layout(name.layout).filter(|_| !Planted::MovedSegmentNotProbed.is_enabled()) {
             self.layouts.probe_segment(moved, name.index).await?;
         }
-        self.volumes.remove_segment(name).await.map_err(in_words)
+        self.volumes.segment_files().remove_segment(name).await.map_err(in_words)
     }
 }

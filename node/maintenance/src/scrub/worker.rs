@@ -102,7 +102,11 @@ impl Worker for ScrubWorker {
         while let Some(place) = self.requested() {
             self.run(place).await;
         }
-        Ok(Next::After(if self.scrub.local.control.repair().paused { LOOK_INTERVAL } else { self.read_on().await }))
+        Ok(Next::After(if self.scrub.local.control.repairs().repair().paused {
+            LOOK_INTERVAL
+        } else {
+            self.read_on().await
+        }))
     }
 
     async fn wait_for_work(&mut self) {
@@ -253,7 +257,8 @@ impl ScrubWorker {
 
     /// The objects of the first live needles with these keys.
     async fn objects_in(&self, volume: VolumeId, keys: Range<NeedleKey>) -> Vec<String> {
-        let live = self.replicas.volumes().list_needles(volume).await.map(|list| list.needles).unwrap_or_default();
+        let live =
+            self.replicas.volumes().stubs().list_needles(volume).await.map(|list| list.needles).unwrap_or_default();
         let needles: Vec<_> = live
             .iter()
             .filter(|it| keys.contains(&it.key))

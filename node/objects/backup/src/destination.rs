@@ -44,7 +44,7 @@ impl From<ObjectError> for Failure {
 
 impl Opened {
     pub async fn open(objects: &Objects, to: &Destination) -> Result<Self, RemoteError> {
-        let client = objects.buckets().remotes().open_client(&to.remote, to.bucket.as_deref()).await?;
+        let client = objects.buckets().remote_stores().remotes().open_client(&to.remote, to.bucket.as_deref()).await?;
         Ok(Self { client, to: to.clone() })
     }
 

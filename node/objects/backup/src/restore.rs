@@ -149,7 +149,7 @@ impl Restoring<'_> {
             return Ok(objects.put(put).await.map(drop)?);
         }
         let create = CreateUploadRequest { bucket: bucket.clone(), key: key.clone(), attributes, checksum: None };
-        let upload = objects.create_upload(create).await?.upload;
+        let upload = objects.uploads().create_upload(create).await?.upload;
         let sending = async {
             let (mut parts, mut offset) = (Vec::new(), 0);
             for (number, size) in (1..).zip(sizes) {
@@ -157,16 +157,16 @@ impl Restoring<'_> {
                 let (bucket, key, length) = (bucket.clone(), key.clone(), Some(size));
                 let part =
                     PutPartRequest { bucket, key, upload, number, body, length, content_md5: None, finish: None };
-                parts.push(ChosenPart { number, etag: objects.put_part(part).await?.etag, checksum: None });
+                parts.push(ChosenPart { number, etag: objects.uploads().put_part(part).await?.etag, checksum: None });
                 offset += size;
             }
             let (bucket, key, checksums, size) = (bucket.clone(), key.clone(), Vec::new(), Some(there.size));
             let complete = CompleteRequest { bucket, key, upload, parts, condition, checksums, composite: None, size };
-            Ok(objects.complete_upload(complete).await.map(drop)?)
+            Ok(objects.uploads().complete_upload(complete).await.map(drop)?)
         };
         let sent: Result<(), Failure> = sending.await;
         if sent.is_err() {
-            let _ = objects.abort_upload(&bucket, &key, upload).await; // the first error is the cause
+            let _ = objects.uploads().abort_upload(&bucket, &key, upload).await; // the first error is the cause
         }
         sent
     }

@@ -316,7 +316,7 @@ pub async fn destination(objects: &Objects, text: &str, name: &BucketName) -> Re
     if !is_plain || text.len() > DESTINATION_LENGTH_MAX || Path::parse(text).is_err() {
         return Err(invalid(format!("a destination is REMOTE[/BUCKET[/PREFIX]], in {DESTINATION_LENGTH_MAX} bytes")));
     }
-    let location = objects.buckets().usable_remote(&remote).await?.location;
+    let location = objects.buckets().remote_stores().usable_remote(&remote).await?.location;
     Ok(match bucket {
         Some(_) => Destination { remote, bucket, prefix: parts.next().unwrap_or_default() },
         None => Destination::below(&remote, &location, &format!("backups/{name}")),
@@ -334,8 +334,8 @@ async fn new_backup(
         return Err(invalid("no key can begin with this prefix".to_owned()));
     }
     let to = destination(objects, &to, name).await?;
-    let location = objects.buckets().remote_row(&to.remote).await?.location;
-    for alias in objects.buckets().remotes_of_store(&location).await? {
+    let location = objects.buckets().remote_stores().remote_row(&to.remote).await?.location;
+    for alias in objects.buckets().remote_stores().remotes_of_store(&location).await? {
         let tier = Destination::below(&to.remote, &alias.location, TIER_FOLDER);
         if to.overlaps(&tier) {
             return Err(invalid(format!("tiers store their data in {tier}: name only the remote, or another prefix")));
@@ -364,7 +364,7 @@ async fn check_unused(
     place: &Destination,
     own: Option<&BucketName>,
 ) -> Result<(), ObjectError> {
-    let aliases = objects.buckets().remotes_of_store(store).await?;
+    let aliases = objects.buckets().remote_stores().remotes_of_store(store).await?;
     for other in objects.buckets().list_buckets().await? {
         for used in backups(&other).into_iter().map(|it| it.to).chain(allowed_destinations(&other)) {
             let is_other = own != Some(&other.name) && aliases.iter().any(|it| it.name == used.remote);

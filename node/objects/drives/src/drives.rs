@@ -143,8 +143,8 @@ impl Drives {
         let Some((remote, bucket)) = location.split_once('/').filter(|(_, bucket)| is_name(bucket)) else {
             return Err(invalid(format!("{location:?} does not have the form REMOTE/BUCKET")));
         };
-        let place = self.objects.buckets().usable_remote(remote).await?.location;
-        let aliases = self.objects.buckets().remotes_of_store(&place).await?;
+        let place = self.objects.buckets().remote_stores().usable_remote(remote).await?.location;
+        let aliases = self.objects.buckets().remote_stores().remotes_of_store(&place).await?;
         if let Some(own) = aliases.iter().find(|it| it.location.bucket() == bucket) {
             return Err(invalid(format!(
                 "the remote {} keeps tiers and backups in {bucket}, and clients of a drive could delete them: \
@@ -164,13 +164,13 @@ impl Drives {
         let (remote, bucket, backup) = (remote.to_owned(), bucket.to_owned(), meridian_env::entropy::below(u64::MAX));
         let drive =
             Drive { remote, bucket, cache_size_bytes, opaque_etags, backup, datacenter: self.objects.datacenter() };
-        DriveStore::new(self.objects.buckets().remotes(), drive.clone()).list("", false, "", 1).await?;
+        DriveStore::new(self.objects.buckets().remote_stores().remotes(), drive.clone()).list("", false, "", 1).await?;
         Ok((DocumentKind::Drive, drive.document()))
     }
 
     pub(crate) fn drive_store(&self, bucket: &BucketRow) -> Result<DriveStore, ObjectError> {
         let damaged = || ObjectError::Storage(format!("the settings of the cloud drive {} can't be read", bucket.name));
-        Ok(DriveStore::new(self.objects.buckets().remotes(), Drive::of(bucket).ok_or_else(damaged)?))
+        Ok(DriveStore::new(self.objects.buckets().remote_stores().remotes(), Drive::of(bucket).ok_or_else(damaged)?))
     }
 
     /// `row_in` for a cloud drive.

@@ -323,7 +323,12 @@ impl Imports {
             let page = self.objects.list(request.clone()).await?;
             for (from, to) in page.entries.iter().filter_map(|it| Some((it.key.clone(), key_of(it.key.as_str())?))) {
                 let (condition, source) = (Condition::Absent, Default::default());
-                match self.objects.rename(RenameRequest { bucket: name.clone(), from, to, condition, source }).await {
+                match self
+                    .objects
+                    .renames()
+                    .rename(RenameRequest { bucket: name.clone(), from, to, condition, source })
+                    .await
+                {
                     Err(error @ (ObjectError::Unavailable { .. } | ObjectError::Busy(_))) => return Err(error),
                     Err(error) => tracing::warn!(bucket = %name, %error, "an imported object keeps its escaped name"),
                     Ok(_) => {}

@@ -25,6 +25,7 @@ pub use buckets::duplicates::Duplicates;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
 pub use buckets::limits::UsageReport;
 pub use buckets::past_names::check_new_name;
+pub use buckets::remotes::RemoteStores;
 pub use buckets::remotes::RemoteUsers;
 pub use buckets::retainer::{BucketEvent, Retainer};
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
@@ -39,6 +40,7 @@ pub use objects::change::{ChangeOutcome, ChangeRequest};
 pub use objects::copy::{CopyDigest, CopyRequest, CopySource, Directive};
 pub use objects::copy_up::CopiedBody;
 pub use objects::delete::{DELETES_IN_REQUEST_MAX, DeleteItem, DeleteOutcome};
+pub use objects::edit::Edits;
 pub use objects::edit::{ContentChange, EditRequest, invalid_write_offset};
 pub use objects::get::{GetOutcome, GetRequest};
 pub use objects::head::{CONTENT_TYPE_DEFAULT, HeadOutcome, ObjectInfo};
@@ -46,7 +48,10 @@ pub use objects::list::{ListPage, ListRequest};
 pub use objects::merge;
 pub use objects::put::{PutOutcome, PutRequest};
 pub use objects::read_row::{ReadRow, read_row};
+pub use objects::rename::Renames;
 pub use objects::rename::{RenameOutcome, RenameRequest};
+pub use objects::sealed_texts::SealedTexts;
+pub use objects::upload::Uploads;
 pub use objects::upload::{
     ChosenPart, CompleteOutcome, CompleteRequest, CopyPartRequest, CreateUploadOutcome, CreateUploadRequest,
     PartOutcome, PutPartRequest,

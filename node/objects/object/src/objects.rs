@@ -17,7 +17,7 @@ mod read_lease;
 pub(crate) mod read_row;
 pub(crate) mod rename;
 mod rewrite;
-mod sealed_texts;
+pub(crate) mod sealed_texts;
 mod transition;
 pub(crate) mod upload;
 pub(crate) mod upload_list;

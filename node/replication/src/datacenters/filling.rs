@@ -122,7 +122,7 @@ impl MirrorRenewal {
     /// The volumes that should have other mirrors, those with the fewest first.
     fn plans(&self) -> Vec<(VolumeRecord, MirrorPlan)> {
         let unmet = |record: &VolumeRecord| {
-            let plan = self.local.control.mirror_plan(record, self.peers.has_replica(record))?;
+            let plan = self.local.control.mirroring().mirror_plan(record, self.peers.has_replica(record))?;
             (!plan.is_met_by(record)).then(|| (record.clone(), plan))
         };
         let mut plans: Vec<_> = self.local.control.registry().volumes().iter().filter_map(unmet).collect();
@@ -161,7 +161,7 @@ impl MirrorRenewal {
             sets.push(set);
         }
         for ((record, plan), set) in plans.iter().zip(&mut sets) {
-            let may_begin = self.peers.has_replica(record) && !self.local.control.is_repair_paused();
+            let may_begin = self.peers.has_replica(record) && !self.local.control.repairs().is_repair_paused();
             let Some(length) = record.sealed_length.filter(|_| may_begin) else { continue };
             let new = plan.missing.iter().filter(|id| !record.filling.contains(id) && lists.contains_key(id));
             set.filling.extend(new.filter(|id| loads.entry(**id).or_default().admit(length)));
@@ -170,7 +170,7 @@ impl MirrorRenewal {
         let changed =
             plans.iter().zip(sets).filter(|((it, _), set)| it.mirrors != set.mirrors || it.filling != set.filling);
         let changed: Vec<MirrorSet> = changed.map(|(_, set)| set).collect();
-        self.local.control.set_mirrors(&changed).await?;
+        self.local.control.mirroring().set_mirrors(&changed).await?;
         if !changed.is_empty() {
             tracing::info!(count = changed.len(), "volumes get other mirrors");
         }
@@ -191,7 +191,7 @@ impl MirrorRenewal {
     async fn adopt_further(&self, forgotten: &Source, load: &mut Load) -> u64 {
         let ((survivors, _), own) = (self.peers.survivors_of(forgotten.id()).await, self.local.own());
         let (classes, leaving) = (self.local.meta.classes().unwrap_or_default(), self.peers.leaving_datacenters());
-        let copies = |code| self.local.control.inherited_copies(code);
+        let copies = |code| self.local.control.mirroring().inherited_copies(code);
         let mut volumes = survivors.further_mirrors(own, &leaving, &|code, id| classes.allows(code, id), &copies);
         let lengths = survivors.volume_lengths();
         let here = survivors.0.get(&own).into_iter().flatten().flat_map(|remains| &remains.mirrors);
@@ -204,7 +204,7 @@ impl MirrorRenewal {
         }
         self.peers.departures().adopt(&volumes);
         if !self.peers.siblings().is_empty()
-            && let Err(error) = self.local.control.assign_mirrors(&volumes).await
+            && let Err(error) = self.local.control.mirroring().assign_mirrors(&volumes).await
         {
             tracing::debug!(%error, "can't assign mirrors for a forgotten datacenter; will retry");
         }

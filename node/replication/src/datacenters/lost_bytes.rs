@@ -33,7 +33,8 @@ impl Datacenters {
     /// been registered again.
     pub(crate) async fn lost_with_disks(&self, name: &str) -> Result<LostBytes, ReplicationError> {
         let control = &self.local.control;
-        let first_new = control.rebuild().and_then(|record| control.first_key_since(record.incarnation));
+        let first_new =
+            control.repairs().rebuild().and_then(|record| control.repairs().first_key_since(record.incarnation));
         let first_new = first_new.ok_or_else(|| Self::conflict(name, "it is not being rebuilt"))?;
         let mut lost = self.lost_inheritance(name, None).await?;
         let lengths = control.volumes().into_iter().map(|record| (record.id, record.sealed_length.unwrap_or(u64::MAX)));

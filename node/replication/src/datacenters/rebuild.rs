@@ -59,9 +59,9 @@ impl Datacenters {
             }
         }
         let kept: Vec<KeptVolume> = kept.into_values().collect();
-        self.local.control.adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
+        self.local.control.repairs().adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
         tracing::warn!(volumes = kept.len(), "the volumes of this datacenter are known again");
-        self.local.control.advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())
+        self.local.control.repairs().advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())
     }
 
     /// Asks `source` which mirrors of this datacenter's volumes it stores.
@@ -116,7 +116,12 @@ impl Datacenters {
         if !behind.is_empty() {
             return Err(behind.join("; "));
         }
-        self.local.control.advance_rebuild(RebuildStage::Complete).await.map_err(|error| error.to_string())?;
+        self.local
+            .control
+            .repairs()
+            .advance_rebuild(RebuildStage::Complete)
+            .await
+            .map_err(|error| error.to_string())?;
         tracing::warn!("the rebuild of this datacenter is complete");
         Ok(())
     }

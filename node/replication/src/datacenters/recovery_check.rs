@@ -22,7 +22,9 @@ const NEEDLES_IN_PASS_MAX: u64 = 8 << 20;
 impl Datacenters {
     pub(super) async fn check_recovery(self: Arc<Self>) -> Result<(), WorkError> {
         let control = &self.local.control;
-        let Some(record) = control.recovery().filter(|it| !it.is_checked && control.is_leader()) else { return Ok(()) };
+        let Some(record) = control.repairs().recovery().filter(|it| !it.is_checked && control.is_leader()) else {
+            return Ok(());
+        };
         self.renames.complete_renames_of(self.local.own(), Some(record.between)).await?;
         let (mut shared, mut pass, mut needles) = (BTreeSet::new(), Vec::new(), 0);
         for volume in control.volumes() {
@@ -37,7 +39,7 @@ impl Datacenters {
         shared.extend(self.shared_volumes(pass).await?);
         shared.retain(|_| !Planted::RecoveryTrustsChunks.is_enabled());
         tracing::warn!(shared_volumes = shared.len(), "the recovery is checked, and space is reclaimed again");
-        Ok(control.end_recovery(record.incarnation, shared).await?)
+        Ok(control.repairs().end_recovery(record.incarnation, shared).await?)
     }
 
     /// Those of `volumes` with a needle that two partitions refer to.

@@ -235,7 +235,7 @@ async fn take_report(
     let kept = keep_longer_mirrors(lanes, &mut volumes);
     // `mirror_moves` counts how often mirrors were moved to this node. Read the count before `share_mirrors` reads the
     // assignments of mirrors to nodes. Every counted move is then visible in the assignments.
-    let mirror_moves = lanes.local.control.mirror_moves(source.id());
+    let mirror_moves = lanes.local.control.mirroring().mirror_moves(source.id());
     let unassigned = share_mirrors(lanes, &mut volumes).await?;
     let (mut made, mut failed) = (Vec::new(), BTreeMap::new());
     for volume in volumes.iter().filter(|volume| volume.mirrored_here && lanes.local.volumes.state(volume.id).is_none())
@@ -253,11 +253,11 @@ async fn take_report(
     let dropped = volumes.iter().filter(|volume| volume.dropped && !kept.contains(&volume.id)).map(|volume| volume.id);
     let is_here = |volume: &VolumeId| {
         lanes.local.volumes.role(*volume).is_some()
-            || lanes.local.control.mirror_node(*volume) == Some(lanes.local.node())
+            || lanes.local.control.mirroring().mirror_node(*volume) == Some(lanes.local.node())
     };
     let dropped: Vec<VolumeId> = dropped.filter(is_here).collect();
     if !dropped.is_empty()
-        && let Err(error) = lanes.local.control.drop_mirrors(&dropped).await
+        && let Err(error) = lanes.local.control.mirroring().drop_mirrors(&dropped).await
     {
         tracing::warn!(%error, "can't delete the mirrors of dropped volumes; will retry");
     }
@@ -278,7 +278,7 @@ async fn take_report(
             // before this node had fetched the bytes. So W_data restarts from zero. In a datacenter of one node, W_data
             // restarts from the committed watermark, because the single node still has all data up to the watermark.
             let mut committed =
-                lanes.local.control.watermarks().into_iter().filter(|_| lanes.peers.siblings().is_empty());
+                lanes.local.control.mirroring().watermarks().into_iter().filter(|_| lanes.peers.siblings().is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
         }
@@ -380,19 +380,19 @@ async fn share_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> Result<BT
     let without = |volumes: &[RemoteVolume]| -> Vec<VolumeId> {
         let missing = volumes
             .iter()
-            .filter(|volume| volume.mirrored_here && lanes.local.control.mirror_node(volume.id).is_none());
+            .filter(|volume| volume.mirrored_here && lanes.local.control.mirroring().mirror_node(volume.id).is_none());
         missing.map(|volume| volume.id).collect()
     };
     let missing = without(volumes);
     if !missing.is_empty()
-        && let Err(error) = lanes.local.control.assign_mirrors(&missing).await
+        && let Err(error) = lanes.local.control.mirroring().assign_mirrors(&missing).await
     {
         tracing::warn!(%error, "mirrors are not assigned to nodes yet");
     }
     let unassigned = without(volumes).into_iter().collect();
     for volume in volumes.iter_mut().filter(|volume| volume.mirrored_here) {
-        volume.mirrored_here = lanes.local.control.mirror_node(volume.id) == Some(lanes.local.node());
-        volume.fetched_again = volume.mirrored_here && lanes.local.control.is_fetched_again(volume.id);
+        volume.mirrored_here = lanes.local.control.mirroring().mirror_node(volume.id) == Some(lanes.local.node());
+        volume.fetched_again = volume.mirrored_here && lanes.local.control.mirroring().is_fetched_again(volume.id);
     }
     Ok(unassigned)
 }

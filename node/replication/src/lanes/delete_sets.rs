@@ -148,7 +148,7 @@ pub(crate) async fn follow_siblings(lanes: Arc<Lanes>, health: Health) {
 pub(crate) async fn follow_mirrors(lanes: Arc<Lanes>, owner: DatacenterId, health: Health) {
     let (mut holders, mut was_final, mut is_complete) = (Holders::new(owner, true), false, false);
     loop {
-        let rebuild = lanes.local.control.rebuild().filter(|_| owner == lanes.local.own());
+        let rebuild = lanes.local.control.repairs().rebuild().filter(|_| owner == lanes.local.own());
         let is_silent = lanes.peers.sources().get(owner).is_some_and(|source| source.is_silent())
             || lanes.peers.adopted().contains(owner);
         let is_final = rebuild.is_some_and(|it| it.stage == RebuildStage::Complete);

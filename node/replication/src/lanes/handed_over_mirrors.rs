@@ -29,8 +29,9 @@ type FormerFile = (Arc<Sibling>, NodeVolume);
 impl Lanes {
     /// The files that former holders keep, because they have bytes that this node's mirrors can't get elsewhere.
     fn kept_files(&self) -> Vec<(VolumeId, FormerFile)> {
-        let dropped = self.local.control.replaced_files().into_iter().filter(|file| file.dropped);
-        let mine = dropped.filter(|file| self.local.control.mirror_node(file.volume) == Some(self.local.node()));
+        let dropped = self.local.control.repairs().replaced_files().into_iter().filter(|file| file.dropped);
+        let mine =
+            dropped.filter(|file| self.local.control.mirroring().mirror_node(file.volume) == Some(self.local.node()));
         let kept = mine.filter_map(|replaced| {
             let sibling = self.peers.siblings().get(replaced.node)?;
             let file = sibling.volume(replaced.volume).filter(|file| file.mirror)?;
@@ -47,8 +48,8 @@ impl Lanes {
     fn handed_over(&self) -> Vec<(VolumeId, Option<FormerFile>)> {
         let own = self.local.node();
         let is_mine = |volume: &VolumeId| {
-            self.local.control.mirror_node(*volume) == Some(own)
-                && !self.local.control.is_whole_mirror(*volume)
+            self.local.control.mirroring().mirror_node(*volume) == Some(own)
+                && !self.local.control.mirroring().is_whole_mirror(*volume)
                 && self.peers.is_given_up(volume.datacenter())
         };
         let mine = self.peers.former_holders().into_iter().filter(|(volume, _)| is_mine(volume));
@@ -71,7 +72,7 @@ impl Lanes {
             self.copy_mirror(from, *file, volume).await?;
         }
         self.peers.check_disks()?;
-        self.local.control.complete_mirrors(&[volume]).await.map_err(|error| error.to_string())
+        self.local.control.mirroring().complete_mirrors(&[volume]).await.map_err(|error| error.to_string())
     }
 
     async fn copy_mirror(&self, from: &Sibling, file: NodeVolume, volume: VolumeId) -> Result<(), String> {
@@ -112,7 +113,7 @@ impl Lanes {
             return Ok(());
         }
         // A mirror may have been created just before the second node was added.
-        self.local.control.claim_mirrors().await?;
+        self.local.control.mirroring().claim_mirrors().await?;
         for (volume, former) in self.handed_over() {
             match self.complete_mirror(volume, former.as_ref()).await {
                 Ok(()) => tracing::info!(%volume, "took over a mirror of a lost or forgotten datacenter"),

@@ -28,7 +28,7 @@ impl Lanes {
         let coded =
             records.values().filter(|it| it.is_released_to_segments() && it.volume.datacenter() != self.local.own());
         for (volume, (_, coding)) in coded.filter_map(|record| Some((record.volume, record.coded().next()?))) {
-            let is_here = self.peers.siblings().is_empty() || control.mirror_node(volume) == Some(node);
+            let is_here = self.peers.siblings().is_empty() || control.mirroring().mirror_node(volume) == Some(node);
             if !is_here || !self.local.has_copy(volume) || self.peers.length_at(node, volume) >= Some(coding.length) {
                 continue;
             }

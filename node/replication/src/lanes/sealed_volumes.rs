@@ -45,7 +45,7 @@ impl SealedVolumes {
         let Some((token, at, held)) = self.listed else { return 0 };
         // A full list is needed to find a mirror that was assigned to this node or moved away.
         let is_as_before = held == mirrors_here(lanes, source.id())
-            && source.facts.lock().mirror_moves == lanes.local.control.mirror_moves(source.id());
+            && source.facts.lock().mirror_moves == lanes.local.control.mirroring().mirror_moves(source.id());
         if is_as_before && at.elapsed() < LIST_INTERVAL { token } else { 0 }
     }
 
@@ -64,7 +64,9 @@ impl SealedVolumes {
         if lanes.peers.siblings().is_empty() {
             return; // a single node never moves mirrors, so it need not record which are complete
         }
-        for volume in volumes.iter().filter(|volume| volume.sealed && !lanes.local.control.is_whole_mirror(volume.id)) {
+        for volume in
+            volumes.iter().filter(|volume| volume.sealed && !lanes.local.control.mirroring().is_whole_mirror(volume.id))
+        {
             self.growing.insert(volume.id, volume.committed);
         }
         let is_whole = |(volume, length): (&VolumeId, &u64)| {
@@ -74,7 +76,7 @@ impl SealedVolumes {
             state.is_some_and(|state| state.committed >= *length).then_some(*volume)
         };
         let whole: Vec<VolumeId> = self.growing.iter().filter_map(is_whole).collect();
-        match lanes.local.control.complete_mirrors(&whole).await {
+        match lanes.local.control.mirroring().complete_mirrors(&whole).await {
             Ok(()) => self.growing.retain(|volume, _| !whole.contains(volume)),
             Err(error) => tracing::debug!(%error, "can't commit that mirrors are complete; will retry"),
         }
@@ -82,5 +84,5 @@ impl SealedVolumes {
 }
 
 fn mirrors_here(lanes: &Lanes, source: DatacenterId) -> usize {
-    lanes.local.control.mirrors_on(lanes.local.node(), source)
+    lanes.local.control.mirroring().mirrors_on(lanes.local.node(), source)
 }

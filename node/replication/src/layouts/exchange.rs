@@ -126,7 +126,8 @@ impl LayoutExchange {
                     changes.push((volume, LayoutChange::Cancel { id }));
                 }
             }
-            let has_mirror = control.mirror_node(volume).is_some() || shared.local.volumes.role(volume).is_some();
+            let has_mirror =
+                control.mirroring().mirror_node(volume).is_some() || shared.local.volumes.role(volume).is_some();
             if entry(&owner).is_some_and(|it| it.is_dropped) && !has_mirror {
                 changes.push((volume, LayoutChange::Drop));
             }

@@ -93,7 +93,7 @@ impl Nodes {
 
     /// The nodes of this datacenter, by id.
     pub fn list(&self) -> Vec<NodeListing> {
-        let (volumes, mut mirrors) = (self.local.control.volumes(), self.local.control.mirrors());
+        let (volumes, mut mirrors) = (self.local.control.volumes(), self.local.control.mirroring().mirrors());
         // A datacenter with one node records no assignment of mirrors.
         mirrors.extend(self.peers.sources().ids().into_iter().flat_map(|owner| self.peers.mirrors_held(owner)));
         let leaders: Vec<NodeId> =

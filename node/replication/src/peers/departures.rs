@@ -138,7 +138,7 @@ impl Peers {
     pub(crate) fn is_adopted_here(&self, volume: VolumeId) -> bool {
         match self.siblings.is_empty() {
             true => self.departures.given.lock().contains(&volume),
-            false => self.local.control.mirror_node(volume) == Some(self.local.node()),
+            false => self.local.control.mirroring().mirror_node(volume) == Some(self.local.node()),
         }
     }
 }

@@ -74,14 +74,14 @@ impl Peers {
             let volumes = mirrors.map(|state| state.header.volume).chain(coded);
             let mut volumes: BTreeSet<_> = volumes.collect();
             // The file of a dropped volume is about to be deleted. A rebuild that counted on it would never end.
-            for file in self.local.control.replaced_files() {
+            for file in self.local.control.repairs().replaced_files() {
                 if file.dropped && !self.has_last_bytes(file.volume) {
                     volumes.remove(&file.volume);
                 }
             }
             volumes.into_iter().map(|volume| (volume, self.local.node())).collect()
         } else {
-            self.local.control.mirrors().into_iter().collect()
+            self.local.control.mirroring().mirrors().into_iter().collect()
         };
         held.into_iter().filter(|(volume, _)| volume.datacenter() == owner).collect()
     }
@@ -90,7 +90,7 @@ impl Peers {
     pub(crate) fn mirror_here(&self, volume: VolumeId) -> Option<(NodeId, u64)> {
         let node = match self.siblings.is_empty() {
             true => self.local.volumes.state(volume).filter(|state| state.mirror).map(|_| self.local.node())?,
-            false => self.local.control.mirror_node(volume)?,
+            false => self.local.control.mirroring().mirror_node(volume)?,
         };
         Some((node, self.length_at(node, volume)?))
     }
@@ -139,7 +139,7 @@ impl Peers {
     /// The former holders of each mirror that has moved. They keep their files until the new holder has all bytes.
     pub(crate) fn former_holders(&self) -> BTreeMap<VolumeId, Vec<NodeId>> {
         let mut holders: BTreeMap<VolumeId, Vec<NodeId>> = BTreeMap::new();
-        for file in self.local.control.replaced_files() {
+        for file in self.local.control.repairs().replaced_files() {
             // A dropped file still counts while it exists, because its node keeps it if it has the last copy of bytes.
             if !file.dropped || self.length_at(file.node, file.volume).is_some() {
                 holders.entry(file.volume).or_default().push(file.node);
@@ -175,7 +175,7 @@ impl Peers {
 
     /// Whether a former holder's file of `length` bytes may be longer than both the volume and its current mirror.
     pub(crate) fn is_only_in_former_file(&self, volume: VolumeId, length: u64) -> bool {
-        let holder = self.local.control.mirror_node(volume);
+        let holder = self.local.control.mirroring().mirror_node(volume);
         let at_source = match self.sources.get(volume.datacenter()) {
             Some(source) => source.known_volumes.lock().length_of(volume),
             None if holder.is_none() => return false, // it was dropped before its datacenter was forgotten
@@ -197,7 +197,7 @@ impl Peers {
     pub fn incomplete_files(&self, node: NodeId) -> Vec<VolumeId> {
         let registry = self.local.control.registry();
         let own = registry.volumes().iter().filter(|it| it.state != VolumeState::Creating && it.is_on(node));
-        let mut mirrors = self.local.control.mirrors();
+        let mut mirrors = self.local.control.mirroring().mirrors();
         mirrors.extend(self.sources.ids().into_iter().flat_map(|owner| self.mirrors_held(owner)));
         let end_of = |volume: VolumeId| self.sources.get(volume.datacenter())?.known_volumes.lock().end_of(volume);
         let mirrors = mirrors.into_iter().filter(|(_, holder)| *holder == node);

@@ -67,7 +67,7 @@ impl Watermarks {
 
     /// Both watermarks of a source, as the control group has them.
     pub fn committed(&self, source: DatacenterId) -> (Timestamp, Timestamp) {
-        let report = self.local.control.watermarks().into_iter().find(|report| report.source == source);
+        let report = self.local.control.mirroring().watermarks().into_iter().find(|report| report.source == source);
         report.map_or((Timestamp::ZERO, Timestamp::ZERO), |report| (report.meta, report.data))
     }
 
@@ -218,7 +218,7 @@ impl Watermarks {
     /// Finds the node in this datacenter whose mirrors of `source` are furthest behind, and returns its name. Returns
     /// `None` if the local node is the slowest.
     fn slowest_sibling(&self, source: &Source) -> Option<String> {
-        let slowest = self.local.control.slowest_mirror_node(source.id())?;
+        let slowest = self.local.control.mirroring().slowest_mirror_node(source.id())?;
         self.peers.siblings().get(slowest).map(|sibling| sibling.name.to_string())
     }
 
@@ -244,7 +244,7 @@ impl Watermarks {
                 reports.iter().map(|report| NodeReport { reported_at: Timestamp::ZERO, ..report.clone() }).collect();
             std::mem::replace(&mut *last, news.clone()) != news
         };
-        if moved && let Err(error) = self.local.control.report_watermarks(reports).await {
+        if moved && let Err(error) = self.local.control.mirroring().report_watermarks(reports).await {
             self.reported.lock().clear();
             tracing::warn!(%error, "can't commit a watermark report");
             return Err(error);

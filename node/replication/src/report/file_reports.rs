@@ -95,7 +95,7 @@ impl Reporter {
     /// The files on this node.
     pub(crate) fn node_files(&self) -> Vec<VolumeFile> {
         let node = self.local.node();
-        let committed = self.local.control.watermarks();
+        let committed = self.local.control.mirroring().watermarks();
         let committed: BTreeMap<DatacenterId, Timestamp> = committed.iter().map(|it| (it.source, it.data)).collect();
         // W_data never moves back. So after a mirror has moved or lost bytes, W_data covers more than the file has.
         let is_below_watermark = |volume: VolumeId| {
@@ -111,7 +111,7 @@ impl Reporter {
                 let record = self.local.control.volume(volume).filter(|record| record.state != VolumeState::Dropped)?;
                 return Some(facts.listed(volume, node, Some(&record)));
             }
-            let has_lost_bytes = self.local.control.is_fetched_again(volume) || is_below_watermark(volume);
+            let has_lost_bytes = self.local.control.mirroring().is_fetched_again(volume) || is_below_watermark(volume);
             let file = facts.listed(volume, node, None);
             Some(VolumeFile { has_lost_bytes: has_lost_bytes || file.has_lost_bytes, ..file })
         };
@@ -131,7 +131,7 @@ impl Reporter {
         let whole = files.iter().filter(|file| file.segment.is_none());
         let listed: BTreeSet<(u32, u32)> = whole.map(|file| (file.volume, file.node)).collect();
         self.add_unlisted_segments(files, responded);
-        let (records, mirrors) = (self.local.control.volumes(), self.local.control.mirrors());
+        let (records, mirrors) = (self.local.control.volumes(), self.local.control.mirroring().mirrors());
         let kept = records.iter().filter(|record| record.state != VolumeState::Dropped);
         let replicas = kept.flat_map(|record| record.replicas().map(move |node| (record.id, node, Some(record))));
         for (volume, node, record) in replicas.chain(mirrors.into_iter().map(|(volume, node)| (volume, node, None))) {
@@ -197,7 +197,7 @@ impl Reporter {
         let file = facts.listed(volume, node, record);
         match self.local.control.is_live(node) && is_reached {
             true => VolumeFile {
-                has_lost_bytes: file.has_lost_bytes || self.local.control.is_fetched_again(volume),
+                has_lost_bytes: file.has_lost_bytes || self.local.control.mirroring().is_fetched_again(volume),
                 ..file
             },
             false => VolumeFile { intact_bytes: 0, has_lost_bytes: true, ..file },

@@ -201,7 +201,7 @@ impl Remote {
         is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Bytes, RemoteError> {
         let control = &self.local.control;
-        let place = || (control.mirror_node(fid.volume), control.is_whole_mirror(fid.volume));
+        let place = || (control.mirroring().mirror_node(fid.volume), control.mirroring().is_whole_mirror(fid.volume));
         let before = place();
         match self.query_each(fid, path, limit, is_whole).await {
             // The only mirror may have moved meanwhile, and no owner would respond in its place.
@@ -287,7 +287,7 @@ impl RemoteBuckets for Remote {
 
     fn data_watermarks(&self) -> Vec<(DatacenterId, Timestamp)> {
         // A single node that has restarted during a cut knows only what it had committed.
-        let committed = self.local.control.watermarks();
+        let committed = self.local.control.mirroring().watermarks();
         let of = |source: &Source| {
             let reports = committed.iter().filter(|report| report.source == source.id());
             reports.map(|report| report.data).fold(self.watermarks.of(source).1, Timestamp::max)
@@ -376,8 +376,9 @@ impl Remote {
     fn holders(&self, fid: Fid) -> VecDeque<Holder> {
         let volume = self.local.control.volume(fid.volume);
         let replicas = volume.iter().flat_map(|volume| self.peers.siblings().holders(volume));
-        let former = self.local.control.replaced_files().into_iter().filter(|file| file.volume == fid.volume);
-        let mirrors = self.local.control.mirror_node(fid.volume).into_iter().chain(former.map(|file| file.node));
+        let former = self.local.control.repairs().replaced_files().into_iter().filter(|file| file.volume == fid.volume);
+        let mirrors =
+            self.local.control.mirroring().mirror_node(fid.volume).into_iter().chain(former.map(|file| file.node));
         let mirrors = mirrors.filter_map(|node| self.peers.siblings().get(node));
         let (silent, responding): (Vec<_>, Vec<_>) = replicas.chain(mirrors).partition(|sibling| sibling.is_failing());
         let mut others = self.peers.sources().all();

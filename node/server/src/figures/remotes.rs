@@ -7,7 +7,7 @@ use meridian_rest::NodeMetrics;
 use metrics::Label;
 
 pub fn show(objects: &Objects, metrics: &NodeMetrics) {
-    for (remote, traffic) in objects.buckets().remote_traffic() {
+    for (remote, traffic) in objects.buckets().remote_stores().remote_traffic() {
         let count = |name, label: Option<Label>, counter: &AtomicU64| {
             let labels = [Label::new("remote", remote.clone())].into_iter().chain(label).collect();
             metrics.counter(name, labels).absolute(counter.load(Ordering::Relaxed));

@@ -44,7 +44,10 @@ pub(super) fn serve(
     let serving = &workers.serving;
     let objects = objects(&config, storage, consensus, replication)?;
     consensus.secrets.attach(SealedSearch::new(objects.clone(), serving.clone()));
-    consensus.replicas.layouts().attach_remotes(objects.buckets().remotes(), consensus.secrets.keeper().cluster_keys());
+    consensus
+        .replicas
+        .layouts()
+        .attach_remotes(objects.buckets().remote_stores().remotes(), consensus.secrets.keeper().cluster_keys());
     let blobs = Arc::new(Blobs::new(
         objects.rows().clone(),
         Arc::clone(objects.chunks()),

@@ -183,7 +183,8 @@ impl Consensus {
         let plan = map.groups();
         control.apply_plan(&plan);
         meta.apply_plan(&plan);
-        let recovered = control.recovery().filter(|record| !record.is_checked).map(|record| record.incarnation);
+        let recovered =
+            control.repairs().recovery().filter(|record| !record.is_checked).map(|record| record.incarnation);
         if let Some(incarnation) = renewal.map(Renewal::incarnation).max(recovered) {
             // With several nodes, wait longer: some partitions may be led by other nodes that are still starting.
             let wait = if map.started().len() > 1 { Duration::from_millis(JOIN_WAIT_MS_MAX) } else { RENEWAL_WAIT_MAX };

@@ -189,7 +189,7 @@ impl Worker for ServiceProbes {
         if !self.view.maintenance.health.is_recorder() {
             self.remote_problem = None;
         } else if self.remote_problem.is_some() || self.round.is_multiple_of(REMOTE_ROUNDS) {
-            self.remote_problem = self.objects.buckets().failing_remotes().await;
+            self.remote_problem = self.objects.buckets().remote_stores().failing_remotes().await;
         }
         let kms = self.objects.probe_kms().await.err().map(|error| (CheckKind::KmsFails, error.to_string()));
         let remotes = self.remote_problem.clone().map(|problem| (CheckKind::RemoteFails, problem));

@@ -69,7 +69,7 @@ impl Storage {
     /// If a full disk has stopped the store, the clock or the volumes, returns the error message.
     pub fn stopped_by_full_disk(&self) -> Option<String> {
         let store = self.store.check().err().map(|error| error.to_string());
-        let failures = [store, self.clock.failed().map(str::to_owned), self.volumes.disk_failure()];
+        let failures = [store, self.clock.failed().map(str::to_owned), self.volumes.data_disks().disk_failure()];
         failures.into_iter().flatten().find(|reason| says_no_space(reason))
     }
 }
@@ -108,7 +108,7 @@ fn take_declared_disks(config: &NodeConfig, volumes: &VolumeSet) -> Result<()> {
         if Path::new(&disk.path) == data { config.data.clone() } else { disk.path.clone().into() }
     };
     if mark.exists() || config.disks.is_empty() {
-        let used = volumes.disks();
+        let used = volumes.data_disks().disks();
         for disk in config.disks.iter().filter(|disk| used.iter().all(|it| it.path != path_of(disk))) {
             tracing::warn!(disk.path, "a disk of node.toml is not in use: use `meridian disk add`, or remove it there");
         }
@@ -116,13 +116,14 @@ fn take_declared_disks(config: &NodeConfig, volumes: &VolumeSet) -> Result<()> {
     }
     for disk in &config.disks {
         let checked = disk.disk_type.iter().try_for_each(|tag| meridian_maintenance::check_disk_tag(tag));
-        let added = checked
-            .and_then(|()| volumes.add_disk(&path_of(disk), disk.disk_type.clone(), None).map_err(|it| it.to_string()));
+        let added = checked.and_then(|()| {
+            volumes.data_disks().add_disk(&path_of(disk), disk.disk_type.clone(), None).map_err(|it| it.to_string())
+        });
         added.map_err(|reason| UsageError(format!("node.disks: {}: {reason}", disk.path)))?;
     }
     let is_declared = config.disks.iter().any(|disk| path_of(disk) == config.data);
-    if let Some(own) = volumes.disks().into_iter().find(|disk| disk.path == config.data && !is_declared) {
-        volumes.drain_disk(own.id, Some("node.toml declares other disks".to_owned()))?;
+    if let Some(own) = volumes.data_disks().disks().into_iter().find(|disk| disk.path == config.data && !is_declared) {
+        volumes.data_disks().drain_disk(own.id, Some("node.toml declares other disks".to_owned()))?;
     }
     write_atomically(&mark, b"")
 }

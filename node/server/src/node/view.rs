@@ -135,7 +135,7 @@ impl NodeView for View {
         }
         if !self.control.ready() && !has_full_disk {
             match self.too_little_free() {
-                Some(_) if self.storage.volumes.has_failed_disk() => {
+                Some(_) if self.storage.volumes.data_disks().has_failed_disk() => {
                     missing.push("a disk has failed, and no other has room".to_owned())
                 }
                 Some(free) if self.control.is_led() => full = Some(free_space::too_little(free)),
@@ -216,6 +216,7 @@ impl NodeView for View {
         };
         let short_volumes = self
             .control
+            .repairs()
             .short_volumes()
             .into_iter()
             .map(|(record, missed)| ShortVolume {
@@ -313,7 +314,8 @@ impl NodeView for View {
         self.figures.show_counters();
         events::show(&self.events, wall, metrics);
         figures::backups::show(metrics, &self.meta, self.config.datacenter.id, wall);
-        let (directories, free): (Vec<_>, Vec<u64>) = self.storage.volumes.active_directories().into_iter().unzip();
+        let (directories, free): (Vec<_>, Vec<u64>) =
+            self.storage.volumes.data_disks().active_directories().into_iter().unzip();
         let sizes = directories.iter().filter_map(|directory| meridian_env::size_bytes(directory).ok());
         metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free.iter().sum::<u64>() as f64);
         metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(sizes.sum::<u64>() as f64);

@@ -222,7 +222,7 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
         );
     }
     let objects = exchange.search().map_err(anyhow::Error::msg)?.objects().clone();
-    objects.reseal_access_keys(version).await?;
+    objects.sealed_texts().reseal_access_keys(version).await?;
     meridian_import::document::reseal_imports(&objects, version).await?;
     let mut sealed = BTreeMap::new();
     for (datacenter, found) in exchange.sealed_texts(version).await {

@@ -73,7 +73,8 @@ impl SealedSearch {
     /// Returns the error if the last search failed. The next request starts a new search.
     pub fn progress(&self, version: u32) -> Result<SealedTexts, String> {
         let of_imports = meridian_import::document::secrets_under(&self.objects, version);
-        let access_keys = of_imports.and_then(|count| Ok(count + self.objects.access_keys_under(version)?));
+        let access_keys =
+            of_imports.and_then(|count| Ok(count + self.objects.sealed_texts().access_keys_under(version)?));
         let access_keys = access_keys.map_err(|error| error.to_string())?;
         let mut running = self.running.lock();
         let found = match running.as_mut().filter(|search| search.version == version && search.is_valid()) {
@@ -98,8 +99,8 @@ impl SealedSearch {
     async fn run(self, number: u64, version: u32) {
         for partition in 0..self.objects.partitions() {
             let began = Instant::now();
-            let found = match self.objects.reseal_data_keys(version, PartitionId(partition)).await {
-                Ok(()) => self.objects.objects_under(version, PartitionId(partition)).await,
+            let found = match self.objects.sealed_texts().reseal_data_keys(version, PartitionId(partition)).await {
+                Ok(()) => self.objects.sealed_texts().objects_under(version, PartitionId(partition)).await,
                 Err(error) => Err(error),
             };
             let found = found.and_then(|found| {

@@ -71,7 +71,7 @@ impl Control {
     pub async fn add_node(&self, addresses: NodeAddresses) -> Result<NodeId, ControlError> {
         let name = addresses.info.name.clone();
         self.check_map()?;
-        self.claim_mirrors().await?;
+        self.mirroring().claim_mirrors().await?;
         match self.inner.proposing.propose(Command::AddNode(addresses)).await? {
             Response::NodeAdded(node) => Ok(node),
             Response::Refused(Refusal::NameTaken) => Err(ControlError::NameTaken { name }),

@@ -12,7 +12,18 @@ use crate::state::error::{ControlError, unexpected_response};
 use crate::state::records::{HELD_REASON_LENGTH_MAX, NodeReport, VolumeRecord, VolumeState, WatermarkReport};
 use crate::state::registry::Registry;
 
+/// Which node mirrors each volume of another datacenter, and how far the mirrors have come.
+pub struct Mirroring<'c> {
+    control: &'c Control,
+}
+
 impl Control {
+    pub fn mirroring(&self) -> Mirroring<'_> {
+        Mirroring { control: self }
+    }
+}
+
+impl Mirroring<'_> {
     /// Commits this node's replication progress for all source datacenters in one command. Committed progress never
     /// decreases. Also closes the registry.
     ///
@@ -23,9 +34,9 @@ impl Control {
             held.truncate(held.floor_char_boundary(HELD_REASON_LENGTH_MAX));
         }
         // The command also closes the registry, to save a round trip. If `stamp` fails, only the reports are sent.
-        let close = self.inner.proposing.stamp().await.ok();
-        let (node, partitions) = (self.inner.config.node, self.inner.config.partitions);
-        match self.inner.proposing.propose(Command::Report { node, partitions, reports, close }).await? {
+        let close = self.control.inner.proposing.stamp().await.ok();
+        let (node, partitions) = (self.control.inner.config.node, self.control.inner.config.partitions);
+        match self.control.inner.proposing.propose(Command::Report { node, partitions, reports, close }).await? {
             Response::Reported => Ok(()),
             other => Err(unexpected_response(other)),
         }
@@ -33,31 +44,31 @@ impl Control {
 
     /// The committed reports of replication progress, by source datacenter (status-from-destination).
     pub fn watermarks(&self) -> Vec<WatermarkReport> {
-        self.inner.proposing.registry().watermarks.clone()
+        self.control.inner.proposing.registry().watermarks.clone()
     }
 
     /// The node that was given the mirror of another datacenter's volume.
     pub fn mirror_node(&self, volume: VolumeId) -> Option<NodeId> {
-        self.inner.proposing.registry().mirrors.get(&volume).copied()
+        self.control.inner.proposing.registry().mirrors.get(&volume).copied()
     }
 
     /// Every mirror here, by volume, with the node that holds it.
     pub fn mirrors(&self) -> BTreeMap<VolumeId, NodeId> {
-        self.inner.proposing.registry().mirrors.clone()
+        self.control.inner.proposing.registry().mirrors.clone()
     }
 
     /// How many times mirrors of `source` were moved to this node. A progress report includes this count, so that a
     /// watermark (the time up to which all data has arrived) from before the last move is ignored. Read the count
     /// before you call `mirrors` to compute the watermark of the report (closed-before-watermark).
     pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
-        let registry = self.inner.proposing.registry();
-        registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)
+        let registry = self.control.inner.proposing.registry();
+        registry.progress.get(&(source, self.control.inner.config.node)).map_or(0, |progress| progress.moves)
     }
 
     /// The node of this datacenter whose mirrors of `source` lag most, according to the committed reports. That node
     /// limits the data watermark (W_data). Returns `None` if no node holds such a mirror.
     pub fn slowest_mirror_node(&self, source: DatacenterId) -> Option<NodeId> {
-        let registry = self.inner.proposing.registry();
+        let registry = self.control.inner.proposing.registry();
         let of_source = registry.progress.values().filter(|progress| progress.source == source);
         of_source.min_by_key(|progress| (progress.data, progress.node)).map(|progress| progress.node)
     }
@@ -68,9 +79,9 @@ impl Control {
     /// # Errors
     /// The errors that any command can return. A retry is always safe.
     pub async fn assign_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
-        let registry = self.inner.proposing.registry();
+        let registry = self.control.inner.proposing.registry();
         let missing = volumes.iter().copied().filter(|volume| !registry.mirrors.contains_key(volume));
-        self.commit_assignments(share_out(&registry, &self.inner.config.liveness, missing)?).await
+        self.commit_assignments(share_out(&registry, &self.control.inner.config.liveness, missing)?).await
     }
 
     /// Assigns to this node the mirrors on its disk that have no node. A datacenter of one node records no assignments.
@@ -80,8 +91,8 @@ impl Control {
     /// The errors that any command can return. A retry is always safe.
     pub async fn claim_mirrors(&self) -> Result<(), ControlError> {
         // Read the registry first. The file of a dropped mirror is deleted before its last row is.
-        let (registry, node) = (self.inner.proposing.registry(), self.inner.config.node);
-        let mut volumes = self.inner.writable.mirror_files();
+        let (registry, node) = (self.control.inner.proposing.registry(), self.control.inner.config.node);
+        let mut volumes = self.control.inner.writable.mirror_files();
         volumes.retain(|volume| {
             !registry.mirrors.contains_key(volume) && !registry.replaced_files.iter().any(|it| it.volume == *volume)
         });
@@ -92,7 +103,7 @@ impl Control {
         for (node, volumes) in given {
             for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
                 let command = Command::AssignMirrors { volumes: volumes.to_vec(), node };
-                match self.inner.proposing.propose(command).await? {
+                match self.control.inner.proposing.propose(command).await? {
                     Response::MirrorsAssigned => {}
                     other => return Err(unexpected_response(other)),
                 }
@@ -103,18 +114,18 @@ impl Control {
 
     /// How many mirrors of a source's volumes a node holds.
     pub fn mirrors_on(&self, node: NodeId, source: DatacenterId) -> usize {
-        let registry = self.inner.proposing.registry();
+        let registry = self.control.inner.proposing.registry();
         registry.mirrors.iter().filter(|(volume, holder)| **holder == node && volume.datacenter() == source).count()
     }
 
     /// Whether the mirror of a sealed volume is complete on the node that holds it.
     pub fn is_whole_mirror(&self, volume: VolumeId) -> bool {
-        self.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&true)
+        self.control.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&true)
     }
 
     /// Whether the mirror of a sealed volume is being fetched again, after it was once complete in this datacenter.
     pub fn is_fetched_again(&self, volume: VolumeId) -> bool {
-        self.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&false)
+        self.control.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&false)
     }
 
     /// Commits that these mirrors of sealed volumes are complete on this node.
@@ -122,9 +133,13 @@ impl Control {
     /// # Errors
     /// The errors that any command can return. A retry is always safe.
     pub async fn complete_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
-        let node = self.inner.config.node;
+        let node = self.control.inner.config.node;
         for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
-            self.inner.proposing.commit_repair(Command::CompleteMirrors { node, volumes: volumes.to_vec() }).await?;
+            self.control
+                .inner
+                .proposing
+                .commit_repair(Command::CompleteMirrors { node, volumes: volumes.to_vec() })
+                .await?;
         }
         Ok(())
     }
@@ -134,9 +149,13 @@ impl Control {
     /// # Errors
     /// The errors that any command can return. A retry is always safe.
     pub async fn drop_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
-        let node = self.inner.config.node;
+        let node = self.control.inner.config.node;
         for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
-            self.inner.proposing.commit_repair(Command::DropMirrors { node, volumes: volumes.to_vec() }).await?;
+            self.control
+                .inner
+                .proposing
+                .commit_repair(Command::DropMirrors { node, volumes: volumes.to_vec() })
+                .await?;
         }
         Ok(())
     }
@@ -144,19 +163,20 @@ impl Control {
     /// The mirrors that a volume of this datacenter should have. `has_replica` says whether it has a complete replica
     /// here. `None` if it is dropped, or its class is not known here yet.
     pub fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {
-        self.inner.place.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
+        self.control.inner.place.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
     }
 
     /// The number of datacenters that should store a forgotten datacenter's volume with this code, and those that get
     /// it only if that number can't be reached without them.
     pub fn inherited_copies(&self, code: ReplicaCode) -> (usize, BTreeSet<DatacenterId>) {
-        let (known, (default, _)) = (self.inner.place.datacenters(), self.inner.place.default_mirrors(code));
+        let (known, (default, _)) =
+            (self.control.inner.place.datacenters(), self.control.inner.place.default_mirrors(code));
         // Its header does not say whether it had the default code, and an old default may have had fewer mirrors.
         let may_be_default =
-            code.other_datacenters() >= self.inner.config.code.other_datacenters() || code.class().is_some();
-        let is_own_spared = known.without_copies.contains(&self.inner.config.datacenter);
+            code.other_datacenters() >= self.control.inner.config.code.other_datacenters() || code.class().is_some();
+        let is_own_spared = known.without_copies.contains(&self.control.inner.config.datacenter);
         let default = if may_be_default { default.saturating_sub(is_own_spared.into()) } else { 0 };
-        let named = self.inner.place.classes().and_then(|it| Some(it.of(code)?.settings.datacenters.len()));
+        let named = self.control.inner.place.classes().and_then(|it| Some(it.of(code)?.settings.datacenters.len()));
         let copies = named.filter(|count| *count > 0).unwrap_or(1 + usize::from(code.other_datacenters().max(default)));
         (copies, known.without_copies.clone())
     }
@@ -167,7 +187,7 @@ impl Control {
     /// The errors of any control command. The call is safe to retry after any error.
     pub async fn set_mirrors(&self, sets: &[MirrorSet]) -> Result<(), ControlError> {
         for volumes in sets.chunks(MIRRORS_IN_COMMAND_MAX) {
-            self.inner.proposing.commit_repair(Command::SetMirrors { volumes: volumes.to_vec() }).await?;
+            self.control.inner.proposing.commit_repair(Command::SetMirrors { volumes: volumes.to_vec() }).await?;
         }
         Ok(())
     }

@@ -36,14 +36,25 @@ pub struct SpaceView {
     pub has_no_holes: bool,
 }
 
+/// The repair of volumes, and the recovery after the loss of nodes or disks.
+pub struct Repairs<'c> {
+    control: &'c Control,
+}
+
 impl Control {
+    pub fn repairs(&self) -> Repairs<'_> {
+        Repairs { control: self }
+    }
+}
+
+impl Repairs<'_> {
     pub fn is_repair_paused(&self) -> bool {
-        self.inner.proposing.registry().repair.paused
+        self.control.inner.proposing.registry().repair.paused
     }
 
     /// The committed state of repair: running copies, replaced files and mirrors of sealed volumes.
     pub fn repair(&self) -> RepairView {
-        let registry = self.inner.proposing.registry();
+        let registry = self.control.inner.proposing.registry();
         RepairView {
             paused: registry.repair.paused,
             copies: registry.copies.values().cloned().collect(),
@@ -58,7 +69,7 @@ impl Control {
     /// # Errors
     /// The errors that any command can return. A retry is always safe.
     pub async fn pause_repair(&self, paused: bool) -> Result<(), ControlError> {
-        self.inner.proposing.commit_repair(Command::SetRepair(RepairSettings { paused })).await
+        self.control.inner.proposing.commit_repair(Command::SetRepair(RepairSettings { paused })).await
     }
 
     /// Declares a node lost. The caller has checked that it is not running. Its data is repaired from other copies.
@@ -66,7 +77,7 @@ impl Control {
     /// # Errors
     /// `NoSuchNode`, and the errors that any command can return. A retry is always safe.
     pub async fn lose_node(&self, node: NodeId) -> Result<(), ControlError> {
-        match self.inner.proposing.propose(Command::LoseNode { node }).await? {
+        match self.control.inner.proposing.propose(Command::LoseNode { node }).await? {
             Response::RepairCommitted => Ok(()),
             Response::Refused(Refusal::NoSuchNode(node)) => Err(ControlError::NoSuchNode { node }),
             other => Err(unexpected_response(other)),
@@ -76,8 +87,8 @@ impl Control {
     /// The volumes that have too few copies, because a replica is on a node that is lost or missing from gossip. Each
     /// volume is returned with the list of these nodes.
     pub fn short_volumes(&self) -> Vec<(VolumeRecord, Vec<NodeId>)> {
-        let registry = self.inner.proposing.registry();
-        let is_missing = |node: &NodeId| !self.is_live(*node) || registry.lost_nodes.contains(node);
+        let registry = self.control.inner.proposing.registry();
+        let is_missing = |node: &NodeId| !self.control.is_live(*node) || registry.lost_nodes.contains(node);
         let missed = |record: &VolumeRecord| record.replicas().filter(is_missing).collect::<Vec<_>>();
         let kept = registry.volumes.iter().filter(|record| record.state != VolumeState::Dropped);
         let with_missed = kept.map(|record| (record.clone(), missed(record)));
@@ -85,19 +96,19 @@ impl Control {
     }
 
     pub fn space(&self) -> SpaceView {
-        let space = &self.inner.space;
+        let space = &self.control.inner.space;
         SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }
     }
 
     /// The old files of volumes and mirrors that have moved to another node, according to the committed rows.
     pub fn replaced_files(&self) -> Vec<ReplacedFile> {
-        self.inner.proposing.registry().replaced_files.clone()
+        self.control.inner.proposing.registry().replaced_files.clone()
     }
 
     /// The sealed volumes whose replicas were all on nodes that are declared lost, and that have neither a mirror nor
     /// a layout. A filling mirror does not count, because it can never be completed.
     pub fn volumes_of_lost_nodes(&self) -> Vec<VolumeRecord> {
-        let registry = self.inner.proposing.registry();
+        let registry = self.control.inner.proposing.registry();
         let is_lost = |it: &&VolumeRecord| {
             let has_copy = !it.mirrors.is_empty() || registry.layouts.contains_key(&it.id);
             it.state == VolumeState::Sealed
@@ -116,19 +127,19 @@ impl Control {
     /// The errors that any command can return. A retry is always safe.
     pub async fn drop_lost_volume(&self, volume: &VolumeRecord) -> Result<(), ControlError> {
         // A copy that began before the last source was lost never ends, and would prevent the drop.
-        let copy = self.inner.proposing.registry().copies.get(&volume.id).map(|it| it.to);
+        let copy = self.control.inner.proposing.registry().copies.get(&volume.id).map(|it| it.to);
         if let Some(to) = copy {
-            self.inner.proposing.commit_repair(Command::CancelCopy { volume: volume.id, to }).await?;
+            self.control.inner.proposing.commit_repair(Command::CancelCopy { volume: volume.id, to }).await?;
         }
         for node in volume.replicas().collect::<Vec<_>>() {
-            self.inner.proposing.commit_repair(Command::ReportEmpty { node, volumes: vec![volume.id] }).await?;
+            self.control.inner.proposing.commit_repair(Command::ReportEmpty { node, volumes: vec![volume.id] }).await?;
         }
         Ok(())
     }
 
     /// The last recovery of the raft groups. `None` if there was none.
     pub fn recovery(&self) -> Option<Arc<RecoveryRecord>> {
-        self.inner.proposing.registry().recovery.clone()
+        self.control.inner.proposing.registry().recovery.clone()
     }
 
     /// Whether rows may share bytes without saying so, because a recovery was not checked yet.
@@ -145,12 +156,12 @@ impl Control {
         incarnation: Incarnation,
         shared_volumes: BTreeSet<VolumeId>,
     ) -> Result<(), ControlError> {
-        self.inner.proposing.commit_repair(Command::EndRecovery { incarnation, shared_volumes }).await
+        self.control.inner.proposing.commit_repair(Command::EndRecovery { incarnation, shared_volumes }).await
     }
 
     /// The record of this datacenter's most recent rebuild. `None` if the datacenter never lost all of its disks.
     pub fn rebuild(&self) -> Option<RebuildRecord> {
-        self.inner.proposing.registry().rebuild
+        self.control.inner.proposing.registry().rebuild
     }
 
     /// Registers the volumes that other datacenters mirror, and distributes them over the nodes. The nodes fetch the
@@ -160,14 +171,14 @@ impl Control {
     /// `Placement` when too few nodes are running to meet a replica code, and the errors of any control command. The
     /// call is safe to retry after any error.
     pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
-        let place = &self.inner.place;
+        let place = &self.control.inner.place;
         let members = place.datacenters().all.clone();
         for kept in kept.chunks(MIRRORS_IN_COMMAND_MAX) {
             let codes: Vec<_> = kept.iter().map(|kept| kept.code).collect();
-            let sets = place.share_out(&self.inner.proposing.registry(), &codes)?;
+            let sets = place.share_out(&self.control.inner.proposing.registry(), &codes)?;
             let records = kept.iter().zip(sets);
             let records = records.map(|(kept, set)| kept.record(&members, set.primary, set.secondaries));
-            self.inner.proposing.commit_repair(Command::AdoptVolumes { volumes: records.collect() }).await?;
+            self.control.inner.proposing.commit_repair(Command::AdoptVolumes { volumes: records.collect() }).await?;
         }
         Ok(())
     }
@@ -178,7 +189,7 @@ impl Control {
     /// The errors of any control command. The call is safe to retry after any error.
     pub async fn advance_rebuild(&self, to: RebuildStage) -> Result<(), ControlError> {
         let Some(RebuildRecord { incarnation, .. }) = self.rebuild() else { return Ok(()) };
-        match self.inner.proposing.propose(Command::AdvanceRebuild { incarnation, to }).await? {
+        match self.control.inner.proposing.propose(Command::AdvanceRebuild { incarnation, to }).await? {
             Response::RepairCommitted | Response::Refused(Refusal::StalePlan) => Ok(()),
             other => Err(unexpected_response(other)),
         }
@@ -188,6 +199,6 @@ impl Control {
     /// earlier needles, whose keys are lower. Zero if there was no such event. `None` if this node's registry does not
     /// include the beginning of `incarnation` yet.
     pub fn first_key_since(&self, incarnation: Incarnation) -> Option<NeedleKey> {
-        self.inner.proposing.registry().first_key_since(incarnation)
+        self.control.inner.proposing.registry().first_key_since(incarnation)
     }
 }

@@ -86,7 +86,7 @@ impl Layouts {
     /// # Errors
     /// Why they can't be listed.
     pub async fn divide(&self, volume: VolumeId, ratio: Ratio) -> Result<(Division, NeedleList), String> {
-        let list = self.volumes.list_needles(volume).await.map_err(text)?;
+        let list = self.volumes.stubs().list_needles(volume).await.map_err(text)?;
         let needles = Arc::clone(&list.needles);
         Ok((meridian_env::spawn_blocking(move || Division::new(ratio, needles.to_vec())).await.map_err(text)?, list))
     }
@@ -155,7 +155,7 @@ impl Layouts {
     /// Fails unless a needle whose bytes are gone was deleted meanwhile.
     async fn check_deleted(&self, volume: VolumeId, needle: &IndexedNeedle) -> Result<(), String> {
         let fid = Fid { volume, key: needle.key, cookie: Cookie(0) };
-        if let Err(VolumeError::NoSuchNeedle(_)) = self.volumes.find_needle(fid).await {
+        if let Err(VolumeError::NoSuchNeedle(_)) = self.volumes.stubs().find_needle(fid).await {
             return Ok(());
         }
         let _ = self.volumes.read(fid, 0..needle.length).await; // lists the damage, so that it is repaired
@@ -203,7 +203,8 @@ impl Layouts {
         let coding = coding_of(&current()?).clone();
         let (name, segment) = (SegmentName { volume, layout: id, index }, coding.segments[usize::from(index)]);
         let disk_type = self.disk_type(&coding);
-        let mut draft = self.volumes.begin_segment(name, segment.length, disk_type, false).await.map_err(text)?;
+        let mut draft =
+            self.volumes.segment_files().begin_segment(name, segment.length, disk_type, false).await.map_err(text)?;
         while draft.length() < segment.length {
             let (began, range) =
                 (Instant::now(), draft.length()..segment.length.min(draft.length() + 2 * PIECE_SIZE_MAX));
@@ -211,7 +212,7 @@ impl Layouts {
             progress(draft.length());
             self.pace.pause(began).await;
         }
-        self.volumes.finish_segment(draft, coding.generation, segment).await.map_err(text)
+        self.volumes.segment_files().finish_segment(draft, coding.generation, segment).await.map_err(text)
     }
 
     /// The type of the disks on which these segments should be.
@@ -272,7 +273,7 @@ impl Layouts {
         if lost.len() <= coding.ratio.parity() {
             return Ok(Vec::new());
         }
-        let list = self.volumes.list_needles(placed.layout.volume).await.map_err(text)?;
+        let list = self.volumes.stubs().list_needles(placed.layout.volume).await.map_err(text)?;
         Ok(list
             .needles
             .iter()
@@ -290,7 +291,7 @@ impl Layouts {
         if placed.layout.remote().is_some() {
             self.probe(placed).await?;
         }
-        self.volumes.check_covered(placed.layout.volume, list).await.map_err(text)
+        self.volumes.stubs().check_covered(placed.layout.volume, list).await.map_err(text)
     }
 
     /// Replaces the local replica or mirror by a stub. `placed` must be released.
@@ -302,7 +303,7 @@ impl Layouts {
         if !Planted::ReleasedAlone.is_enabled() {
             self.probe(placed).await?;
         }
-        self.volumes.release_bytes(placed.layout.volume, list).await.map_err(text)
+        self.volumes.stubs().release_bytes(placed.layout.volume, list).await.map_err(text)
     }
 
     /// Gives the local stub the index of the oldest layout. The caller has fetched the deletes. Durable on return.
@@ -312,7 +313,7 @@ impl Layouts {
     pub async fn fill_stub(&self, volume: VolumeId) -> Result<(), String> {
         let record = self.record(volume).ok_or("it has no segments")?;
         let (placed, _) = record.coded().next().ok_or("it has no segments")?;
-        self.volumes.fill_stub(volume, self.needles_of(placed).await?).await.map_err(text)
+        self.volumes.stubs().fill_stub(volume, self.needles_of(placed).await?).await.map_err(text)
     }
 
     /// Replaces the local stub by a file with the bytes. They come from the segments, or else from any other copy.
@@ -323,7 +324,7 @@ impl Layouts {
     pub async fn restore(&self, volume: VolumeId, progress: Progress<'_>) -> Result<(), String> {
         let stub = self.volumes.state(volume).ok_or("its stub is gone")?;
         let (generation, size_max) = (stub.header.generation, STREAMED_SIZE_MAX);
-        let restoration = self.volumes.begin_restoration(volume).await.map_err(text)?;
+        let restoration = self.volumes.stubs().begin_restoration(volume).await.map_err(text)?;
         let has_bytes = |node: &_| *node != self.peers.local.node;
         let nodes: Vec<_> = self.file_nodes(volume).into_iter().filter(has_bytes).collect();
         let others = self.context.get().map(|context| context.datacenters()).unwrap_or_default();
@@ -362,6 +363,6 @@ impl Layouts {
             progress(restoration.length());
             self.pace.pause(began).await;
         }
-        self.volumes.finish_restoration(restoration).await.map_err(text)
+        self.volumes.stubs().finish_restoration(restoration).await.map_err(text)
     }
 }

@@ -410,7 +410,7 @@ impl Layouts {
 
     /// The needles that the local file has not deleted, by offset. `None` unless that file is complete.
     async fn live_needles(&self, placed: &PlacedLayout) -> Option<Arc<Vec<IndexedNeedle>>> {
-        let list = self.volumes.list_needles(placed.layout.volume).await.ok()?;
+        let list = self.volumes.stubs().list_needles(placed.layout.volume).await.ok()?;
         (list.length == coding_of(placed).length).then_some(list.needles)
     }
 

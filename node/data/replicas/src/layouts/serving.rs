@@ -55,7 +55,7 @@ impl Layouts {
         };
         let name = SegmentName { volume: placed.layout.volume, layout: placed.layout.id, index };
         let has = match place.node == self.peers.local.node {
-            true => self.volumes.segment(name).is_some(),
+            true => self.volumes.segment_files().segment(name).is_some(),
             false => place.is_complete && self.is_up(place.node),
         };
         !has && !place.former.is_some_and(|node| self.is_up(node))
@@ -170,26 +170,32 @@ impl Layouts {
         let done = |is_done: bool, reason: &str| if is_done { Ok(Bytes::new()) } else { Err(failed(reason)) };
         match call {
             SegmentCall::Needle { key, cookie, start, end } => {
-                match volumes.read_segment_needle(name, key, start..end).await.map_err(failed)? {
+                match volumes.segment_files().read_segment_needle(name, key, start..end).await.map_err(failed)? {
                     Some((head, bytes)) if head.cookie == cookie => Ok(bytes),
                     _ => Err(Refusal::NoSuchNeedle),
                 }
             }
             SegmentCall::Head { key, size_max } => {
-                let found = volumes.read_segment_needle(name, key, 0..size_max).await.map_err(failed)?;
+                let found =
+                    volumes.segment_files().read_segment_needle(name, key, 0..size_max).await.map_err(failed)?;
                 let (head, bytes) = found.ok_or(Refusal::NoSuchNeedle)?;
                 let mut response = BytesMut::from(&postcard::to_stdvec(&head).map_err(failed)?[..]);
                 response.extend_from_slice(&bytes);
                 Ok(response.freeze())
             }
             SegmentCall::Range { start, end } | SegmentCall::Index { start, end } => {
-                volumes.read_segment(name, start..end).await.map_err(failed)
+                volumes.segment_files().read_segment(name, start..end).await.map_err(failed)
             }
             SegmentCall::Combine { .. } => Err(Refusal::Call("only a datacenter combines segments".to_owned())),
-            SegmentCall::Probe if volumes.segment(name).is_none() && !volumes.has_failed_disk() => Err(Refusal::Lost),
-            SegmentCall::Probe => {
-                done(volumes.segment(name).is_some_and(|it| !it.is_damaged), "the segment is missing or damaged")
+            SegmentCall::Probe
+                if volumes.segment_files().segment(name).is_none() && !volumes.data_disks().has_failed_disk() =>
+            {
+                Err(Refusal::Lost)
             }
+            SegmentCall::Probe => done(
+                volumes.segment_files().segment(name).is_some_and(|it| !it.is_damaged),
+                "the segment is missing or damaged",
+            ),
             SegmentCall::Begin | SegmentCall::Write { .. } | SegmentCall::Finish { .. } => {
                 Box::pin(self.write(name, call, data)).await.map(|()| Bytes::new())
             }
@@ -221,7 +227,7 @@ impl Layouts {
         let record = self.record_with(name.volume, |record| record.pending.as_ref().is_some_and(is_here)).await?;
         let coding = record.pending.as_ref().and_then(|pending| pending.layout.coding.as_ref());
         let coding = coding.ok_or_else(|| failed("the layout has no segments"))?;
-        if self.volumes.segment(name).is_some() {
+        if self.volumes.segment_files().segment(name).is_some() {
             return Ok(());
         }
         let shared: SharedDraft = Arc::clone(self.drafts.lock().entry(name).or_default());
@@ -231,8 +237,12 @@ impl Layouts {
                 let disk_type = self.context.get().and_then(|context| context.disk_type(coding));
                 let length = coding.segments[usize::from(name.index)].length;
                 // Compaction may be what frees room, so it keeps the places of a layout that is crowded already.
-                let is_crowded = self.volumes.crowded_layouts().iter().any(|(volume, _)| *volume == name.volume);
-                self.volumes.begin_segment(name, length, disk_type, !name.layout.is_shared() && !is_crowded).await
+                let is_crowded =
+                    self.volumes.segment_files().crowded_layouts().iter().any(|(volume, _)| *volume == name.volume);
+                self.volumes
+                    .segment_files()
+                    .begin_segment(name, length, disk_type, !name.layout.is_shared() && !is_crowded)
+                    .await
             }
             (_, None) => return Err(failed(format!("the draft of segment {name} is gone"))),
             (SegmentCall::Write { position }, Some(draft)) if position == draft.length() => draft.append(data).await,
@@ -240,7 +250,12 @@ impl Layouts {
                 Err(VolumeError::Gap { volume: name.volume, offset: position, committed: draft.length() })
             }
             (SegmentCall::Finish { segment }, Some(draft)) => {
-                return self.volumes.finish_segment(draft, coding.generation, segment).await.map_err(failed);
+                return self
+                    .volumes
+                    .segment_files()
+                    .finish_segment(draft, coding.generation, segment)
+                    .await
+                    .map_err(failed);
             }
             (_, Some(draft)) => Ok(draft),
         };

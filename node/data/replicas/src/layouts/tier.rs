@@ -279,6 +279,7 @@ impl Layouts {
         let length = segment.length - segment.index_position;
         let mut draft = self
             .volumes
+            .segment_files()
             .begin_segment(name_of(placed, index), length, self.disk_type(coding), false)
             .await
             .map_err(text)?;
@@ -288,7 +289,7 @@ impl Layouts {
             draft = draft.append(bytes).await.map_err(text)?;
         }
         let copy = Segment { needles: 0, index_position: 0, length, hash: hasher.finalize().into(), ..segment };
-        self.volumes.finish_segment(draft, coding.generation, copy).await.map_err(text)
+        self.volumes.segment_files().finish_segment(draft, coding.generation, copy).await.map_err(text)
     }
 
     /// Fails unless this node can read a needle of each segment, and no damage is known (verify-before-release).

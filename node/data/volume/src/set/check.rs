@@ -85,7 +85,10 @@ impl VolumeSet {
     pub fn committed_lengths(&self) -> Vec<(VolumeId, u64)> {
         let of_file = |it: &Summary| (it.volume, if it.is_stub { VOLUME_HEADER_SIZE } else { it.committed });
         let mut lengths: BTreeMap<VolumeId, u64> = self.summaries().iter().map(of_file).collect();
-        self.segments().iter().for_each(|it| *lengths.entry(it.name.volume).or_default() += it.occupied_bytes);
+        self.segment_files()
+            .segments()
+            .iter()
+            .for_each(|it| *lengths.entry(it.name.volume).or_default() += it.occupied_bytes);
         lengths.into_iter().collect()
     }
 

@@ -130,27 +130,38 @@ pub(super) fn refused(reason: impl Into<String>) -> VolumeError {
     VolumeError::DiskRefused(reason.into())
 }
 
+/// The data disks of a node: their states, their room, and the moves of files between them.
+pub struct DataDisks<'s> {
+    pub(super) set: &'s VolumeSet,
+}
+
 impl VolumeSet {
+    pub fn data_disks(&self) -> DataDisks<'_> {
+        DataDisks { set: self }
+    }
+}
+
+impl DataDisks<'_> {
     pub(super) fn table(&self) -> Arc<DiskTable> {
-        Arc::clone(&self.table.read())
+        Arc::clone(&self.set.table.read())
     }
 
     /// Changes the table. Its list is durable before the change takes effect.
     pub(super) fn change_table(&self, change: impl FnOnce(&mut DiskTable)) -> Result<(), DiskError> {
-        let _storing = self.storing.lock();
+        let _storing = self.set.storing.lock();
         let before = self.table();
         let mut table = DiskTable::clone(&before);
         change(&mut table);
         if table.list != before.list {
             if !std::mem::replace(&mut table.is_stored, true) {
                 for (record, disk) in before.all() {
-                    self.setup.identity(record.id).write(&*disk.device, &disk.directory)?;
+                    self.set.setup.identity(record.id).write(&*disk.device, &disk.directory)?;
                 }
             }
-            table.list.write(&*(self.setup.new_handle)(), self.setup.data())?;
+            table.list.write(&*(self.set.setup.new_handle)(), self.set.setup.data())?;
         }
-        *self.table.write() = Arc::new(table);
-        self.changes.wake();
+        *self.set.table.write() = Arc::new(table);
+        self.set.changes.wake();
         Ok(())
     }
 
@@ -158,7 +169,7 @@ impl VolumeSet {
     pub(super) fn load_disks(&self) -> Result<(), VolumeError> {
         let table = self.table();
         for (record, disk) in table.all() {
-            match self.probe_disk(record.id).and_then(|()| self.load(disk)) {
+            match self.probe_disk(record.id).and_then(|()| self.set.load(disk)) {
                 Ok(()) => self.change_table(|table| table.list.change(record.id, |it| it.obsolete.clear()))?,
                 Err(error) if table.is_stored => disk.fail(error.to_string()),
                 Err(error) => return Err(error.into()),
@@ -170,8 +181,10 @@ impl VolumeSet {
     /// The disks in the order in which they were added. Reads their free space.
     pub fn disks(&self) -> Vec<DiskStatus> {
         let mut used = BTreeMap::<DiskId, (u64, u64)>::new();
-        let volumes = self.all_opened().into_iter().map(|it| (it.disk.current().id, it.space().occupied_bytes));
-        for (disk, occupied_bytes) in volumes.chain(self.segments().iter().map(|it| (it.disk, it.occupied_bytes))) {
+        let volumes = self.set.all_opened().into_iter().map(|it| (it.disk.current().id, it.space().occupied_bytes));
+        for (disk, occupied_bytes) in
+            volumes.chain(self.set.segment_files().segments().iter().map(|it| (it.disk, it.occupied_bytes)))
+        {
             let (count, bytes) = used.entry(disk).or_default();
             (*count, *bytes) = (*count + 1, *bytes + occupied_bytes);
         }
@@ -181,7 +194,7 @@ impl VolumeSet {
             let working = Some(disk).filter(|disk| disk.works());
             DiskStatus {
                 id,
-                path: path.unwrap_or_else(|| self.setup.data().to_owned()),
+                path: path.unwrap_or_else(|| self.set.setup.data().to_owned()),
                 disk_type,
                 device,
                 device_number: working.and_then(|disk| disk.device.device_number(&disk.directory)),
@@ -214,16 +227,16 @@ impl VolumeSet {
 
     /// Whether the disk of a volume may refuse its next appends, while another disk has room for many.
     pub fn is_cramped(&self, volume: VolumeId) -> bool {
-        let Ok(volume) = self.opened(volume) else { return false };
+        let Ok(volume) = self.set.opened(volume) else { return false };
         (volume.check_room(APPEND_ROOM_BYTES).is_err() && self.room_bytes() >= 2 * APPEND_ROOM_BYTES)
             || (volume.check_room(0).is_err() && self.has_room())
     }
 
     /// Whether the disk of a volume seems to hang. While its files are being created, any disk may be the one.
     pub fn is_on_late_disk(&self, volume: VolumeId) -> bool {
-        match self.opened(volume) {
+        match self.set.opened(volume) {
             Ok(volume) => volume.disk.current().is_late(),
-            Err(_) => self.creating.is_locked(volume) && self.table().all().any(|(_, disk)| disk.is_late()),
+            Err(_) => self.set.creating.is_locked(volume) && self.table().all().any(|(_, disk)| disk.is_late()),
         }
     }
 
@@ -258,7 +271,7 @@ impl VolumeSet {
 
     /// Whether the disk of a volume has room for more needles. True if the volume is not here.
     pub fn has_room_for(&self, volume: VolumeId) -> bool {
-        self.opened(volume).map_or(true, |volume| volume.check_room(0).is_ok())
+        self.set.opened(volume).map_or(true, |volume| volume.check_room(0).is_ok())
     }
 
     /// Why a disk that is still in use accepts no more writes, if there is one.
@@ -285,7 +298,7 @@ impl VolumeSet {
         let table = self.table();
         match table.get(id) {
             Ok((_, disk)) if table.is_stored && !Planted::DiskIdentityIgnored.is_enabled() => {
-                self.setup.identity(id).check(&*disk.device, &disk.directory)
+                self.set.setup.identity(id).check(&*disk.device, &disk.directory)
             }
             _ => Ok(()),
         }
@@ -316,15 +329,16 @@ impl VolumeSet {
         if !self.has_failed_disk() {
             return Ok(());
         }
-        self.segments.write().retain(|_, segment| segment.disk.works());
-        let closed: Vec<_> = self.slots.write().extract_if(.., |_, slot| !slot.volume.disk.current().works()).collect();
+        self.set.segments.write().retain(|_, segment| segment.disk.works());
+        let closed: Vec<_> =
+            self.set.slots.write().extract_if(.., |_, slot| !slot.volume.disk.current().works()).collect();
         for (volume, slot) in closed {
             slot.volume.stop();
             slot.appender.iter().for_each(|appender| appender.abandon());
-            self.changes.report(volume);
-            self.replacements.fetch_add(1, Ordering::Relaxed);
+            self.set.changes.report(volume);
+            self.set.replacements.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(self.note_written(&self.all_opened())?)
+        Ok(self.note_written(&self.set.all_opened())?)
     }
 
     /// Makes sure that no failed disk returns with an older file of a volume that takes appends here. Such a file
@@ -349,7 +363,7 @@ impl VolumeSet {
 
     /// A counter that increases when files are closed or replaced, which may make them shorter.
     pub fn replacements(&self) -> u64 {
-        self.replacements.load(Ordering::Relaxed)
+        self.set.replacements.load(Ordering::Relaxed)
     }
 
     /// Whether the file of a volume that should be here will never return.
@@ -357,11 +371,11 @@ impl VolumeSet {
         self.table().list.has_lost
             && !self.has_failed_disk()
             && !self.is_unopened(volume)
-            && self.role(volume).is_none()
+            && self.set.role(volume).is_none()
     }
 
     pub(super) fn is_unopened(&self, volume: VolumeId) -> bool {
-        self.unopened().iter().any(|(stem, _)| stem.starts_with(&format!("{volume}-")))
+        self.set.unopened().iter().any(|(stem, _)| stem.starts_with(&format!("{volume}-")))
     }
 
     /// Initialises an empty directory as a disk, or takes a failed disk into use again, which may be at a new path. For
@@ -370,8 +384,8 @@ impl VolumeSet {
     /// # Errors
     /// `DiskRefused` says what is wrong with the directory; `Disk`.
     pub fn add_disk(&self, path: &Path, disk_type: Option<String>, device: Option<String>) -> Result<(), VolumeError> {
-        let _command = self.commanding.lock();
-        let (table, path) = (self.table(), Some(path).filter(|path| *path != self.setup.data()));
+        let _command = self.set.commanding.lock();
+        let (table, path) = (self.table(), Some(path).filter(|path| *path != self.set.setup.data()));
         let at_path = table.all().find(|(record, _)| record.path.as_deref() == path);
         let (disk, is_in_use) = match at_path.filter(|(_, disk)| disk.works()) {
             Some((_, disk)) => (Arc::clone(disk), true),
@@ -409,14 +423,16 @@ impl VolumeSet {
                 return Err(refused("the path must be absolute, and must not contain `..`"));
             }
             let used = table.list.disks.iter().filter_map(|record| record.path.as_deref());
-            if let Some(outer) = used.chain([self.setup.data()]).find(|used| path.starts_with(used) && path != *used) {
+            if let Some(outer) =
+                used.chain([self.set.setup.data()]).find(|used| path.starts_with(used) && path != *used)
+            {
                 return Err(refused(format!("it is inside {}, which this node uses already", outer.display())));
             }
         }
-        let new = self.setup.disk(DiskId(entropy::below(u64::MAX - 1) + 1), path);
+        let new = self.set.setup.disk(DiskId(entropy::below(u64::MAX - 1) + 1), path);
         let found = match DiskIdentity::read(&*new.device, &new.directory) {
             Err(error) if error.is_not_found() => None,
-            Ok(found) if found.owner != self.setup.owner => {
+            Ok(found) if found.owner != self.set.setup.owner => {
                 return Err(refused(format!("it belongs to {}", found.owner)));
             }
             found => Some(found?.id),
@@ -432,8 +448,8 @@ impl VolumeSet {
             Some(old) if old.is_changing() => Err(refused("a write to it still hangs; wait, or restart the node")),
             Some(old) => {
                 self.close_failed_disks()?;
-                let disk = self.setup.disk(old.id, path);
-                self.load(&disk).inspect_err(|error| disk.fail(error.to_string()))?;
+                let disk = self.set.setup.disk(old.id, path);
+                self.set.load(&disk).inspect_err(|error| disk.fail(error.to_string()))?;
                 Ok(disk)
             }
             None if table.disks.len() >= DISKS_MAX => Err(refused(format!("a node has at most {DISKS_MAX} disks"))),
@@ -456,8 +472,8 @@ impl VolumeSet {
         if let Some(name) = names.first() {
             return Err(refused(format!("it has files, such as {name}; a new disk must be empty")));
         }
-        disk.device.sync_directory(path.unwrap_or(self.setup.data()))?;
-        Ok(self.setup.identity(disk.id).write(&*disk.device, &disk.directory)?)
+        disk.device.sync_directory(path.unwrap_or(self.set.setup.data()))?;
+        Ok(self.set.setup.identity(disk.id).write(&*disk.device, &disk.directory)?)
     }
 
     /// Begins to drain a disk for `reason`, or ends that with `None`. Durable on return.
@@ -480,20 +496,20 @@ impl VolumeSet {
     /// # Errors
     /// `DiskRefused` if the disk is in another state; `Disk`.
     pub fn remove_disk(&self, id: DiskId, is_lost: bool) -> Result<(), VolumeError> {
-        let (_command, table) = (self.commanding.lock(), self.table());
+        let (_command, table) = (self.set.commanding.lock(), self.table());
         let (record, disk) = table.get(id)?;
         let busy = || refused("a file is being created or removed; try again");
-        let _creating = disk.works().then(|| self.creating.lock_all().ok_or_else(busy)).transpose()?;
+        let _creating = disk.works().then(|| self.set.creating.lock_all().ok_or_else(busy)).transpose()?;
         match (disk.works(), is_lost) {
             (false, true) => self.close_failed_disks()?,
             (false, false) => return Err(refused("it has failed; add it again, or give up its files with --lost")),
             (true, true) => return Err(refused("it works; remove it without --lost")),
             (true, false) => {
-                if record.drain.is_none() || self.moving.lock().is_some_and(|(_, to)| to == id) {
+                if record.drain.is_none() || self.set.moving.lock().is_some_and(|(_, to)| to == id) {
                     return Err(refused("it still gets files; drain it first"));
                 }
                 let names = disk.device.list(&disk.directory)?;
-                let is_elsewhere = |volume| self.opened(volume).is_ok_and(|it| it.disk.current().id != id);
+                let is_elsewhere = |volume| self.set.opened(volume).is_ok_and(|it| it.disk.current().id != id);
                 let mut volumes = names.iter().filter_map(|name| super::loading::volume_of(name));
                 if let Some(volume) = volumes.find(|volume| !is_elsewhere(*volume)) {
                     return Err(refused(format!("it still has files of volume {volume}")));
@@ -509,7 +525,7 @@ impl VolumeSet {
             table.list.has_lost |= is_lost;
             table.disks.remove(&id);
         })?;
-        self.unopened.lock().retain(|(disk, ..)| *disk != id);
+        self.set.unopened.lock().retain(|(disk, ..)| *disk != id);
         if is_lost { Ok(()) } else { Ok(disk.remove_files(IDENTITY)?) }
     }
 }

@@ -18,10 +18,10 @@ impl VolumeSet {
     /// # Errors
     /// The list of disks can't be written.
     pub fn note_lengths(&self) -> Result<(), DiskError> {
-        if self.probed_disks().is_empty() {
+        if self.data_disks().probed_disks().is_empty() {
             return Ok(());
         }
-        self.change_table(|table| {
+        self.data_disks().change_table(|table| {
             for volume in self.all_opened().iter().filter(|volume| volume.role != ReplicaRole::Mirror) {
                 let (tail, lengths) = (volume.tail.lock(), &mut table.list.lengths);
                 match tail.phase {
@@ -34,18 +34,20 @@ impl VolumeSet {
     }
 
     pub(super) fn forget_length(&self, volume: VolumeId) -> Result<(), DiskError> {
-        self.change_table(|table| _ = table.list.lengths.remove(&volume))
+        self.data_disks().change_table(|table| _ = table.list.lengths.remove(&volume))
     }
 
     /// The recorded length of a volume whose file is on none of the disks, although all of them work.
     pub(super) fn missing_length(&self, volume: VolumeId) -> Option<u64> {
-        let is_missing = !self.has_failed_disk() && !self.is_unopened(volume) && self.role(volume).is_none();
-        self.table().list.lengths.get(&volume).copied().filter(|_| is_missing)
+        let is_missing = !self.data_disks().has_failed_disk()
+            && !self.data_disks().is_unopened(volume)
+            && self.role(volume).is_none();
+        self.data_disks().table().list.lengths.get(&volume).copied().filter(|_| is_missing)
     }
 
     /// Stops the volumes of a disk that has just been loaded, if they are too short.
     pub(super) fn check_lengths(&self, disk: &Arc<DataDisk>) {
-        for (id, &length) in &self.table().list.lengths {
+        for (id, &length) in &self.data_disks().table().list.lengths {
             let Some(volume) = self.opened(*id).ok().filter(|it| it.disk.current().id == disk.id) else { continue };
             let mut tail = volume.tail.lock();
             if tail.durable < length && matches!(tail.phase, Phase::Open | Phase::Fenced) {

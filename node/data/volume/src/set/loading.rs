@@ -24,7 +24,8 @@ impl VolumeSet {
         }
         self.unopened.lock().retain(|(other, ..)| *other != disk.id);
         for (stem, has_state) in stems(&disk.device.list(&disk.directory)?) {
-            let (_creating, table) = (volume_of(&stem).map(|volume| self.creating.lock(volume)), self.table());
+            let (_creating, table) =
+                (volume_of(&stem).map(|volume| self.creating.lock(volume)), self.data_disks().table());
             let listed = table.get(disk.id).ok();
             if listed.is_none() && disk.id != STUBS {
                 break;
@@ -38,7 +39,7 @@ impl VolumeSet {
             }
         }
         self.check_lengths(disk);
-        self.load_segments(disk)
+        self.segment_files().load_segments(disk)
     }
 
     /// `has_returned` means that this process may have had the volume open before its disk failed.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use meridian_topology::{PlannedDisk, PlannedFile, choose_disk, plan_disk_move};
 use meridian_types::{ClassId, DiskId, ReplicaCode, VolumeId};
 
-use super::data_disks::refused;
+use super::data_disks::{DataDisks, refused};
 use crate::disks::volume_disk::STEP_BYTES;
 use crate::disks::{DataDisk, blocking};
 use crate::format::state::Phase;
@@ -29,17 +29,17 @@ pub struct DiskMove {
     has_caught_up: bool,
 }
 
-impl VolumeSet {
+impl DataDisks<'_> {
     /// Sets the type of disks of each storage class. Returns how many volumes are on a disk of another type.
     pub fn set_disk_types(&self, disk_types: BTreeMap<Option<ClassId>, String>) -> usize {
-        let (table, volumes) = (self.table(), if disk_types.is_empty() { Vec::new() } else { self.all_opened() });
-        *self.disk_types.lock() = disk_types;
+        let (table, volumes) = (self.table(), if disk_types.is_empty() { Vec::new() } else { self.set.all_opened() });
+        *self.set.disk_types.lock() = disk_types;
         let types = volumes.iter().filter_map(|it| self.disk_type(it.code).zip(table.get(it.disk.current().id).ok()));
         types.filter(|(wanted, (record, _))| *wanted != record.disk_type).count()
     }
 
     fn disk_type(&self, code: ReplicaCode) -> Option<String> {
-        self.disk_types.lock().get(&code.class()).cloned()
+        self.set.disk_types.lock().get(&code.class()).cloned()
     }
 
     pub(super) fn planned_disks(
@@ -59,7 +59,7 @@ impl VolumeSet {
             }
         });
         let mut disks: Vec<PlannedDisk> = disks.collect();
-        for volume in if disks.len() > 1 { self.all_opened() } else { Vec::new() } {
+        for volume in if disks.len() > 1 { self.set.all_opened() } else { Vec::new() } {
             let is_growing = match volume.role {
                 ReplicaRole::Mirror => volume.committed() < NEW_MIRROR_BYTES,
                 _ => !matches!(volume.tail.lock().phase, Phase::Sealed { .. }),
@@ -78,7 +78,7 @@ impl VolumeSet {
                 });
             }
         }
-        for SegmentStatus { name, disk, occupied_bytes, .. } in self.segments() {
+        for SegmentStatus { name, disk, occupied_bytes, .. } in self.set.segment_files().segments() {
             let (volume, is_growing, may_move, disk_type) = (name.volume, false, false, None);
             if let Some(disk) = disks.iter_mut().find(|it| it.id == disk) {
                 disk.files.push(PlannedFile {
@@ -100,7 +100,7 @@ impl VolumeSet {
         VolumeHeader { volume, code, .. }: VolumeHeader,
     ) -> Result<Arc<DataDisk>, VolumeError> {
         let mut disks = self.planned_disks(|_| false, DataDisk::free_bytes);
-        disks.retain(|disk| *self.moving.lock() != Some((volume, disk.id)));
+        disks.retain(|disk| *self.set.moving.lock() != Some((volume, disk.id)));
         let (table, all) = (self.table(), disks.clone());
         disks.retain(|disk| table.get(disk.id).is_ok_and(|(_, disk)| !disk.is_late()));
         if disks.iter().all(|disk| disk.is_draining) {
@@ -129,15 +129,15 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `NoSuchVolume`; `DiskRefused` if another volume is moving, or the disk has needles of this one; `Disk`.
-    pub async fn move_to(self: &Arc<Self>, volume: VolumeId, to: DiskId) -> Result<DiskMove, VolumeError> {
-        let set = Arc::clone(self);
+    pub async fn move_to(&self, volume: VolumeId, to: DiskId) -> Result<DiskMove, VolumeError> {
+        let set = self.set.shared();
         blocking(move || {
             let _creating = set.creating.lock(volume);
-            let (volume, to) = (set.opened(volume)?, Arc::clone(set.table().get(to)?.1));
+            let (volume, to) = (set.opened(volume)?, Arc::clone(set.data_disks().table().get(to)?.1));
             if set.moving.lock().is_some() || volume.disk.current().id == to.id || volume.disk.is_stub {
                 return Err(refused("another volume is moving, or this one has moved"));
             }
-            set.probe_disk(to.id)?;
+            set.data_disks().probe_disk(to.id)?;
             to.remove_marked(&volume.disk.stem)?;
             let files = Files::of_stem(&to.directory, &volume.disk.stem);
             if open::holds_needles(&*to.device, &files)? {

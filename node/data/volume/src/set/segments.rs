@@ -38,7 +38,18 @@ fn status(file: &Arc<SegmentFile>) -> SegmentStatus {
     SegmentStatus { name, disk, occupied_bytes: file.occupied_bytes(), is_damaged: file.is_damaged() }
 }
 
+/// The segments of coded volumes that a node stores.
+pub struct SegmentFiles<'s> {
+    set: &'s VolumeSet,
+}
+
 impl VolumeSet {
+    pub fn segment_files(&self) -> SegmentFiles<'_> {
+        SegmentFiles { set: self }
+    }
+}
+
+impl SegmentFiles<'_> {
     /// Opens the segments of a disk, and removes its drafts.
     pub(super) fn load_segments(&self, disk: &Arc<DataDisk>) -> Result<(), DiskError> {
         for file in disk.device.list(&disk.directory)? {
@@ -60,7 +71,7 @@ impl VolumeSet {
     fn add_segment(&self, file: SegmentFile) -> Result<(), DiskError> {
         let disk = Arc::clone(&file.disk);
         disk.largest_segment.fetch_max(file.occupied_bytes(), Ordering::Relaxed);
-        let before = self.segments.write().insert(file.name, Arc::new(file));
+        let before = self.set.segments.write().insert(file.name, Arc::new(file));
         before.filter(|before| before.disk.id != disk.id).map_or(Ok(()), |before| self.discard(&before))
     }
 
@@ -71,7 +82,7 @@ impl VolumeSet {
     }
 
     fn segment_file(&self, name: SegmentName) -> Result<Arc<SegmentFile>, VolumeError> {
-        let segments = self.segments.read();
+        let segments = self.set.segments.read();
         let of_any_layout = || {
             let is_alike = |it: &&Arc<SegmentFile>| (it.name.volume, it.name.index) == (name.volume, name.index);
             segments.values().find(is_alike).filter(|_| Planted::SegmentsOfAnyLayout.is_enabled())
@@ -82,11 +93,11 @@ impl VolumeSet {
 
     /// The segments on the working disks, by name.
     pub fn segments(&self) -> Vec<SegmentStatus> {
-        self.segments.read().values().filter(|file| file.disk.works()).map(status).collect()
+        self.set.segments.read().values().filter(|file| file.disk.works()).map(status).collect()
     }
 
     pub fn segment(&self, name: SegmentName) -> Option<SegmentStatus> {
-        self.segments.read().get(&name).filter(|file| file.disk.works()).map(status)
+        self.set.segments.read().get(&name).filter(|file| file.disk.works()).map(status)
     }
 
     /// The verified content of a segment in `range`. The result is shorter if the segment ends before.
@@ -148,7 +159,7 @@ impl VolumeSet {
 
     /// The number of devices that get new files, and of those among them that have room for a segment like the largest.
     pub fn device_counts(&self) -> (u32, u32) {
-        let table = self.table();
+        let table = self.set.data_disks().table();
         let largest = table.working().map(|(_, disk)| disk.largest_segment.load(Ordering::Relaxed)).max().unwrap_or(0);
         let has_room = |disk: &&Arc<DataDisk>| {
             let needed = DISK_RESERVE_BYTES + largest.max(SEGMENT_ROOM_BYTES_MIN);
@@ -160,7 +171,7 @@ impl VolumeSet {
 
     /// The layouts of which two segments are on one device here (facts-name-disks).
     pub fn crowded_layouts(&self) -> Vec<(VolumeId, LayoutId)> {
-        let table = self.table();
+        let table = self.set.data_disks().table();
         let device = |disk: &DataDisk| disk.device.device_number(&disk.directory).ok_or(disk.id);
         let devices: BTreeMap<DiskId, _> = table.working().map(|(record, disk)| (record.id, device(disk))).collect();
         let (mut seen, mut crowded) = (BTreeSet::new(), Vec::new());
@@ -176,14 +187,14 @@ impl VolumeSet {
 
     /// Segments may use the room that needles leave for them.
     fn disks_for_segments(&self) -> Vec<PlannedDisk> {
-        self.planned_disks(|_| false, |disk| disk.unreserved_bytes())
+        self.set.data_disks().planned_disks(|_| false, |disk| disk.unreserved_bytes())
     }
 
     fn planned_segment(&self, name: SegmentName, size_bytes: u64, disk_type: Option<String>) -> PlannedSegment {
-        let (table, first) = (self.table(), SegmentName { index: 0, ..name });
+        let (table, first) = (self.set.data_disks().table(), SegmentName { index: 0, ..name });
         let siblings = first..=SegmentName { index: u8::MAX, ..name };
         let mut holders: Vec<Arc<DataDisk>> = Vec::new();
-        let segments = self.segments.read();
+        let segments = self.set.segments.read();
         holders.extend(segments.range(siblings.clone()).filter(|it| *it.0 != name).map(|(_, it)| Arc::clone(&it.disk)));
         drop(segments);
         for (_, disk) in table.working() {
@@ -203,23 +214,23 @@ impl VolumeSet {
     /// # Errors
     /// `DiskFull` if no disk has room; `DiskRefused` if it `needs_own_disk`, and none is left; `Disk`.
     pub async fn begin_segment(
-        self: &Arc<Self>,
+        &self,
         name: SegmentName,
         length_max: u64,
         disk_type: Option<String>,
         needs_own_disk: bool,
     ) -> Result<SegmentDraft, VolumeError> {
-        let set = Arc::clone(self);
+        let set = self.set.shared();
         blocking(move || {
             let _creating = set.creating.lock(name.volume);
-            let mut disks = set.disks_for_segments();
-            let segment = set.planned_segment(name, length_max, disk_type);
+            let mut disks = set.segment_files().disks_for_segments();
+            let segment = set.segment_files().planned_segment(name, length_max, disk_type);
             while let Some(id) = choose_segment_disk(&disks, &segment).map(|disk| disk.id) {
                 if needs_own_disk && segment.taken.contains(&id) && !Planted::SegmentsShareDisk.is_enabled() {
                     return Err(super::data_disks::refused("every disk with room has another segment of the volume"));
                 }
-                if !set.table().get(id)?.1.is_late() && set.probe_disk(id).is_ok() {
-                    return SegmentDraft::create(set.table().get(id)?.1, name, length_max);
+                if !set.data_disks().table().get(id)?.1.is_late() && set.data_disks().probe_disk(id).is_ok() {
+                    return SegmentDraft::create(set.data_disks().table().get(id)?.1, name, length_max);
                 }
                 disks.retain(|disk| disk.id != id);
             }
@@ -233,19 +244,19 @@ impl VolumeSet {
     /// # Errors
     /// `DamagedSegment` if its length or hash differs; `Disk`.
     pub async fn finish_segment(
-        self: &Arc<Self>,
+        &self,
         draft: SegmentDraft,
         generation: FileGeneration,
         segment: Segment,
     ) -> Result<(), VolumeError> {
-        let set = Arc::clone(self);
-        blocking(move || Ok(set.add_segment(draft.finish(generation, &segment)?)?)).await
+        let set = self.set.shared();
+        blocking(move || Ok(set.segment_files().add_segment(draft.finish(generation, &segment)?)?)).await
     }
 
     /// A segment that should be written again, because another disk is better for it. `disk_type` returns the type that
     /// a segment should be on, or `None` if the segment must not move now. None moves while a volume does.
     pub fn next_segment_move(&self, disk_type: impl Fn(SegmentName) -> Option<Option<String>>) -> Option<SegmentName> {
-        if self.moving.lock().is_some() || self.table().working().count() < 2 {
+        if self.set.moving.lock().is_some() || self.set.data_disks().table().working().count() < 2 {
             return None;
         }
         let disks = self.disks_for_segments();
@@ -260,11 +271,11 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `Disk`: the next start finds the file again.
-    pub async fn remove_segment(self: &Arc<Self>, name: SegmentName) -> Result<(), VolumeError> {
-        let set = Arc::clone(self);
+    pub async fn remove_segment(&self, name: SegmentName) -> Result<(), VolumeError> {
+        let set = self.set.shared();
         blocking(move || {
             let removed = set.segments.write().remove(&name);
-            Ok(removed.map_or(Ok(()), |file| set.discard(&file))?)
+            Ok(removed.map_or(Ok(()), |file| set.segment_files().discard(&file))?)
         })
         .await
     }

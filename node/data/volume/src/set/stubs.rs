@@ -38,18 +38,29 @@ pub struct Restoration {
     file: Option<Arc<Volume>>,
 }
 
+/// The files of the volumes whose bytes are in segments.
+pub struct Stubs<'s> {
+    set: &'s VolumeSet,
+}
+
 impl VolumeSet {
+    pub fn stubs(&self) -> Stubs<'_> {
+        Stubs { set: self }
+    }
+}
+
+impl Stubs<'_> {
     pub(super) fn load_stubs(&self) -> Result<(), DiskError> {
-        match self.load(&self.stubs) {
+        match self.set.load(&self.set.stubs) {
             Err(error) if error.is_not_found() => Ok(()),
             loaded => loaded,
         }
     }
 
     fn stub_disk(&self, header: &VolumeHeader) -> Result<Arc<VolumeDisk>, VolumeError> {
-        let (stubs, stem) = (&self.stubs, format!("{}-{}", header.volume, header.generation));
+        let (stubs, stem) = (&self.set.stubs, format!("{}-{}", header.volume, header.generation));
         stubs.device.create_directory(&stubs.directory)?;
-        stubs.device.sync_directory(self.setup.data())?;
+        stubs.device.sync_directory(self.set.setup.data())?;
         Ok(VolumeDisk::new(stubs, &stem))
     }
 
@@ -59,13 +70,13 @@ impl VolumeSet {
     /// # Errors
     /// `Disk`.
     pub fn create_stub(&self, header: VolumeHeader, is_mirror: bool) -> Result<(), VolumeError> {
-        let _creating = self.creating.lock(header.volume);
-        if self.role(header.volume).is_some() {
+        let _creating = self.set.creating.lock(header.volume);
+        if self.set.role(header.volume).is_some() {
             return Ok(());
         }
         let (disk, role) =
             (self.stub_disk(&header)?, if is_mirror { ReplicaRole::Mirror } else { ReplicaRole::Secondary });
-        self.add(Arc::new(self.create_empty(&disk, &header, role)?))
+        self.set.add(Arc::new(self.create_empty(&disk, &header, role)?))
     }
 
     /// Replaces the remains of an earlier attempt.
@@ -80,13 +91,15 @@ impl VolumeSet {
         if disk.is_stub {
             // A stub that could not be opened may have the only record of some deletes.
             let identity = FileIdentity { volume: header.volume, generation: header.generation };
-            let (path, file) =
-                (Files::of_stem(&self.stubs.directory, &disk.stem).deletes, FileHeader { identity, code: header.code });
+            let (path, file) = (
+                Files::of_stem(&self.set.stubs.directory, &disk.stem).deletes,
+                FileHeader { identity, code: header.code },
+            );
             deletes = DeleteJournal::load(disk.clone(), path, file, DeletesPoint::default())?.deletes;
-            self.stubs.remove_files(&format!("{}.", disk.stem))?;
-            self.unopened.lock().retain(|(other, stem, _)| *other != self.stubs.id || *stem != disk.stem);
+            self.set.stubs.remove_files(&format!("{}.", disk.stem))?;
+            self.set.unopened.lock().retain(|(other, stem, _)| *other != self.set.stubs.id || *stem != disk.stem);
         }
-        let volume = open::create(disk, header, (role, phase), &self.changes)?;
+        let volume = open::create(disk, header, (role, phase), &self.set.changes)?;
         volume.delete_all(deletes).map(|()| volume)
     }
 
@@ -95,7 +108,7 @@ impl VolumeSet {
     /// # Errors
     /// `NoSuchVolume`; `Exists` if the file is no stub; `DiskFull`, `Failed`.
     pub async fn fill_stub(&self, volume: VolumeId, list: NeedleList) -> Result<(), VolumeError> {
-        let volume = Some(self.opened(volume)?).filter(|it| it.disk.is_stub).ok_or(VolumeError::Exists(volume))?;
+        let volume = Some(self.set.opened(volume)?).filter(|it| it.disk.is_stub).ok_or(VolumeError::Exists(volume))?;
         blocking(move || fill(&volume, &list)).await
     }
 
@@ -104,7 +117,7 @@ impl VolumeSet {
     /// # Errors
     /// `NoSuchVolume`; `CorruptNeedle` if a damaged range may hide needles; `Disk`.
     pub async fn list_needles(&self, volume: VolumeId) -> Result<NeedleList, VolumeError> {
-        let volume = self.opened(volume)?;
+        let volume = self.set.opened(volume)?;
         blocking(move || {
             let (length, newest) = (volume.committed(), volume.journal.lock().blocks.stamp());
             Ok(NeedleList { needles: Arc::new(live(&volume)?), length, newest })
@@ -114,7 +127,7 @@ impl VolumeSet {
 
     /// The stamp of the last needle of a volume.
     pub fn newest_stamp(&self, volume: VolumeId) -> Option<Timestamp> {
-        Some(self.opened(volume).ok()?.journal.try_lock()?.blocks.stamp())
+        Some(self.set.opened(volume).ok()?.journal.try_lock()?.blocks.stamp())
     }
 
     /// Fails unless the local file is complete, and `list` has each of its live needles.
@@ -122,7 +135,7 @@ impl VolumeSet {
     /// # Errors
     /// `NotCovered`; those of `list_needles`.
     pub async fn check_covered(&self, volume: VolumeId, list: NeedleList) -> Result<(), VolumeError> {
-        let volume = self.opened(volume)?;
+        let volume = self.set.opened(volume)?;
         blocking(move || check_covered(&volume, &list)).await
     }
 
@@ -130,17 +143,18 @@ impl VolumeSet {
     ///
     /// # Errors
     /// As `check_covered`; `Moving`. The file then stays.
-    pub async fn release_bytes(self: &Arc<Self>, volume: VolumeId, list: NeedleList) -> Result<(), VolumeError> {
-        let (set, file) = (Arc::clone(self), self.opened(volume)?);
+    pub async fn release_bytes(&self, volume: VolumeId, list: NeedleList) -> Result<(), VolumeError> {
+        let (set, file) = (self.set.shared(), self.set.opened(volume)?);
         blocking(move || {
             if file.disk.is_stub {
                 return Ok(());
             }
             check_covered(&file, &list)?;
             let header = file.status().header;
-            let stub = Arc::new(set.create_empty(&set.stub_disk(&header)?, &header, copy_role(&file))?);
+            let stub =
+                Arc::new(set.stubs().create_empty(&set.stubs().stub_disk(&header)?, &header, copy_role(&file))?);
             let replaced = pass_deletes(&file, &stub).and_then(|()| fill(&stub, &list));
-            let replaced = replaced.and_then(|()| set.replace(&file, &stub));
+            let replaced = replaced.and_then(|()| set.stubs().replace(&file, &stub));
             if replaced.is_err() && !set.opened(volume).is_ok_and(|used| used.disk.is_stub) {
                 let _ = discard(&stub); // if this fails, the next start removes it
             }
@@ -153,13 +167,13 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `NoSuchVolume`; `Exists` if the file is no stub; `DiskFull`, `Disk`.
-    pub async fn begin_restoration(self: &Arc<Self>, volume: VolumeId) -> Result<Restoration, VolumeError> {
-        let stub = Some(self.opened(volume)?).filter(|it| it.disk.is_stub).ok_or(VolumeError::Exists(volume))?;
-        let set = Arc::clone(self);
+    pub async fn begin_restoration(&self, volume: VolumeId) -> Result<Restoration, VolumeError> {
+        let stub = Some(self.set.opened(volume)?).filter(|it| it.disk.is_stub).ok_or(VolumeError::Exists(volume))?;
+        let set = self.set.shared();
         blocking(move || {
             let (header, creating) = (stub.status().header, set.creating.lock(volume));
-            let disk = VolumeDisk::new(&set.disk_for(header)?, &stub.disk.stem);
-            let file = Arc::new(set.create_empty(&disk, &header, copy_role(&stub))?);
+            let disk = VolumeDisk::new(&set.data_disks().disk_for(header)?, &stub.disk.stem);
+            let file = Arc::new(set.stubs().create_empty(&disk, &header, copy_role(&stub))?);
             drop(creating);
             let begun = Restoration { file: Some(Arc::clone(&file)), stub };
             file.check_room(begun.stub.space().live_bytes)?;
@@ -172,14 +186,14 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `NotCovered` if the file misses a live needle; `Disk`. The stub then stays.
-    pub async fn finish_restoration(self: &Arc<Self>, mut restoration: Restoration) -> Result<(), VolumeError> {
-        let set = Arc::clone(self);
+    pub async fn finish_restoration(&self, mut restoration: Restoration) -> Result<(), VolumeError> {
+        let set = self.set.shared();
         blocking(move || {
             let (stub, file) = (Arc::clone(&restoration.stub), restoration.file());
             let list =
                 NeedleList { needles: Arc::new(live(&file)?), length: file.committed(), newest: Timestamp::ZERO };
             check_covered(&stub, &list)?;
-            let replaced = set.replace(&stub, &file);
+            let replaced = set.stubs().replace(&stub, &file);
             restoration.file.take_if(|file| set.opened(file.id()).is_ok_and(|used| Arc::ptr_eq(&used, file)));
             replaced
         })
@@ -191,12 +205,12 @@ impl VolumeSet {
         if !status.mirror {
             new.seal_at(status.header.epoch, status.committed)?;
         }
-        let _creating = self.creating.lock(old.id());
-        if !self.opened(old.id()).is_ok_and(|used| Arc::ptr_eq(&used, old)) || old.disk.is_moving() {
+        let _creating = self.set.creating.lock(old.id());
+        if !self.set.opened(old.id()).is_ok_and(|used| Arc::ptr_eq(&used, old)) || old.disk.is_moving() {
             return Err(VolumeError::Moving(old.id()));
         }
         old.disk.set_closed(true);
-        let switched = pass_deletes(old, new).and_then(|()| self.add(Arc::clone(new)));
+        let switched = pass_deletes(old, new).and_then(|()| self.set.add(Arc::clone(new)));
         switched.inspect_err(|_| old.disk.set_closed(false))?;
         Ok(discard(old)?)
     }
@@ -206,7 +220,7 @@ impl VolumeSet {
     /// # Errors
     /// `NoSuchVolume`, `NoSuchNeedle`, `Disk`.
     pub async fn find_needle(&self, fid: Fid) -> Result<(NeedleKey, u64), VolumeError> {
-        let volume = self.opened(fid.volume)?;
+        let volume = self.set.opened(fid.volume)?;
         let place = match volume.find_cached(fid) {
             Some(found) => found?,
             None => blocking(move || volume.find(fid)).await?,
@@ -216,7 +230,7 @@ impl VolumeSet {
 
     /// Whether the local file of a volume is a stub.
     pub fn is_stub(&self, volume: VolumeId) -> bool {
-        self.slots.read().get(&volume).is_some_and(|slot| slot.volume.disk.is_stub)
+        self.set.slots.read().get(&volume).is_some_and(|slot| slot.volume.disk.is_stub)
     }
 }
 

@@ -26,13 +26,16 @@ async fn open(disk: &Arc<SimulatedDisk>) -> Arc<VolumeSet> {
 
 async fn add(set: &Arc<VolumeSet>, path: impl Into<PathBuf>) -> Result<DiskId, VolumeError> {
     let (set, path) = (Arc::clone(set), path.into());
-    let add =
-        move || set.add_disk(&path, None, None).map(|()| set.disks().iter().find(|it| it.path == path).unwrap().id);
+    let add = move || {
+        set.data_disks()
+            .add_disk(&path, None, None)
+            .map(|()| set.data_disks().disks().iter().find(|it| it.path == path).unwrap().id)
+    };
     tokio::task::spawn_blocking(add).await.unwrap()
 }
 
 async fn move_to(set: &Arc<VolumeSet>, to: DiskId) -> Result<(), VolumeError> {
-    let mut running = set.move_to(volume(1), to).await?;
+    let mut running = set.data_disks().move_to(volume(1), to).await?;
     while let Some((next, _)) = running.step().await? {
         running = next;
     }
@@ -40,8 +43,8 @@ async fn move_to(set: &Arc<VolumeSet>, to: DiskId) -> Result<(), VolumeError> {
 }
 
 fn fail(set: &VolumeSet, disk: DiskId) {
-    set.fail_disk(disk, "a test".to_owned());
-    set.close_failed_disks().unwrap();
+    set.data_disks().fail_disk(disk, "a test".to_owned());
+    set.data_disks().close_failed_disks().unwrap();
 }
 
 /// The number of data files on the data directory and on `/new`.
@@ -60,7 +63,7 @@ async fn a_power_cut_at_any_point_of_a_move_leaves_one_complete_file() {
         let (new, mut written, mut is_deleted) = (add(&set, "/new").await.unwrap(), 0, false);
         disk.cut_power_after(seed / 8);
         let outcome: Result<(), VolumeError> = async {
-            let mut running = Some(set.move_to(volume(1), new).await?);
+            let mut running = Some(set.data_disks().move_to(volume(1), new).await?);
             while let Some(step) = running {
                 running = step.step().await?.map(|(next, _)| next);
                 append(&set, 1, written + 1, 5000).await?;
@@ -79,7 +82,7 @@ async fn a_power_cut_at_any_point_of_a_move_leaves_one_complete_file() {
         assert!(!is_deleted || set.needle_size(fid(1, 0)).is_err(), "seed {seed}");
         assert_eq!(data_files(&disk), 1, "seed {seed}");
         if outcome.is_ok() {
-            return assert_eq!(set.disks()[1].volumes, 1);
+            return assert_eq!(set.data_disks().disks()[1].volumes, 1);
         }
     }
 }
@@ -127,7 +130,7 @@ async fn a_move_keeps_holes_and_follows_files_that_are_replaced() {
     let mut holes = set.punch_holes(volume(1)).await.unwrap();
     while holes.step(u64::MAX).await.unwrap().is_some() {}
     let (before, new) = (set.space(volume(1)).unwrap(), add(&set, "/new").await.unwrap());
-    let mut running = set.move_to(volume(1), new).await.unwrap();
+    let mut running = set.data_disks().move_to(volume(1), new).await.unwrap();
     while let Some((next, _)) = running.step().await.unwrap() {
         set.rebuild_index(volume(1)).await.unwrap();
         set.sort_index(volume(1)).await.unwrap();
@@ -144,7 +147,7 @@ async fn a_volume_that_is_removed_during_its_move_leaves_no_file() {
     let disk = SimulatedDisk::new();
     let set = open(&disk).await;
     fill(&set, 3, 100).await;
-    let running = set.move_to(volume(1), add(&set, "/new").await.unwrap()).await.unwrap();
+    let running = set.data_disks().move_to(volume(1), add(&set, "/new").await.unwrap()).await.unwrap();
     let (running, _) = running.step().await.unwrap().unwrap();
     set.remove(volume(1)).await.unwrap();
     assert!(running.step().await.is_err());
@@ -182,7 +185,7 @@ async fn a_returning_disk_brings_back_neither_removed_volumes_nor_empty_twins() 
     let set = open(&disk).await;
     assert_eq!(set.growing_lengths().into_keys().collect::<Vec<_>>(), [volume(3)]);
     assert!(matches!(set.fence(volume(2), Epoch(2)).await, Err(VolumeError::NoSuchVolume(_))));
-    set.remove_disk(new, true).unwrap();
+    set.data_disks().remove_disk(new, true).unwrap();
     assert!(matches!(set.fence(volume(2), Epoch(2)).await, Err(VolumeError::Lost(_))));
     disk.set_unplugged(Path::new("/new"), false);
     assert!(add(&set, "/new").await.is_err(), "a disk that was given up does not return");
@@ -195,15 +198,18 @@ async fn directories_that_may_hold_other_data_are_refused() {
     set.create(header(1)).unwrap();
     add(&open_as("two", disk.clone(), Path::new("/data2")).await, "/theirs").await.unwrap();
     replace_file(&*disk, Path::new("/etc/passwd"), b"").unwrap();
-    assert!(set.drain_disk(DiskId(0), Some(String::new())).is_err(), "it is the only disk");
+    assert!(set.data_disks().drain_disk(DiskId(0), Some(String::new())).is_err(), "it is the only disk");
     add(&set, "/new").await.unwrap();
     let paths = ["/theirs", "/etc", "relative", "/new/../x", "/new/inner", "/data/spool"];
     for (path, reason) in paths.into_iter().zip(["to two", "passwd", "absolute", "..", "inside", "inside"]) {
         let error = add(&set, path).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{path}: {error}");
     }
-    set.drain_disk(DiskId(0), Some(String::new())).unwrap();
-    assert!([false, true].into_iter().all(|is_lost| set.remove_disk(DiskId(0), is_lost).is_err()), "it has a volume");
+    set.data_disks().drain_disk(DiskId(0), Some(String::new())).unwrap();
+    assert!(
+        [false, true].into_iter().all(|is_lost| set.data_disks().remove_disk(DiskId(0), is_lost).is_err()),
+        "it has a volume"
+    );
 }
 
 /// Two moves that each even out the disks would together reverse them, again and again.
@@ -216,8 +222,8 @@ async fn no_volume_is_balanced_while_a_segment_is_written() {
     }
     add(&set, "/new").await.unwrap();
     let name = SegmentName { volume: volume(3), layout: LayoutId::default(), index: 0 };
-    let draft = set.begin_segment(name, 1000, None, false).await.unwrap();
-    assert_eq!(set.next_move(|_| true), None);
+    let draft = set.segment_files().begin_segment(name, 1000, None, false).await.unwrap();
+    assert_eq!(set.data_disks().next_move(|_| true), None);
     drop(draft);
-    assert!(set.next_move(|_| true).is_some());
+    assert!(set.data_disks().next_move(|_| true).is_some());
 }

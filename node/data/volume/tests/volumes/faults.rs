@@ -127,12 +127,12 @@ async fn appends_leave_a_disk_reserve_that_deletes_may_use() {
     let bytes = source.read_raw(volume(2), GENERATION, 64, 1000).await.unwrap();
 
     disk.set_free(Some(DISK_RESERVE_BYTES + 135)); // one byte less than required
-    assert!(matches!(append(&set, 1, 2, 100).await, Err(VolumeError::DiskFull(_))) && set.has_room());
+    assert!(matches!(append(&set, 1, 2, 100).await, Err(VolumeError::DiskFull(_))) && set.data_disks().has_room());
     let mirrored = set.mirror_append(volume(2), GENERATION, 64, bytes.clone()).await;
     assert!(matches!(mirrored, Err(VolumeError::DiskFull(_))), "{mirrored:?}");
     disk.set_free(Some(0));
     set.delete(fid(1, 1)).await.unwrap();
-    assert!(!set.has_room());
+    assert!(!set.data_disks().has_room());
 
     disk.set_free(Some(DISK_RESERVE_BYTES + 136));
     append(&set, 1, 2, 100).await.unwrap();

@@ -76,7 +76,7 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
 
 async fn list(State(state): State<AdminState>) -> Reply<Vec<RemoteInfo>> {
     let mut remotes = Vec::new();
-    for row in state.objects.buckets().all_remote_rows().await? {
+    for row in state.objects.buckets().remote_stores().all_remote_rows().await? {
         remotes.extend(Some(info(&state, &row).await?).filter(|info| !row.is_removed || !info.used_by.is_empty()));
     }
     Ok(Json(remotes))
@@ -87,6 +87,7 @@ async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> R
     let row = state
         .objects
         .buckets()
+        .remote_stores()
         .add_remote(&request.name, request.over(RemoteSettings::default()), &BackupUses(&state.objects))
         .await?;
     info(&state, &row).await.map(Json)
@@ -94,19 +95,19 @@ async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> R
 
 async fn set(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RightsChanged> {
     let (request, buckets) = (request.read()?, state.objects.buckets());
-    let row = buckets.remote_row(&request.name).await?;
-    buckets.set_remote(&row, request.over(buckets.remote_settings(&row)?)).await?;
+    let row = buckets.remote_stores().remote_row(&request.name).await?;
+    buckets.remote_stores().set_remote(&row, request.over(buckets.remote_stores().remote_settings(&row)?)).await?;
     Ok(Json(RightsChanged::now(&state).await))
 }
 
 async fn check(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RemoteCheck> {
-    let times = state.objects.buckets().check_remote(&request.read()?.name).await?;
+    let times = state.objects.buckets().remote_stores().check_remote(&request.read()?.name).await?;
     let [write_ms, read_ms, list_ms, delete_ms] = times.map(|time| time.as_millis() as u64);
     Ok(Json(RemoteCheck { write_ms, read_ms, list_ms, delete_ms }))
 }
 
 async fn remove(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RightsChanged> {
-    state.objects.buckets().remove_remote(&request.read()?.name, &BackupUses(&state.objects)).await?;
+    state.objects.buckets().remote_stores().remove_remote(&request.read()?.name, &BackupUses(&state.objects)).await?;
     Ok(Json(RightsChanged::now(&state).await))
 }
 
@@ -129,12 +130,12 @@ impl RemoteRequest {
 async fn info(state: &AdminState, row: &RemoteRow) -> Result<RemoteInfo, Refusal> {
     let (buckets, name, users) = (state.objects.buckets(), row.name.clone(), BackupUses(&state.objects));
     let RemoteSettings { url: location, endpoint: url, region, storage_class, access_key, quirks, .. } =
-        buckets.remote_settings(row)?;
-    let state = match buckets.is_remote_confirmed(row)? {
+        buckets.remote_stores().remote_settings(row)?;
+    let state = match buckets.remote_stores().is_remote_confirmed(row)? {
         _ if row.is_removed => "removed",
         true => "active",
         false => "unconfirmed",
     };
-    let (used_by, quirks) = (buckets.uses_of_remote(&name, &users).await?, quirks.in_words());
+    let (used_by, quirks) = (buckets.remote_stores().uses_of_remote(&name, &users).await?, quirks.in_words());
     Ok(RemoteInfo { name, location, url, region, storage_class, access_key, state: state.to_owned(), used_by, quirks })
 }

@@ -67,7 +67,7 @@ async fn transfer_file(
     if is_move {
         let (bucket, from, source) = (from.bucket.clone(), from.key.clone(), Preconditions::default());
         let request = RenameRequest { bucket, from, to: to.key, condition, source };
-        return objects.move_to(request, &to.bucket).await.map(drop);
+        return objects.renames().move_to(request, &to.bucket).await.map(drop);
     }
     let ObjectInfo { attributes: stored, etag, written_class, .. } = objects.head(read_of(from)).await?.info;
     let encryption = RequestedEncryption::like(stored.encryption.as_deref())?;

@@ -91,7 +91,7 @@ async fn set(objects: &Objects, file: &FileName, tags: Vec<(String, String)>) ->
         change: Change::Tags(tags),
         bypass_governance: false,
     };
-    objects.change(change).await?;
+    objects.edits().change(change).await?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)

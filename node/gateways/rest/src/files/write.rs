@@ -84,7 +84,7 @@ pub(super) async fn write(
         None => objects.put(put).await,
         Some(current) => {
             let change = ContentChange::Append { offset: current.size };
-            objects.edit(EditRequest { put, read: current.attributes_to_keep(), change }).await
+            objects.edits().edit(EditRequest { put, read: current.attributes_to_keep(), change }).await
         }
     };
     let stored = stored.map_err(|error| match error {

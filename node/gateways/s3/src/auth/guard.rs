@@ -163,7 +163,7 @@ impl Guard {
         context: &RequestContext,
     ) -> S3Result<Authorized> {
         let sender = request.headers.get(meridian_object::SENDER_HEADER);
-        if sender.is_some_and(|id| id == self.objects.buckets().cluster_id()) {
+        if sender.is_some_and(|id| id == self.objects.buckets().remote_stores().cluster_id()) {
             let (status, text) = (http::StatusCode::MISDIRECTED_REQUEST, "A cluster can't be its own remote");
             return Err(crate::protocol::errors::error_with_status("MisdirectedRequest", status, text));
         }
@@ -390,7 +390,7 @@ impl Guard {
         let upload = request.query("uploadId").and_then(|text| text.parse().ok())?;
         let key = object_key(key).ok()?;
         let request = ListPartsRequest { bucket: row.name.clone(), key, upload, after: 0, limit: 0 };
-        self.objects.list_parts(request).await.ok().map(|begun| begun.attributes)
+        self.objects.uploads().list_parts(request).await.ok().map(|begun| begun.attributes)
     }
 
     /// Returns the condition keys of a request to a bucket. They are empty if neither the bucket nor the caller has a

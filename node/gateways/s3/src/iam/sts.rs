@@ -37,42 +37,44 @@ const POLICY_ARNS_MAX: usize = 10;
 /// The maximum total size of a session's policies, in bytes. They are stored in the session token.
 const PACKED_SIZE_MAX: usize = 4096;
 
-impl Call<'_> {
+pub(super) struct Sts<'c>(pub &'c Call<'c>);
+
+impl Sts<'_> {
     /// As in AWS STS, this action needs no permission.
     pub fn caller_identity(&self) -> String {
-        let identity = &self.principal.identity;
+        let identity = &self.0.principal.identity;
         [element("Arn", &identity.arn()), element("UserId", &identity.id), element("Account", &identity.account)]
             .concat()
     }
 
     pub async fn assume_role(&self) -> Result<String, IamError> {
-        let arn = self.form.required("RoleArn")?;
-        let session = session_name(&self.form)?;
+        let arn = self.0.form.required("RoleArn")?;
+        let session = session_name(&self.0.form)?;
         self.refuse_token_code()?;
-        let policy = session_policy(&self.form)?;
-        let tags = self.form.tags()?;
+        let policy = session_policy(&self.0.form)?;
+        let tags = self.0.form.tags()?;
         let denied = || {
-            let who = self.principal.identity.arn();
+            let who = self.0.principal.identity.arn();
             let text = format!("User: {who} is not authorized to perform: sts:AssumeRole on resource: {arn}");
             IamError::new("AccessDenied", 403, text)
         };
-        let role = role_by_arn(self.objects, arn, self.account()).await?.ok_or_else(denied)?;
+        let role = role_by_arn(self.0.objects, arn, self.0.account()).await?.ok_or_else(denied)?;
         let trust = role.profile.document.as_deref().and_then(|text| Policy::parse(text, DocumentKind::Trust).ok());
-        let mut context = self.context.clone();
+        let mut context = self.0.context.clone();
         context.add("sts:RoleSessionName", session);
-        if let Some(id) = self.form.text("ExternalId") {
+        if let Some(id) = self.0.form.text("ExternalId") {
             context.add("sts:ExternalId", id);
         }
         for (key, value) in &tags {
             context.add(&format!("aws:RequestTag/{key}"), value.clone());
             context.add("aws:TagKeys", key.clone());
         }
-        let may = |trust: &Policy| decide_assume(&self.caller, &arn_of(&role), role.account(), trust, &context);
+        let may = |trust: &Policy| decide_assume(&self.0.caller, &arn_of(&role), role.account(), trust, &context);
         if !trust.is_some_and(|trust| may(&trust)) {
             return Err(denied());
         }
-        let policy = with_policies(self.objects, &self.form, role.account(), policy).await?;
-        let life_s_max = match self.principal.identity.role_session {
+        let policy = with_policies(self.0.objects, &self.0.form, role.account(), policy).await?;
+        let life_s_max = match self.0.principal.identity.role_session {
             Some(_) => role.profile.session_s_max.min(CHAINED_S_MAX),
             None => role.profile.session_s_max,
         };
@@ -89,11 +91,11 @@ impl Call<'_> {
 
     pub async fn session_token(&self) -> Result<String, IamError> {
         self.refuse_token_code()?;
-        let identity = &self.principal.identity;
-        let name = match identity.id == self.objects.accounts().administrator().id {
+        let identity = &self.0.principal.identity;
+        let name = match identity.id == self.0.objects.accounts().administrator().id {
             // The built-in administrator has no row in which to look up its name.
             true => ADMINISTRATOR.to_owned(),
-            false => self.own_row().await?.ok_or_else(|| IamError::no_such("user", &identity.name))?.name,
+            false => self.0.own_row().await?.ok_or_else(|| IamError::no_such("user", &identity.name))?.name,
         };
         let life_s_max = if identity.is_account() { ROOT_S_MAX } else { OWN_S_MAX };
         let life_s = self.life_s(OWN_S_DEFAULT.min(life_s_max), life_s_max)?;
@@ -104,7 +106,7 @@ impl Call<'_> {
     /// `NotImplemented` for an MFA code. There are no MFA devices, and ignoring the code would make the caller believe
     /// that the session is protected by MFA.
     fn refuse_token_code(&self) -> Result<(), IamError> {
-        match self.form.text("TokenCode") {
+        match self.0.form.text("TokenCode") {
             Some(_) => Err(IamError::new("NotImplemented", 501, "TokenCode is not implemented here.")),
             None => Ok(()),
         }
@@ -117,16 +119,16 @@ impl Call<'_> {
         policy: Option<String>,
         tags: BTreeMap<String, String>,
     ) -> Result<String, IamError> {
-        let source = self.source.as_ref().ok_or_else(|| {
+        let source = self.0.source.as_ref().ok_or_else(|| {
             IamError::new("AccessDenied", 403, "A session from single sign-on can't create another session.")
         })?;
-        let issued = issue(self.objects, (of, tags), life_s, policy, Some(source));
-        self.outcome.note_result("AccessKeyId", &issued.0.access_key);
+        let issued = issue(self.0.objects, (of, tags), life_s, policy, Some(source));
+        self.0.outcome.note_result("AccessKeyId", &issued.0.access_key);
         Ok(credentials_element(&issued))
     }
 
     fn life_s(&self, default: u32, max: u32) -> Result<u32, IamError> {
-        life_s(&self.form, default, max)
+        life_s(&self.0.form, default, max)
     }
 }
 

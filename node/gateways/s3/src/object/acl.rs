@@ -89,7 +89,7 @@ impl ObjectGateway {
         let change = Change::Acl(Some(acl.to_text()));
         let (bucket, key) = (row.name.clone(), object_key(&input.key)?);
         let change = ChangeRequest { bucket, key, version, change, bypass_governance: false };
-        self.objects.change(change).await.map_err(failed_for_settings(&extensions))?;
+        self.objects.edits().change(change).await.map_err(failed_for_settings(&extensions))?;
         Ok(S3Response::new(dto::PutObjectAclOutput::default()))
     }
 }

@@ -86,7 +86,7 @@ impl ObjectGateway {
             // Many libraries send a default content type with every body.
             put.attributes.content_type.clone_from(&read.content_type);
         }
-        self.objects.edit(EditRequest { put, read, change }).await.map_err(failed(extensions))
+        self.objects.edits().edit(EditRequest { put, read, change }).await.map_err(failed(extensions))
     }
 
     /// An append at offset 0 creates a missing object.

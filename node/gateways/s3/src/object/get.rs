@@ -164,7 +164,7 @@ impl ObjectGateway {
         let edited = (headers.contains_key(EDIT_HEADER) && !version_named).then(|| head.bucket.clone());
         let outcome = self.objects.head_with_key(head, key.as_ref()).await.map_err(failed(&extensions))?;
         let keeps_chunks = match edited {
-            Some(bucket) => self.objects.keeps_chunks(&bucket, &outcome.info).await,
+            Some(bucket) => self.objects.edits().keeps_chunks(&bucket, &outcome.info).await,
             None => false,
         };
         let (mut info, range) = (outcome.info, outcome.range);

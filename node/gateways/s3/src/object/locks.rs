@@ -109,7 +109,7 @@ impl ObjectGateway {
             change: Change::Retention(retention),
             bypass_governance: input.bypass_governance_retention == Some(true),
         };
-        self.objects.change(change).await.map_err(failed(&extensions))?;
+        self.objects.edits().change(change).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::PutObjectRetentionOutput::default()))
     }
 
@@ -143,7 +143,7 @@ impl ObjectGateway {
             change: Change::LegalHold(on),
             bypass_governance: false,
         };
-        self.objects.change(change).await.map_err(failed(&extensions))?;
+        self.objects.edits().change(change).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::PutObjectLegalHoldOutput::default()))
     }
 }

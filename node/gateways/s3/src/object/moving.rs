@@ -94,7 +94,7 @@ impl ObjectGateway {
         };
         let condition = write_condition(etag_of(headers, &IF_MATCH)?, etag_of(headers, &IF_NONE_MATCH)?)?;
         let request = RenameRequest { bucket, from, to, condition, source: source.at(self.objects.now_unix_ms()) };
-        self.objects.rename(request).await.map_err(|failure| object_error(failure, Some(context)))?;
+        self.objects.renames().rename(request).await.map_err(|failure| object_error(failure, Some(context)))?;
         Ok(Response::new(Body::empty()))
     }
 
@@ -109,7 +109,7 @@ impl ObjectGateway {
             }
             WithoutCopy::Rename(rename) => {
                 set_working(extensions);
-                let renamed = self.objects.rename(rename).await.map_err(failed(extensions))?;
+                let renamed = self.objects.renames().rename(rename).await.map_err(failed(extensions))?;
                 let result = Document::new("CopyObjectResult", |xml| {
                     xml.text("ETag", &format!("\"{}\"", renamed.etag));
                     xml.time("LastModified", renamed.stamp.timestamp.unix_ms());
@@ -131,7 +131,7 @@ impl ObjectGateway {
         extensions: &Extensions,
     ) -> S3Result<S3Response<dto::CopyObjectOutput>> {
         set_working(extensions); // in a bucket with object lock, the bytes are copied
-        let changed = self.objects.change_if(change, &preconditions).await.map_err(failed(extensions))?;
+        let changed = self.objects.edits().change_if(change, &preconditions).await.map_err(failed(extensions))?;
         let result = Document::new("CopyObjectResult", |xml| {
             xml.text("ETag", &format!("\"{}\"", changed.etag));
             xml.time("LastModified", changed.last_modified_unix_ms);

@@ -61,8 +61,12 @@ impl ObjectGateway {
         let create = CreateUploadRequest { bucket, key, attributes, checksum };
         let may_read = context_of(&extensions).is_some_and(|context| context.granted.kept().is_some());
         let is_for_edit = may_read && headers.contains_key(EDIT_HEADER);
-        let outcome =
-            self.objects.create_upload_for(create, encryption, is_for_edit).await.map_err(failed(&extensions))?;
+        let outcome = self
+            .objects
+            .uploads()
+            .create_upload_for(create, encryption, is_for_edit)
+            .await
+            .map_err(failed(&extensions))?;
         let row = context_of(&extensions).and_then(|context| context.granted.bucket());
         let abort = row.and_then(|row| abort_of(row, &input.key, outcome.initiated.unix_ms()));
         let output = dto::CreateMultipartUploadOutput {
@@ -101,7 +105,8 @@ impl ObjectGateway {
             content_md5: input.content_md5.as_deref().map(content_md5).transpose()?,
             finish: body.finish,
         };
-        let outcome = self.objects.put_part_with_key(put, customer.as_ref()).await.map_err(failed(&extensions))?;
+        let outcome =
+            self.objects.uploads().put_part_with_key(put, customer.as_ref()).await.map_err(failed(&extensions))?;
         let e_tag = Some(etag(&outcome.etag));
         let mut response = S3Response::new(dto::UploadPartOutput { e_tag, ..Default::default() });
         add_headers(&mut response.headers, texts(&outcome.checksums, 0));
@@ -134,7 +139,7 @@ impl ObjectGateway {
         };
         let first = if let Some(meridian_object::RangeSpec::FromTo(first, _)) = copy.range { first } else { 0 };
         set_working(&extensions);
-        let copied = self.objects.copy_part_with_keys(copy, source_key.as_ref(), customer.as_ref()).await;
+        let copied = self.objects.uploads().copy_part_with_keys(copy, source_key.as_ref(), customer.as_ref()).await;
         let (outcome, source) = copied.map_err(|failure| match failure {
             ObjectError::InvalidRange { size } if first > size => {
                 invalid_request("The specified copy range is invalid for the source object size")
@@ -178,7 +183,7 @@ impl ObjectGateway {
         let is_secure = context_of(&extensions).is_some_and(|context| context.secure);
         let sent = complete.clone();
         set_working(&extensions);
-        let outcome = match self.objects.complete_upload(complete).await {
+        let outcome = match self.objects.uploads().complete_upload(complete).await {
             Ok(outcome) => outcome,
             Err(failure) => return Err(self.refused_parts(failure, sent, &extensions).await),
         };
@@ -209,7 +214,7 @@ impl ObjectGateway {
         let bucket =
             checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let (key, upload) = (object_key(&input.key)?, upload_id(&input.upload_id)?);
-        self.objects.abort_upload(&bucket, &key, upload).await.map_err(failed(&extensions))?;
+        self.objects.uploads().abort_upload(&bucket, &key, upload).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::AbortMultipartUploadOutput::default()))
     }
 
@@ -225,7 +230,8 @@ impl ObjectGateway {
             }
             ObjectError::EntityTooSmall(number) => {
                 let list = ListPartsRequest { bucket, key, upload, after: number.saturating_sub(1), limit: 1 };
-                let size = self.objects.list_parts(list).await.ok().and_then(|page| Some(page.parts.first()?.size));
+                let size =
+                    self.objects.uploads().list_parts(list).await.ok().and_then(|page| Some(page.parts.first()?.size));
                 let size = size.map_or_else(String::new, |size| size.to_string());
                 with_details(failed(extensions)(failure), [("ProposedSize", &size), ("ETag", etag(number))])
             }

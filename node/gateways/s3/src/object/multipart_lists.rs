@@ -32,7 +32,7 @@ impl ObjectGateway {
             checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let (key, upload) = (object_key(&input.key)?, upload_id(&input.upload_id)?);
         let list = ListPartsRequest { bucket, key, upload, after, limit };
-        let page = self.objects.list_parts(list).await.map_err(failed(&extensions))?;
+        let page = self.objects.uploads().list_parts(list).await.map_err(failed(&extensions))?;
         let owner = self.owner_of_upload(&extensions, &page.attributes);
         let row = context_of(&extensions).and_then(|context| context.granted.bucket());
         let abort = row.and_then(|row| abort_of(row, &input.key, page.initiated.unix_ms()));
@@ -92,7 +92,7 @@ impl ObjectGateway {
             after_upload: after_upload.transpose()?,
             limit,
         };
-        let page = self.objects.list_uploads(list).await.map_err(failed(&extensions))?;
+        let page = self.objects.uploads().list_uploads(list).await.map_err(failed(&extensions))?;
         // Like S3, send the markers with the last page too.
         let (next_key, next_upload) = match page.uploads.last().filter(|_| !page.truncated) {
             Some(last) => (Some(last.key.as_str()), Some(last.upload)),

@@ -45,7 +45,7 @@ impl ObjectGateway {
             change: Change::Tags(tags),
             bypass_governance: false,
         };
-        let version = self.objects.change(change).await.map_err(failed_for_settings(&extensions))?;
+        let version = self.objects.edits().change(change).await.map_err(failed_for_settings(&extensions))?;
         Ok(S3Response::new(dto::PutObjectTaggingOutput { version_id: version_text(version) }))
     }
 
@@ -63,7 +63,7 @@ impl ObjectGateway {
             change: Change::Tags(Vec::new()),
             bypass_governance: false,
         };
-        let version = self.objects.change(change).await.map_err(failed_for_settings(&extensions))?;
+        let version = self.objects.edits().change(change).await.map_err(failed_for_settings(&extensions))?;
         Ok(S3Response::new(dto::DeleteObjectTaggingOutput { version_id: version_text(version) }))
     }
 }

@@ -71,7 +71,7 @@ impl Blobs {
         });
         // A datacenter with one node does not record which node stores each mirror, so add the mirrors on this node.
         let here = replicas.states().into_iter().filter(|state| state.mirror).map(|state| state.header.volume);
-        let mut mirrors = control.mirrors();
+        let mut mirrors = control.mirroring().mirrors();
         for volume in here {
             mirrors.entry(volume).or_insert_with(|| replicas.node());
         }
@@ -99,7 +99,7 @@ impl Blobs {
         if owner == self.rows.datacenter() || !(control.is_in_cluster(owner) || self.was_in_cluster(owner)?) {
             return Err(BlobError::NotFound);
         }
-        Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
+        Ok(vec![control.mirroring().mirror_node(volume).unwrap_or_else(|| self.node_id())])
     }
 
     /// The volumes of a removed or forgotten datacenter keep their ids, and its row stays in the catalog.

@@ -93,7 +93,7 @@ impl Buckets {
             if let Some(remote) = &rule.remote
                 && known.is_none_or(|row| !row.settings.layouts.contains(rule))
             {
-                self.usable_remote(remote).await?;
+                self.remote_stores().usable_remote(remote).await?;
             }
         }
         let since = |name: &String| settings.remotes_since_ms.get(name).copied().unwrap_or(self.rows.now_unix_ms());

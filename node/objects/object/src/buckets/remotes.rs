@@ -44,14 +44,25 @@ pub trait RemoteUsers: Sync {
     async fn check_tier_folder(&self, remote: &str, location: &RemoteLocation) -> Result<(), ObjectError>;
 }
 
+/// The registry of remote stores.
+pub struct RemoteStores<'b> {
+    buckets: &'b Buckets,
+}
+
 impl Buckets {
+    pub fn remote_stores(&self) -> RemoteStores<'_> {
+        RemoteStores { buckets: self }
+    }
+}
+
+impl RemoteStores<'_> {
     /// What uses a remote, as far as this datacenter knows, in words such as "class COLD".
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn uses_of_remote(&self, name: &str, users: &dyn RemoteUsers) -> Result<Vec<String>, ObjectError> {
-        Ok([self.tiers_in(name).await?, users.uses(name).await?].concat())
+        Ok([self.buckets.tiers_in(name).await?, users.uses(name).await?].concat())
     }
 
     /// The remotes with the same provider and address as `store`.
@@ -63,17 +74,17 @@ impl Buckets {
 
     /// The value of `SENDER_HEADER` in this cluster's requests to remotes.
     pub fn cluster_id(&self) -> &str {
-        &self.node.remotes.sender
+        &self.buckets.node.remotes.sender
     }
 
     /// The clients of all remotes, also of removed ones.
     pub fn remotes(&self) -> Arc<dyn Remotes> {
-        self.node.remotes.clone()
+        self.buckets.node.remotes.clone()
     }
 
     /// The counters of each remote that this node has used.
     pub fn remote_traffic(&self) -> Vec<(String, Arc<Traffic>)> {
-        self.node.remotes.traffic()
+        self.buckets.node.remotes.traffic()
     }
 
     /// The remotes that are not removed, sorted by name.
@@ -87,7 +98,7 @@ impl Buckets {
     /// Like `remote_rows`, with the removed ones.
     #[boxed]
     pub async fn all_remote_rows(&self) -> Result<Vec<RemoteRow>, ObjectError> {
-        self.rows.query(PartitionId::CATALOG, query::Remotes {}).await
+        self.buckets.rows.query(PartitionId::CATALOG, query::Remotes {}).await
     }
 
     /// The row of a remote, also of a removed one.
@@ -122,10 +133,10 @@ impl Buckets {
     /// # Errors
     /// `Unavailable`, `Storage`.
     pub fn is_remote_confirmed(&self, row: &RemoteRow) -> Result<bool, ObjectError> {
-        if self.rows.others().others_count() == 0 || Planted::RemoteUsedUnconfirmed.is_enabled() {
+        if self.buckets.rows.others().others_count() == 0 || Planted::RemoteUsedUnconfirmed.is_enabled() {
             return Ok(true);
         }
-        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let view = self.buckets.rows.local_view(PartitionId::CATALOG)?;
         let present = meridian_index::remote_row(&view, &row.name).map_err(index_error)?;
         let is_stable = queries::stable(&view).map_err(index_error)?.meta >= row.added.timestamp;
         Ok(is_stable && present.is_some_and(|present| present.added == row.added))
@@ -134,7 +145,7 @@ impl Buckets {
     /// # Errors
     /// `Unavailable` if this node can't unseal them.
     pub fn remote_settings(&self, row: &RemoteRow) -> Result<RemoteSettings, ObjectError> {
-        self.node.remotes.settings(row)
+        self.buckets.node.remotes.settings(row)
     }
 
     /// Registers a remote, and waits up to ten seconds until it can be used. Repeating the call succeeds.
@@ -195,7 +206,8 @@ impl Buckets {
     /// `Refused` if it is unknown; `Unavailable` names the step that has failed.
     #[boxed]
     pub async fn check_remote(&self, name: &str) -> Result<[Duration; 4], ObjectError> {
-        let client = self.node.remotes.client(&self.remote_row(name).await?, None).map_err(ObjectError::unavailable)?;
+        let client =
+            self.buckets.node.remotes.client(&self.remote_row(name).await?, None).map_err(ObjectError::unavailable)?;
         probe(name, &*client.store).await.map_err(|error| ObjectError::unavailable(error.to_string()))
     }
 
@@ -205,7 +217,7 @@ impl Buckets {
         use meridian_remote::object_store::{Error, ObjectStoreExt};
         let mut problems = Vec::new();
         for row in self.remote_rows().await.ok()? {
-            let problem = match self.node.remotes.client(&row, None) {
+            let problem = match self.buckets.node.remotes.client(&row, None) {
                 Ok(client) => match client.store.head(&"probe".into()).await {
                     Ok(_) | Err(Error::NotFound { .. }) => continue,
                     Err(error) => meridian_remote::RemoteError::new(&row.name, &error).to_string(),
@@ -234,7 +246,7 @@ impl Buckets {
     pub(crate) async fn reseal_remotes(&self, version: u32) -> Result<(), ObjectError> {
         for row in self.all_remote_rows().await? {
             if key_version(&row.sealed) == Ok(version) {
-                let sealed = self.node.remotes.seal(&row.name, &self.remote_settings(&row)?);
+                let sealed = self.buckets.node.remotes.seal(&row.name, &self.remote_settings(&row)?);
                 self.put_remote(&row.name, Some(&row), RemoteChange::Reseal(sealed)).await?;
             }
         }
@@ -264,13 +276,13 @@ impl Buckets {
             let root = store(&settings, Some(location.bucket()))?;
             settings.quirks = learn(name, &*root, location.prefix(), settings.quirks).await.map_err(failed)?;
         }
-        Ok(self.node.remotes.seal(name, &settings))
+        Ok(self.buckets.node.remotes.seal(name, &settings))
     }
 
     async fn put_remote(&self, name: &str, seen: Option<&RemoteRow>, change: RemoteChange) -> Result<(), ObjectError> {
         let operation =
             CatalogOperation::PutRemote { name: name.to_owned(), change, seen: seen.map(RemoteRow::updated) };
-        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+        match self.buckets.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Row(Ok(())) => Ok(()),
             Outcome::Row(Err(_)) => Err(ObjectError::Busy("the remote was changed at the same time")),
             outcome => Err(unexpected("a change of a remote", &outcome)),

@@ -5,16 +5,16 @@
 //! state machine (`apply`) decides whether the object's locks allow the change.
 
 use meridian_boxed::boxed;
-use meridian_index::Capability;
 use meridian_index::{
-    Attributes, BucketRow, Change, Condition, ObjectOperation, ObjectOutcome, Outcome, Refusal, VersionId, Wanted,
+    Attributes, BucketRow, Capability, Change, Condition, ObjectOperation, ObjectOutcome, Outcome, Refusal, VersionId,
+    Wanted,
 };
 use meridian_rows::{ObjectError, VersionName, expiry_in, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, ObjectKey, Timestamp};
 
-use super::Objects;
 use super::copy::{CopyRequest, CopySource, Directive};
+use super::edit::Edits;
 use super::head::ObjectInfo;
 use super::put::PutOutcome;
 use super::version::shown_version;
@@ -45,7 +45,7 @@ pub struct ChangeOutcome {
     pub last_modified_unix_ms: u64,
 }
 
-impl Objects {
+impl Edits<'_> {
     /// Applies the change. Returns the id of the changed version if the bucket has versioning. A change of the
     /// user metadata writes a new version instead, and applies only to the current one, if the bucket has object lock
     /// or if the time to live changes.
@@ -73,11 +73,11 @@ impl Objects {
             Change::Retention(_) | Change::LegalHold(_) => Capability::ObjectLock,
             Change::Metadata(_) | Change::SealedKey(_) => Capability::ChangeMetadata,
         };
-        let bucket = self.bucket_for_write(&request.bucket, what).await?;
+        let bucket = self.objects.bucket_for_write(&request.bucket, what).await?;
         if let Change::Metadata(metadata) = &request.change {
             super::put::check_metadata(metadata)?;
         }
-        self.prepare_write((&bucket, &request.key, request.version.as_ref())).await?;
+        self.objects.prepare_write((&bucket, &request.key, request.version.as_ref())).await?;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(outcome) = self.change_once(&bucket, request.clone(), preconditions).await? {
                 return Ok(outcome);
@@ -95,10 +95,10 @@ impl Objects {
     ) -> Result<Option<ChangeOutcome>, ObjectError> {
         let ChangeRequest { key, version, change, bypass_governance, .. } = request;
         if let Change::Retention(retention) = change {
-            self.buckets.check_retention(bucket, retention)?;
+            self.objects.buckets.check_retention(bucket, retention)?;
         }
         // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
-        let found = self.row_in(bucket, &key, version.as_ref()).await?;
+        let found = self.objects.row_in(bucket, &key, version.as_ref()).await?;
         let (etag, last_modified_unix_ms) = (found.info.etag.clone(), found.info.last_modified_unix_ms);
         preconditions.check_source(&etag, last_modified_unix_ms)?;
         // Reads and the lifecycle worker use the expiry time that was written with the version.
@@ -112,14 +112,15 @@ impl Objects {
             return Ok(Some(ChangeOutcome { version: copied.version, etag: copied.etag, last_modified_unix_ms }));
         }
         if found.stored_in(bucket.id) != bucket.id {
-            return self.copy_up(bucket, &key).await.map(|()| None);
+            return self.objects.copy_up(bucket, &key).await.map(|()| None);
         }
         let (version, read) = (version.map(|_| found.info.version), found.info.stamp);
-        let (partition, missing) = (self.rows.partition(bucket.id, &key), key.clone());
-        let was_checked = self.rows.trace().has_authorized_reads() || *preconditions != Preconditions::default();
+        let (partition, missing) = (self.objects.rows.partition(bucket.id, &key), key.clone());
+        let was_checked =
+            self.objects.rows.trace().has_authorized_reads() || *preconditions != Preconditions::default();
         let read = (was_checked && found.there.is_none()).then_some(read);
         let operation = ObjectOperation::Annotate { bucket: bucket.id, key, version, change, bypass_governance, read };
-        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.objects.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Object(ObjectOutcome::Annotated { version }) => {
                 Ok(Some(ChangeOutcome { version: shown_version(bucket, version), etag, last_modified_unix_ms }))
             }
@@ -164,6 +165,6 @@ impl Objects {
             changes: true,
             digest: None,
         };
-        Ok(self.copy_up_to(OBJECT_SIZE_MAX, copy, None, encryption).await?.0)
+        Ok(self.objects.copy_up_to(OBJECT_SIZE_MAX, copy, None, encryption).await?.0)
     }
 }

@@ -72,7 +72,18 @@ struct Content {
     is_shared: bool,
 }
 
+/// The operations that change the bytes or the properties of an existing object.
+pub struct Edits<'o> {
+    pub(super) objects: &'o Objects,
+}
+
 impl Objects {
+    pub fn edits(&self) -> Edits<'_> {
+        Edits { objects: self }
+    }
+}
+
+impl Edits<'_> {
     /// Writes the next version of an object. Its ETag is not an MD5, and it has no parts. It has a checksum only after
     /// an append to an object with a CRC of all its bytes. The outcome has the checksums of the body.
     ///
@@ -82,14 +93,14 @@ impl Objects {
     #[boxed]
     pub async fn edit(&self, request: EditRequest) -> Result<PutOutcome, ObjectError> {
         check_attributes(&request.put.attributes)?;
-        let bucket = self.bucket_for_write(&request.put.bucket, Capability::Edit).await?;
+        let bucket = self.objects.bucket_for_write(&request.put.bucket, Capability::Edit).await?;
         let (key, condition, change) = (request.put.key.clone(), request.put.condition.clone(), request.change.clone());
-        self.prepare_write((&bucket, &key, None)).await?;
-        let old = Arc::new(self.opened_row(&bucket, &key, None, None).await?);
+        self.objects.prepare_write((&bucket, &key, None)).await?;
+        let old = Arc::new(self.objects.opened_row(&bucket, &key, None, None).await?);
         check_object(&old.0.info, &condition, &change)?;
         match self.edit_version(&bucket, old, request).await {
             Err(ObjectError::PreconditionFailed(_)) => {
-                check_object(&self.row_in(&bucket, &key, None).await?.info, &condition, &change)?;
+                check_object(&self.objects.row_in(&bucket, &key, None).await?.info, &condition, &change)?;
                 Err(ObjectError::Busy(CHANGED))
             }
             outcome => outcome,
@@ -100,13 +111,13 @@ impl Objects {
     /// is a guess. A failure counts as no.
     #[boxed]
     pub async fn keeps_chunks(&self, bucket: &BucketName, info: &ObjectInfo) -> bool {
-        let Ok(bucket) = self.buckets.bucket_row(bucket).await else { return false };
-        match bucket.settings.home.filter(|home| *home != self.rows.datacenter()) {
+        let Ok(bucket) = self.objects.buckets.bucket_row(bucket).await else { return false };
+        match bucket.settings.home.filter(|home| *home != self.objects.rows.datacenter()) {
             Some(home) => {
                 let is_unmoved = info.stamp.datacenter == home && info.written_class == info.attributes.storage_class;
                 is_unmoved
                     && !bucket.kind().traits().is_cache
-                    && self.parts.data_keys.is_current(&bucket, &info.attributes)
+                    && self.objects.parts.data_keys.is_current(&bucket, &info.attributes)
             }
             None => matches!(self.editable(&bucket, &info.key).await, Ok(Some(_))),
         }
@@ -121,19 +132,19 @@ impl Objects {
         if bucket.kind().traits().is_cache {
             return Ok(None);
         }
-        let editable = query::Editable { bucket: bucket.id, key: key.clone(), own: self.rows.datacenter() };
-        let found = self.rows.query(self.rows.partition(bucket.id, key), editable).await?;
+        let editable = query::Editable { bucket: bucket.id, key: key.clone(), own: self.objects.rows.datacenter() };
+        let found = self.objects.rows.query(self.objects.rows.partition(bucket.id, key), editable).await?;
         let Some(body) = found.as_ref().and_then(ObjectVersion::body) else { return Ok(None) };
         let mut attributes = body.attributes_now();
-        self.rows.trace().check_authorized((&bucket.name, key, None), &attributes)?;
-        let code = self.buckets.storage(bucket, &mut attributes).await?.code;
+        self.objects.rows.trace().check_authorized((&bucket.name, key, None), &attributes)?;
+        let code = self.objects.buckets.storage(bucket, &mut attributes).await?.code;
         let volumes: BTreeSet<_> = body.chunks.iter().map(|chunk| chunk.fid.volume).collect();
         for volume in volumes {
-            if !self.parts.control.has_code(volume, code).await && !Planted::ForeignChunksKept.is_enabled() {
+            if !self.objects.parts.control.has_code(volume, code).await && !Planted::ForeignChunksKept.is_enabled() {
                 return Ok(None);
             }
         }
-        Ok(found.filter(|_| self.parts.data_keys.is_current(bucket, &attributes)))
+        Ok(found.filter(|_| self.objects.parts.data_keys.is_current(bucket, &attributes)))
     }
 
     /// Returns `PreconditionFailed` if `old` is not the object that the caller has read, or is no longer current.
@@ -152,17 +163,21 @@ impl Objects {
         if !is_read || !are_alike(&info.attributes_to_keep(), &read) {
             return Err(ObjectError::PreconditionFailed(FailedCondition::ChangedDuringEdit));
         }
-        self.mark_if_expiring(bucket, &attributes).await?;
-        let mut attributes = self.with_lock(bucket, attributes, self.now_unix_ms())?;
-        let storage = self.buckets.storage(bucket, &mut attributes).await?;
-        self.rows.trace().check_copies(storage.code.other_datacenters())?;
+        self.objects.mark_if_expiring(bucket, &attributes).await?;
+        let mut attributes = self.objects.with_lock(bucket, attributes, self.objects.now_unix_ms())?;
+        let storage = self.objects.buckets.storage(bucket, &mut attributes).await?;
+        self.objects.rows.trace().check_copies(storage.code.other_datacenters())?;
         let (patches, size) = self.patches(bucket, &old, (&change, length), &mut attributes).await?;
         // The parts are counted already.
         let counted: u64 = patches.parts.iter().map(|(_, part)| part.size).sum();
         let patched: u64 = patches.ranges.iter().map(|it| it.end.min(info.size).saturating_sub(it.start)).sum();
         let shared = if base.is_some() { info.size.saturating_sub(patched) } else { 0 };
         if length.is_some() {
-            self.parts.quotas.check_quota(bucket, &key, Addition::Edit { size: size - counted, shared }).await?;
+            self.objects
+                .parts
+                .quotas
+                .check_quota(bucket, &key, Addition::Edit { size: size - counted, shared })
+                .await?;
         }
         let is_append = patches.parts.is_empty() && matches!(&patches.ranges[..], [only] if only.start == info.size);
         let sum = info.checksums.first().filter(|sum| is_append && !sum.composite);
@@ -178,7 +193,7 @@ impl Objects {
         let whole = sum.zip(added()?.pop()).and_then(|(sum, added)| {
             of_parts(sum.algorithm, false, &[(sum.value.clone(), info.size), (added.value, size - info.size)])
         });
-        self.parts.quotas.check_quota(bucket, &key, Addition::Edit { size: size - counted, shared }).await?;
+        self.objects.parts.quotas.check_quota(bucket, &key, Addition::Edit { size: size - counted, shared }).await?;
 
         let (etag, encryption) = (new_etag(), attributes.encryption.clone());
         let body = ObjectBody {
@@ -195,17 +210,18 @@ impl Objects {
             let (mode, seen) = (bucket.settings.version_mode(), greatest_stamp(&body.chunks).max(base.stamp.timestamp));
             let (read, upload) = (base.change_stamps(), upload.zip(Some(adopted)));
             let edit = Box::new(Edit { bucket: bucket.id, key: key.clone(), mode, read, body, upload });
-            let (partition, stored) = (self.rows.partition(bucket.id, &key), self.parts.chunks.uncommitted(stored));
-            stored_version(self.commit(partition, ObjectOperation::Edit(edit), stored, seen).await?, bucket)?
+            let (partition, stored) =
+                (self.objects.rows.partition(bucket.id, &key), self.objects.parts.chunks.uncommitted(stored));
+            stored_version(self.objects.commit(partition, ObjectOperation::Edit(edit), stored, seen).await?, bucket)?
         } else {
             // In a cloud drive, the stamp also changes when the object is cached.
             let condition = match bucket.kind().traits().is_cache {
                 true => Condition::Etag(info.etag.clone()),
                 false => Condition::Matches(Wanted::stamped(info.stamp)),
             };
-            let committed = self.commit_object(bucket, &key, body, &condition).await?;
+            let committed = self.objects.commit_object(bucket, &key, body, &condition).await?;
             if let Some(upload) = upload
-                && let Err(error) = self.abort_upload(&bucket.name, &key, upload).await
+                && let Err(error) = self.objects.uploads().abort_upload(&bucket.name, &key, upload).await
             {
                 tracing::info!(%error, "the upload of an edit was not ended; a lifecycle rule can remove it");
             }
@@ -235,14 +251,15 @@ impl Objects {
             (_, None) => return Err(invalid_request("An edit needs a Content-Length.")),
             (ContentChange::Write { offset, size }, Some(length)) => (Patches::of_body(*offset, length), *size),
             (ContentChange::Parts { upload, series, size }, Some(_)) => {
-                self.check_upload_here(*upload)?;
-                let (row, parts) = self.upload_and_parts(bucket.id, &info.key, *upload, 0, usize::MAX).await?;
+                self.objects.uploads().check_upload_here(*upload)?;
+                let (row, parts) =
+                    self.objects.uploads().upload_and_parts(bucket.id, &info.key, *upload, 0, usize::MAX).await?;
                 let begun =
                     row.ok_or_else(|| ObjectError::NoSuchUpload { key: info.key.clone(), upload: *upload })?.attributes;
                 if protection(&begun) != protection(&info.attributes) {
                     return Err(invalid_request("The upload is not encrypted like the object."));
                 }
-                let key = self.parts.data_keys.data_key(bucket.id, &info.key, &begun, None).await?;
+                let key = self.objects.parts.data_keys.data_key(bucket.id, &info.key, &begun, None).await?;
                 let is_adoptable = sealed_key(&begun) == sealed_key(&info.attributes)
                     && begun.storage_class == attributes.storage_class;
                 (attributes.owner, attributes.acl, attributes.tags) = (begun.owner, begun.acl, begun.tags);
@@ -265,7 +282,7 @@ impl Objects {
         body: ByteStream,
         (size, is_exact): (u64, bool),
     ) -> Result<Content, ObjectError> {
-        let (info, store, mut body) = (&old.0.info, &self.parts.chunks, Some(body));
+        let (info, store, mut body) = (&old.0.info, &self.objects.parts.chunks, Some(body));
         let runs = Runs::new(&old.0.source(old.1.clone()), if keeps { info.size } else { 0 })?;
         let steps = plan_edit(&runs.ranges(), &patches.ranges, keeps && patches.is_adoptable, size);
         let is_shared = steps.iter().any(|(_, step)| *step != EditStep::Write);
@@ -273,7 +290,7 @@ impl Objects {
             (info.attributes.encryption.clone(), old.1.clone())
         } else {
             let requested = RequestedEncryption::like(info.attributes.encryption.as_deref())?;
-            let new = self.parts.data_keys.new_encryption(bucket, &info.key, &requested).await?;
+            let new = self.objects.parts.data_keys.new_encryption(bucket, &info.key, &requested).await?;
             new.map(|new| (new.encryption, new.key)).unzip()
         };
         attributes.encryption = encryption;
@@ -300,7 +317,7 @@ impl Objects {
                         patches.stream(store, old, &mut body, range),
                         key.clone().map(|key| BodyCipher { key, part: 0 }),
                     );
-                    let stored = self.store_body(bucket, attributes, bytes, length, size_max, cipher).await?;
+                    let stored = self.objects.store_body(bucket, attributes, bytes, length, size_max, cipher).await?;
                     content.size = offset + stored.size;
                     content.chunks.extend_from_slice(stored.chunks.references());
                     content.stored.push(stored.chunks);

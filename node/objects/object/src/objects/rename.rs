@@ -80,7 +80,18 @@ struct StoredCopy {
     chunks: UncommittedChunks,
 }
 
+/// The operations that give an object another key.
+pub struct Renames<'o> {
+    objects: &'o Objects,
+}
+
 impl Objects {
+    pub fn renames(&self) -> Renames<'_> {
+        Renames { objects: self }
+    }
+}
+
+impl Renames<'_> {
     /// Renames an object within its bucket. If its bytes can't stay in place, they are copied.
     ///
     /// # Errors
@@ -97,8 +108,8 @@ impl Objects {
     /// Those of `rename`.
     #[boxed]
     pub async fn move_to(&self, request: RenameRequest, to_bucket: &BucketName) -> Result<RenameOutcome, ObjectError> {
-        let from_bucket = self.bucket_for_write(&request.bucket, Capability::Rename).await?;
-        let to_bucket = self.bucket_for_write(to_bucket, Capability::Rename).await?;
+        let from_bucket = self.objects.bucket_for_write(&request.bucket, Capability::Rename).await?;
+        let to_bucket = self.objects.bucket_for_write(to_bucket, Capability::Rename).await?;
         if from_bucket.id == to_bucket.id && request.from == request.to {
             return Err(ObjectError::CopyOntoItself);
         }
@@ -114,17 +125,18 @@ impl Objects {
     #[boxed]
     async fn rename_in_cache(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
-        self.copy_up(from_bucket, &request.from).await?;
-        let row = self.row_in(from_bucket, &request.from, None).await?;
+        self.objects.copy_up(from_bucket, &request.from).await?;
+        let row = self.objects.row_in(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let (to, attributes) =
             ((*to_bucket, request.to.clone()), rename.copied_attributes(row.info.attributes.clone()));
-        let body = self.stage_again((from_bucket.id, &row), to, attributes, request.condition.clone()).await?.body;
+        let body =
+            self.objects.stage_again((from_bucket.id, &row), to, attributes, request.condition.clone()).await?.body;
         let etag = body.etag.clone();
-        let (stamp, ..) = self.commit_object(to_bucket, &request.to, body, &request.condition).await?;
+        let (stamp, ..) = self.objects.commit_object(to_bucket, &request.to, body, &request.condition).await?;
         let (key, condition) = (request.from.clone(), Condition::Etag(row.info.etag));
         let old_name = DeleteItem { key, version: None, condition, bypass_governance: false };
-        match self.delete(&from_bucket.name, old_name).await {
+        match self.objects.delete(&from_bucket.name, old_name).await {
             Ok(_) | Err(ObjectError::PreconditionFailed(_)) => Ok(RenameOutcome { etag, stamp, is_copied: true }),
             Err(error) => Err(ObjectError::unavailable(format!("the object may have both names now: {error}"))),
         }
@@ -133,7 +145,7 @@ impl Objects {
     async fn rename_with_retries(&self, rename: &Rename<'_>) -> Result<RenameOutcome, ObjectError> {
         let copy = &mut None;
         let Rename { request, from_bucket, to_bucket } = rename;
-        let (bucket, partition) = (from_bucket.id, self.rows.partition(from_bucket.id, &request.from));
+        let (bucket, partition) = (from_bucket.id, self.objects.rows.partition(from_bucket.id, &request.from));
         for attempt in 0..ATTEMPTS_MAX {
             if attempt > 0 {
                 tokio::time::sleep(Duration::from_millis(entropy::below(RENAMED_PAUSE_MS << (attempt - 1)))).await;
@@ -148,10 +160,10 @@ impl Objects {
                     return self.put_and_delete(rename, copy.take().expect("it was just made")).await;
                 }
                 let (read, chunks) = (current.version, current.body.chunks.clone());
-                let mode = self.removal_mode(from_bucket, &key).await?;
+                let mode = self.objects.removal_mode(from_bucket, &key).await?;
                 (read, RenameOperation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
             };
-            match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+            match self.objects.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
                 Outcome::Loan(LoanOutcome::Lent { at: lent }) => {
                     let loan = Loan { partition, bucket, key: request.from.clone(), version, lent };
                     if let Some(renamed) = self.take(rename, &loan, copy).await? {
@@ -173,16 +185,17 @@ impl Objects {
     async fn put_and_delete(&self, rename: &Rename<'_>, copy: StoredCopy) -> Result<RenameOutcome, ObjectError> {
         let (bucket, mode) = (rename.from_bucket.id, rename.from_bucket.settings.version_mode());
         let RenameRequest { from, to, condition, .. } = rename.request.clone();
-        let (source, target) = (self.rows.partition(bucket, &from), self.rows.partition(bucket, &to));
+        let (source, target) = (self.objects.rows.partition(bucket, &from), self.objects.rows.partition(bucket, &to));
         let (etag, seen) = (copy.body.etag.clone(), greatest_stamp(&copy.body.chunks));
 
         let put = ObjectOperation::Put { bucket, key: to, mode, body: copy.body, condition };
-        let Outcome::Object(ObjectOutcome::Stored { stamp, .. }) = self.commit(target, put, copy.chunks, seen).await?
+        let Outcome::Object(ObjectOutcome::Stored { stamp, .. }) =
+            self.objects.commit(target, put, copy.chunks, seen).await?
         else {
             return Err(ObjectError::Busy("the new name was refused"));
         };
         let delete = ObjectOperation::Delete { bucket, key: from, mode, condition: Condition::None };
-        self.rows.propose(source, delete, seen).await.outcome?;
+        self.objects.rows.propose(source, delete, seen).await.outcome?;
         Ok(RenameOutcome { etag, stamp, is_copied: true })
     }
 
@@ -195,8 +208,8 @@ impl Objects {
         let Rename { request, from_bucket, to_bucket } = rename;
 
         // A loan needs a row, so that only one of several renames succeeds.
-        self.copy_up(from_bucket, &request.from).await?;
-        let row = self.here_only().row_in(from_bucket, &request.from, None).await?;
+        self.objects.copy_up(from_bucket, &request.from).await?;
+        let row = self.objects.here_only().row_in(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let version = row.info.stamp;
         let current = match copy.take().filter(|copy| copy.version == version) {
@@ -204,8 +217,8 @@ impl Objects {
             None => {
                 let attributes = rename.copied_attributes(row.info.attributes_to_keep());
                 let (to, condition) = ((*to_bucket, request.to.clone()), request.condition.clone());
-                let body = self.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
-                StoredCopy { version, chunks: self.parts.chunks.uncommitted(body.chunks.clone()), body }
+                let body = self.objects.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
+                StoredCopy { version, chunks: self.objects.parts.chunks.uncommitted(body.chunks.clone()), body }
             }
         };
         Ok(copy.insert(current))
@@ -218,16 +231,17 @@ impl Objects {
         bucket: &BucketRow,
         key: &ObjectKey,
     ) -> Result<Option<(ObjectVersion, Option<Vec<OldName>>)>, ObjectError> {
-        let object = query::ObjectAndOldNames { bucket: bucket.id, key: key.clone(), own: self.rows.datacenter() };
-        self.rows.query(self.rows.partition(bucket.id, key), object).await
+        let object =
+            query::ObjectAndOldNames { bucket: bucket.id, key: key.clone(), own: self.objects.rows.datacenter() };
+        self.objects.rows.query(self.objects.rows.partition(bucket.id, key), object).await
     }
 
     /// The stamp of the object under the old key, if it can be renamed without a copy.
     async fn version_to_lend(&self, rename: &Rename<'_>) -> Result<Option<Stamp>, ObjectError> {
         let Rename { request, from_bucket: bucket, to_bucket } = rename;
         // In a bucket that is being imported, the object may not be here yet.
-        let is_plain =
-            self.removal_mode(bucket, &request.from).await? == VersionMode::Null && !bucket.kind().traits().has_source;
+        let is_plain = self.objects.removal_mode(bucket, &request.from).await? == VersionMode::Null
+            && !bucket.kind().traits().has_source;
         if !is_plain || bucket.id != to_bucket.id {
             return Ok(None);
         }
@@ -237,8 +251,8 @@ impl Objects {
         let Some(body) = version.body().filter(|_| old_names.is_some()) else { return Ok(None) };
         request.source.check_source(&body.etag, version.modified_ms())?;
         let attributes = body.attributes_now();
-        self.rows.trace().check_authorized((&bucket.name, &request.from, None), &attributes)?;
-        let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.now_unix_ms());
+        self.objects.rows.trace().check_authorized((&bucket.name, &request.from, None), &attributes)?;
+        let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.objects.now_unix_ms());
         // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
         // without the customer's key.
         let is_lendable =
@@ -253,16 +267,16 @@ impl Objects {
         loan: &Loan,
         copy: &mut Option<StoredCopy>,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
-        let target = self.rows.partition(rename.to_bucket.id, &rename.request.to);
+        let target = self.objects.rows.partition(rename.to_bucket.id, &rename.request.to);
         let prepared = self.taking(rename, loan, copy.as_ref().map(|copy| &copy.body)).await;
         let Ok(Some((operation, etag, seen))) = prepared else {
             // Nothing was proposed to the new key, so the loan can end without its decision.
-            let ended = loan.end(&self.rows, None).await;
+            let ended = loan.end(&self.objects.rows, None).await;
             return prepared.and(ended).map(|()| None);
         };
         let is_copied = copy.is_some();
-        let chunks = copy.take().map_or_else(|| self.parts.chunks.uncommitted(Vec::new()), |copy| copy.chunks);
-        let (outcome, chunks) = self.try_commit(target, operation.into(), chunks, seen).await;
+        let chunks = copy.take().map_or_else(|| self.objects.parts.chunks.uncommitted(Vec::new()), |copy| copy.chunks);
+        let (outcome, chunks) = self.objects.try_commit(target, operation.into(), chunks, seen).await;
         let taken = outcome.and_then(|outcome| match outcome {
             Outcome::Object(ObjectOutcome::Stored { stamp, .. })
             | Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(stamp))) => Ok(stamp),
@@ -274,14 +288,14 @@ impl Objects {
         let stamp = match taken {
             Ok(stamp) => {
                 // The rename has already succeeded. If ending the loan fails, `finish_left_renames` ends it later.
-                if let Err(error) = loan.end(&self.rows, Some(stamp)).await {
+                if let Err(error) = loan.end(&self.objects.rows, Some(stamp)).await {
                     tracing::info!(%error, "the old name of a renamed object will be removed later");
                 }
                 stamp
             }
             // The operation may have been committed despite the error, so ask the partition of the new key for its
             // decision.
-            Err(error) => match loan.settle(&self.rows, target).await {
+            Err(error) => match loan.settle(&self.objects.rows, target).await {
                 Ok(Some(stamp)) => stamp,
                 Ok(None) => {
                     if let Some(chunks) = chunks {
@@ -337,7 +351,7 @@ impl Objects {
         // relies on that order.
         let (etag, seen) = (body.etag.clone(), greatest_stamp(&body.chunks).max(loan.lent.timestamp));
         let (bucket, key, condition, name) = (to_bucket.id, request.to.clone(), request.condition.clone(), loan.name());
-        let condition = self.condition(to_bucket, &key, condition).await?;
+        let condition = self.objects.condition(to_bucket, &key, condition).await?;
         let operation = match (copied, old_names) {
             (Some(_), _) => {
                 let old = OldName { key: loan.key.clone(), version: directly_after(&version), origin: version.origin };
@@ -353,7 +367,10 @@ impl Objects {
     }
 
     async fn is_being_renamed(&self, bucket: BucketId, key: &ObjectKey) -> Result<bool, ObjectError> {
-        self.rows.query(self.rows.partition(bucket, key), query::IsLent { bucket, key: key.clone() }).await
+        self.objects
+            .rows
+            .query(self.objects.rows.partition(bucket, key), query::IsLent { bucket, key: key.clone() })
+            .await
     }
 
     /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed
@@ -365,8 +382,12 @@ impl Objects {
         attributes: &Attributes,
     ) -> Result<Option<Attributes>, ObjectError> {
         let Some(encryption) = &attributes.encryption else { return Ok(Some(attributes.clone())) };
-        let Some(encryption) =
-            self.parts.data_keys.sealed_again((bucket.id, bucket.id), (from, to), attributes, encryption).await?
+        let Some(encryption) = self
+            .objects
+            .parts
+            .data_keys
+            .sealed_again((bucket.id, bucket.id), (from, to), attributes, encryption)
+            .await?
         else {
             return Ok(None);
         };

@@ -129,7 +129,18 @@ pub struct CompleteOutcome {
     pub encryption: Option<Box<Encryption>>,
 }
 
+/// The operations on multipart uploads.
+pub struct Uploads<'o> {
+    pub(super) objects: &'o Objects,
+}
+
 impl Objects {
+    pub fn uploads(&self) -> Uploads<'_> {
+        Uploads { objects: self }
+    }
+}
+
+impl Uploads<'_> {
     /// # Errors
     /// `NoSuchBucket`, `BucketFrozen`, `Busy`, `Unavailable`.
     pub async fn create_upload(&self, request: CreateUploadRequest) -> Result<CreateUploadOutcome, ObjectError> {
@@ -162,31 +173,31 @@ impl Objects {
     ) -> Result<CreateUploadOutcome, ObjectError> {
         let CreateUploadRequest { bucket, key, attributes, checksum } = request;
         check_attributes(&attributes)?;
-        let bucket = self.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
-        self.check_write(&bucket, &key, &attributes, &requested)?;
-        self.parts.quotas.check_quota(&bucket, &key, Addition::Upload).await?;
-        self.mark_if_expiring(&bucket, &attributes).await?;
+        let bucket = self.objects.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
+        self.objects.check_write(&bucket, &key, &attributes, &requested)?;
+        self.objects.parts.quotas.check_quota(&bucket, &key, Addition::Upload).await?;
+        self.objects.mark_if_expiring(&bucket, &attributes).await?;
         // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
         // of the key's last change. So the start time must not precede an earlier change, even if a node with a faster
         // clock stamped that change.
-        let initiated = self.rows.wall().max(self.last_change(bucket.id, &key).await?);
-        let upload = new_upload_id(self.rows.datacenter(), initiated);
-        let mut attributes = self.with_lock(&bucket, attributes, initiated.unix_ms())?;
+        let initiated = self.objects.rows.wall().max(self.last_change(bucket.id, &key).await?);
+        let upload = new_upload_id(self.objects.rows.datacenter(), initiated);
+        let mut attributes = self.objects.with_lock(&bucket, attributes, initiated.unix_ms())?;
         let mut encryption =
-            self.parts.data_keys.new_encryption(&bucket, &key, &requested).await?.map(|new| new.encryption);
+            self.objects.parts.data_keys.new_encryption(&bucket, &key, &requested).await?.map(|new| new.encryption);
         if let Some(new) = encryption.as_mut().filter(|_| is_for_edit)
-            && let Some(current) = self.editable(&bucket, &key).await?
+            && let Some(current) = self.objects.edits().editable(&bucket, &key).await?
             && let Some(old) = current.body().and_then(|body| body.attributes.encryption.as_deref())
             && old.method == new.method
         {
             new.sealed_key.clone_from(&old.sealed_key);
         }
         attributes.encryption.clone_from(&encryption);
-        self.buckets.check_class(&attributes).await?;
-        self.buckets.storage(&bucket, &mut attributes).await?;
-        let partition = self.rows.partition(bucket.id, &key);
+        self.objects.buckets.check_class(&attributes).await?;
+        self.objects.buckets.storage(&bucket, &mut attributes).await?;
+        let partition = self.objects.rows.partition(bucket.id, &key);
         let operation = UploadOperation::Create { bucket: bucket.id, key, upload, attributes, initiated, checksum };
-        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.objects.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Upload(UploadOutcome::Created) => Ok(CreateUploadOutcome { upload, initiated, encryption }),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a create", &outcome))),
         }
@@ -223,14 +234,14 @@ impl Objects {
     ) -> Result<PartOutcome, ObjectError> {
         let PutPartRequest { bucket, key, upload, number, body, length, content_md5, finish } = request;
         check_part_number(number)?;
-        let bucket = self.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
+        let bucket = self.objects.bucket_for_write(&bucket, Capability::MultipartUpload).await?;
         let row = self.upload_row(bucket.id, &key, upload).await?;
         let new = self.encryption_of_upload(bucket.id, &row, customer).await?;
         if is_sent && finish.is_none() {
             check_claimed(row.checksum)?;
         }
         if let Some(size) = length {
-            self.parts.quotas.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
+            self.objects.parts.quotas.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
         }
         // Compute the part's checksum here, unless the upload requires a checksum and the client sends it. As in S3,
         // the object's checksum is later derived from the checksums of its parts.
@@ -243,7 +254,8 @@ impl Objects {
             }
         };
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: number });
-        let stored = self.store_body(&bucket, &mut row.attributes.clone(), body, length, PART_SIZE_MAX, cipher).await?;
+        let stored =
+            self.objects.store_body(&bucket, &mut row.attributes.clone(), body, length, PART_SIZE_MAX, cipher).await?;
         check_md5(content_md5, stored.md5)?;
         let claimed = finish.map_or(Ok(Vec::new()), |finish| finish())?;
         check_algorithm(row.checksum, &claimed)?;
@@ -254,8 +266,8 @@ impl Objects {
         checksums.extend(claimed);
         checksums.dedup();
         let etag = NewEncryption::etag(new.as_ref(), stored.md5);
-        let (size, stored_at) = (stored.size, self.rows.wall());
-        self.parts.quotas.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
+        let (size, stored_at) = (stored.size, self.objects.rows.wall());
+        self.objects.parts.quotas.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
         let chunks = stored.chunks.release();
         let part = Part { size, etag: etag.clone(), chunks, stored: stored_at, checksums };
         self.commit_part(&bucket, key, upload, number, part).await?;
@@ -283,7 +295,7 @@ impl Objects {
         customer: Option<&CustomerKey>,
     ) -> Result<(PartOutcome, ObjectInfo), ObjectError> {
         let CopyPartRequest { source, range, bucket, key, upload, number } = request;
-        let (source, data_key) = self.copy_source(&source, source_key).await?;
+        let (source, data_key) = self.objects.copy_source(&source, source_key).await?;
         let size = source.info.size;
         let range = match range {
             None => 0..size,
@@ -296,7 +308,7 @@ impl Objects {
         if length > PART_SIZE_MAX {
             return Err(ObjectError::CopySourceTooLarge { size: length, size_max: PART_SIZE_MAX });
         }
-        let body = source.open(&self.parts.chunks, data_key, range).await?;
+        let body = source.open(&self.objects.parts.chunks, data_key, range).await?;
         let (length, content_md5, finish) = (Some(length), None, None);
         let put = PutPartRequest { bucket, key, upload, number, body, length, content_md5, finish };
         Ok((self.store_part(put, customer, false).await?, source.info))
@@ -308,13 +320,13 @@ impl Objects {
     /// `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `PreconditionFailed`, and those of `put`.
     #[boxed]
     pub async fn complete_upload(&self, request: CompleteRequest) -> Result<CompleteOutcome, ObjectError> {
-        let bucket = self.bucket_for_write(&request.bucket, Capability::MultipartUpload).await?;
+        let bucket = self.objects.bucket_for_write(&request.bucket, Capability::MultipartUpload).await?;
         self.check_upload_here(request.upload)?;
-        self.rows.trace().check_copies(self.buckets.code_of(&bucket).other_datacenters())?;
+        self.objects.rows.trace().check_copies(self.objects.buckets.code_of(&bucket).other_datacenters())?;
         self.check_key_unchanged(&bucket, &request).await?;
         let (checksums, encryption) = self.completed(&bucket, &request).await?;
         let CompleteRequest { key, upload, parts, condition, .. } = request;
-        let partition = self.rows.partition(bucket.id, &key);
+        let partition = self.objects.rows.partition(bucket.id, &key);
         let parts = parts.into_iter().map(|part| PartChoice { number: part.number, etag: part.etag }).collect();
         // Propose even if the upload's row is missing. A repeated Complete finds no row, but the partition still
         // returns the result of the first Complete (upload-has-one-datacenter).
@@ -324,20 +336,20 @@ impl Objects {
             upload,
             parts,
             mode: bucket.settings.version_mode(),
-            condition: self.condition(&bucket, &key, condition.clone()).await?,
+            condition: self.objects.condition(&bucket, &key, condition.clone()).await?,
             checksums,
         };
         // A mutation must get a later timestamp than the chunks of data that it refers to (closed-before-watermark).
         // This partition's clock already advanced past those chunks when the parts were stored, so `Timestamp::ZERO` is
         // enough as the lower bound.
-        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.objects.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Upload(UploadOutcome::Completed { stamp, etag, size, version, checksums }) => {
                 let version = shown_version(&bucket, version);
                 Ok(CompleteOutcome { etag, stamp, version, size, checksums, encryption })
             }
             Outcome::Refused(Refusal::PreconditionFailed) => {
                 // If the object is missing, report `NoSuchKey` instead of `PreconditionFailed`.
-                self.check_condition_early(&bucket, &key, &condition).await?;
+                self.objects.check_condition_early(&bucket, &key, &condition).await?;
                 Err(ObjectError::PreconditionFailed(FailedCondition::State))
             }
             outcome => Err(upload_refusal(&outcome, &bucket, key, upload, "a complete")),
@@ -355,11 +367,11 @@ impl Objects {
         key: &ObjectKey,
         upload: UploadId,
     ) -> Result<(), ObjectError> {
-        let bucket = self.buckets.bucket_row(bucket).await?;
+        let bucket = self.objects.buckets.bucket_row(bucket).await?;
         self.check_upload_here(upload)?;
-        let partition = self.rows.partition(bucket.id, key);
+        let partition = self.objects.rows.partition(bucket.id, key);
         let operation = UploadOperation::Abort { bucket: bucket.id, key: key.clone(), upload };
-        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.objects.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Upload(UploadOutcome::Aborted) => Ok(()),
             outcome => Err(upload_refusal(&outcome, &bucket, key.clone(), upload, "an abort")),
         }
@@ -368,7 +380,7 @@ impl Objects {
     /// Checks that the upload's id names this datacenter (upload-has-one-datacenter).
     pub(super) fn check_upload_here(&self, upload: UploadId) -> Result<(), ObjectError> {
         let datacenter = upload.datacenter();
-        let here = datacenter == self.rows.datacenter();
+        let here = datacenter == self.objects.rows.datacenter();
         if here { Ok(()) } else { Err(ObjectError::UploadElsewhere { upload, datacenter }) }
     }
 
@@ -380,8 +392,9 @@ impl Objects {
     ) -> Result<UploadRow, ObjectError> {
         self.check_upload_here(upload)?;
         let row = self
+            .objects
             .rows
-            .query(self.rows.partition(bucket, key), query::Upload { bucket, key: key.clone(), upload })
+            .query(self.objects.rows.partition(bucket, key), query::Upload { bucket, key: key.clone(), upload })
             .await?;
         row.ok_or_else(|| ObjectError::NoSuchUpload { key: key.clone(), upload })
     }
@@ -397,12 +410,12 @@ impl Objects {
     ) -> Result<(Option<UploadRow>, Vec<(u16, Part)>), ObjectError> {
         let row = query::Upload { bucket, key: key.clone(), upload };
         let parts = query::Parts { bucket, key: key.clone(), upload, after, limit };
-        self.rows.query(self.rows.partition(bucket, key), (row, parts)).await
+        self.objects.rows.query(self.objects.rows.partition(bucket, key), (row, parts)).await
     }
 
     /// When the key was last written or deleted; zero if it never was.
     async fn last_change(&self, bucket: BucketId, key: &ObjectKey) -> Result<Timestamp, ObjectError> {
-        let current = self.rows.row(bucket, key, query::Which::Current).await?;
+        let current = self.objects.rows.row(bucket, key, query::Which::Current).await?;
         Ok(current.map_or(Timestamp::ZERO, |row| row.stamp.timestamp))
     }
 
@@ -419,7 +432,7 @@ impl Objects {
             Err(ObjectError::NoSuchUpload { .. }) => return Ok(()), // a repeated Complete gets the first one's outcome
             Err(failure) => return Err(failure),
         };
-        self.check_condition_early(bucket, &request.key, &request.condition).await?;
+        self.objects.check_condition_early(bucket, &request.key, &request.condition).await?;
         let is_changed = self.last_change(bucket.id, &request.key).await? > begun;
         if is_changed { Err(ObjectError::ConditionConflict(header)) } else { Ok(()) }
     }
@@ -448,7 +461,7 @@ impl Objects {
             }
             _ => {}
         }
-        let key = self.parts.data_keys.data_key(bucket, &row.key, &row.attributes, customer).await.map_err(
+        let key = self.objects.parts.data_keys.data_key(bucket, &row.key, &row.attributes, customer).await.map_err(
             |error| match error {
                 ObjectError::Refused { code: RefusalCode::AccessDenied, .. } => invalid_request(
                     "The provided encryption parameters did not match the ones used originally to encrypt the object.",
@@ -472,11 +485,11 @@ impl Objects {
             // This may be a repeated Complete. The first Complete has removed the rows of the parts, so it is unknown
             // which volumes hold the object's bytes. A request with `x-meridian-ack: remote` must then wait for all
             // datacenters.
-            self.rows.trace().note_bytes_anywhere();
+            self.objects.rows.trace().note_bytes_anywhere();
             return Ok((Vec::new(), None));
         };
         let stored: BTreeMap<u16, Part> = parts.into_iter().collect();
-        stored.values().for_each(|part| self.rows.trace().note_chunks(&part.chunks));
+        stored.values().for_each(|part| self.objects.rows.trace().note_chunks(&part.chunks));
         let checksums = assembled_checksums(row.checksum, &stored, request)?;
         Ok((checksums, row.attributes.encryption))
     }
@@ -491,10 +504,10 @@ impl Objects {
         number: u16,
         part: Part,
     ) -> Result<(), ObjectError> {
-        let chunks = self.parts.chunks.uncommitted(part.chunks.clone());
-        let partition = self.rows.partition(bucket.id, &key);
+        let chunks = self.objects.parts.chunks.uncommitted(part.chunks.clone());
+        let partition = self.objects.rows.partition(bucket.id, &key);
         let operation = UploadOperation::PutPart { bucket: bucket.id, key: key.clone(), upload, number, part };
-        match self.commit(partition, operation, chunks, Timestamp::ZERO).await? {
+        match self.objects.commit(partition, operation, chunks, Timestamp::ZERO).await? {
             Outcome::Upload(UploadOutcome::PartStored) => Ok(()),
             outcome => Err(upload_refusal(&outcome, bucket, key, upload, "a part")),
         }

@@ -10,8 +10,8 @@ use meridian_rows::ObjectError;
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketName, NameError, ObjectKey, Timestamp, UploadId};
 
-use super::Objects;
 use super::merge::{Fetched, Item, merge, share_of};
+use super::upload::Uploads;
 
 #[derive(Debug, Clone)]
 pub struct ListPartsRequest {
@@ -77,13 +77,13 @@ pub struct UploadsPage {
     pub next_upload: Option<UploadId>,
 }
 
-impl Objects {
+impl Uploads<'_> {
     /// # Errors
     /// `NoSuchUpload`, `UploadElsewhere`, `Unavailable`.
     #[boxed]
     pub async fn list_parts(&self, request: ListPartsRequest) -> Result<PartsPage, ObjectError> {
         let ListPartsRequest { bucket, key, upload, after, limit } = request;
-        let bucket = self.buckets.bucket_row(&bucket).await?.id;
+        let bucket = self.objects.buckets.bucket_row(&bucket).await?.id;
         let limit = limit.min(LIST_PAGE_MAX);
         self.check_upload_here(upload)?;
         let (row, found) = self.upload_and_parts(bucket, &key, upload, after, limit + 1).await?;
@@ -108,7 +108,7 @@ impl Objects {
     /// `NoSuchBucket`, `Unavailable`; `InvalidArgument` for a marker that is not a valid key.
     #[boxed]
     pub async fn list_uploads(&self, request: ListUploadsRequest) -> Result<UploadsPage, ObjectError> {
-        let bucket = self.buckets.bucket_row(&request.bucket).await?.id;
+        let bucket = self.objects.buckets.bucket_row(&request.bucket).await?.id;
         let after = match request.after_key.as_deref().filter(|key| !key.is_empty()) {
             None => None,
             Some(key) => {
@@ -123,10 +123,10 @@ impl Objects {
 
         let delimiter = request.delimiter.filter(|delimiter| !delimiter.is_empty());
         let listed_before = after.as_ref().map_or_else(String::new, |(key, _)| key.to_string());
-        let share = share_of(limit, self.rows.partitions().into());
+        let share = share_of(limit, self.objects.rows.partitions().into());
         let first = query::Uploads { bucket, prefix: request.prefix.clone(), after, limit: share };
         let scan = UploadScan { prefix: request.prefix, delimiter, listed_before };
-        let lanes = self.rows.pages(first, move |query, rows| Ok(scan.items_of(query, rows))).await?;
+        let lanes = self.objects.rows.pages(first, move |query, rows| Ok(scan.items_of(query, rows))).await?;
         let (items, truncated) = merge(lanes, limit).await?;
         let (next_key, next_upload) = match items.last() {
             Some(last) if truncated => (Some(last.at.0.clone()), last.at.1),

@@ -127,7 +127,7 @@ async fn parts_use_the_encryption_key_of_their_upload() {
             attributes: Default::default(),
             checksum: None,
         };
-        let created = stack.objects.create_upload_with_key(request, requested).await.unwrap();
+        let created = stack.objects.uploads().create_upload_with_key(request, requested).await.unwrap();
         assert!(created.encryption.is_some());
         let part = |number: u16, data: &[u8]| PutPartRequest {
             bucket: bucket.clone(),
@@ -144,12 +144,13 @@ async fn parts_use_the_encryption_key_of_their_upload() {
             None => [Some(customer(3)), Some(customer(9))],
         };
         for misfit in misfits {
-            let refused = stack.objects.put_part_with_key(part(1, b"x"), misfit.as_ref()).await;
+            let refused = stack.objects.uploads().put_part_with_key(part(1, b"x"), misfit.as_ref()).await;
             assert_eq!(refusal(refused), "InvalidRequest", "{name}");
         }
         let mut parts = Vec::new();
         for (number, data) in [(2, b"replaced by the next".as_slice()), (2, &data[0]), (5, &data[1]), (9, &data[2])] {
-            let stored = stack.objects.put_part_with_key(part(number, data), customer_key.as_ref()).await.unwrap();
+            let stored =
+                stack.objects.uploads().put_part_with_key(part(number, data), customer_key.as_ref()).await.unwrap();
             assert_eq!(stored.size, data.len() as u64);
             parts.retain(|part: &ChosenPart| part.number != number);
             parts.push(ChosenPart { number, etag: stored.etag, checksum: None });
@@ -164,7 +165,7 @@ async fn parts_use_the_encryption_key_of_their_upload() {
             composite: None,
             size: None,
         };
-        let outcome = stack.objects.complete_upload(complete).await.unwrap();
+        let outcome = stack.objects.uploads().complete_upload(complete).await.unwrap();
         assert_eq!(outcome.encryption, created.encryption);
         let whole = data.concat();
         let customer_key = customer_key.as_ref();
@@ -230,7 +231,7 @@ async fn copies_convert_between_all_encryption_methods() {
     let request =
         CreateUploadRequest { bucket: other.clone(), key: key("k"), attributes: Default::default(), checksum: None };
     let requested = RequestedEncryption::Customer(customer(7));
-    let upload = stack.objects.create_upload_with_key(request, requested).await.unwrap().upload;
+    let upload = stack.objects.uploads().create_upload_with_key(request, requested).await.unwrap().upload;
     let part = CopyPartRequest {
         source: source("customer"),
         range: Some(RangeSpec::FromTo(3, Some(BLOCK as u64 + 3))),
@@ -240,7 +241,7 @@ async fn copies_convert_between_all_encryption_methods() {
         number: 1,
     };
     let keys = (customer(3), customer(7));
-    let (copied, _) = stack.objects.copy_part_with_keys(part, Some(&keys.0), Some(&keys.1)).await.unwrap();
+    let (copied, _) = stack.objects.uploads().copy_part_with_keys(part, Some(&keys.0), Some(&keys.1)).await.unwrap();
     assert_eq!(copied.size, BLOCK as u64 + 1);
     stack.stop().await;
 }

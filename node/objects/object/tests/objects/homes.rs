@@ -55,7 +55,7 @@ async fn writes_are_rejected_while_the_home_is_in_another_datacenter() {
     assert!(is_elsewhere(stack.objects.delete(&name, delete_item("k")).await));
     let (bucket, attributes) = (name.clone(), Default::default());
     let upload = CreateUploadRequest { bucket, key: key("u"), attributes, checksum: None };
-    assert!(is_elsewhere(stack.objects.create_upload(upload).await));
+    assert!(is_elsewhere(stack.objects.uploads().create_upload(upload).await));
     assert_eq!(stack.get(&name, "k").await.unwrap(), b"x", "reads must still work");
     // A write may have read the bucket's row before the home moved. The state machine (`apply`) refuses such a write.
     let operation = Operation::Object(ObjectOperation::Put {

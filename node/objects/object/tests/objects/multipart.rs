@@ -32,11 +32,11 @@ fn copy_source(bucket: &BucketName, name: &str) -> CopySource {
 async fn create(stack: &Stack, bucket: &BucketName, name: &str) -> UploadId {
     let attributes = Attributes { content_type: Some("video/mp4".to_owned()), ..Attributes::default() };
     let request = CreateUploadRequest { bucket: bucket.clone(), key: key(name), attributes, checksum: None };
-    stack.objects.create_upload(request).await.unwrap().upload
+    stack.objects.uploads().create_upload(request).await.unwrap().upload
 }
 
 async fn put_part(stack: &Stack, bucket: &BucketName, upload: UploadId, number: u16, data: &[u8]) -> PartOutcome {
-    stack.objects.put_part(part_request(bucket, upload, number, data)).await.unwrap()
+    stack.objects.uploads().put_part(part_request(bucket, upload, number, data)).await.unwrap()
 }
 
 fn complete(bucket: &BucketName, upload: UploadId, parts: &[(u16, &str)]) -> CompleteRequest {
@@ -71,10 +71,10 @@ async fn parts_are_assembled_to_one_object() {
     assert!(matches!(stack.get(&bucket, "k").await, Err(ObjectError::NoSuchKey { .. })));
 
     let listed = |after, limit| ListPartsRequest { bucket: bucket.clone(), key: key("k"), upload, after, limit };
-    let page = stack.objects.list_parts(listed(0, 2)).await.unwrap();
+    let page = stack.objects.uploads().list_parts(listed(0, 2)).await.unwrap();
     assert_eq!(page.parts.iter().map(|part| part.number).collect::<Vec<_>>(), [1, 2]);
     assert_eq!((page.truncated, page.next), (true, Some(2)));
-    let page = stack.objects.list_parts(listed(2, 2)).await.unwrap();
+    let page = stack.objects.uploads().list_parts(listed(2, 2)).await.unwrap();
     assert_eq!((page.parts.len(), page.parts[0].number, page.truncated, page.next), (1, 7, false, None));
     assert_eq!(page.attributes.content_type.as_deref(), Some("video/mp4"));
 
@@ -82,12 +82,12 @@ async fn parts_are_assembled_to_one_object() {
     let swapped = [parts[1], parts[0]];
     let wrong = [(1, etags[1].as_str())];
     let small = [parts[0], parts[2], (9, "none")];
-    let refused = |parts: &[(u16, &str)]| stack.objects.complete_upload(complete(&bucket, upload, parts));
+    let refused = |parts: &[(u16, &str)]| stack.objects.uploads().complete_upload(complete(&bucket, upload, parts));
     assert!(matches!(refused(&swapped).await, Err(ObjectError::InvalidPartOrder)));
     assert!(matches!(refused(&wrong).await, Err(ObjectError::InvalidPart(1))));
     assert!(matches!(refused(&small).await, Err(ObjectError::InvalidPart(9) | ObjectError::EntityTooSmall(7))));
 
-    let outcome = stack.objects.complete_upload(complete(&bucket, upload, &parts)).await.unwrap();
+    let outcome = stack.objects.uploads().complete_upload(complete(&bucket, upload, &parts)).await.unwrap();
     let whole = data.concat();
     let md5s: Vec<u8> = data.iter().flat_map(|data| md5_of(data)).collect();
     assert_eq!(outcome.etag, format!("{}-3", hex::encode(md5_of(&md5s))));
@@ -104,10 +104,10 @@ async fn parts_are_assembled_to_one_object() {
     assert!(matches!(stack.objects.get(numbered(3)).await, Err(ObjectError::InvalidPartNumber { .. })));
 
     // A repeated Complete gets the stored result (upload-has-one-datacenter), and the object is not written again.
-    let again = stack.objects.complete_upload(complete(&bucket, upload, &parts)).await.unwrap();
+    let again = stack.objects.uploads().complete_upload(complete(&bucket, upload, &parts)).await.unwrap();
     assert_eq!(again, outcome);
     assert_eq!(stack.objects.head(get_request(&bucket, "k")).await.unwrap().info.stamp, outcome.stamp);
-    let late = stack.objects.put_part(part_request(&bucket, upload, 3, b"late")).await;
+    let late = stack.objects.uploads().put_part(part_request(&bucket, upload, 3, b"late")).await;
     assert!(matches!(late, Err(ObjectError::NoSuchUpload { .. })));
     stack.stop().await;
 }
@@ -120,9 +120,10 @@ async fn parts_below_the_minimum_size_are_rejected_and_can_be_replaced() {
     let upload = create(&stack, &bucket, "k").await;
     let (one, two) =
         (put_part(&stack, &bucket, upload, 1, b"small").await, put_part(&stack, &bucket, upload, 2, b"x").await);
-    let refused = stack.objects.complete_upload(complete(&bucket, upload, &[(1, &one.etag), (2, &two.etag)])).await;
+    let refused =
+        stack.objects.uploads().complete_upload(complete(&bucket, upload, &[(1, &one.etag), (2, &two.etag)])).await;
     assert!(matches!(refused, Err(ObjectError::EntityTooSmall(1))), "{refused:?}");
-    stack.objects.complete_upload(complete(&bucket, upload, &[(2, &two.etag)])).await.unwrap();
+    stack.objects.uploads().complete_upload(complete(&bucket, upload, &[(2, &two.etag)])).await.unwrap();
     assert_eq!(stack.get(&bucket, "k").await.unwrap(), b"x");
     stack.stop().await;
 }
@@ -133,20 +134,20 @@ async fn unknown_uploads_are_rejected_before_the_body_is_read() {
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("unknown").await;
     let upload = create(&stack, &bucket, "k").await;
-    stack.objects.abort_upload(&bucket, &key("k"), upload).await.unwrap();
+    stack.objects.uploads().abort_upload(&bucket, &key("k"), upload).await.unwrap();
     let untouchable = || Box::pin(futures::stream::poll_fn(|_| panic!("the body was read")));
     let request = PutPartRequest { body: untouchable(), ..part_request(&bucket, upload, 1, b"") };
-    assert!(matches!(stack.objects.put_part(request).await, Err(ObjectError::NoSuchUpload { .. })));
+    assert!(matches!(stack.objects.uploads().put_part(request).await, Err(ObjectError::NoSuchUpload { .. })));
     let elsewhere = UploadId::new(DatacenterId::new(2).unwrap(), [7; 15]);
     let request = PutPartRequest { body: untouchable(), ..part_request(&bucket, elsewhere, 1, b"") };
-    assert!(matches!(stack.objects.put_part(request).await, Err(ObjectError::UploadElsewhere { .. })));
+    assert!(matches!(stack.objects.uploads().put_part(request).await, Err(ObjectError::UploadElsewhere { .. })));
     for number in [0, 10_001] {
         let request = PutPartRequest { body: untouchable(), ..part_request(&bucket, upload, number, b"") };
-        assert!(matches!(stack.objects.put_part(request).await, Err(ObjectError::InvalidArgument { .. })));
+        assert!(matches!(stack.objects.uploads().put_part(request).await, Err(ObjectError::InvalidArgument { .. })));
     }
-    let aborted = stack.objects.abort_upload(&bucket, &key("k"), upload).await;
+    let aborted = stack.objects.uploads().abort_upload(&bucket, &key("k"), upload).await;
     assert!(matches!(aborted, Ok(()) | Err(ObjectError::NoSuchUpload { .. })));
-    let completed = stack.objects.complete_upload(complete(&bucket, upload, &[(1, "x")])).await;
+    let completed = stack.objects.uploads().complete_upload(complete(&bucket, upload, &[(1, "x")])).await;
     assert!(matches!(completed, Err(ObjectError::NoSuchUpload { .. })));
     stack.stop().await;
 }
@@ -172,7 +173,7 @@ async fn uploads_are_listed_by_key_then_id() {
         };
         let mut seen = Vec::new();
         loop {
-            let page = stack.objects.list_uploads(request.clone()).await.unwrap();
+            let page = stack.objects.uploads().list_uploads(request.clone()).await.unwrap();
             assert!(page.uploads.len() <= limit);
             seen.extend(page.uploads.into_iter().map(|info| (info.key.as_str().to_owned(), info.upload)));
             if !page.truncated {
@@ -186,7 +187,7 @@ async fn uploads_are_listed_by_key_then_id() {
             ListUploadsRequest { delimiter: Some("/".to_owned()), after_key: None, after_upload: None, ..request };
         let (mut keys, mut prefixes) = (Vec::new(), Vec::new());
         loop {
-            let page = stack.objects.list_uploads(request.clone()).await.unwrap();
+            let page = stack.objects.uploads().list_uploads(request.clone()).await.unwrap();
             assert!(page.uploads.len() + page.common_prefixes.len() <= limit);
             keys.extend(page.uploads.into_iter().map(|info| info.key.as_str().to_owned()));
             prefixes.extend(page.common_prefixes);
@@ -262,12 +263,17 @@ async fn object_ranges_can_be_copied_to_parts() {
         number,
     };
     let first = RangeSpec::FromTo(3, Some(PART as u64 + 2));
-    let (one, source) = stack.objects.copy_part(request(1, Some(first))).await.unwrap();
+    let (one, source) = stack.objects.uploads().copy_part(request(1, Some(first))).await.unwrap();
     assert_eq!((one.size, source.size), (PART as u64, 2 * PART as u64));
-    let (two, _) = stack.objects.copy_part(request(2, None)).await.unwrap();
-    let past = stack.objects.copy_part(request(3, Some(RangeSpec::FromTo(0, Some(2 * PART as u64))))).await;
+    let (two, _) = stack.objects.uploads().copy_part(request(2, None)).await.unwrap();
+    let past = stack.objects.uploads().copy_part(request(3, Some(RangeSpec::FromTo(0, Some(2 * PART as u64))))).await;
     assert!(matches!(past, Err(ObjectError::InvalidRange { .. })));
-    stack.objects.complete_upload(complete(&bucket, upload, &[(1, &one.etag), (2, &two.etag)])).await.unwrap();
+    stack
+        .objects
+        .uploads()
+        .complete_upload(complete(&bucket, upload, &[(1, &one.etag), (2, &two.etag)]))
+        .await
+        .unwrap();
     assert!(stack.get(&bucket, "k").await.unwrap() == [&data[3..PART + 3], &data[..]].concat());
     stack.stop().await;
 }

@@ -14,7 +14,7 @@ async fn rename(
 ) -> Result<RenameOutcome, ObjectError> {
     let request =
         RenameRequest { bucket: bucket.clone(), from: key(from), to: key(to), condition, source: Default::default() };
-    stack.objects.rename(request).await
+    stack.objects.renames().rename(request).await
 }
 
 fn needles(stack: &Stack) -> u64 {
@@ -80,7 +80,7 @@ async fn an_object_moves_to_another_bucket_unless_its_condition_fails() {
     for (condition, is_moved) in [(Condition::Absent, false), (Condition::None, true)] {
         let (bucket, source) = (plain.clone(), Default::default());
         let request = RenameRequest { bucket, from: key("a"), to: key("a"), condition, source };
-        assert_eq!(stack.objects.move_to(request, &versioned).await.is_ok(), is_moved);
+        assert_eq!(stack.objects.renames().move_to(request, &versioned).await.is_ok(), is_moved);
         assert_eq!(stack.get(&plain, "a").await.is_err(), is_moved);
     }
     assert_eq!(stack.get(&versioned, "a").await.unwrap(), b"moved");

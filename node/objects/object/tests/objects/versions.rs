@@ -146,7 +146,12 @@ async fn imported_versions_are_found_by_their_original_id() {
     assert!(stack.objects.list_versions(after).await.unwrap().versions.is_empty());
 
     let tags = Change::Tags(vec![("a".to_owned(), "b".to_owned())]);
-    stack.objects.change(ChangeRequest { version: Some(name.clone()), ..change(&bucket, None, tags) }).await.unwrap();
+    stack
+        .objects
+        .edits()
+        .change(ChangeRequest { version: Some(name.clone()), ..change(&bucket, None, tags) })
+        .await
+        .unwrap();
     assert_eq!(stack.objects.head(request.clone()).await.unwrap().info.attributes.tags.len(), 1);
     let removal = DeleteItem { version: Some(name), ..delete_item("k") };
     assert!(stack.objects.delete(&bucket, removal.clone()).await.unwrap().existed);
@@ -161,12 +166,12 @@ async fn tags_change_without_rewriting_the_object_and_survive_a_restart() {
     let directory = tempdir().unwrap();
     let mut stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("tags").await;
-    let missing = stack.objects.change(change(&bucket, None, Change::Tags(Vec::new()))).await;
+    let missing = stack.objects.edits().change(change(&bucket, None, Change::Tags(Vec::new()))).await;
     assert!(matches!(missing, Err(ObjectError::NoSuchKey { .. })));
     let data = pattern(100_000, 3);
     let put = stack.put(&bucket, "k", &data).await.unwrap();
     let tags = vec![("a".to_owned(), "b".to_owned())];
-    stack.objects.change(change(&bucket, None, Change::Tags(tags.clone()))).await.unwrap();
+    stack.objects.edits().change(change(&bucket, None, Change::Tags(tags.clone()))).await.unwrap();
     stack.stop().await;
     stack = Stack::start_with(directory.path(), crate::stack::Settings::default(), 2).await;
     let info = stack.objects.head(get_request(&bucket, "k")).await.unwrap().info;
@@ -194,8 +199,8 @@ async fn default_retention_applies_to_writes_and_copies() {
     assert!(stack.objects.delete(&bucket, delete_item("k")).await.unwrap().marker, "a lock must allow a marker");
     let shorter = Some(Retention { until_unix_ms: retention.until_unix_ms - 1, ..retention });
     let shorten = change(&bucket, Some(version), Change::Retention(shorter));
-    assert!(matches!(stack.objects.change(shorten.clone()).await, Err(ObjectError::Locked)));
-    stack.objects.change(ChangeRequest { bypass_governance: true, ..shorten }).await.unwrap();
+    assert!(matches!(stack.objects.edits().change(shorten.clone()).await, Err(ObjectError::Locked)));
+    stack.objects.edits().change(ChangeRequest { bypass_governance: true, ..shorten }).await.unwrap();
     let source = CopySource {
         bucket: bucket.clone(),
         key: key("k"),

@@ -66,7 +66,7 @@ impl Remote {
     /// Deletes a needle in this datacenter's mirror and, while that moves, in the files of its former holders
     /// (`old-mirror-counts`). A move that begins after the last check gets the delete from its source.
     async fn delete_in_own_files(&self, fid: Fid) -> Result<(), String> {
-        let current = || self.local.control.mirror_node(fid.volume).unwrap_or(self.local.node());
+        let current = || self.local.control.mirroring().mirror_node(fid.volume).unwrap_or(self.local.node());
         for _ in 0..MOVES_MAX {
             let holder = current();
             let former = self.peers.former_holders().remove(&fid.volume).into_iter().flatten();
