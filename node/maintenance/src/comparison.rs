@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use meridian_replicas::Layouts;
+use meridian_coding::Layouts;
 use meridian_replication::{Local, Peers, Remote, Replication, ReplicationError, Reporter, reason_of};
 use meridian_types::DatacenterId;
 use meridian_volume::{FileChecks, NeedleLists};

@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_coding::Layouts;
 use meridian_env::Backoff;
 use meridian_index::STANDARD_CLASS;
-use meridian_replicas::Layouts;
 use meridian_replicas::Replicas;
 use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, TierStatus, tier_status};
 use meridian_types::{ClassId, LayoutId, NodeId, SegmentPlace, VolumeId};

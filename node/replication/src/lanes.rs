@@ -15,8 +15,8 @@ pub use delete_sets::take_deletes;
 
 use std::sync::Arc;
 
+use meridian_coding::Layouts;
 use meridian_control::RememberedBoot;
-use meridian_replicas::Layouts;
 use meridian_volume::GrowingFiles;
 use meridian_workers::Workers;
 use tokio::sync::watch;

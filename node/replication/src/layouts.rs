@@ -15,18 +15,20 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use meridian_coding::{LayoutContext, Layouts, SegmentRefusal};
 use meridian_control::LayoutChange;
 use meridian_index::DatacenterState;
-use meridian_replicas::{LayoutContext, Layouts, PeerClient, PeerError, Refusal};
+use meridian_replicas::{PeerClient, PeerError, Refusal};
 use meridian_topology::{Tolerance, rule_at};
 use meridian_types::{Coding, DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::exchange::LayoutExchange;
-pub use self::tiers::{TierStatus, last_forgotten, tier_status};
 use crate::local::Local;
 use crate::peers::Peers;
+
+pub(crate) use self::exchange::LayoutExchange;
+pub use self::tiers::{TierStatus, last_forgotten, tier_status};
 
 pub(crate) const LAYOUTS_PATH: &str = "/v1/layouts";
 /// The largest list of layouts, enough for two million volumes.
@@ -142,7 +144,7 @@ impl SharedLayouts {
         let (request, rest) = postcard::take_from_bytes(&body).map_err(|error| Refusal::Call(error.to_string()))?;
         let control = &self.local.control;
         match request {
-            Request::Segment => self.layouts.serve_datacenter(body.slice_ref(rest)).await,
+            Request::Segment => Ok(self.layouts.serve_datacenter(body.slice_ref(rest)).await?),
             Request::Prepare(layout) => self.prepare_here(layout, None).await.map(|()| Bytes::new()).map_err(failed),
             Request::List { known } => {
                 control.catch_up().await.map_err(failed)?;
@@ -278,10 +280,10 @@ impl LayoutContext for Context {
         mut request: Vec<Bytes>,
         size_max: usize,
         deadline: Duration,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         request.insert(0, encode(&Request::Segment));
         let shared = self.0.upgrade().ok_or_else(|| failed("this node is stopping"))?;
-        shared.post(datacenter, &request, (size_max, deadline)).await
+        shared.post(datacenter, &request, (size_max, deadline)).await.map_err(Into::into)
     }
 
     fn datacenters(&self) -> Vec<(DatacenterId, bool)> {

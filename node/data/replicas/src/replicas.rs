@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use meridian_coding::Layouts;
 use meridian_types::{Cookie, Epoch, Fid, NeedleKey, NodeId, Timestamp, VolumeId};
 use meridian_volume::{Appended, ReplicaRole, VolumeError, VolumeLayout, VolumeSet, VolumeStatus};
 use meridian_wire::LocalNode;
@@ -29,11 +30,11 @@ use crate::copy_pace::CopyPace;
 use crate::directory::{Placement, ReplicaDirectory, ReplicaTimings, Stage};
 use crate::error::{PeerError, Refusal, ReplicaError};
 use crate::known_writes::KnownWrites;
-use crate::layouts::Layouts;
 use crate::peers::Peers;
 use crate::primary_replica::PrimaryReplica;
 use crate::protocol::Session;
 use crate::secondary_replica::SecondaryReplica;
+use crate::segment_calls::SegmentCalls;
 
 /// Maximum total memory for the bodies of requests that this node receives, in KiB.
 const BODIES_KIB_MAX: usize = 256 << 10;
@@ -75,7 +76,9 @@ impl Replicas {
         let peers = Arc::new(Peers::new(config.local, identity));
         let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
         let (primaries, secondaries, copy_pace) = (Mutex::default(), Mutex::default(), Arc::default());
-        let layouts = Layouts::new(Arc::clone(&volumes), Arc::clone(&peers), config.timings, Arc::clone(&copy_pace));
+        let nodes = Box::new(SegmentCalls { peers: Arc::clone(&peers), pace: Arc::clone(&copy_pace) });
+        let layouts =
+            Layouts::new(Arc::clone(&volumes), peers.local, nodes, config.timings.call_max, config.timings.hedge_after);
         Self {
             inner: Arc::new(Inner {
                 config,

@@ -177,7 +177,7 @@ impl Inner {
             }
             Verb::Segment => {
                 let (message, _budget) = self.body(body).await?;
-                self.layouts.serve_node(message).await
+                Ok(self.layouts.serve_node(message).await?)
             }
             Verb::Fence => json_of(&self.fence_here(volume, epoch).await.map_err(|error| Refusal::from(&error))?),
             Verb::End { length } => {

@@ -2,7 +2,7 @@
 //! list the deletes. They are enough to serve a sealed volume, and to build another copy of it.
 //!
 //! A `VolumeSet` offers them for the files on this node, also of open volumes. For a stub, the reads need its segments,
-//! which may be on other nodes. `meridian_replicas::Layouts` adds those.
+//! which may be on other nodes. `meridian_coding::Layouts` adds those.
 
 use std::ops::Range;
 

@@ -1,6 +1,6 @@
 //! Estimates the requests to remotes that a change of a class causes. It does no I/O.
 
-use meridian_replicas::REMOTE_PART_SIZE;
+use meridian_coding::REMOTE_PART_SIZE;
 use meridian_types::LayoutRule;
 use meridian_volume::STRIPE_SIZE;
 use serde::{Deserialize, Serialize};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_coding::Layouts;
 use meridian_control::{Control, LayoutChange};
-use meridian_replicas::Layouts;
 use meridian_replication::{in_words, last_forgotten};
 use meridian_types::{PlacedLayout, Planted, RetiredLayout, VolumeId};
 use meridian_volume::SegmentName;

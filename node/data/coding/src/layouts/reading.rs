@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::Layouts;
 use super::call::{PIECE_SIZE_MAX, SegmentCall, SegmentRequest};
-use crate::error::Refusal;
+use crate::nodes::SegmentRefusal;
 
 /// After this time without a response from another datacenter, a needle is decoded too.
 const REMOTE_HEDGE_AFTER: Duration = Duration::from_secs(1);
@@ -113,7 +113,7 @@ pub(super) async fn read_ranges<'a>(
 
 impl Layouts {
     /// Reads a range of a needle's data from the segments. A deleted needle may still be found.
-    pub(crate) async fn read_needle(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
+    pub async fn read_needle(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
         let found = self.find(fid.volume, fid.key, Wanted::Data(fid.cookie, range.clone())).await?;
         let (_, bytes) = found.ok_or(VolumeError::NoSuchNeedle(fid))?;
         if bytes.len() != range.len() {
@@ -153,8 +153,8 @@ impl Layouts {
             if record.as_ref().is_some_and(|record| record.is_dropped) {
                 return Ok(None);
             }
-            if let Some(directory) = self.peers.directory().filter(|_| !is_last) {
-                let _ = directory.catch_up().await;
+            if !is_last {
+                let _ = self.nodes.catch_up().await;
             }
             if std::mem::replace(&mut record, self.record(volume)) == record {
                 break;
@@ -179,13 +179,13 @@ impl Layouts {
                     let (head, data) = postcard::take_from_bytes(&bytes).map_err(|error| error.to_string())?;
                     Ok(Some((Some(head), bytes.slice_ref(data))))
                 }
-                (Err(Refusal::NoSuchNeedle), _) => Ok(None),
+                (Err(SegmentRefusal::NoSuchNeedle), _) => Ok(None),
                 (Err(refusal), _) => Err(format!("segment {index}: {refusal}")),
             }
         };
         // Boxed only when it runs, so that a healthy read stays cheap.
         let decoded = async { self.decode_needle(placed, index, key, wanted).boxed().await };
-        let after = placed.place(index).map_or(REMOTE_HEDGE_AFTER, |_| self.timings.hedge_after * HEDGE_FACTOR);
+        let after = placed.place(index).map_or(REMOTE_HEDGE_AFTER, |_| self.hedge_after * HEDGE_FACTOR);
         match self.is_doubtful(placed, index) {
             false => hedged(direct, decoded, after).await,
             true => hedged(decoded, direct, after).await,
@@ -262,13 +262,20 @@ impl Layouts {
     }
 
     /// A range from the segment itself, up to its end.
-    pub(super) async fn range(&self, placed: &PlacedLayout, index: u8, range: Range<u64>) -> Result<Bytes, Refusal> {
+    pub(super) async fn range(
+        &self,
+        placed: &PlacedLayout,
+        index: u8,
+        range: Range<u64>,
+    ) -> Result<Bytes, SegmentRefusal> {
         let (start, end) = (range.start, range.end.min(coding_of(placed).segments[usize::from(index)].length));
         if start >= end {
             return Ok(Bytes::new());
         }
         let bytes = self.call(placed, index, SegmentCall::Range { start, end }, Bytes::new()).await?;
-        Some(bytes).filter(|it| it.len() as u64 == end - start).ok_or_else(|| Refusal::Failed("it is short".to_owned()))
+        Some(bytes)
+            .filter(|it| it.len() as u64 == end - start)
+            .ok_or_else(|| SegmentRefusal::Failed("it is short".to_owned()))
     }
 
     /// Computes a piece of `target` from other segments. Each failure excludes at least one more of them.
@@ -297,7 +304,7 @@ impl Layouts {
                         continue;
                     }
                     Ok(_) => (there, "a sum has the wrong length".to_owned()),
-                    Err(Refusal::Segments { failed, reason }) if failed & there != 0 => (failed & there, reason),
+                    Err(SegmentRefusal::Segments { failed, reason }) if failed & there != 0 => (failed & there, reason),
                     Err(refusal) => {
                         let all = placed.layout.segments_in(datacenter).fold(0, |mask, (index, _)| mask | 1 << index);
                         (all, refusal.to_string())
@@ -319,7 +326,7 @@ impl Layouts {
         sources: u32,
         index: u8,
         range: Range<u64>,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         if datacenter == self.own() {
             return self.own_sum(placed, sources, index, range).await;
         }
@@ -335,7 +342,7 @@ impl Layouts {
         sources: u32,
         target: u8,
         range: Range<u64>,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         let _turn = self.decodes.acquire().await;
         self.sum(placed, (sources, target), range, |index| placed.place(index).is_some()).await
     }
@@ -347,10 +354,11 @@ impl Layouts {
         (sources, target): (u32, u8),
         range: Range<u64>,
         is_included: impl Fn(u8) -> bool,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         let (sources, ratio) = (members(sources), placed.layout.coding.as_ref().map(|coding| coding.ratio));
         let weights = ratio.and_then(|ratio| weights(ratio, &sources, target));
-        let weights = weights.ok_or_else(|| Refusal::Call("these sources do not determine the segment".to_owned()))?;
+        let weights =
+            weights.ok_or_else(|| SegmentRefusal::Call("these sources do not determine the segment".to_owned()))?;
         let terms: Vec<(u8, u8)> = sources.into_iter().zip(weights).filter(|(index, _)| is_included(*index)).collect();
         let pieces = join_all(terms.iter().map(|(index, _)| self.range(placed, *index, range.clone()))).await;
         let (mut sum, mut failed, mut reasons) =
@@ -364,7 +372,7 @@ impl Layouts {
                 }
             }
         }
-        if failed == 0 { Ok(sum.into()) } else { Err(Refusal::Segments { failed, reason: reasons.join("; ") }) }
+        if failed == 0 { Ok(sum.into()) } else { Err(SegmentRefusal::Segments { failed, reason: reasons.join("; ") }) }
     }
 
     /// The needles of a layout, from the indexes of its data segments. Deleted ones may be left out.
@@ -466,12 +474,7 @@ impl Layouts {
 
     /// At most `size_max` bytes of the volume from `offset` on, with gaps for the needles that no segment has. The
     /// oldest layout comes first, because it has all needles of the later ones.
-    pub(crate) async fn stream_segments(
-        &self,
-        volume: VolumeId,
-        offset: u64,
-        size_max: u64,
-    ) -> Result<Bytes, VolumeError> {
+    pub async fn stream_segments(&self, volume: VolumeId, offset: u64, size_max: u64) -> Result<Bytes, VolumeError> {
         let (record, mut reason) = (self.record(volume), "it has none".to_owned());
         for (placed, coding) in record.iter().flat_map(|record| record.coded()) {
             let streamed = async {

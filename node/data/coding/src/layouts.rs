@@ -18,20 +18,21 @@ mod tier;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_types::{Fid, FileGeneration, LayoutId, LayoutRecord, NeedleKey, VolumeId};
 use meridian_volume::{DeleteCount, NeedleList, SegmentDraft, SegmentName, VolumeError, VolumeLayout, VolumeSet};
+use meridian_wire::LocalNode;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::nodes::Nodes;
+
 pub use self::call::{LayoutContext, SEGMENT_CALL_SIZE_MAX};
 pub use self::remote_segment::REMOTE_PART_SIZE;
-use crate::copy_pace::CopyPace;
-use crate::directory::ReplicaTimings;
-use crate::peers::Peers;
 
 /// The most decodes that collect their pieces at once on one node. Each holds up to 2 MiB for each source.
 const DECODES_AT_ONCE_MAX: usize = 8;
@@ -45,9 +46,11 @@ type CachedList = ((VolumeId, LayoutId), NeedleList, Instant);
 /// See the module.
 pub struct Layouts {
     volumes: Arc<VolumeSet>,
-    peers: Arc<Peers>,
-    timings: ReplicaTimings,
-    pace: Arc<CopyPace>,
+    local: LocalNode,
+    nodes: Box<dyn Nodes>,
+    /// The deadline of a call, and the time after which a slow read gets a competitor.
+    call_max: Duration,
+    hedge_after: Duration,
     context: OnceLock<Arc<dyn LayoutContext>>,
     /// The segments that a conversion is sending to this node.
     drafts: Mutex<BTreeMap<SegmentName, SharedDraft>>,
@@ -60,15 +63,16 @@ pub struct Layouts {
 }
 
 impl Layouts {
-    pub(crate) fn new(
+    pub fn new(
         volumes: Arc<VolumeSet>,
-        peers: Arc<Peers>,
-        timings: ReplicaTimings,
-        pace: Arc<CopyPace>,
+        local: LocalNode,
+        nodes: Box<dyn Nodes>,
+        call_max: Duration,
+        hedge_after: Duration,
     ) -> Self {
         let ((context, drafts, first_keys, lists, tier), decodes) =
             (Default::default(), Semaphore::new(DECODES_AT_ONCE_MAX));
-        Self { volumes, peers, timings, pace, context, drafts, decodes, first_keys, lists, tier }
+        Self { volumes, local, nodes, call_max, hedge_after, context, drafts, decodes, first_keys, lists, tier }
     }
 
     /// Call this only once. Before the call, only the segments in this datacenter can be used.
@@ -77,7 +81,7 @@ impl Layouts {
     }
 
     fn record(&self, volume: VolumeId) -> Option<Arc<LayoutRecord>> {
-        self.peers.directory()?.layouts(volume)
+        self.nodes.layouts(volume)
     }
 
     /// Whether a new replica or mirror of the volume should be a stub.
@@ -85,7 +89,7 @@ impl Layouts {
         self.record(volume).is_some_and(|record| record.wants_stubs())
     }
 
-    pub(crate) fn has_segments(&self, volume: VolumeId) -> bool {
+    pub fn has_segments(&self, volume: VolumeId) -> bool {
         self.record(volume).is_some_and(|record| record.coded().next().is_some())
     }
 

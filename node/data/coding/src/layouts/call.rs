@@ -11,7 +11,7 @@ use meridian_types::{Coding, Cookie, DatacenterId, FileGeneration, LayoutId, Nee
 use meridian_volume::{NEEDLE_SPAN_MAX, STRIPE_SIZE};
 use serde::{Deserialize, Serialize};
 
-use crate::error::Refusal;
+use crate::nodes::SegmentRefusal;
 
 /// The most bytes of content that one request reads or writes.
 pub(super) const PIECE_SIZE_MAX: u64 = STRIPE_SIZE as u64;
@@ -99,7 +99,7 @@ pub trait LayoutContext: Send + Sync + 'static {
         request: Vec<Bytes>,
         size_max: usize,
         deadline: Duration,
-    ) -> Result<Bytes, Refusal>;
+    ) -> Result<Bytes, SegmentRefusal>;
 
     /// The other datacenters, and whether each has responded lately.
     fn datacenters(&self) -> Vec<(DatacenterId, bool)>;

@@ -11,14 +11,15 @@ use meridian_volume::{NEEDLE_SPAN_MAX, SegmentName, VolumeError, VolumeLayout};
 
 use super::call::{PIECE_SIZE_MAX, STREAMED_SIZE_MAX, SegmentCall, SegmentRequest};
 use super::{Layouts, SharedDraft};
-use crate::error::{PeerError, Refusal};
+use crate::nodes::SegmentRefusal;
 
-fn failed(reason: impl ToString) -> Refusal {
-    Refusal::Failed(reason.to_string())
+fn failed(reason: impl ToString) -> SegmentRefusal {
+    SegmentRefusal::Failed(reason.to_string())
 }
 
-fn decode(message: &Bytes) -> Result<(SegmentRequest, Bytes), Refusal> {
-    let (request, data) = postcard::take_from_bytes(message).map_err(|error| Refusal::Call(error.to_string()))?;
+fn decode(message: &Bytes) -> Result<(SegmentRequest, Bytes), SegmentRefusal> {
+    let (request, data) =
+        postcard::take_from_bytes(message).map_err(|error| SegmentRefusal::Call(error.to_string()))?;
     let SegmentRequest { call, .. } = request;
     let size_max = match call {
         SegmentCall::Needle { .. } | SegmentCall::Head { .. } => 2 * NEEDLE_SPAN_MAX,
@@ -26,7 +27,7 @@ fn decode(message: &Bytes) -> Result<(SegmentRequest, Bytes), Refusal> {
         _ => PIECE_SIZE_MAX,
     };
     if call.response_size_max() as u64 > size_max {
-        return Err(Refusal::Call(format!("it requests more than {size_max} bytes")));
+        return Err(SegmentRefusal::Call(format!("it requests more than {size_max} bytes")));
     }
     Ok((request, message.slice_ref(data)))
 }
@@ -38,11 +39,7 @@ fn encode(request: &SegmentRequest, data: Bytes) -> Vec<Bytes> {
 
 impl Layouts {
     pub(super) fn own(&self) -> DatacenterId {
-        self.peers.local.datacenter
-    }
-
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
-        !self.peers.is_suspect(node) && self.peers.directory().is_none_or(|directory| directory.is_live(node))
+        self.local.datacenter
     }
 
     /// Whether a read of a segment will probably fail or wait.
@@ -54,11 +51,11 @@ impl Layouts {
             return responding.is_none_or(|(datacenter, all)| !all.contains(&(datacenter, true)));
         };
         let name = SegmentName { volume: placed.layout.volume, layout: placed.layout.id, index };
-        let has = match place.node == self.peers.local.node {
+        let has = match place.node == self.local.node {
             true => self.volumes.segment_files().segment(name).is_some(),
-            false => place.is_complete && self.is_up(place.node),
+            false => place.is_complete && self.nodes.is_up(place.node),
         };
-        !has && !place.former.is_some_and(|node| self.is_up(node))
+        !has && !place.former.is_some_and(|node| self.nodes.is_up(node))
     }
 
     /// Performs `call` where the segment is.
@@ -68,16 +65,16 @@ impl Layouts {
         index: u8,
         call: SegmentCall,
         data: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         let request = SegmentRequest { volume: placed.layout.volume, layout: placed.layout.id, index, call };
         let Some(place) = placed.place(index) else {
             let segment = placed.layout.coding.as_ref().and_then(|coding| coding.segments.get(usize::from(index)));
-            let datacenter = segment.ok_or_else(|| Refusal::Call("no such segment".to_owned()))?.datacenter;
+            let datacenter = segment.ok_or_else(|| SegmentRefusal::Call("no such segment".to_owned()))?.datacenter;
             return self.call_datacenter(datacenter, request, data).await;
         };
         let mut nodes: Vec<NodeId> = place.holders().chain((!place.is_complete).then_some(place.node)).collect();
         if nodes.len() > 1 {
-            nodes.sort_by_key(|node| !self.is_up(*node));
+            nodes.sort_by_key(|node| !self.nodes.is_up(*node));
         }
         self.call_any(nodes, request, data).await
     }
@@ -87,10 +84,9 @@ impl Layouts {
         datacenter: DatacenterId,
         request: SegmentRequest,
         data: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         let context = self.context.get().ok_or_else(|| failed("this node is starting"))?;
-        let (size_max, deadline) =
-            (request.call.response_size_max(), request.call.deadline(self.timings.call_max, true));
+        let (size_max, deadline) = (request.call.response_size_max(), request.call.deadline(self.call_max, true));
         context.call(datacenter, encode(&request, data), size_max, deadline).await
     }
 
@@ -100,20 +96,17 @@ impl Layouts {
         nodes: Vec<NodeId>,
         request: SegmentRequest,
         data: Bytes,
-    ) -> Result<Bytes, Refusal> {
+    ) -> Result<Bytes, SegmentRefusal> {
         let mut outcome = Err(failed("no node has it"));
         for node in nodes {
-            outcome = if node == self.peers.local.node {
+            outcome = if node == self.local.node {
                 Box::pin(self.perform(request, data.clone())).await
             } else {
-                let limits = (request.call.response_size_max(), request.call.deadline(self.timings.call_max, false));
+                let limits = (request.call.response_size_max(), request.call.deadline(self.call_max, false));
                 let body = encode(&request, data.clone());
-                self.peers.request_segment(node, request.volume, &body, limits).await.map_err(|error| match error {
-                    PeerError::Refused { refusal: refusal @ (Refusal::NoSuchNeedle | Refusal::Lost), .. } => refusal,
-                    error => failed(error),
-                })
+                self.nodes.call(node, request.volume, &body, limits).await
             };
-            if matches!(outcome, Ok(_) | Err(Refusal::NoSuchNeedle)) {
+            if matches!(outcome, Ok(_) | Err(SegmentRefusal::NoSuchNeedle)) {
                 break;
             }
         }
@@ -124,7 +117,7 @@ impl Layouts {
     ///
     /// # Errors
     /// The refusal, for `LayoutContext::call`.
-    pub async fn serve_datacenter(&self, message: Bytes) -> Result<Bytes, Refusal> {
+    pub async fn serve_datacenter(&self, message: Bytes) -> Result<Bytes, SegmentRefusal> {
         let (request @ SegmentRequest { volume, layout, index, call }, data) = decode(&message)?;
         if let SegmentCall::Stream { .. } | SegmentCall::HasFile | SegmentCall::Index { .. } = call {
             return self.call_any(self.file_nodes(volume), request, data).await;
@@ -133,22 +126,25 @@ impl Layouts {
         let placed = record.layout(layout).expect("it was just found");
         match call {
             SegmentCall::Combine { sources, start, end } => self.own_sum(placed, sources, index, start..end).await,
-            _ if placed.place(index).is_none() => Err(Refusal::Call("that segment is elsewhere".to_owned())),
+            _ if placed.place(index).is_none() => Err(SegmentRefusal::Call("that segment is elsewhere".to_owned())),
             _ => self.call(placed, index, call, data).await,
         }
     }
 
     /// Responds to a request of another node of this datacenter.
-    pub(crate) async fn serve_node(&self, message: Bytes) -> Result<Bytes, Refusal> {
+    ///
+    /// # Errors
+    /// The refusal, for `Nodes::call`.
+    pub async fn serve_node(&self, message: Bytes) -> Result<Bytes, SegmentRefusal> {
         let (request, data) = decode(&message)?;
         self.perform(request, data).await
     }
 
     /// The nodes of this datacenter with a replica or the mirror.
     pub(super) fn file_nodes(&self, volume: VolumeId) -> Vec<NodeId> {
-        let mut nodes = self.peers.directory().map(|directory| directory.file_nodes(volume)).unwrap_or_default();
-        nodes.sort_by_key(|node| !self.is_up(*node));
-        if nodes.is_empty() { vec![self.peers.local.node] } else { nodes }
+        let mut nodes = self.nodes.file_nodes(volume);
+        nodes.sort_by_key(|node| !self.nodes.is_up(*node));
+        if nodes.is_empty() { vec![self.local.node] } else { nodes }
     }
 
     /// The record of a volume. If it is not as `is_wanted`, this node first catches up with the control group.
@@ -156,15 +152,15 @@ impl Layouts {
         &self,
         volume: VolumeId,
         is_wanted: impl Fn(&LayoutRecord) -> bool,
-    ) -> Result<Arc<LayoutRecord>, Refusal> {
+    ) -> Result<Arc<LayoutRecord>, SegmentRefusal> {
         let find = || self.record(volume).filter(|record| is_wanted(record));
-        if let Some(directory) = self.peers.directory().filter(|_| find().is_none()) {
-            directory.catch_up().await.map_err(failed)?;
+        if find().is_none() {
+            self.nodes.catch_up().await.map_err(failed)?;
         }
         find().ok_or_else(|| failed(format!("that layout of volume {volume} is cancelled, replaced or unknown")))
     }
 
-    async fn perform(&self, request: SegmentRequest, data: Bytes) -> Result<Bytes, Refusal> {
+    async fn perform(&self, request: SegmentRequest, data: Bytes) -> Result<Bytes, SegmentRefusal> {
         let SegmentRequest { volume, layout, index, call } = request;
         let (name, volumes) = (SegmentName { volume, layout, index }, &self.volumes);
         let done = |is_done: bool, reason: &str| if is_done { Ok(Bytes::new()) } else { Err(failed(reason)) };
@@ -172,13 +168,13 @@ impl Layouts {
             SegmentCall::Needle { key, cookie, start, end } => {
                 match volumes.segment_files().read_segment_needle(name, key, start..end).await.map_err(failed)? {
                     Some((head, bytes)) if head.cookie == cookie => Ok(bytes),
-                    _ => Err(Refusal::NoSuchNeedle),
+                    _ => Err(SegmentRefusal::NoSuchNeedle),
                 }
             }
             SegmentCall::Head { key, size_max } => {
                 let found =
                     volumes.segment_files().read_segment_needle(name, key, 0..size_max).await.map_err(failed)?;
-                let (head, bytes) = found.ok_or(Refusal::NoSuchNeedle)?;
+                let (head, bytes) = found.ok_or(SegmentRefusal::NoSuchNeedle)?;
                 let mut response = BytesMut::from(&postcard::to_stdvec(&head).map_err(failed)?[..]);
                 response.extend_from_slice(&bytes);
                 Ok(response.freeze())
@@ -186,11 +182,11 @@ impl Layouts {
             SegmentCall::Range { start, end } | SegmentCall::Index { start, end } => {
                 volumes.segment_files().read_segment(name, start..end).await.map_err(failed)
             }
-            SegmentCall::Combine { .. } => Err(Refusal::Call("only a datacenter combines segments".to_owned())),
+            SegmentCall::Combine { .. } => Err(SegmentRefusal::Call("only a datacenter combines segments".to_owned())),
             SegmentCall::Probe
                 if volumes.segment_files().segment(name).is_none() && !volumes.data_disks().has_failed_disk() =>
             {
-                Err(Refusal::Lost)
+                Err(SegmentRefusal::Lost)
             }
             SegmentCall::Probe => done(
                 volumes.segment_files().segment(name).is_some_and(|it| !it.is_damaged),
@@ -219,10 +215,9 @@ impl Layouts {
     }
 
     /// Each step may be repeated, because a datacenter tries another of its nodes after a timeout.
-    async fn write(&self, name: SegmentName, call: SegmentCall, data: Bytes) -> Result<(), Refusal> {
+    async fn write(&self, name: SegmentName, call: SegmentCall, data: Bytes) -> Result<(), SegmentRefusal> {
         let is_here = |pending: &PlacedLayout| {
-            pending.layout.id == name.layout
-                && pending.place(name.index).is_some_and(|it| it.node == self.peers.local.node)
+            pending.layout.id == name.layout && pending.place(name.index).is_some_and(|it| it.node == self.local.node)
         };
         let record = self.record_with(name.volume, |record| record.pending.as_ref().is_some_and(is_here)).await?;
         let coding = record.pending.as_ref().and_then(|pending| pending.layout.coding.as_ref());

@@ -127,7 +127,7 @@ impl Layouts {
     /// # Errors
     /// Why the remote does not store and return a small object.
     pub async fn new_place(&self, layout: (VolumeId, LayoutId), name: String) -> Result<RemotePlace, String> {
-        let (store, local, content) = (self.tier.store(&name).await?, self.peers.local, Bytes::from_static(&[0; 16]));
+        let (store, local, content) = (self.tier.store(&name).await?, self.local, Bytes::from_static(&[0; 16]));
         let path = format!("{}/probe-{}-{}", remote_segment::folder(local.cluster), local.datacenter, local.node);
         let (path, failed) = (Path::from(path), |error| text(RemoteError::new(&name, &error)));
         store.put(&path, content.clone().into()).await.map_err(failed)?;
@@ -154,7 +154,7 @@ impl Layouts {
     async fn remote_segment(&self, placed: &PlacedLayout, index: u8) -> Result<RemoteSegment, String> {
         let (place, name) = (place_of(placed), name_of(placed, index));
         let cipher = SegmentCipher { name, key: self.tier.unseal((name.volume, name.layout), place)? };
-        let (store, path) = (self.tier.store(&place.name).await?, remote_segment::path(self.peers.local.cluster, name));
+        let (store, path) = (self.tier.store(&place.name).await?, remote_segment::path(self.local.cluster, name));
         Ok(RemoteSegment { remote: place.name.clone(), store, path, cipher })
     }
 
@@ -185,8 +185,8 @@ impl Layouts {
             let call = SegmentCall::Index { start, end: start + size };
             let request = SegmentRequest { volume: *volume, layout: *id, index, call };
             let mut nodes = self.file_nodes(*volume);
-            nodes.retain(|node| self.is_up(*node));
-            nodes.sort_by_key(|node| *node != self.peers.local.node);
+            nodes.retain(|node| self.nodes.is_up(*node));
+            nodes.sort_by_key(|node| *node != self.local.node);
             let mut copied = self.call_any(nodes, request, Bytes::new()).await;
             let others = || self.context.get().map(|context| context.datacenters()).unwrap_or_default();
             if copied.is_err()
@@ -357,7 +357,7 @@ impl Layouts {
         let store = self.tier.store(&retired.remote).await?;
         for index in 0..retired.segments {
             let name = SegmentName { volume, layout: retired.id, index };
-            match store.delete(&remote_segment::path(self.peers.local.cluster, name)).await {
+            match store.delete(&remote_segment::path(self.local.cluster, name)).await {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
                 Err(error) => return Err(text(RemoteError::new(&retired.remote, &error))),
             }

@@ -10,15 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
-use meridian_types::{Cookie, Fid, Layout, LayoutId, PlacedLayout, Planted, Ratio, Segment, VolumeId};
-use meridian_types::{NeedleKey, NodeId};
+use meridian_types::{
+    Cookie, Fid, Layout, LayoutId, NeedleKey, NodeId, PlacedLayout, Planted, Ratio, Segment, VolumeId,
+};
 use meridian_volume::{Division, IndexedNeedle, NeedleList, SegmentEncoder, SegmentName, VolumeError};
 use tokio::time::Instant;
 
 use super::Layouts;
 use super::call::{PIECE_SIZE_MAX, STREAMED_SIZE_MAX, SegmentCall, SegmentRequest};
 use super::reading::{coding_of, read_ranges};
-use crate::error::Refusal;
+use crate::nodes::SegmentRefusal;
 
 /// The bytes at each end of a data segment that are decoded through a new parity segment.
 const SAMPLE_SIZE: u64 = 64 << 10;
@@ -53,7 +54,7 @@ impl<'a> Stripes<'a> {
     /// See `SegmentEncoder::stripe`. The list is empty if the stripe is not full after `UNPAUSED_SIZE_MAX` bytes.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, String> {
         let (layouts, volume, mut encoder) = (self.layouts, self.volume, self.encoder.take().ok_or("it has failed")?);
-        layouts.pace.pause(self.began).await;
+        layouts.nodes.pause(self.began).await;
         self.began = Instant::now();
         let limit = self.done + UNPAUSED_SIZE_MAX;
         while let Some((index, needles)) = encoder.wanted() {
@@ -197,7 +198,7 @@ impl Layouts {
         }
         let current = || {
             let placed = self.record(volume).and_then(|record| record.layout(id).cloned());
-            let is_here = |it: &PlacedLayout| it.place(index).is_some_and(|place| place.node == self.peers.local.node);
+            let is_here = |it: &PlacedLayout| it.place(index).is_some_and(|place| place.node == self.local.node);
             placed.filter(is_here).ok_or("the segment is no longer assigned to this node")
         };
         let coding = coding_of(&current()?).clone();
@@ -210,7 +211,7 @@ impl Layouts {
                 (Instant::now(), draft.length()..segment.length.min(draft.length() + 2 * PIECE_SIZE_MAX));
             draft = draft.append(self.content(&current()?, index, range, false).await?).await.map_err(text)?;
             progress(draft.length());
-            self.pace.pause(began).await;
+            self.nodes.pause(began).await;
         }
         self.volumes.segment_files().finish_segment(draft, coding.generation, segment).await.map_err(text)
     }
@@ -265,7 +266,8 @@ impl Layouts {
                 index: place.index,
                 call: SegmentCall::Probe,
             };
-            if is_lost(place.node) || self.call_any(vec![place.node], request, Bytes::new()).await == Err(Refusal::Lost)
+            if is_lost(place.node)
+                || self.call_any(vec![place.node], request, Bytes::new()).await == Err(SegmentRefusal::Lost)
             {
                 lost.push(coding.keys_of(place.index.into()));
             }
@@ -325,7 +327,7 @@ impl Layouts {
         let stub = self.volumes.state(volume).ok_or("its stub is gone")?;
         let (generation, size_max) = (stub.header.generation, STREAMED_SIZE_MAX);
         let restoration = self.volumes.stubs().begin_restoration(volume).await.map_err(text)?;
-        let has_bytes = |node: &_| *node != self.peers.local.node;
+        let has_bytes = |node: &_| *node != self.local.node;
         let nodes: Vec<_> = self.file_nodes(volume).into_iter().filter(has_bytes).collect();
         let others = self.context.get().map(|context| context.datacenters()).unwrap_or_default();
         let (mut source, mut reasons) = (0, Vec::new());
@@ -361,7 +363,7 @@ impl Layouts {
                 source += 1;
             }
             progress(restoration.length());
-            self.pace.pause(began).await;
+            self.nodes.pause(began).await;
         }
         self.volumes.stubs().finish_restoration(restoration).await.map_err(text)
     }
