@@ -1,5 +1,7 @@
 //! Style rules that a tool can check: headers, names, lengths and the layout. Fails with a list of what to fix.
 
+#[path = "tidy/cycles.rs"]
+mod cycles;
 #[path = "tidy/layout.rs"]
 mod layout;
 #[path = "tidy/refusals.rs"]

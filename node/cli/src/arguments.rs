@@ -32,6 +32,17 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use meridian_server::version;
 use meridian_types::ReplicaCode;
+use mount::MountArgs;
+
+use crate::arguments::classes::ClassCommand;
+use crate::arguments::csi::{AgentArgs, CsiArgs};
+use crate::arguments::disks::DiskCommand;
+use crate::arguments::nfs::NfsArgs;
+use crate::arguments::operator::OperatorArgs;
+use crate::arguments::plan::PlanArgs;
+use crate::arguments::remotes::RemoteCommand;
+use crate::arguments::snapshots::SnapshotCommand;
+use crate::arguments::vdisk::VdiskArgs;
 
 pub use backup::BackupCommand;
 pub use bench::BenchArgs;
@@ -41,7 +52,6 @@ pub use drill::DrillArgs;
 pub use events::EventsCommand;
 pub use import::ImportCommand;
 pub use kms::{KeyPlace, KmsCommand};
-use mount::MountArgs;
 pub use secrets::SecretsCommand;
 pub use sso::SsoCommand;
 pub use users::{BucketCommand, GroupCommand, KeyCommand, Limit, PolicyCommand, UserCommand};
@@ -87,7 +97,7 @@ pub enum Command {
     Node(NodeArgs),
     /// List, add, drain and remove the data disks of nodes.
     #[command(subcommand)]
-    Disk(disks::DiskCommand),
+    Disk(DiskCommand),
     /// List, add, remove and forget the datacenters of a cluster.
     #[command(subcommand)]
     Dc(DatacenterCommand),
@@ -141,13 +151,13 @@ pub enum Command {
     Bucket(BucketCommand),
     /// Keep states of a bucket, as its owner or as an administrator.
     #[command(subcommand)]
-    Snapshot(snapshots::SnapshotCommand),
+    Snapshot(SnapshotCommand),
     /// Manage storage classes: in which datacenters and on which disks objects are, and whether they are compressed.
     #[command(subcommand)]
-    Class(classes::ClassCommand),
+    Class(ClassCommand),
     /// Register buckets in S3, Google Cloud Storage or Azure, for tiers, backups and cloud drives.
     #[command(subcommand)]
-    Remote(remotes::RemoteCommand),
+    Remote(RemoteCommand),
     /// Manage single sign-on with OpenID Connect providers.
     #[command(subcommand)]
     Sso(SsoCommand),
@@ -168,17 +178,17 @@ pub enum Command {
     /// MERIDIAN_SECRET_KEY, or from the ready file.
     Mount(MountArgs),
     /// Create, attach, snapshot, clone and fail over virtual disks.
-    Vdisk(vdisk::VdiskArgs),
+    Vdisk(VdiskArgs),
     /// Export a bucket by NFS version 3, until the process is stopped. The keys are read as for `mount`.
-    Nfs(nfs::NfsArgs),
+    Nfs(NfsArgs),
     /// Show the disks that each way of storing data needs, and what it survives. It needs no cluster.
-    Plan(plan::PlanArgs),
+    Plan(PlanArgs),
     /// Run the Kubernetes operator, which turns Bucket and AccessKey resources into buckets, keys and Secrets.
-    Operator(operator::OperatorArgs),
+    Operator(OperatorArgs),
     /// Run the CSI driver, which gives Kubernetes virtual disks and buckets as volumes.
-    Csi(csi::CsiArgs),
+    Csi(CsiArgs),
     /// Attach disks and mount buckets on this host for the CSI driver or Cinder. Stopping it ends these volumes.
-    Agent(csi::AgentArgs),
+    Agent(AgentArgs),
     /// Measure the speed of a cluster over S3 and the blob API. Everything that is read is verified.
     Bench(BenchArgs),
     /// Print a completion script for a shell.

@@ -26,7 +26,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::arguments::{Cli, Command, NodeArgs, ParkedCommand, ReplicationCommand, VolumeCommand};
+use crate::arguments::{Cli, Command, NodeArgs, ParkedCommand, ReplicationCommand, VolumeCommand, mount};
+use crate::consumers::{csi, nfs, operator, vdisk};
 
 /// Runs the command that `words` name. The first word is the name of the program. This function sets up the whole
 /// process, so call it once, before any thread starts.
@@ -34,7 +35,7 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
     private_files::restrict_new_files();
     without_huge_pages();
     with_all_descriptors();
-    let cli = Cli::parse_from(arguments::mount::words_of_helper(&words).unwrap_or(words));
+    let cli = Cli::parse_from(mount::words_of_helper(&words).unwrap_or(words));
     init_logging(matches!(cli.command, Command::Node(_)));
     if matches!(cli.command, Command::Node(NodeArgs { command: None, .. }) | Command::Dev(_)) {
         meridian_workers::end_process_on_panic();
@@ -146,19 +147,19 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
         Command::Import(command) => commands::import(&cli.connection, command).await,
         Command::Backup(command) => commands::backup(&cli.connection, command).await,
-        Command::Nfs(args) => consumers::nfs::nfs(&cli.connection, &args).await,
+        Command::Nfs(args) => nfs::nfs(&cli.connection, &args).await,
         Command::Mount(args) => commands::mount(&cli.connection, &args).await,
-        Command::Vdisk(args) => consumers::vdisk::vdisk(&cli.connection, args).await,
+        Command::Vdisk(args) => vdisk::vdisk(&cli.connection, args).await,
         Command::Plan(args) => plan::plan(&args, cli.connection.json),
         #[cfg(feature = "operator")]
-        Command::Operator(args) => consumers::operator::operator(&cli.connection, args).await,
+        Command::Operator(args) => operator::operator(&cli.connection, args).await,
         #[cfg(not(feature = "operator"))]
         Command::Operator(_) => {
             let advice = "this program was built without the operator: use that of `make build` or `make release`";
             Err(UsageError(advice.to_owned()).into())
         }
-        Command::Csi(args) => consumers::csi::csi(&cli.connection, &args).await,
-        Command::Agent(args) => consumers::csi::agent(&cli.connection, &args).await,
+        Command::Csi(args) => csi::csi(&cli.connection, &args).await,
+        Command::Agent(args) => csi::agent(&cli.connection, &args).await,
         Command::Bench(args) => bench::bench(&cli.connection, &args).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();

@@ -1,11 +1,9 @@
 //! `meridian bucket`: administration of buckets.
 
-pub(super) mod backup;
 mod events;
 mod fork;
 mod limits;
 mod restore;
-pub(super) mod snapshots;
 
 use std::process::ExitCode;
 
@@ -21,10 +19,11 @@ use meridian_types::short_bytes;
 
 use self::events::events;
 use super::inspect::{encode, time_of};
-use super::usage;
 use super::user::show;
 use crate::arguments::{BucketCommand, ConnectionArgs, Limit};
 use crate::client::AdminClient;
+use crate::commands::snapshots;
+use crate::commands::usage::{self, HEADER};
 use crate::output::{Table, table};
 
 pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Result<ExitCode> {
@@ -183,7 +182,7 @@ fn max_loss(bucket: &BucketInfo) -> String {
 }
 
 fn rows_of(buckets: &[BucketInfo]) -> Table {
-    let [objects, size, quota] = usage::HEADER;
+    let [objects, size, quota] = HEADER;
     let mut rows = table(&[
         "NAME",
         "OWNER",

@@ -7,12 +7,12 @@ use http::Method;
 use meridian_rest::{ClassInfo, ClassRequest};
 use meridian_server::UsageError;
 
-use super::short_bytes;
 use super::user::show;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::classes::{ClassArgs, ClassCommand};
 use crate::client::AdminClient;
 use crate::output::{Table, remark, table};
+use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/classes";
 

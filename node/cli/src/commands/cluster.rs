@@ -1,13 +1,12 @@
 //! `meridian init`, `meridian ready`, `meridian status`.
 
-pub(super) mod health;
-
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use meridian_env::{Clock, SystemClock};
 use meridian_maintenance::{Check, VerificationListing};
+use meridian_replication::short_bytes;
 use meridian_rest::{NodeSummary, Readiness, Status};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
@@ -17,9 +16,9 @@ use meridian_vdisk_api::Vdisk;
 use serde::Deserialize;
 
 use super::leaving_datacenters::lost_writes::time;
-use super::{layouts, short_bytes, verify};
 use crate::arguments::{ConnectionArgs, InitArgs};
 use crate::client::{AdminClient, find_ready, get_ready, read_ca};
+use crate::commands::{health, layouts, snapshots, verify};
 use crate::output::{say, say_json, table};
 
 /// Writes a cluster's configuration and prints how to run it.
@@ -121,7 +120,7 @@ pub async fn status(connection: &ConnectionArgs, details: bool) -> Result<ExitCo
     if details {
         print_details(&status)?;
     }
-    super::bucket::snapshots::say_held_space(status.histories.as_deref().unwrap_or_default())?;
+    snapshots::say_held_space(status.histories.as_deref().unwrap_or_default())?;
     match &status.vdisks {
         Some(vdisks) => print_recovery_points(vdisks)?,
         None => _ = say("The virtual disks can't be read now: try `meridian vdisk list`")?,

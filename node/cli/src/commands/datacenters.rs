@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_replication::{
-    AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress, short_count, short_duration,
+    AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress, short_bytes, short_count, short_duration,
 };
 use meridian_server::UsageError;
 use meridian_server::setup::new_datacenter::{ClusterFiles, DatacenterPlan};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{leaving_datacenters, short_bytes};
 use crate::arguments::datacenters::AddDatacenterArgs;
 use crate::arguments::{ConnectionArgs, DatacenterCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::commands::leaving_datacenters;
 use crate::output::{remark, say, say_json, table};
 
 /// `AGREED_POLL` is how often the command checks whether all datacenters know the new datacenter. `REMARK_INTERVAL` is

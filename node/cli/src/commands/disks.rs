@@ -11,11 +11,11 @@ use meridian_maintenance::{
 use meridian_replication::short_duration;
 use tokio::time::Instant;
 
-use super::short_bytes;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::disks::{DiskCommand, DiskName};
 use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
+use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/disks";
 const POLL: Duration = Duration::from_secs(1);

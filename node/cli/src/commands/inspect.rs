@@ -12,11 +12,11 @@ use meridian_replication::{
 use meridian_rest::Restored;
 use meridian_server::UsageError;
 
-use super::short_bytes;
 use super::user::show;
 use crate::arguments::{ConflictsArgs, ConnectionArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json, table};
+use meridian_replication::short_bytes;
 
 /// The deadline is long because a restore copies the bytes of an object.
 const RESTORE_DEADLINE: Duration = Duration::from_secs(6 * 3600);

@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_replication::{NodeListing, VolumeListing, short_duration};
+use meridian_replication::{NodeListing, VolumeListing, short_bytes, short_duration};
 use meridian_rest::DrainRequest;
 use meridian_server::UsageError;
 
-use super::{membership, short_bytes};
 use crate::arguments::{ConnectionArgs, NodeCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::commands::membership;
 use crate::output::{say, say_json, table};
 
 /// Lists the nodes of the datacenter, or drains, adds, removes or replaces one.

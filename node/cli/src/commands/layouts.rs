@@ -9,10 +9,10 @@ use meridian_maintenance::{ClassBytes, DatacenterLayouts, LayoutListing, NodeLay
 use meridian_replication::{TierStatus, short_duration};
 use tokio::time::Instant;
 
-use super::short_bytes;
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
+use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/volumes/layouts";
 const POLL: Duration = Duration::from_secs(1);

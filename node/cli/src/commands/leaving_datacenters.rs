@@ -22,11 +22,11 @@ use tokio::time::Instant;
 
 use self::lost_writes::{LostList, time};
 use super::secrets::advise_rotation;
-use super::short_bytes;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::datacenters::{ForgetDatacenterArgs, RemoveDatacenterArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json};
+use meridian_replication::short_bytes;
 
 /// How often the progress is requested, and how often it is printed.
 const POLL: Duration = Duration::from_secs(1);

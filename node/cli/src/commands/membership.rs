@@ -15,10 +15,10 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::secrets::advise_rotation;
-use super::short_bytes;
 use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json};
+use meridian_replication::short_bytes;
 
 /// How often the state of a leaving node is polled.
 const LEAVING_POLL: Duration = Duration::from_secs(1);

@@ -1,6 +1,7 @@
 //! The implementation of the `meridian` commands. Commands that act on a running cluster reach it only through its REST
 //! or S3 endpoints.
 
+pub(crate) mod backup;
 mod bucket;
 mod classes;
 mod cluster;
@@ -8,6 +9,7 @@ mod comparison;
 mod datacenters;
 mod disks;
 mod drill;
+pub(crate) mod health;
 mod import;
 mod inspect;
 mod inventory;
@@ -22,16 +24,21 @@ mod repair;
 mod replication;
 mod screen;
 mod secrets;
+pub(crate) mod snapshots;
+pub(crate) mod sso;
 mod usage;
 mod user;
 mod verify;
 mod workers;
 
-pub use bucket::backup::backup;
+pub use crate::commands::backup::backup;
+pub use crate::commands::snapshots::snapshot;
 pub use bucket::bucket;
-pub use bucket::snapshots::snapshot;
 pub use classes::class;
-pub use cluster::{health::health, init, ready, status};
+pub use cluster::{init, ready, status};
+
+pub use crate::commands::health::health;
+pub use crate::commands::sso::sso;
 pub use comparison::{replication_backlog, replication_verify};
 pub use datacenters::datacenter;
 pub use disks::disk;
@@ -49,7 +56,6 @@ pub use remotes::remote;
 pub use repair::repair;
 pub use replication::{replication_status, replication_wait};
 pub use secrets::secrets;
-pub use user::sso::sso;
 pub use user::{group, show, user};
 pub use verify::verify;
 pub use workers::workers;

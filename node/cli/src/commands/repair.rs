@@ -4,14 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use meridian_maintenance::RepairListing;
-use meridian_replication::{short_count, short_duration};
+use meridian_replication::{short_bytes, short_count, short_duration};
 use meridian_rest::RepairRequest;
 use meridian_server::config::NodeConfig;
 use meridian_server::node::{RecoveryReport, RecoveryRequest};
 
-use super::{short_bytes, verify};
 use crate::arguments::{ConnectionArgs, RecoverArgs, RepairCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::commands::verify;
 use crate::output::{remark, say, say_json, table};
 
 /// A small amount of deleted data on disk is normal. The summary does not show amounts below this size.

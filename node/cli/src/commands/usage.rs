@@ -5,9 +5,9 @@ use http::Method;
 use meridian_rest::{QuotaInfo, UsageInfo};
 use serde::de::DeserializeOwned;
 
-use super::short_bytes;
 use crate::arguments::Limit;
 use crate::client::AdminClient;
+use meridian_replication::short_bytes;
 
 /// The column headers for the values that `cells` returns.
 pub(super) const HEADER: [&str; 3] = ["OBJECTS", "SIZE", "QUOTA"];

@@ -1,7 +1,5 @@
 //! `meridian user` and `meridian group`.
 
-pub(super) mod sso;
-
 use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,9 +14,9 @@ use meridian_rest::{
 use serde::Serialize;
 
 use super::inspect::{encode, time_of};
-use super::usage;
 use crate::arguments::{ConnectionArgs, GroupCommand, KeyCommand, PolicyCommand, UserCommand};
 use crate::client::AdminClient;
+use crate::commands::usage::{self, HEADER};
 use crate::output::{Table, remark, say, say_json, table};
 
 const NO_BODY: Option<&()> = None;
@@ -257,7 +255,7 @@ fn created(made: &Created) -> String {
 }
 
 fn users_table(users: &[UserInfo]) -> Table {
-    let [objects, size, quota] = usage::HEADER;
+    let [objects, size, quota] = HEADER;
     let mut rows = table(&["NAME", "ID", "DISPLAY NAME", "EMAIL", "TENANT", objects, size, quota, "KEYS", "ADMIN"]);
     for user in users {
         let [objects, size, quota] = usage::cells(user.usage.as_ref(), &user.quota);

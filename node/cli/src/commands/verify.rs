@@ -8,10 +8,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use meridian_maintenance::{NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
 use meridian_replication::short_duration;
 
-use super::short_bytes;
 use crate::arguments::{ConnectionArgs, VerifyArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json, table};
+use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.

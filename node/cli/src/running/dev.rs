@@ -10,16 +10,16 @@ use futures::future::try_join_all;
 use meridian_server::UsageError;
 use meridian_server::config::{BlobAuthSetting, LimitsSection, NodeConfig, RestSection};
 use meridian_server::node::{ProcessMemory, RunningNode};
-use meridian_server::private_files;
-use meridian_server::private_files::write_atomically;
+use meridian_server::private_files::{self, write_atomically};
 use meridian_server::setup::sites::EqualSites;
 use meridian_server::setup::{ClusterPlan, ReadyFile, node_files, read_ready};
 
 use super::panic_if_requested;
-use super::restart::{self, Restart};
+use super::restart::Restart;
 use crate::arguments::DevArgs;
 use crate::client::development_directory;
 use crate::output::{remark, say};
+use crate::running::restart;
 use crate::signals::StopSignals;
 
 /// How long to wait for all datacenters to become ready.

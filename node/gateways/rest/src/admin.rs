@@ -2,7 +2,7 @@
 //!
 //! Invariants: every admin request is signed with SigV4 (service `meridian`), using an access key that has the admin
 //! policy, or the session of an administrator from single sign-on; an error response does not reveal which access keys
-//! exist, nor which check failed. Only histories and virtual disks are open to their owners (`buckets::permit`),
+//! exist, nor which check failed. Only histories and virtual disks are open to their owners (`permit`),
 //! and a few calls to drivers (`drivers`).
 
 mod audit;
@@ -22,9 +22,12 @@ mod jobs;
 pub(crate) mod kms;
 mod layout_rules;
 pub(crate) mod nodes;
+pub(crate) mod permit;
 pub(crate) mod remotes;
 pub(crate) mod replication;
+pub(crate) mod restores;
 pub(crate) mod secrets;
+pub(crate) mod snapshots;
 pub(crate) mod sso;
 pub(crate) mod status;
 pub(crate) mod usage;
@@ -41,6 +44,9 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use drivers::{Driver, is_for_drivers};
+use handlers::AdminRoutes;
+use history::History;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use meridian_events::RuleReport;
 use meridian_http_api::{AccessExplanation, AccessQuestion, Caller, TooMany, refuse};
@@ -50,17 +56,15 @@ use meridian_maintenance::Maintenance;
 use meridian_object::{BucketRow, Identity, ObjectError, Objects, SessionError};
 use meridian_replication::Replication;
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
+use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
 use serde::{Deserialize, Serialize};
+use status::{Status, WorkerListing};
 use subtle::ConstantTimeEq;
 use utoipa::ToSchema;
 
+use crate::admin::audit::Audited;
+use crate::admin::permit::{Permit, is_for_owners};
 use crate::openapi::Routes;
-use buckets::permit::{Permit, is_for_owners};
-use drivers::{Driver, is_for_drivers};
-use handlers::AdminRoutes;
-use history::History;
-use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
-use status::{Status, WorkerListing};
 
 /// Longest admin request body, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;
@@ -179,8 +183,8 @@ pub(crate) fn routes() -> Routes<AdminState> {
         sso::routes,
         kms::routes,
         buckets::routes,
-        buckets::snapshots::routes,
-        buckets::restores::routes,
+        snapshots::routes,
+        restores::routes,
         classes::routes,
         remotes::routes,
         events::routes,
@@ -232,7 +236,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
                 parts.extensions.insert(permit);
                 parts.extensions.insert(SignedWith(secret));
                 let audited = match audit::begin(&state, &parts, &access_key, (session, is_admin)).await {
-                    Ok(entry) => audit::Audited::new(entry),
+                    Ok(entry) => Audited::new(entry),
                     Err(failure) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
                 };
                 parts.extensions.insert(audited.clone());

@@ -25,8 +25,10 @@ use meridian_sigv4::Verifier;
 use serde_json::Value;
 
 use crate::admin::{AdminKeys, NodeView, SIGV4_SERVICE};
+use crate::blob::picture::Pictures;
 use crate::openapi::{Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 use crate::operations::BlobOperation;
+
 pub use assign::Assigned;
 pub use authority::BlobAuth;
 pub(crate) use authority::{Authority, NotAllowed};
@@ -47,7 +49,7 @@ pub(crate) struct BlobState {
     /// The URL scheme of this port: `http` or `https`. Redirects to other nodes use it too, because all nodes are
     /// configured alike.
     pub(crate) scheme: &'static str,
-    pictures: picture::Pictures,
+    pictures: Pictures,
 }
 
 impl BlobState {
@@ -62,7 +64,7 @@ impl BlobState {
         // Clients can protect an unsigned body with Content-MD5.
         let verifier = Arc::new(Verifier::new(SIGV4_SERVICE).allow_unsigned_payload());
         let scheme = if secure { "https" } else { "http" };
-        Self { objects, blobs, keys, view, verifier, auth, scheme, pictures: picture::Pictures::default() }
+        Self { objects, blobs, keys, view, verifier, auth, scheme, pictures: Pictures::default() }
     }
 }
 

@@ -27,7 +27,6 @@ mod server;
 
 pub use admin::backups::{BackupDestinations, BackupRestoreRequest};
 pub use admin::buckets::forks::{ForkInfo, ForkRequest};
-pub use admin::buckets::snapshots::{SnapshotLockRequest, SnapshotRequest, WindowRequest};
 pub use admin::buckets::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest,
     LossBudgetInfo, TakenOver, WritesAtRisk,
@@ -43,6 +42,7 @@ pub use admin::secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
     StepReport, VersionListing,
 };
+pub use admin::snapshots::{SnapshotLockRequest, SnapshotRequest, WindowRequest};
 pub use admin::sso::{ProviderInfo, ProviderRequest};
 pub use admin::status::{
     FailingWorker, LocalVolume, MuteRequest, NodeSummary, PartitionSummary, ShortVolume, Status, WorkerListing,

@@ -27,15 +27,16 @@ use meridian_sigv4::Verifier;
 use meridian_workers::Workers;
 use serde_json::Value;
 use tower::ServiceExt;
+use unread::end_with_unread_body;
 
 use crate::admin::history::History;
-use crate::admin::{self, AdminKeys, AdminState, NodeView, Readiness};
+use crate::admin::status::HealthWatch;
+use crate::admin::{self, AdminKeys, AdminState, NodeView, Readiness, SIGV4_SERVICE};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
 use crate::console::{self, ConsoleState, PublicAddresses, isolate, respond_to_s3, uri_for_s3};
 use crate::files;
 use crate::metrics::{NodeMetrics, RequestKind};
 use crate::openapi::{Description, Document, JSON, Routes};
-use unread::end_with_unread_body;
 
 /// How long a connection may take to send the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -233,7 +234,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         maintenance: config.maintenance.clone(),
         objects: config.objects.clone(),
         keys: Arc::clone(&config.keys),
-        verifier: Arc::new(Verifier::new(admin::SIGV4_SERVICE)),
+        verifier: Arc::new(Verifier::new(SIGV4_SERVICE)),
         unauthenticated: Arc::clone(&config.unauthenticated),
         history: Arc::clone(history),
         imports: Arc::clone(&config.imports),
@@ -241,7 +242,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         drives: config.drives.clone(),
         audit: config.audit.clone(),
     };
-    config.workers.spawn(admin::status::HealthWatch::new(admin_state.clone(), Arc::clone(&config.metrics)));
+    config.workers.spawn(HealthWatch::new(admin_state.clone(), Arc::clone(&config.metrics)));
     let Apis { open: open_routes, admin, console, blob, files, document } = Apis::new();
     let open = OpenState {
         view: Arc::clone(&config.view),

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::{PAGE_DEADLINE, PROGRESS_INTERVAL};
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;
-use crate::commands::short_bytes;
 use crate::output::{remark, say, say_json, table};
+use meridian_replication::short_bytes;
 
 /// Lost writes without duplicates, by bucket, key, version, time and ETag.
 #[derive(Debug, Default)]

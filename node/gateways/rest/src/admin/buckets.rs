@@ -1,9 +1,6 @@
 //! Administration of buckets, for the `meridian bucket` commands.
 
 pub(crate) mod forks;
-pub(super) mod permit;
-pub(super) mod restores;
-pub(crate) mod snapshots;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -16,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use self::forks::ForkInfo;
-use self::permit::Permit;
 use super::AdminState;
 use super::drives::{CACHE_SIZE_BYTES_DEFAULT, DriveInfo, DriveSettings};
 use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
+use crate::admin::permit::Permit;
 
 /// A bucket; field names are part of the interface.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

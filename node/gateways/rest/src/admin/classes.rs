@@ -11,8 +11,9 @@ use meridian_types::{DatacenterId, LayoutRule, ReplicaCode, Scope};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
-use super::{AdminState, layout_rules};
+use crate::admin::layout_rules;
 
 /// The first digit of a replica code counts the other datacenters of a class.
 const DATACENTERS_MAX: usize = 10;

@@ -18,9 +18,9 @@ use utoipa::ToSchema;
 
 use super::AdminState;
 use super::audit::Audited;
-use super::buckets::permit::Permit;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
+use crate::admin::permit::Permit;
 
 /// A user; field names are part of the interface.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

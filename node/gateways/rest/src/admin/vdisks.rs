@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::AdminState;
-use super::buckets::permit::Permit;
 use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
+use crate::admin::permit::Permit;
 use crate::openapi::{Described, Description, JSON, QueryResult};
 
 const SHOW: &str = "s3:ListBucket";

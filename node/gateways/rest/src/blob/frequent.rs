@@ -9,7 +9,8 @@ use axum::response::Response;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::{BlobState, assign, read, write};
+use super::BlobState;
+use crate::blob::{assign, read, write};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrequentCall {

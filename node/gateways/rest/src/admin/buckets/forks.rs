@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::BucketInfo;
-use super::permit::Permit;
 use crate::admin::AdminState;
 use crate::admin::handlers::{Refusal, Reply, Sent};
+use crate::admin::permit::Permit;
 
 /// A request to fork a bucket.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -11,8 +11,9 @@ use meridian_workers::{Next, WorkError, Worker};
 use metrics::Label;
 use tokio::time::Instant;
 
-use super::{AdminState, examined};
+use super::examined;
 use crate::NodeMetrics;
+use crate::admin::AdminState;
 
 /// The pause between two rounds while a check is recorded, and between two looks of the other nodes.
 const SHORT_PAUSE: Duration = Duration::from_secs(2);

@@ -70,15 +70,15 @@ fn path(bucket: &str, below: &str) -> String {
     format!("/admin/v1/buckets/{}/{below}", encode(bucket))
 }
 
-pub(super) async fn history_of(client: &AdminClient, bucket: &str) -> Result<BucketHistory> {
+pub(crate) async fn history_of(client: &AdminClient, bucket: &str) -> Result<BucketHistory> {
     client.get(&path(bucket, "history")).await
 }
 
-pub(super) async fn set_window(client: &AdminClient, bucket: &str, window_ms: Option<u64>) -> Result<BucketHistory> {
+pub(crate) async fn set_window(client: &AdminClient, bucket: &str, window_ms: Option<u64>) -> Result<BucketHistory> {
     client.put(&path(bucket, "history"), &WindowRequest { window_ms }, DEADLINE).await
 }
 
-pub(super) fn summary(history: &BucketHistory) -> String {
+pub(crate) fn summary(history: &BucketHistory) -> String {
     let since = history.since_unix_ms.map(|since| format!(" Every moment since {} can be read.", time_of(since)));
     let mut lines = vec![format!("History: {}.{}", window(history), since.unwrap_or_default())];
     lines.push(match history.schedule {

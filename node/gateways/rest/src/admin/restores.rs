@@ -7,9 +7,9 @@ use meridian_types::ObjectKey;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::permit::Permit;
 use crate::admin::AdminState;
 use crate::admin::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use crate::admin::permit::Permit;
 use crate::openapi::QueryResult;
 
 const RESTORE: &str = "meridian:RestoreBucket";
@@ -28,7 +28,7 @@ struct Between {
     after: Option<String>,
 }
 
-pub(in crate::admin) fn routes(routes: AdminRoutes) -> AdminRoutes {
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
         .post("buckets/{bucket}/restore", start, "startRestore", "Restore a bucket, or retry its failed restore")
         .get("buckets/{bucket}/restore", show, "showRestore", "Show the newest restore in this datacenter")

@@ -7,9 +7,9 @@ use meridian_object::Schedule;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::permit::Permit;
 use crate::admin::AdminState;
 use crate::admin::handlers::{AdminRoutes, Done, Reply, Sent};
+use crate::admin::permit::Permit;
 use crate::openapi::QueryResult;
 
 const LIST: &str = "meridian:ListSnapshots";
@@ -50,7 +50,7 @@ struct ActivityQuery {
     steps: u32,
 }
 
-pub(in crate::admin) fn routes(routes: AdminRoutes) -> AdminRoutes {
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
         .get("histories", list, "listBucketHistories", "List the buckets with a window or holds, and their space")
         .get("buckets/{bucket}/history", show, "showBucketHistory", "Show the window, the snapshots and their space")

@@ -40,7 +40,7 @@ pub async fn health(connection: &ConnectionArgs, command: &HealthCommand) -> Res
 }
 
 /// A check in two lines: what is wrong, and the next step.
-pub(super) fn lines(check: &Check, now_unix_ms: u64) -> String {
+pub(crate) fn lines(check: &Check, now_unix_ms: u64) -> String {
     let Check { id, datacenter, text, next_step, .. } = check;
     let severity = match check.severity {
         _ if check.is_muted() => "muted",

@@ -7,9 +7,9 @@ use http::Method;
 use meridian_object::{ClaimMapping, ProviderSettings};
 use meridian_rest::{ProviderInfo, ProviderRequest, RightsChanged};
 
-use super::{show, warn_unconfirmed};
 use crate::arguments::{ConnectionArgs, SsoCommand};
 use crate::client::AdminClient;
+use crate::commands::user::{show, warn_unconfirmed};
 use crate::output::{Table, table};
 
 const PATH: &str = "/admin/v1/providers";

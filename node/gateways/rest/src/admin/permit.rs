@@ -21,7 +21,7 @@ const OWNER_PATHS: &[&str] = &["activity", "diff", "fork", "history", "restore",
 
 /// The signer of a request.
 #[derive(Clone)]
-pub(in crate::admin) enum Permit {
+pub(super) enum Permit {
     Administrator,
     User {
         access_key: String,
@@ -74,7 +74,7 @@ fn forbidden(action: &str) -> Refusal {
     Refusal::new(StatusCode::FORBIDDEN, reason)
 }
 
-pub(in crate::admin) fn is_for_owners(parts: &Parts) -> bool {
+pub(super) fn is_for_owners(parts: &Parts) -> bool {
     let route = parts.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
     let below = route.and_then(|route| route.strip_prefix("/admin/v1/buckets/{bucket}/")?.split('/').next());
     below.is_some_and(|below| OWNER_PATHS.contains(&below))
