@@ -93,7 +93,7 @@ mod tests {
     const CONFIRMED: [u32; 0] = [];
 
     /// The nodes that node 1 waits for in a datacenter of `nodes` nodes, of which the first `voters` vote.
-    fn waits_for(disk: DiskState, (voters, nodes): (u32, u32), responded: &[(u32, DiskState)]) -> Vec<u32> {
+    fn waits_for(disk: DiskState, voters: u32, nodes: u32, responded: &[(u32, DiskState)]) -> Vec<u32> {
         let first = |count: u32| (1..=count).map(NodeId).collect::<BTreeSet<_>>();
         let boot = Boot { node: NodeId(1), disk, voters: &first(voters), nodes: &first(nodes) };
         let responded = responded.iter().map(|(node, disk)| (NodeId(*node), *disk)).collect();
@@ -102,12 +102,12 @@ mod tests {
 
     #[test]
     fn a_node_with_an_intact_disk_counts_itself_towards_the_majority() {
-        assert_eq!(waits_for(INTACT, (3, 3), &[]), [2, 3]);
-        assert_eq!(waits_for(INTACT, (3, 3), &[(3, INTACT)]), CONFIRMED);
-        assert_eq!(waits_for(INTACT, (3, 3), &[(3, UNUSED)]), [2], "an unused disk must not count");
-        assert_eq!(waits_for(INTACT, (5, 7), &[(2, INTACT), (7, INTACT)]), [3, 4, 5], "a non-voter must not count");
-        assert_eq!(waits_for(INTACT, (1, 1), &[]), CONFIRMED);
-        assert_eq!(waits_for(INTACT, (1, 2), &[]), CONFIRMED, "the only voter must not wait");
+        assert_eq!(waits_for(INTACT, 3, 3, &[]), [2, 3]);
+        assert_eq!(waits_for(INTACT, 3, 3, &[(3, INTACT)]), CONFIRMED);
+        assert_eq!(waits_for(INTACT, 3, 3, &[(3, UNUSED)]), [2], "an unused disk must not count");
+        assert_eq!(waits_for(INTACT, 5, 7, &[(2, INTACT), (7, INTACT)]), [3, 4, 5], "a non-voter must not count");
+        assert_eq!(waits_for(INTACT, 1, 1, &[]), CONFIRMED);
+        assert_eq!(waits_for(INTACT, 1, 2, &[]), CONFIRMED, "the only voter must not wait");
     }
 
     #[test]
@@ -130,14 +130,14 @@ mod tests {
     #[test]
     fn a_node_with_an_unused_disk_waits_for_an_intact_majority_or_for_all_voters() {
         assert_eq!(
-            waits_for(UNUSED, (3, 3), &[(3, INTACT)]),
+            waits_for(UNUSED, 3, 3, &[(3, INTACT)]),
             [2],
             "must wait for node 2, which may have the last copy of a committed entry"
         );
-        assert_eq!(waits_for(UNUSED, (3, 3), &[(2, UNUSED), (3, UNUSED)]), CONFIRMED, "a new datacenter must start");
-        assert_eq!(waits_for(UNUSED, (5, 5), &[(2, INTACT), (3, INTACT), (5, INTACT)]), CONFIRMED);
-        assert_eq!(waits_for(UNUSED, (5, 5), &[(2, UNUSED), (3, INTACT), (5, INTACT)]), [4]);
-        assert_eq!(waits_for(UNUSED, (1, 1), &[]), CONFIRMED);
-        assert_eq!(waits_for(UNUSED, (1, 2), &[]), [2], "must wait for node 2, which may remember node 1");
+        assert_eq!(waits_for(UNUSED, 3, 3, &[(2, UNUSED), (3, UNUSED)]), CONFIRMED, "a new datacenter must start");
+        assert_eq!(waits_for(UNUSED, 5, 5, &[(2, INTACT), (3, INTACT), (5, INTACT)]), CONFIRMED);
+        assert_eq!(waits_for(UNUSED, 5, 5, &[(2, UNUSED), (3, INTACT), (5, INTACT)]), [4]);
+        assert_eq!(waits_for(UNUSED, 1, 1, &[]), CONFIRMED);
+        assert_eq!(waits_for(UNUSED, 1, 2, &[]), [2], "must wait for node 2, which may remember node 1");
     }
 }

@@ -126,7 +126,8 @@ mod tests {
     fn work(
         round: &mut VerifyRound,
         files: &[FileToVerify],
-        (mut now_ms, until_ms): (u64, u64),
+        mut now_ms: u64,
+        until_ms: u64,
         piece: u64,
     ) -> Vec<Vec<u64>> {
         let mut read_at = vec![Vec::new(); files.len()];
@@ -185,9 +186,9 @@ mod tests {
             let files = files(&lengths);
             let mut round = VerifyRound::new(0);
             let half = PERIOD_MS * 2;
-            let mut read_at = work(&mut round, &files, (0, half), piece);
+            let mut read_at = work(&mut round, &files, 0, half, piece);
             // The node is away for a while: this round is late, and catches up.
-            let later = work(&mut round, &files, (half + stop_ms, half * 2), piece);
+            let later = work(&mut round, &files, half + stop_ms, half * 2, piece);
             read_at.iter_mut().zip(later).for_each(|(all, later)| all.extend(later));
             for (file, times) in files.iter().zip(read_at).filter(|(file, _)| file.length > 0) {
                 prop_assert!(times.len() >= 4, "{file:?} was read at {times:?}");

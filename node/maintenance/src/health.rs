@@ -75,7 +75,7 @@ impl Log {
         }
     }
 
-    fn add_event(&mut self, unix_ms: u64, change: &str, (id, subject, text): (&str, &str, &str)) {
+    fn add_event(&mut self, unix_ms: u64, change: &str, id: &str, subject: &str, text: &str) {
         let [change, id, subject, text] = [change, id, subject, text].map(str::to_owned);
         self.events.push(HealthEvent { unix_ms, change, id, subject, text });
         self.events.retain(|event| event.unix_ms + EVENT_AGE_MS_MAX > unix_ms);
@@ -94,7 +94,7 @@ impl Log {
         let mut is_due = checks != before && now_ms.abs_diff(self.present.stored_ms) >= TEXT_AGE_MS_MAX;
         for (change, these, others) in [("cleared", &before, &checks), ("raised", &checks, &before)] {
             for check in these.iter().filter(|check| !others.iter().any(|it| it.is_same(check))) {
-                self.add_event(now_ms, change, (&check.id, &check.subject, &check.text));
+                self.add_event(now_ms, change, &check.id, &check.subject, &check.text);
                 is_due = true;
             }
         }
@@ -106,7 +106,7 @@ impl Log {
     fn mute(&mut self, id: &str, for_ms: u64, now_ms: u64) {
         self.present.mutes.insert(id.to_owned(), now_ms + for_ms);
         self.present.mutes.retain(|_, until| *until > now_ms);
-        self.add_event(now_ms, if for_ms > 0 { "muted" } else { "unmuted" }, (id, "", ""));
+        self.add_event(now_ms, if for_ms > 0 { "muted" } else { "unmuted" }, id, "", "");
     }
 }
 

@@ -240,16 +240,20 @@ impl Nodes {
     pub fn content(&self, node: NodeId, name: String) -> RemovedNode {
         self.content_among(
             &self.local.control.volumes(),
-            (&self.local.control.mirroring().mirrors(), &self.local.control.segment_nodes()),
-            (node, name),
+            &self.local.control.mirroring().mirrors(),
+            &self.local.control.segment_nodes(),
+            node,
+            name,
         )
     }
 
     pub(crate) fn content_among(
         &self,
         volumes: &[VolumeRecord],
-        (mirrors, segment_bytes): (&BTreeMap<VolumeId, NodeId>, &meridian_topology::SegmentNodes),
-        (node, name): (NodeId, String),
+        mirrors: &BTreeMap<VolumeId, NodeId>,
+        segment_bytes: &meridian_topology::SegmentNodes,
+        node: NodeId,
+        name: String,
     ) -> RemovedNode {
         let held = volumes.iter().filter(|volume| volume.is_on(node));
         let is_stub = |volume: VolumeId| self.local.control.layouts(volume).is_some_and(|it| it.wants_stubs());

@@ -137,7 +137,7 @@ async fn the_list_of_lost_writes_matches_the_records_of_the_clients() -> Result<
     println!("{}", forget(cluster, "dc-b", &["dc-a"]).await?);
     let (listed, summary) = read_list(&cluster.directory().join("dc-a-lost.jsonl"))?;
     ensure!(!listed.is_empty(), "no write is listed, although some bytes have never left dc-a");
-    check(cluster, &writes, &unknown, (&listed, &summary)).await?;
+    check(cluster, &writes, &unknown, &listed, &summary).await?;
 
     // The survivors continue alone: nothing waits for the lost datacenter any more.
     cluster.s3("dc-c").put(BUCKET, "after", "written after the loss").await?;
@@ -257,7 +257,8 @@ async fn check(
     cluster: &Cluster,
     writes: &BTreeMap<String, Vec<Write>>,
     unknown: &BTreeMap<String, u64>,
-    (listed, summary): (&BTreeMap<String, Value>, &Value),
+    listed: &BTreeMap<String, Value>,
+    summary: &Value,
 ) -> Result<()> {
     let known_until_ms = summary["known_until_ms"].as_u64().context("a time")?;
     let (b, c) = (cluster.s3("dc-b"), cluster.s3("dc-c"));

@@ -51,7 +51,7 @@ async fn served(nodes: &[S3], first: usize, method: Method, path: &str, body: &B
     }
 }
 
-async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Result<()> {
+async fn read(nodes: &[S3], first: usize, key: &str, expected: &Bytes) -> Result<()> {
     let found = served(nodes, first, Method::GET, &object_path(BUCKET, key), &Bytes::new()).await?;
     ensure!(found.status == StatusCode::OK, "can't read acknowledged {key}: {} {}", found.status, found.text());
     ensure!(found.body == *expected, "{key} has wrong content");
@@ -69,10 +69,10 @@ async fn client(name: String, nodes: Vec<S3>, stop: Arc<AtomicBool>) -> Result<O
         let key = format!("{name}/{index:05}");
         let body = Bytes::from(format!("{key} ").repeat(1 + index % 11 * 200));
         served(&nodes, index, Method::PUT, &object_path(BUCKET, &key), &body).await?.ok()?;
-        read(&nodes, index + 1, (&key, &body)).await?;
+        read(&nodes, index + 1, &key, &body).await?;
         written.insert(key, body);
         let older = format!("{name}/{:05}", index / 2);
-        read(&nodes, index + 2, (&older, &written[&older])).await?;
+        read(&nodes, index + 2, &older, &written[&older]).await?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(written)
@@ -134,7 +134,7 @@ async fn nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_le
     cluster.wait_replicated("dc-a,dc-b", &[])?;
     for nodes in [FIRST, SECOND] {
         let nodes = clients(&cluster, nodes);
-        let reads = written.iter().enumerate().map(|(index, (key, body))| read(&nodes, index, (key, body)));
+        let reads = written.iter().enumerate().map(|(index, (key, body))| read(&nodes, index, key, body));
         stream::iter(reads).buffer_unordered(READS_AT_ONCE).try_collect::<()>().await?;
     }
     println!("{} objects were written during the upgrade", written.len());

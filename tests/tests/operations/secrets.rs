@@ -34,7 +34,7 @@ const SETTLED: Duration = Duration::from_secs(120);
 type Written = BTreeMap<String, Bytes>;
 
 /// Sends a request to one node after the other, as a load balancer does, until one serves it.
-async fn served(nodes: &[S3], first: usize, (method, path): (Method, &str), body: &Bytes) -> Result<HttpResponse> {
+async fn served(nodes: &[S3], first: usize, method: Method, path: &str, body: &Bytes) -> Result<HttpResponse> {
     let headers: &[(&str, &str)] = if method == Method::PUT { &[ENCRYPTED] } else { &[] };
     let (began, mut attempt) = (Instant::now(), first);
     loop {
@@ -47,8 +47,8 @@ async fn served(nodes: &[S3], first: usize, (method, path): (Method, &str), body
     }
 }
 
-async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Result<()> {
-    let found = served(nodes, first, (Method::GET, &object_path(BUCKET, key)), &Bytes::new()).await?;
+async fn read(nodes: &[S3], first: usize, key: &str, expected: &Bytes) -> Result<()> {
+    let found = served(nodes, first, Method::GET, &object_path(BUCKET, key), &Bytes::new()).await?;
     ensure!(found.status == StatusCode::OK, "can't read acknowledged {key}: {} {}", found.status, found.text());
     ensure!(found.body == *expected, "{key} has wrong content");
     Ok(())
@@ -75,11 +75,11 @@ impl Clients {
                     }
                     let key = format!("{client}/{index:05}");
                     let body = Bytes::from(format!("{key} ").repeat(1 + index % 7 * 100));
-                    served(&nodes, index, (Method::PUT, &object_path(BUCKET, &key)), &body).await?.ok()?;
-                    read(&nodes, index + 1, (&key, &body)).await?;
+                    served(&nodes, index, Method::PUT, &object_path(BUCKET, &key), &body).await?.ok()?;
+                    read(&nodes, index + 1, &key, &body).await?;
                     written.insert(key, body);
                     let older = format!("{client}/{:05}", index / 2);
-                    read(&nodes, index + 2, (&older, &written[&older])).await?;
+                    read(&nodes, index + 2, &older, &written[&older]).await?;
                     count.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -230,7 +230,7 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     wait_complete(&cluster).await?;
     let nodes = user_clients(&cluster, &nodes);
     for (index, object) in written.iter().enumerate() {
-        read(&nodes, index, (object.0, object.1)).await?;
+        read(&nodes, index, object.0, object.1).await?;
     }
     read_blob(&cluster, "dc-a-2", &old_blob).await?;
     println!("{} objects were written during the rotations", written.len());

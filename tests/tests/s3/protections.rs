@@ -237,7 +237,7 @@ impl<'c> Trial<'c> {
         blobs.call(Method::PUT, &format!("/{fid}"), &[], "blob").await?.ok()?;
         let mut faults = Vec::new();
         for phase in self.rows.chunk_by(|one, other| uses_object(&one.1) == uses_object(&other.1)) {
-            let checks = phase.iter().map(|row| self.check((datacenter, &admin), row, &fid));
+            let checks = phase.iter().map(|row| self.check(datacenter, &admin, row, &fid));
             let found: Vec<Vec<String>> = stream::iter(checks).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
             faults.extend(found.concat());
         }
@@ -247,7 +247,8 @@ impl<'c> Trial<'c> {
     /// Sends the request of one row, and returns what went wrong.
     async fn check(
         &self,
-        (datacenter, admin): (&str, &S3),
+        datacenter: &str,
+        admin: &S3,
         (operation, row, directory): &(String, Row, usize),
         fid: &str,
     ) -> Result<Vec<String>> {

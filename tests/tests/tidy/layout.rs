@@ -1,12 +1,12 @@
 //! The rules that keep the layout readable: layers, types of a bounded size, and a room for each kind of bucket. Test
 //! code is exempt.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::source::{SourceFile, closing, end_of_item, outermost, shipped_files};
-use crate::{PURE_CRATES, demand_none, root, rust_files, shown};
+use crate::source::{SourceFile, closing, outermost, shipped_files};
+use crate::{PURE_CRATES, demand_none, root, shown};
 
 /// The folders of the workspace, the lowest layer first. A crate may depend on the crates of its own and of lower
 /// layers. Cargo itself refuses a cycle inside a layer.

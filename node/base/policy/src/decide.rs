@@ -95,7 +95,7 @@ pub fn decide(caller: Caller<'_>, question: Question<'_>, target: Target<'_>) ->
     }
     let Caller::User(user) = caller else { return true };
     let policy = target.policy.filter(|_| said && is_own);
-    may_by_itself(user, policy, target.bucket_owner, (action, resource, context))
+    may_by_itself(user, policy, target.bucket_owner, action, resource, context)
 }
 
 /// Whether a statement denies the request. This is for effects that need no `Allow` of their own.
@@ -125,12 +125,7 @@ pub fn decide_assume(caller: &UserCaller, role: &str, account: &str, trust: &Pol
     let is_allowed = |action| {
         let visitor = Visitor { caller: Caller::User(caller), owner: account };
         trust.effect(Some(visitor), action, role, context) == Some(Effect::Allow)
-            && may_by_itself(
-                caller,
-                Some(trust).filter(|_| caller.account == account),
-                account,
-                (action, role, context),
-            )
+            && may_by_itself(caller, Some(trust).filter(|_| caller.account == account), account, action, role, context)
     };
     let has_tags = context.get("aws:TagKeys").is_some_and(|keys| !keys.is_empty());
     is_allowed("sts:AssumeRole") && (!has_tags || is_allowed("sts:TagSession"))
@@ -173,7 +168,9 @@ fn may_by_itself(
     user: &UserCaller,
     policy: Option<&Policy>,
     owner: &str,
-    (action, resource, context): (&str, &str, &Context),
+    action: &str,
+    resource: &str,
+    context: &Context,
 ) -> bool {
     let (own, session) = (of_user(user, action, resource, context), of_session(user, action, resource, context));
     if own == Some(Effect::Deny) || session == Some(Effect::Deny) {

@@ -100,7 +100,7 @@ pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Re
                 }
                 RotateCommand::Certificates { dir, new_ca, retire, days, .. } => {
                     let directory = directory(connection, dir)?;
-                    rotation.renew(&directory, (new_ca, retire), days).await?;
+                    rotation.renew(&directory, new_ca, retire, days).await?;
                 }
             }
         }
@@ -257,7 +257,7 @@ impl Rotation<'_> {
     }
 
     /// Replaces the certificates of all nodes, and revokes the old ones. With `new_ca`, also replaces the CA.
-    async fn renew(&self, directory: &Path, (new_ca, retire): (bool, bool), days: u32) -> Result<()> {
+    async fn renew(&self, directory: &Path, new_ca: bool, retire: bool, days: u32) -> Result<()> {
         let ca = CaDirectory::open(directory, if new_ca { "ca.pem" } else { "ca.key" })?;
         let silent = |listing: &SecretsListing| {
             let silent = listing.nodes.iter().filter(|node| node.problem.is_some());
@@ -268,7 +268,7 @@ impl Rotation<'_> {
             let trusted = ca.prepare_next()?;
             let proof = ca.authority().and_then(|present| present.endorse(&trusted)).ok();
             let endorsement = proof.map(|proof| (proof.certificate_pem, proof.key_pem));
-            self.install((&trusted, endorsement), &self.places().await?, None).await?;
+            self.install(&trusted, endorsement, &self.places().await?, None).await?;
             ca.take_next(&trusted)?;
         }
         let authority = ca.authority()?;
@@ -277,10 +277,10 @@ impl Rotation<'_> {
         let newest = nodes.iter().filter_map(|node| node.certificate_issued_unix_ms).max().unwrap_or(0);
         let mut validity = Validity::from_now(days);
         validity.issued_unix_ms = validity.issued_unix_ms.max(newest.saturating_add(1));
-        self.install((authority.certificate_pem(), None), &self.places().await?, Some((&authority, validity))).await?;
+        self.install(authority.certificate_pem(), None, &self.places().await?, Some((&authority, validity))).await?;
         if retire {
             let present = ca.present()?;
-            self.install((&present, None), &self.places().await?, None).await?;
+            self.install(&present, None, &self.places().await?, None).await?;
             ca.trust(&present)?;
         }
         // A node that loses its data directory falls back to the files in `tls`, which are about to be revoked.
@@ -288,7 +288,7 @@ impl Rotation<'_> {
         for node in &nodes {
             let home = directory.join(&node.datacenter).join(&node.node);
             if home.join("tls").is_dir() {
-                write_certificate(&authority, &home, (&node.node, &node.datacenter), validity)?;
+                write_certificate(&authority, &home, &node.node, &node.datacenter, validity)?;
             }
         }
         let without = nodes.into_iter().filter(|node| self.without().contains(node.node.as_str()));
@@ -332,7 +332,8 @@ impl Rotation<'_> {
     /// Installs the trusted CA certificates on the nodes. With a `signer`, also issues a new certificate to each node.
     async fn install(
         &self,
-        (trusted, endorsement): (&str, Option<(String, String)>),
+        trusted: &str,
+        endorsement: Option<(String, String)>,
         places: &[NodePlace],
         signer: Option<(&Authority, Validity)>,
     ) -> Result<()> {

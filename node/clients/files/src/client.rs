@@ -182,7 +182,7 @@ impl Client {
         body: Bytes,
         condition: Option<(&'static str, String)>,
     ) -> Result<String, FileError> {
-        self.put_with((bucket, key), metadata, (body, None), condition.into_iter().collect()).await.0
+        self.put_with(bucket, key, metadata, body, None, condition.into_iter().collect()).await.0
     }
 
     /// Stores the version of a file that follows the version with the ETag `base`, and returns its ETag. With `None`,
@@ -198,7 +198,7 @@ impl Client {
         base: Option<&str>,
     ) -> Result<String, FileError> {
         let headers = attribute_header(key, base.is_some()).into_iter().chain(conditions(base, metadata)).collect();
-        match self.put_with((bucket, key), metadata, (body, edit), headers).await {
+        match self.put_with(bucket, key, metadata, body, edit, headers).await {
             // An earlier attempt may have been stored, and then been extended by another client.
             (Err(FileError::Changed), true) if base.is_some() => Err(FileError::Failed(format!(
                 "{key} was changed meanwhile; it is not known whether this write is in it"
@@ -214,15 +214,17 @@ impl Client {
         (bucket, key): (&str, &str),
         metadata: &[(String, String)],
     ) -> Result<String, FileError> {
-        self.put_with((bucket, key), metadata, (Bytes::new(), None), vec![(KEEP_HEADER, "true".to_owned())]).await.0
+        self.put_with(bucket, key, metadata, Bytes::new(), None, vec![(KEEP_HEADER, "true".to_owned())]).await.0
     }
 
     /// Also returns whether the request was sent more than once.
     async fn put_with(
         &self,
-        (bucket, key): (&str, &str),
+        bucket: &str,
+        key: &str,
         metadata: &[(String, String)],
-        (body, edit): (Bytes, Option<Edit<'_>>),
+        body: Bytes,
+        edit: Option<Edit<'_>>,
         more: Vec<(&'static str, String)>,
     ) -> (Result<String, FileError>, bool) {
         let names = metadata_headers(metadata);
@@ -298,12 +300,7 @@ impl Client {
 
     /// Undoes a rename in a bucket with versioning, and needs no space for that: removes the delete marker of `old`,
     /// and deletes `new` if it still has this `etag`. Returns `false` if `old` has no delete marker.
-    pub(crate) async fn restore_name(
-        &self,
-        bucket: &str,
-        old: &str,
-        (new, etag): (&str, &str),
-    ) -> Result<bool, FileError> {
+    pub(crate) async fn restore_name(&self, bucket: &str, old: &str, new: &str, etag: &str) -> Result<bool, FileError> {
         let response = self.repeat(Method::HEAD, &path_of(bucket, old), &[], Bytes::new()).await.0?;
         let marker = response.headers().get(VERSION_HEADER).and_then(|value| value.to_str().ok());
         // With suspended versioning, the marker `null` has replaced the object. `new` is then the only copy.

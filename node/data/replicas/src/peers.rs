@@ -148,7 +148,7 @@ impl Peers {
         (size_max, deadline): (usize, Duration),
     ) -> Result<Bytes, PeerError> {
         let Placement { volume, generation, epoch, .. } = *placement;
-        self.send(node, (volume, generation, epoch), verb, body, (size_max, deadline)).await
+        self.send(node, volume, generation, epoch, verb, body, (size_max, deadline)).await
     }
 
     /// Like `request`, for a segment of a volume of any datacenter.
@@ -159,13 +159,15 @@ impl Peers {
         body: &[Bytes],
         limits: (usize, Duration),
     ) -> Result<Bytes, PeerError> {
-        self.send(node, (volume, FileGeneration(0), Epoch(0)), Verb::Segment, body, limits).await
+        self.send(node, volume, FileGeneration(0), Epoch(0), Verb::Segment, body, limits).await
     }
 
     async fn send(
         &self,
         node: NodeId,
-        (volume, generation, epoch): (VolumeId, FileGeneration, Epoch),
+        volume: VolumeId,
+        generation: FileGeneration,
+        epoch: Epoch,
         verb: Verb,
         body: &[Bytes],
         (size_max, deadline): (usize, Duration),

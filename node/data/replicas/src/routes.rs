@@ -142,7 +142,7 @@ impl Inner {
             }
             Verb::Append { key, cookie } => {
                 let (data, _budget) = self.body(body).await?;
-                self.append_here(replicas, &call, (key, cookie), data).await
+                self.append_here(replicas, &call, key, cookie, data).await
             }
             Verb::Read { key, cookie, start, end } => {
                 let fid = fid(key, cookie);
@@ -250,7 +250,8 @@ impl Inner {
         &self,
         replicas: &Replicas,
         call: &Call,
-        (key, cookie): (meridian_types::NeedleKey, meridian_types::Cookie),
+        key: meridian_types::NeedleKey,
+        cookie: meridian_types::Cookie,
         data: Bytes,
     ) -> Result<Bytes, Refusal> {
         let status = self.status(call)?;

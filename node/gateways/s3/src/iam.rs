@@ -157,7 +157,7 @@ impl Iam {
         // A call that names nothing concerns the caller.
         let (resource, details) = known.audited(&form);
         let resource = resource.unwrap_or(&principal.identity.name);
-        let audited = self.guard.audit(operation, (resource, details), context).await;
+        let audited = self.guard.audit(operation, resource, details, context).await;
         audited.map_err(|failure| IamError::new("ServiceUnavailable", 503, failure.to_string()))?;
         sts::check_session(&principal, action)?;
         known.check(&form)?;
@@ -196,7 +196,7 @@ impl Iam {
         let principal = self.claimed(&session.access_key, Some(session.token)).await?;
         let resource = principal.identity.id.clone();
         context.set_principal(Arc::new(principal));
-        let audited = self.guard.audit(operation, (&resource, details), context).await;
+        let audited = self.guard.audit(operation, &resource, details, context).await;
         audited.map_err(|failure| IamError::new("ServiceUnavailable", 503, failure.to_string()))?;
         Ok(result)
     }

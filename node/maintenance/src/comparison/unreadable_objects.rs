@@ -90,7 +90,7 @@ impl Comparisons {
             let read = move || {
                 let (mut versions, next) = object_chunks(&view, &from, PAGE_ROWS_MAX).map_err(|it| it.to_string())?;
                 versions.retain(|version| {
-                    !version.chunks.iter().all(|chunk| is_intact((&known, &checked), &volumes, &needles, chunk))
+                    !version.chunks.iter().all(|chunk| is_intact(&known, &checked, &volumes, &needles, chunk))
                 });
                 Ok::<_, String>((versions, next))
             };
@@ -200,7 +200,8 @@ impl Comparisons {
 
 /// Whether a chunk passes without being read. May wait for the disk.
 fn is_intact(
-    (census, tiers): (&FileCensus, &CheckedTiers),
+    census: &FileCensus,
+    tiers: &CheckedTiers,
     volumes: &VolumeStates,
     needles: &NeedleLists,
     chunk: &ChunkRef,

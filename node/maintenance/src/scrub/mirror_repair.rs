@@ -26,10 +26,10 @@ pub(crate) async fn repair_mirror(scrub: &Scrub, volume: VolumeId) {
     for part in damaged_parts(&status.damaged) {
         let is_in_part = |range: &&DamagedRange| part.contains(&range.offset);
         let ranges: Vec<&DamagedRange> = status.damaged.iter().filter(is_in_part).collect();
-        if !repair_part(scrub, (volume, generation), part.clone()).await && ranges.len() > 1 {
+        if !repair_part(scrub, volume, generation, part.clone()).await && ranges.len() > 1 {
             // Try each range by itself, because one copy may have the first range intact and another copy the second.
             for range in ranges {
-                repair_part(scrub, (volume, generation), range.offset..range.offset + range.length).await;
+                repair_part(scrub, volume, generation, range.offset..range.offset + range.length).await;
             }
         }
     }
@@ -40,9 +40,9 @@ pub(crate) async fn repair_mirror(scrub: &Scrub, volume: VolumeId) {
     }
 }
 
-async fn repair_part(scrub: &Scrub, (volume, generation): (VolumeId, FileGeneration), part: Range<u64>) -> bool {
+async fn repair_part(scrub: &Scrub, volume: VolumeId, generation: FileGeneration, part: Range<u64>) -> bool {
     for (source, link) in holders(scrub, volume) {
-        let repaired = match fetch(&source, &link, (volume, generation), part.clone()).await {
+        let repaired = match fetch(&source, &link, volume, generation, part.clone()).await {
             Ok(bytes) => {
                 scrub.checks.repair(volume, generation, part.start, bytes).await.map_err(|error| error.to_string())
             }
@@ -77,7 +77,8 @@ fn holders(scrub: &Scrub, volume: VolumeId) -> Vec<(Arc<Source>, Arc<Link>)> {
 async fn fetch(
     source: &Source,
     link: &Link,
-    (volume, generation): (VolumeId, FileGeneration),
+    volume: VolumeId,
+    generation: FileGeneration,
     part: Range<u64>,
 ) -> Result<Bytes, String> {
     let mut bytes = BytesMut::new();

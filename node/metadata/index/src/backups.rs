@@ -208,7 +208,8 @@ pub(crate) fn backlog(kv: &dyn KvRead, scope: &BackupScope) -> Result<BackupBack
 /// The current row of a key, if the backup has nothing left to do for it.
 pub(crate) fn backed_up(
     kv: &dyn KvRead,
-    (own, backup): (DatacenterId, u64),
+    own: DatacenterId,
+    backup: u64,
     bucket: BucketId,
     key: &ObjectKey,
 ) -> Result<Option<ObjectVersion>, IndexError> {

@@ -301,11 +301,11 @@ impl Comparison {
         let position = replica_position(kv, self.machine.datacenter)?;
         match (self.pending.take(), &reply.found) {
             (Some(PendingRequest::Next(range)), Found::Fingerprints(theirs)) => {
-                let ours = self.differing_in(kv, (&position, &reply.position), vec![range], theirs)?;
+                let ours = self.differing_in(kv, &position, &reply.position, vec![range], theirs)?;
                 self.compared.rows += ours.rows;
             }
             (Some(PendingRequest::Divided(parts)), Found::Fingerprints(theirs)) => {
-                self.differing_in(kv, (&position, &reply.position), parts, theirs)?;
+                self.differing_in(kv, &position, &reply.position, parts, theirs)?;
             }
             (Some(PendingRequest::Listed(mut range)), Found::Rows { rows, reached }) => {
                 let end = range.end.clone();
@@ -336,7 +336,8 @@ impl Comparison {
     fn differing_in(
         &mut self,
         kv: &dyn KvRead,
-        (here, there): (&ReplicaPosition, &ReplicaPosition),
+        here: &ReplicaPosition,
+        there: &ReplicaPosition,
         parts: Vec<KeyRange>,
         theirs: &[Fingerprint],
     ) -> Result<Compared, IndexError> {
@@ -372,7 +373,7 @@ impl Comparison {
                     continue;
                 }
                 Verdict::Differs(Some(right)) => Some(right),
-                Verdict::Differs(None) => logged_row(kv, self.machine.datacenter, (&one, &other))?,
+                Verdict::Differs(None) => logged_row(kv, self.machine.datacenter, &one, &other)?,
             };
             let is_right = |stored: &Stored, settled: Timestamp| match (stored, &right) {
                 // The right row is unknown, so neither side is reported as wrong.

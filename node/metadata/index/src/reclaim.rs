@@ -211,7 +211,7 @@ impl<'v> LiveChunks<'v> {
             // A request that was applied twice has written two versions with the same chunks. If one of them was
             // renamed, the new key uses these chunks, so they must not be deleted with the other version. This holds
             // whether the second attempt came before or after the rename (one-owner-after-a-move).
-            chunks.extend(chunks_elsewhere(self.kv, (found.bucket, &found.key), *stamp, RETRIES_MS_MAX)?);
+            chunks.extend(chunks_elsewhere(self.kv, found.bucket, &found.key, *stamp, RETRIES_MS_MAX)?);
         }
         Ok(chunks.iter().flat_map(ChunkRef::fids).map(|fid| (fid.volume, fid.key)).collect())
     }

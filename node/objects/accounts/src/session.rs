@@ -190,7 +190,7 @@ impl Accounts {
                 (role, MemberKind::Role)
             }
             SessionOf::Claims { provider, audience, subject, name, groups, policies } => {
-                let found = self.claimed_identity((provider, audience), (subject, name), groups, policies).await?;
+                let found = self.claimed_identity(provider, audience, subject, name, groups, policies).await?;
                 return self.unless_disabled(found.map(with_tags), claims).await;
             }
             SessionOf::Directory { login, dn } => {

@@ -228,8 +228,10 @@ impl Accounts {
 
     pub(crate) async fn claimed_identity(
         &self,
-        (provider, audience): (&str, &String),
-        (subject, name): (&str, &str),
+        provider: &str,
+        audience: &String,
+        subject: &str,
+        name: &str,
         groups: &[String],
         policies: &[String],
     ) -> Result<Option<Identity>, ObjectError> {

@@ -110,7 +110,7 @@ impl Transfers {
         let decision = decision(there.as_ref());
         let mark = there.as_ref().and_then(|there| there.own_mark(&source));
         if let Some((row, mark)) = row.zip(mark).filter(|_| is_write_back && decision != Decision::Nothing) {
-            self.keep_lost_write(remote, (key, row), &mark, entry.follows_loss).await?;
+            self.keep_lost_write(remote, key, row, &mark, entry.follows_loss).await?;
         }
         match (decision, row) {
             (Decision::Skip(reason), _) => return skipped(reason),
@@ -124,7 +124,7 @@ impl Transfers {
                 if is_new_path && !is_write_back && self.collides(remote, key.as_str()).await? {
                     name = escaped_name(key.as_str());
                 }
-                if let Some(reason) = self.upload_most(remote, (key, row), &remote.path(&name)?).await? {
+                if let Some(reason) = self.upload_most(remote, key, row, &remote.path(&name)?).await? {
                     return skipped(reason);
                 }
             }
@@ -137,7 +137,8 @@ impl Transfers {
     async fn keep_lost_write(
         &self,
         remote: &Opened,
-        (key, row): (&ObjectKey, &ObjectVersion),
+        key: &ObjectKey,
+        row: &ObjectVersion,
         mark: &Mark,
         follows_loss: bool,
     ) -> Result<(), Failure> {
@@ -171,7 +172,8 @@ impl Transfers {
     async fn upload_most(
         &self,
         remote: &Opened,
-        (key, row): (&ObjectKey, &ObjectVersion),
+        key: &ObjectKey,
+        row: &ObjectVersion,
         path: &Path,
     ) -> Result<Option<&'static str>, Failure> {
         let has_tags = row.body().is_some_and(|body| !body.attributes_now().tags.is_empty());
@@ -180,7 +182,7 @@ impl Transfers {
             _ => Extras::All,
         };
         loop {
-            let error = match self.upload(remote, (key, row), path, extras).await {
+            let error = match self.upload(remote, key, row, path, extras).await {
                 Err(Failure::Remote(error)) if !self.backup.is_write_back => error,
                 Err(failure) => return Err(failure),
                 Ok(()) if extras == Extras::NoTags => return Ok(Some("it is stored without its tags")),
@@ -204,7 +206,8 @@ impl Transfers {
     async fn upload(
         &self,
         remote: &Opened,
-        (key, row): (&ObjectKey, &ObjectVersion),
+        key: &ObjectKey,
+        row: &ObjectVersion,
         path: &Path,
         extras: Extras,
     ) -> Result<(), Failure> {

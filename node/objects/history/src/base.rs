@@ -31,7 +31,7 @@ impl Base for HistoryBase {
         let (at, found_at) = (history.past_of(bucket).await?, Instant::now());
         let shown = history.shown_version(bucket, key, VersionName::which(version), at.as_ref()).await?;
         let (found, source) = shown.map(|it| (it.row, (it.bucket, it.at))).unzip();
-        let row = objects.found_row((bucket, key, version), found, found_at, history.unix_ms_at(at.as_ref()))?;
+        let row = objects.found_row(bucket, key, version, found, found_at, history.unix_ms_at(at.as_ref()))?;
         Ok(match source {
             Some((stored_in, Some(past))) => leased(objects, row, stored_in, Some(past)),
             _ => row,

@@ -180,7 +180,7 @@ impl MinioIam {
             let place = iam.users[..local_users].iter().position(|user| user.name == account.parent);
             let (is_of_root, what) =
                 (root == Some(&account.parent), format!("{} of {}", account.access_key, account.parent));
-            if let Err(reason) = iam.add_account(account, (place, is_of_root), &mut policies, &mut parents) {
+            if let Err(reason) = iam.add_account(account, place, is_of_root, &mut policies, &mut parents) {
                 iam.left_out.push(format!("access key {what}: {reason}; create a user for it"));
             }
         }
@@ -197,7 +197,8 @@ impl MinioIam {
     fn add_account(
         &mut self,
         account: ServiceAccount,
-        (place, is_of_root): (Option<usize>, bool),
+        place: Option<usize>,
+        is_of_root: bool,
         all: &mut BTreeMap<String, Value>,
         parents: &mut BTreeMap<String, String>,
     ) -> Result<(), &'static str> {

@@ -189,7 +189,7 @@ impl Source {
         headers: &[(&str, &str)],
     ) -> Result<Response<Incoming>, SourceError> {
         let claim = PayloadClaim::Hash(PayloadHash::of(&[]));
-        self.send_body(method, key, query, headers, (claim, whole_body(Bytes::new())), RESPONSE_WAIT).await
+        self.send_body(method, key, query, headers, claim, whole_body(Bytes::new()), RESPONSE_WAIT).await
     }
 
     async fn send_body(
@@ -198,7 +198,8 @@ impl Source {
         key: Address<'_>,
         query: &str,
         headers: &[(&str, &str)],
-        (claim, body): (PayloadClaim, RequestBody),
+        claim: PayloadClaim,
+        body: RequestBody,
         wait: Duration,
     ) -> Result<Response<Incoming>, SourceError> {
         let path = key.path(&self.folder);
@@ -555,7 +556,7 @@ impl Source {
         headers.push(("content-length", &length));
         // The response comes only after the last byte is sent, so the timeout grows with the size.
         let wait = RESPONSE_WAIT + Duration::from_secs(size / WRITTEN_PER_SECOND_MIN);
-        self.send_body(Method::PUT, key, "", &headers, (PayloadClaim::Unsigned, body), wait).await.map(drop)
+        self.send_body(Method::PUT, key, "", &headers, PayloadClaim::Unsigned, body, wait).await.map(drop)
     }
 
     /// Deletes the current object.

@@ -124,7 +124,7 @@ impl Pass<'_> {
                     holds.iter().any(|it| it.moment.includes(listed.row.stamp) || it.moment.includes_bytes(&listed.row))
                 };
                 if let Some((age, body)) = ages.of_next(listed).zip(listed.row.body())
-                    && let Some(class) = due_class(&self.rules, (listed.key.as_str(), body), age, time)
+                    && let Some(class) = due_class(&self.rules, listed.key.as_str(), body, age, time)
                     && !is_held()
                 {
                     moves.push(self.move_version(partition, listed, class));

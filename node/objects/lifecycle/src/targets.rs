@@ -40,7 +40,8 @@ impl Ages {
 /// The class that a version must move to now: that of the transition that has become due last.
 pub(crate) fn due_class<'r>(
     rules: &'r [LifecycleRule],
-    (key, body): (&str, &ObjectBody),
+    key: &str,
+    body: &ObjectBody,
     age: Age,
     (now_unix_ms, day_ms): (u64, u64),
 ) -> Option<&'r str> {
@@ -106,7 +107,7 @@ mod tests {
         ] {
             let mut body = ObjectBody { size, ..ObjectBody::default() };
             body.attributes.storage_class = class.map(str::to_owned);
-            let found = due_class(&rules, ("key", &body), Age { since_unix_ms: 0, newer }, (day, 1));
+            let found = due_class(&rules, "key", &body, Age { since_unix_ms: 0, newer }, (day, 1));
             assert_eq!(found, expected, "{size} bytes in {class:?}, behind {newer:?} versions, on day {day}");
         }
     }

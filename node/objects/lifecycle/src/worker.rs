@@ -153,7 +153,7 @@ impl Lifecycle {
     ) -> Result<(), ObjectError> {
         let (backups, mut result) = (ExpiryCheck::new(&self.objects, bucket), Ok(()));
         for &partition in partitions {
-            if let Err(failure) = self.walk(partition, (bucket, &backups), rules, began).await {
+            if let Err(failure) = self.walk(partition, bucket, &backups, rules, began).await {
                 let bucket = bucket.name.as_str();
                 tracing::warn!(%failure, bucket, %partition, "lifecycle: a walk ended early, and is repeated");
                 result = Err(failure);
@@ -179,7 +179,8 @@ impl Lifecycle {
     async fn walk(
         &self,
         partition: PartitionId,
-        (bucket, backups): (&BucketRow, &ExpiryCheck),
+        bucket: &BucketRow,
+        backups: &ExpiryCheck,
         rules: &[LifecycleRule],
         began: Timestamp,
     ) -> Result<(), ObjectError> {
@@ -204,7 +205,7 @@ impl Lifecycle {
                 walk.end(&mut actions);
             }
             self.counts.scanned.fetch_add(page.versions.len() as u64, Ordering::Relaxed);
-            let due = self.without_waiting((bucket, backups), rules, (&page, &clock), actions);
+            let due = self.without_waiting(bucket, backups, rules, &page, &clock, actions);
             let actions = if backups.has_backups() {
                 drop(turn); // a remote may hang
                 let actions = due.await?;
@@ -231,9 +232,11 @@ impl Lifecycle {
     /// Removes the expiries that have to wait. `actions` were decided for `page`.
     async fn without_waiting(
         &self,
-        (bucket, backups): (&BucketRow, &ExpiryCheck),
+        bucket: &BucketRow,
+        backups: &ExpiryCheck,
         rules: &[LifecycleRule],
-        (page, clock): (&VersionListPage, &Clock),
+        page: &VersionListPage,
+        clock: &Clock,
         actions: Vec<Action>,
     ) -> Result<Vec<Action>, ObjectError> {
         // An old object that a new rule or backup finds has not waited yet.

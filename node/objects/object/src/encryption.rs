@@ -274,8 +274,10 @@ impl DataKeys {
     /// Those of `data_key`.
     pub(crate) async fn sealed_again(
         &self,
-        (from_bucket, bucket): (BucketId, BucketId),
-        (from, to): (&ObjectKey, &ObjectKey),
+        from_bucket: BucketId,
+        bucket: BucketId,
+        from: &ObjectKey,
+        to: &ObjectKey,
         attributes: &Attributes,
         encryption: &Encryption,
     ) -> Result<Option<Encryption>, ObjectError> {

@@ -213,7 +213,7 @@ impl Datacenters {
         // `leaving`, and `also_lost` is empty.
         if row.state != DatacenterState::Leaving || !request.also_lost.is_empty() {
             let also_lost = self.peers.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
-            if let Some(reason) = self.reason_to_keep((name, row.id), &also_lost).await {
+            if let Some(reason) = self.reason_to_keep(name, row.id, &also_lost).await {
                 return Err(Self::conflict(name, reason));
             }
         } else {

@@ -26,7 +26,8 @@ impl Datacenters {
     /// The datacenters in `also_lost` are not queried.
     pub(crate) async fn reason_to_keep(
         &self,
-        (name, lost): (&str, DatacenterId),
+        name: &str,
+        lost: DatacenterId,
         also_lost: &BTreeSet<DatacenterId>,
     ) -> Option<String> {
         // A datacenter to which this node has not sent any request yet counts as responding.
@@ -61,13 +62,13 @@ impl Datacenters {
             let id = other.id();
             id != lost && !also_lost.contains(&id) && self.local.state_of(id) != DatacenterState::Lost
         });
-        let requests = others.map(|other| async move { self.reason_of_member((name, lost), &other).await });
+        let requests = others.map(|other| async move { self.reason_of_member(name, lost, &other).await });
         join_all(requests).await.into_iter().flatten().next()
     }
 
     /// Returns a reason against declaring `name` lost if `member` can reach `name`, or if `member` does not respond.
     /// Every node of `member` is queried, because a single node may still have a working link.
-    async fn reason_of_member(&self, (name, lost): (&str, DatacenterId), member: &Source) -> Option<String> {
+    async fn reason_of_member(&self, name: &str, lost: DatacenterId, member: &Source) -> Option<String> {
         let other = &member.peer.name;
         let nodes = member.links_in_turn().into_iter();
         let replies = join_all(nodes.map(|link| async move { self.may_reach(link.client(), lost).await })).await;

@@ -152,7 +152,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
                 if advance.is_overdue(reply.registry_closed) {
                     via.not_served(PartitionId::CATALOG);
                 }
-                match take_report(&lanes, &source, &targets, &reply, (queried_node, &had, sealed_known)).await {
+                match take_report(&lanes, &source, &targets, &reply, queried_node, &had, sealed_known).await {
                     Ok((volumes, is_whole)) => {
                         via.responded(&link);
                         source.known_volumes.lock().take(&reply);
@@ -224,7 +224,9 @@ async fn take_report(
     source: &Source,
     targets: &Targets,
     reply: &VolumesReply,
-    (queried_node, had, sealed_known): (Option<NodeId>, &Lengths, u64),
+    queried_node: Option<NodeId>,
+    had: &Lengths,
+    sealed_known: u64,
 ) -> Result<(Vec<RemoteVolume>, bool), String> {
     let is_relayed = queried_node.is_none();
     let check = |info| check_volume(info, source.id(), is_relayed);

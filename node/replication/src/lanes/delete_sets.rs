@@ -260,7 +260,7 @@ impl Holder {
             if taken.count == count || !is_here() || is_refused() {
                 continue;
             }
-            match take_after(&*lanes.layout, &self.bulk, (volume, generation), taken).await {
+            match take_after(&*lanes.layout, &self.bulk, volume, generation, taken).await {
                 Ok(reached) => {
                     self.taken.insert((volume, generation), reached);
                 }
@@ -281,14 +281,15 @@ pub async fn take_deletes(
     generation: FileGeneration,
     skip: u64,
 ) -> Result<u64, String> {
-    Ok(take_after(layout, bulk, (volume, generation), Cursor { count: skip, last: None }).await?.count)
+    Ok(take_after(layout, bulk, volume, generation, Cursor { count: skip, last: None }).await?.count)
 }
 
 /// Begins again if the cursor does not fit the other node's file.
 async fn take_after(
     layout: &dyn VolumeLayout,
     bulk: &PeerClient,
-    (volume, generation): (VolumeId, FileGeneration),
+    volume: VolumeId,
+    generation: FileGeneration,
     mut cursor: Cursor,
 ) -> Result<Cursor, String> {
     let mut expected = cursor.last;

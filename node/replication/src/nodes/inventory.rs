@@ -108,7 +108,7 @@ impl Nodes {
         let listing = |node: NodeRecord| NodeListing {
             state: state(node.id),
             bytes: {
-                let content = self.content_among(&volumes, (&mirrors, &segments), (node.id, String::new()));
+                let content = self.content_among(&volumes, &mirrors, &segments, node.id, String::new());
                 content.bytes + content.mirror_bytes
             },
             id: node.id.0,

@@ -69,7 +69,7 @@ impl FileFacts {
     }
 }
 
-fn listed_segment((layout, coding): (&Layout, &Coding), index: u8, node: NodeId, is_intact: bool) -> VolumeFile {
+fn listed_segment(layout: &Layout, coding: &Coding, index: u8, node: NodeId, is_intact: bool) -> VolumeFile {
     let (id, needed, keys) = (layout.id, coding.ratio.data() as u32, coding.keys_of(index.into()));
     VolumeFile {
         volume: layout.volume.get(),
@@ -121,7 +121,7 @@ impl Reporter {
             let (placed, coding) = record.coded().find(|(placed, _)| placed.layout.id == layout)?;
             // Only these nodes are asked for it.
             placed.place(index).filter(|place| place.node == node || place.former == Some(node))?;
-            Some(listed_segment((&placed.layout, coding), index, node, is_intact))
+            Some(listed_segment(&placed.layout, coding, index, node, is_intact))
         });
         self.local.volumes.states().iter().filter_map(listed).chain(segments).collect()
     }
@@ -153,14 +153,14 @@ impl Reporter {
                         || Planted::LostRemoteSegmentCounted.is_enabled()
                 };
                 let all = 0..coding.segments.len() as u8;
-                files.extend(all.map(|index| listed_segment((layout, coding), index, REMOTE_NODE, is_intact(index))));
+                files.extend(all.map(|index| listed_segment(layout, coding, index, REMOTE_NODE, is_intact(index))));
             }
             for (placed, coding) in record.coded() {
                 for SegmentPlace { index, node, is_complete, .. } in placed.places.iter().copied() {
                     let is_slow = || self.peers.siblings().get(node).is_some_and(|sibling| !sibling.is_failing());
                     let is_intact =
                         is_complete && !responded.contains(&node) && self.local.control.is_live(node) && is_slow();
-                    let file = listed_segment((&placed.layout, coding), index, node, is_intact);
+                    let file = listed_segment(&placed.layout, coding, index, node, is_intact);
                     files.extend(key(&file).is_some_and(|key| !listed.contains(&key)).then_some(file));
                 }
             }

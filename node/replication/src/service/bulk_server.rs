@@ -264,7 +264,7 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
             (reply.freeze(), None)
         }),
         Wanted::Range { volume, generation, offset, length, wait } => {
-            await_bytes(volumes, (volume, offset), wait, stopping).await;
+            await_bytes(volumes, volume, offset, wait, stopping).await;
             let length = length.min(RANGE_BYTES_MAX);
             let committed = volumes.states.state(volume).map(|state| state.committed);
             volumes.layout.stream(volume, generation, offset, length).await.map(|bytes| (bytes, committed))
@@ -332,7 +332,8 @@ async fn delete(volumes: &Volumes, uri: &Uri) -> HttpResponse {
 /// caller has to check which of these happened.
 async fn await_bytes(
     volumes: &Volumes,
-    (volume, offset): (VolumeId, u64),
+    volume: VolumeId,
+    offset: u64,
     wait: Duration,
     mut stopping: watch::Receiver<bool>,
 ) {

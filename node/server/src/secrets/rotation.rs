@@ -111,7 +111,7 @@ pub async fn change(
             if exchange.keeper().versions().get(kind, version).is_none_or(|_| version == 0) {
                 bail!("there is no version {version:08x}");
             }
-            store(exchange, move |versions| versions.use_version((kind, version), now, others_end)).await?;
+            store(exchange, move |versions| versions.use_version(kind, version, now, others_end)).await?;
             exchange.exchange_all().await;
             StepReport::default()
         }
@@ -313,7 +313,7 @@ mod tests {
         let new = secret.version;
         let mut rotated = Versions::default();
         rotated.merge([secret]);
-        rotated.use_version((SecretKind::ClusterKey, new), 10, None);
+        rotated.use_version(SecretKind::ClusterKey, new, 10, None);
         let mut responses = BTreeMap::from([(place("a-1"), state(rotated.clone())), (place("a-2"), state(rotated))]);
         assert!(may_seal_under(&responses, 0).is_empty());
         responses.insert(place("a-3"), state(Versions::default()));

@@ -205,7 +205,7 @@ impl Versions {
 
     /// Uses a version from now on. If `others_end` is given, all other versions of this secret end no later than that
     /// time.
-    pub fn use_version(&mut self, (kind, version): (SecretKind, u32), now_unix_ms: u64, others_end: Option<u64>) {
+    pub fn use_version(&mut self, kind: SecretKind, version: u32, now_unix_ms: u64, others_end: Option<u64>) {
         // The new version must get a later time than the previous one, even if this node's clock is behind.
         let last = self.later(kind).filter_map(|secret| secret.used_since_unix_ms).max().unwrap_or(0);
         if let Some(secret) = self.0.get_mut(&(kind, version)) {
@@ -239,12 +239,12 @@ mod tests {
     fn a_version_is_new_then_used_then_replaced() {
         let mut versions = Versions::from_iter([new(7, 10)]);
         assert_eq!((versions.in_use(KIND), versions.pending(KIND)), (0, Some(7)));
-        versions.use_version((KIND, 7), 20, None);
+        versions.use_version(KIND, 7, 20, None);
         assert_eq!((versions.in_use(KIND), versions.pending(KIND)), (7, None));
         assert_eq!((versions.replaced_unix_ms(KIND, 0), versions.replaced_unix_ms(KIND, 7)), (Some(20), None));
         versions.merge([new(3, 30)]);
         assert_eq!(versions.replaced_unix_ms(KIND, 3), None, "an unused version can't have been replaced");
-        versions.use_version((KIND, 3), 15, Some(99));
+        versions.use_version(KIND, 3, 15, Some(99));
         assert_eq!(versions.in_use(KIND), 3, "the last switch must win even if the clock went back");
         assert_eq!(versions.replaced_unix_ms(KIND, 7), Some(21));
         assert_eq!([0, 7, 3].map(|version| versions.ends_unix_ms(KIND, version)), [Some(99), Some(99), None]);
@@ -258,8 +258,8 @@ mod tests {
             |version: u32| RotatedSecret { kind: KEY, value: hex::encode([version as u8; 32]), ..new(version, 1) };
         let mut versions = Versions::from_iter([key(1), key(2)]);
         assert_eq!(versions.oldest_cluster_key(), None, "the key in use was offered for retirement");
-        versions.use_version((KEY, 1), 20, None);
-        versions.use_version((KEY, 2), 30, None);
+        versions.use_version(KEY, 1, 20, None);
+        versions.use_version(KEY, 2, 30, None);
         let other = versions.clone();
         assert_eq!(versions.oldest_cluster_key(), Some((0, 20)));
         versions.retire_cluster_key(0, 90);
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let mut versions = Versions::from_iter([new(7, 10)]);
-        versions.use_version((KIND, 7), 20, None);
+        versions.use_version(KIND, 7, 20, None);
         let bytes = versions.encode();
         assert_eq!(hex::encode(&bytes), "3e0101010701370a011400c42c1eb8");
         assert_eq!(Versions::decode(&bytes).unwrap(), versions);
@@ -309,8 +309,8 @@ mod tests {
     fn the_result_of_merging_does_not_depend_on_the_order() {
         let mut one = Versions::from_iter([new(1, 10), new(2, 20)]);
         let mut other = one.clone();
-        one.use_version((KIND, 1), 30, Some(40));
-        other.use_version((KIND, 2), 31, Some(50));
+        one.use_version(KIND, 1, 30, Some(40));
+        other.use_version(KIND, 2, 31, Some(50));
         let (mut left, mut right) = (one.clone(), other.clone());
         assert!(left.merge(other) && right.merge(one));
         assert_eq!(left, right);

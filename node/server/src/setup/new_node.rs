@@ -96,7 +96,7 @@ pub fn write_identity(
     (node, datacenter): (&str, &str),
     secrets: &Secrets,
 ) -> Result<()> {
-    write_certificate(authority, home, (node, datacenter), Validity::from_now(VALID_DAYS))?;
+    write_certificate(authority, home, node, datacenter, Validity::from_now(VALID_DAYS))?;
     write_atomically(&home.join("secrets.toml"), toml::to_string(secrets)?.as_bytes())
 }
 
@@ -104,7 +104,8 @@ pub fn write_identity(
 pub fn write_certificate(
     authority: &Authority,
     home: &Path,
-    (node, datacenter): (&str, &str),
+    node: &str,
+    datacenter: &str,
     validity: Validity,
 ) -> Result<()> {
     let tls = home.join("tls");

@@ -53,7 +53,7 @@ impl FileTree {
             Err(error) => return Err(error),
         };
         let remembered = Mutex::new(BTreeSet::new());
-        let moved = self.move_keys((&from, &to), is_resumed, &remembered).await;
+        let moved = self.move_keys(&from, &to, is_resumed, &remembered).await;
         let remembered = remembered.into_inner();
         let returned = match &moved {
             Ok(()) => Ok(()),
@@ -100,7 +100,8 @@ impl FileTree {
     /// undone. Adds the new keys to `moved`, until that has more than `REMEMBERED_MAX`.
     async fn move_keys(
         &self,
-        (from, to): (&str, &str),
+        from: &str,
+        to: &str,
         is_resumed: bool,
         moved: &Mutex<BTreeSet<String>>,
     ) -> Result<(), FileError> {
@@ -152,7 +153,7 @@ impl FileTree {
             match self.client.rename(&self.bucket, &key, &old, true).await {
                 Ok(()) | Err(FileError::NotFound) => Ok(1),
                 Err(error @ FileError::NoSpace(_)) => {
-                    let is_restored = self.client.restore_name(&self.bucket, &old, (&key, &head.etag)).await?;
+                    let is_restored = self.client.restore_name(&self.bucket, &old, &key, &head.etag).await?;
                     if is_restored { Ok(1) } else { Err(error) }
                 }
                 Err(error) => Err(error),

@@ -222,7 +222,7 @@ impl Layouts {
             Wanted::Head(size_max) => (None, 0..size_max),
         };
         let [front, data] = if coding.remote.is_some() {
-            self.remote_parts((placed, index), &needle, &range, cookie.is_some()).await?
+            self.remote_parts(placed, index, &needle, &range, cookie.is_some()).await?
         } else {
             let reference = self.content(placed, index, needle.reference(), true).await?;
             let [front, data] =

@@ -205,7 +205,8 @@ impl Layouts {
     /// The bytes of `IndexedNeedle::parts`. A reader of data gets all pieces of a needle from one request.
     pub(super) async fn remote_parts(
         &self,
-        (placed, index): (&PlacedLayout, u8),
+        placed: &PlacedLayout,
+        index: u8,
         needle: &IndexedNeedle,
         range: &Range<u32>,
         is_data: bool,

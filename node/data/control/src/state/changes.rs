@@ -54,7 +54,7 @@ impl Machine for NotingMachine {
             // `view.writes()` also contains the writes of earlier commands of the same batch. Their rows are recorded
             // as changed again, which only causes an additional read.
             let written = NOTED.iter().flat_map(|prefix| view.writes().range(vec![*prefix]..vec![*prefix + 1]));
-            self.changes.note((before, after), written.map(|(key, _)| key));
+            self.changes.note(before, after, written.map(|(key, _)| key));
         }
         Ok(response)
     }
@@ -73,7 +73,7 @@ struct Noted {
 }
 
 impl Changes {
-    fn note<'a>(&self, (before, after): (u64, u64), keys: impl Iterator<Item = &'a Vec<u8>>) {
+    fn note<'a>(&self, before: u64, after: u64, keys: impl Iterator<Item = &'a Vec<u8>>) {
         let mut noted = self.0.lock();
         let from = match noted.versions {
             Some((from, through)) if through == before => from,
@@ -127,24 +127,24 @@ mod tests {
     fn changes_are_tracked_until_the_state_is_replaced() {
         let changes = Changes::default();
         assert_eq!((between(&changes, 3, 3), between(&changes, 3, 4)), (Some(keys(b"")), None));
-        changes.note((3, 4), keys(b"a").iter());
-        changes.note((4, 4), keys(b"a").iter());
-        changes.note((4, 5), keys(b"bc").iter());
+        changes.note(3, 4, keys(b"a").iter());
+        changes.note(4, 4, keys(b"a").iter());
+        changes.note(4, 5, keys(b"bc").iter());
         assert_eq!(between(&changes, 2, 5), None);
         assert_eq!(between(&changes, 3, 4), Some(keys(b"a")), "version 5 must not be included");
         assert_eq!(between(&changes, 4, 5), Some(keys(b"bc")));
         assert_eq!(between(&changes, 5, 9), None, "version 9 was copied from another node");
-        changes.note((9, 10), keys(b"d").iter());
+        changes.note(9, 10, keys(b"d").iter());
         assert_eq!((between(&changes, 5, 10), between(&changes, 9, 10)), (None, Some(keys(b"d"))));
     }
 
     #[test]
     fn too_many_changes_are_not_kept() {
         let changes = Changes::default();
-        changes.note((0, 1), keys(b"a").iter());
-        changes.note((1, 2), vec![vec![7]; 2 * CHANGES_MAX].iter());
+        changes.note(0, 1, keys(b"a").iter());
+        changes.note(1, 2, vec![vec![7]; 2 * CHANGES_MAX].iter());
         assert_eq!((between(&changes, 0, 2), changes.0.lock().rows.len()), (None, 0));
-        changes.note((2, 3), keys(b"b").iter());
+        changes.note(2, 3, keys(b"b").iter());
         assert_eq!(between(&changes, 2, 3), Some(keys(b"b")));
     }
 }

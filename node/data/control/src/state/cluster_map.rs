@@ -258,7 +258,9 @@ pub(crate) fn join(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId, info
 pub(crate) fn set_node_state(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (own, node, to): (DatacenterId, NodeId, NodeState),
+    own: DatacenterId,
+    node: NodeId,
+    to: NodeState,
 ) -> Result<Response, Failure> {
     let Some(mut map) = read_map(view, own)? else { return Err(Refusal::NoMap.into()) };
     let Some(from) = map.node(node).map(|node| node.state) else { return Err(Refusal::NoSuchNode(node).into()) };

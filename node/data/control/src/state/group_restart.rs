@@ -225,7 +225,7 @@ impl GroupRestart {
                     }
                 }
                 _ => {
-                    let secondaries = self.secondaries(view, (id, code), file.node)?;
+                    let secondaries = self.secondaries(view, id, code, file.node)?;
                     VolumeRecord {
                         id,
                         code,
@@ -266,7 +266,7 @@ impl GroupRestart {
                 }
                 Some(_) => {}
                 None => {
-                    let secondaries = self.secondaries(view, (kept.volume, kept.code), self.node)?;
+                    let secondaries = self.secondaries(view, kept.volume, kept.code, self.node)?;
                     put(view, Row::Volume(kept.record(&self.members, self.node, secondaries)));
                     registered.insert(kept.volume);
                 }
@@ -280,7 +280,8 @@ impl GroupRestart {
     fn secondaries(
         &self,
         view: &Overlay<'_>,
-        (volume, code): (VolumeId, ReplicaCode),
+        volume: VolumeId,
+        code: ReplicaCode,
         primary: NodeId,
     ) -> Result<Vec<NodeId>, ControlError> {
         let has_file = |node: &NodeId| self.files.iter().any(|file| file.node == *node && file.header.volume == volume);

@@ -203,7 +203,7 @@ impl ControlMachine {
                 if Row::read(view, &node_key(to))?.is_none() {
                     return Err(Refusal::NoSuchNode(to).into());
                 }
-                move_mirrors(view, state, volumes, (from, to))
+                move_mirrors(view, state, volumes, from, to)
             }
             Command::DrainNode { node, draining } => {
                 let Some(Row::Node(mut record)) = Row::read(view, &node_key(node))? else {
@@ -223,10 +223,10 @@ impl ControlMachine {
                 Ok(Response::FeatureLevelRaised)
             }
             Command::BeginCopy(copy) => repair_rows::begin_copy(view, state, copy),
-            Command::FinishCopy { volume, to } => repair_rows::finish_copy(view, state, (volume, to)),
-            Command::CancelCopy { volume, to } => repair_rows::cancel_copy(view, state, (volume, to)),
-            Command::DropFiles { node, volumes } => repair_rows::drop_files(view, state, (node, volumes)),
-            Command::FilesDropped { node, volumes } => repair_rows::files_dropped(view, state, (node, volumes)),
+            Command::FinishCopy { volume, to } => repair_rows::finish_copy(view, state, volume, to),
+            Command::CancelCopy { volume, to } => repair_rows::cancel_copy(view, state, volume, to),
+            Command::DropFiles { node, volumes } => repair_rows::drop_files(view, state, node, volumes),
+            Command::FilesDropped { node, volumes } => repair_rows::files_dropped(view, state, node, volumes),
             Command::CompleteMirrors { node, volumes } => repair_rows::complete_mirrors(view, state, (node, volumes)),
             Command::LoseNode { node } => repair_rows::lose_node(view, state, (self.datacenter, node)),
             Command::ReportEmpty { node, volumes } => dropped_volumes::report_empty(view, state, (node, volumes)),
@@ -241,7 +241,7 @@ impl ControlMachine {
             Command::LearnMap(map) => cluster_map::learn(view, state, (self.datacenter, map)),
             Command::AddNode(addresses) => cluster_map::add_node(view, state, (self.datacenter, addresses)),
             Command::SetNodeState { node, state: to } => {
-                cluster_map::set_node_state(view, state, (self.datacenter, node, to))
+                cluster_map::set_node_state(view, state, self.datacenter, node, to)
             }
             Command::SetGroups { version, groups } => {
                 cluster_map::set_groups(view, state, (self.datacenter, version, groups))

@@ -31,7 +31,8 @@ pub(crate) fn move_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
     volumes: Vec<VolumeId>,
-    (from, to): (NodeId, NodeId),
+    from: NodeId,
+    to: NodeId,
 ) -> Result<Response, Failure> {
     let mut growing = BTreeSet::new();
     for volume in volumes {

@@ -108,7 +108,8 @@ fn is_current(copy: &CopyRecord, volume: &VolumeRecord) -> bool {
 pub(crate) fn finish_copy(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (id, to): (VolumeId, NodeId),
+    id: VolumeId,
+    to: NodeId,
 ) -> Result<Response, Failure> {
     let mut volume = read_volume(view, id)?;
     let Some(Row::Copy(copy)) = Row::read(view, &copy_key(id))?.filter(|row| is_to(row, to)) else {
@@ -136,7 +137,8 @@ fn is_to(row: &Row, to: NodeId) -> bool {
 pub(crate) fn cancel_copy(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (volume, to): (VolumeId, NodeId),
+    volume: VolumeId,
+    to: NodeId,
 ) -> Result<Response, Failure> {
     if !Row::read(view, &copy_key(volume))?.is_some_and(|row| is_to(&row, to)) {
         return Ok(Response::RepairCommitted);
@@ -170,7 +172,8 @@ pub(crate) fn read_replaced(
 pub(crate) fn drop_files(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (node, volumes): (NodeId, Vec<VolumeId>),
+    node: NodeId,
+    volumes: Vec<VolumeId>,
 ) -> Result<Response, Failure> {
     change_each(view, state, volumes, |view, volume| {
         let is_holder = match mirror_holder(view, volume)? {
@@ -188,7 +191,8 @@ pub(crate) fn drop_files(
 pub(crate) fn files_dropped(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (node, volumes): (NodeId, Vec<VolumeId>),
+    node: NodeId,
+    volumes: Vec<VolumeId>,
 ) -> Result<Response, Failure> {
     change_each(view, state, volumes, |view, volume| {
         if read_replaced(view, node, volume)?.is_some_and(|file| file.dropped) {

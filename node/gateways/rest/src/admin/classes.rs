@@ -130,7 +130,7 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
         settings.compression = compression.unwrap_or(settings.compression);
         settings.layouts = layouts.unwrap_or_else(|| settings.layouts.clone());
     };
-    let settings = state.objects.buckets().put_class(&name, (is_new, dry_run), change).await?;
+    let settings = state.objects.buckets().put_class(&name, is_new, dry_run, change).await?;
     Ok(Json(ClassInfo { estimate, ..info(state, name, settings, &state.replication.nodes.volumes().await) }))
 }
 

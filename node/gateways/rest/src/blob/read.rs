@@ -49,8 +49,8 @@ pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Re
         Err(error) => return refuse_blob(uri, &error),
     };
     match Wanted::of(uri) {
-        Ok(None) => respond(opened, &blob, (&parts.method, uri, &parts.headers)).await,
-        Ok(Some(wanted)) => match scaled(&state, opened, &blob, wanted, (&parts.method, uri, &parts.headers)).await {
+        Ok(None) => respond(opened, &blob, &parts.method, uri, &parts.headers).await,
+        Ok(Some(wanted)) => match scaled(&state, opened, &blob, wanted, &parts.method, uri, &parts.headers).await {
             Ok(response) => response,
             Err(ScaleError::Blob(error)) => refuse_blob(uri, &error),
             Err(ScaleError::Picture(error)) => refuse(uri, status_of(&error), &error.to_string()),
@@ -82,7 +82,9 @@ async fn scaled(
     opened: OpenBlob,
     blob: &NamedBlob,
     wanted: Wanted,
-    (method, uri, headers): (&Method, &Uri, &HeaderMap),
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
 ) -> Result<Response, ScaleError> {
     let mut info = opened.info.clone();
     info.etag.push_str(&wanted.suffix());
@@ -118,7 +120,7 @@ async fn whole(opened: OpenBlob) -> Result<Bytes, ScaleError> {
     }
 }
 
-async fn respond(opened: OpenBlob, blob: &NamedBlob, (method, uri, headers): (&Method, &Uri, &HeaderMap)) -> Response {
+async fn respond(opened: OpenBlob, blob: &NamedBlob, method: &Method, uri: &Uri, headers: &HeaderMap) -> Response {
     let info = opened.info.clone();
     let current = |value: &HeaderValue| value.as_bytes() == format!("\"{}\"", info.etag).as_bytes();
     let requested = range(headers).filter(|_| headers.get(header::IF_RANGE).is_none_or(current));

@@ -38,12 +38,12 @@ pub(super) async fn transfer(
 ) -> Result<Response, ObjectError> {
     let count = match (from, to) {
         (FilePath::File(from), FilePath::File(to)) => {
-            transfer_file(objects, (&from, to), is_move, Condition::None).await?;
+            transfer_file(objects, &from, to, is_move, Condition::None).await?;
             1
         }
         (FilePath::File(from), FilePath::Directory(to)) => {
             let to = to.file(from.name()).map_err(|reason| invalid("path", reason))?;
-            transfer_file(objects, (&from, to), is_move, Condition::None).await?;
+            transfer_file(objects, &from, to, is_move, Condition::None).await?;
             1
         }
         (FilePath::Directory(from), FilePath::Directory(to)) => {
@@ -60,7 +60,8 @@ pub(super) async fn transfer(
 /// `condition` applies to the destination.
 async fn transfer_file(
     objects: &Objects,
-    (from, to): (&FileName, FileName),
+    from: &FileName,
+    to: FileName,
     is_move: bool,
     condition: Condition,
 ) -> Result<(), ObjectError> {
@@ -135,8 +136,8 @@ async fn transfer_directory(
         objects.quotas().check_room(&target, stored).await?;
     }
     let mut done = Transferred::default();
-    let Err(error) = transfer_files(objects, (from, to), is_move, &mut done).await else { return Ok(done.count) };
-    if is_move && let Err(cause) = return_files(objects, (from, to), done).await {
+    let Err(error) = transfer_files(objects, from, to, is_move, &mut done).await else { return Ok(done.count) };
+    if is_move && let Err(cause) = return_files(objects, from, to, done).await {
         let reason = format!("the directory is partly moved ({error}), and that can't be undone ({cause})");
         return Err(refused(RefusalCode::Incomplete, format!("{reason}: repeat the request")));
     }
@@ -175,7 +176,8 @@ struct Transferred {
 /// After an error, returns only when all transfers that have begun have ended, so that `done` is complete.
 async fn transfer_files(
     objects: &Objects,
-    (from, to): (&Directory, &Directory),
+    from: &Directory,
+    to: &Directory,
     is_move: bool,
     done: &mut Transferred,
 ) -> Result<(), ObjectError> {
@@ -186,8 +188,7 @@ async fn transfer_files(
             let mut transfers = Vec::new();
             for key in keys {
                 let (source, target) = names(key.clone(), from, to)?;
-                transfers
-                    .push(async move { transfer_file(objects, (&source, target), is_move, Condition::None).await });
+                transfers.push(async move { transfer_file(objects, &source, target, is_move, Condition::None).await });
             }
             let (outcomes, mut failure) = (join_all(transfers).await, None);
             for (key, outcome) in keys.iter().zip(outcomes) {
@@ -212,7 +213,8 @@ async fn transfer_files(
 /// Gives moved files their old names back. Nothing is replaced.
 async fn return_files(
     objects: &Objects,
-    (from, to): (&Directory, &Directory),
+    from: &Directory,
+    to: &Directory,
     done: Transferred,
 ) -> Result<(), ObjectError> {
     if done.count > done.keys.len() {
@@ -220,7 +222,7 @@ async fn return_files(
     }
     for key in done.keys {
         let (old, new) = names(key, from, to)?;
-        match transfer_file(objects, (&new, old), true, Condition::Absent).await {
+        match transfer_file(objects, &new, old, true, Condition::Absent).await {
             Err(error) if !is_missing(&error) => return Err(error),
             _ => {}
         }

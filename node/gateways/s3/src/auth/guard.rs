@@ -273,7 +273,7 @@ impl Guard {
         past::check_history(caller, row, &keys, &access)?;
         if let Some((kept, key)) = context.granted.kept().zip(key) {
             // Only a caller who may read an object can edit it.
-            self.check_read_and_delete(request, user, row, (key, None), false).boxed().await?;
+            self.check_read_and_delete(request, user, row, key, None, false).boxed().await?;
             add_keys_of_kept(kept, &row.owner, &mut keys);
             check_kept(caller, (row, key), kept, &keys, &access)?;
         }
@@ -309,13 +309,13 @@ impl Guard {
             }
             Operation::RenameObject => {
                 let from = rename_source(request.headers, &row.name)?;
-                self.check_read_and_delete(request, user, row, (from.as_str(), None), true).boxed().await?;
+                self.check_read_and_delete(request, user, row, from.as_str(), None, true).boxed().await?;
                 let source = Source { row, key: from.as_str(), version: None, is_renamed: true };
-                self.check_carried(request, user, source, (row, key.unwrap_or_default())).boxed().await
+                self.check_carried(request, user, source, row, key.unwrap_or_default()).boxed().await
             }
             Operation::GetObject | Operation::HeadObject if !is_unrestricted(caller, &access) => {
                 let object = (row, key.unwrap_or_default(), version.is_some());
-                conceal_attributes((user.clone(), access, keys), object, context);
+                conceal_attributes(user.clone(), access, keys, object, context);
                 Ok(())
             }
             Operation::PutBucketLogging => self.check_log_target(request, caller, row).boxed().await,
@@ -364,7 +364,7 @@ impl Guard {
         if !also.all(|rule| has_permission(caller, rule, &arn, keys, access, None)) {
             return Err(access_denied());
         }
-        if tests_etag(request) && !self.may_test_etag(caller, (row, key), keys, access).boxed().await? {
+        if tests_etag(request) && !self.may_test_etag(caller, row, key, keys, access).boxed().await? {
             return Err(access_denied());
         }
         if !uses_keys {
@@ -427,11 +427,11 @@ impl Guard {
         }
         if past::is_past(row)
             && uses_tags(caller, access)
-            && !self.present_tags_allow((caller, rule), row, (key, version), keys, access).boxed().await?
+            && !self.present_tags_allow(caller, rule, row, key, version, keys, access).boxed().await?
         {
             return Ok(false);
         }
-        let object = self.object_access(rule, row, (key, version), uses_tags(caller, access)).boxed().await?;
+        let object = self.object_access(rule, row, key, version, uses_tags(caller, access)).boxed().await?;
         let mut keys = keys.clone();
         for (name, value) in object.iter().flat_map(|object| &object.tags) {
             keys.add(&format!("s3:ExistingObjectTag/{name}"), value.clone());
@@ -471,14 +471,14 @@ impl Guard {
             .await
             .map_err(|failure| object_error(failure, None))?;
         let deletes = request.headers.contains_key(MOVE_HEADER);
-        self.check_read_and_delete(request, user, &row, (&key, version_id.as_deref()), deletes).await?;
+        self.check_read_and_delete(request, user, &row, &key, version_id.as_deref(), deletes).await?;
         let is_beside = row.name == target.name && version_id.is_none();
         if has_own_tags || (is_beside && *key == *to) {
             return Ok(());
         }
         let is_renamed = deletes && is_beside && !sets_attributes(request.headers);
         let source = Source { row: &row, key: &key, version: version_id.as_deref(), is_renamed };
-        self.check_carried(request, user, source, (target, to)).boxed().await
+        self.check_carried(request, user, source, target, to).boxed().await
     }
 
     /// Checks the permissions for the source of a copy or a rename.
@@ -487,7 +487,8 @@ impl Guard {
         request: PolicyRequest<'_>,
         user: &Option<UserCaller>,
         row: &BucketRow,
-        (key, version): (&str, Option<&str>),
+        key: &str,
+        version: Option<&str>,
         deletes: bool,
     ) -> S3Result<()> {
         let access = self.bucket_access(row)?;
@@ -564,7 +565,7 @@ impl Guard {
             let (keys, named) = (versioned.as_ref().unwrap_or(keys), (object.key.as_str(), version));
             let names_etag = object.e_tag.as_ref().is_some_and(|etag| etag.value() != "*");
             let is_allowed = self.may_use_object(caller, rule, row, named, keys, access, false).await?
-                && (!names_etag || self.may_test_etag(caller, (row, &object.key), keys, access).await?);
+                && (!names_etag || self.may_test_etag(caller, row, &object.key, keys, access).await?);
             if !is_allowed || !may_bypass(request, caller, row, &object.key, keys, access) {
                 denied.insert(place);
             }
@@ -633,7 +634,8 @@ impl Guard {
         &self,
         rule: Rule,
         row: &BucketRow,
-        (key, version): (&str, Option<&str>),
+        key: &str,
+        version: Option<&str>,
         uses_tags: bool,
     ) -> S3Result<Option<ObjectAccess>> {
         let read = plain_read(row.name.clone(), key, version)?;

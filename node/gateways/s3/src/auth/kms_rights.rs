@@ -44,7 +44,7 @@ pub(crate) fn check_key(
         let refused = error(S3ErrorCode::InvalidArgument, text);
         return Err(with_details(refused, [("ArgumentName", "Authorization"), ("ArgumentValue", "null")]));
     };
-    let (resource, keys) = key_question(user, key_id, (row, object), region, keys);
+    let (resource, keys) = key_question(user, key_id, row, object, region, keys);
     let is_managed = key_name(key_id).trim_start_matches("alias/") == MANAGED_KEY_ID;
     match decide_key(user, action, &resource, is_managed, &keys) {
         true => Ok(()),
@@ -56,7 +56,8 @@ pub(crate) fn check_key(
 pub(crate) fn key_question(
     user: &UserCaller,
     key_id: &str,
-    (row, object): (&BucketRow, &str),
+    row: &BucketRow,
+    object: &str,
     region: &DatacenterName,
     keys: &Context,
 ) -> (String, Context) {

@@ -294,7 +294,8 @@ fn copied(apply: &Apply<'_, '_>, row: &CopiedRow) -> Result<Copied, String> {
 /// entries may never arrive, and a lock can bring the version back. `place` is its key in the reclaim queue.
 fn join_superseded(
     apply: &mut Apply<'_, '_>,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     place: &[u8],
     copied: &ObjectVersion,
 ) -> Result<(), MachineError> {
@@ -349,7 +350,7 @@ fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), Machine
             let is_due = superseding.timestamp > partition::stable(apply.view)?.data;
             let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
             apply.mark_guarded(bucket, &row)?;
-            join_superseded(apply, (bucket, &key), &place, &row)?;
+            join_superseded(apply, bucket, &key, &place, &row)?;
             apply.merge_copied_list((bucket, &key), &row)?;
             if !is_due || apply.view.get(&place)?.is_some() {
                 return Ok(());

@@ -41,7 +41,7 @@ pub(super) fn correct(apply: &mut Apply<'_, '_>, corrections: Vec<Correction>) -
         }
         match row {
             ComparedRow::Version { bucket, key, version } => {
-                correct_version(apply, &place, (bucket, &key), *version, (stored, settled))?;
+                correct_version(apply, &place, bucket, &key, *version, stored, settled)?;
             }
             ComparedRow::Bucket(stored) => buckets::place_bucket(apply, *stored)?,
             ComparedRow::Hold(row) if stored == Stored::Damaged => apply.view.put(place, row.to_record()),
@@ -55,9 +55,11 @@ pub(super) fn correct(apply: &mut Apply<'_, '_>, corrections: Vec<Correction>) -
 fn correct_version(
     apply: &mut Apply<'_, '_>,
     place: &[u8],
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     mut right: ObjectVersion,
-    (stored, settled): (Stored, Timestamp),
+    stored: Stored,
+    settled: Timestamp,
 ) -> Result<(), MachineError> {
     let settled_now = partition::stable(apply.view)?.settled;
     let is_settled = |row: &ObjectVersion| {
@@ -74,7 +76,7 @@ fn correct_version(
             // The damaged row may be newer than the row of the other datacenter. In that case a log still has the
             // entry that wrote the damaged row, so rebuild the row from that entry. If the log can't be read, the
             // correction is still better than the damaged row.
-            let newest = newest_kept(apply.view, apply.datacenter(), (bucket, key), &right);
+            let newest = newest_kept(apply.view, apply.datacenter(), bucket, key, &right);
             right = newest.ok().flatten().unwrap_or(right);
             may_leave_tombstone = right.kind == VersionKind::Tombstone;
             // The damaged row may already be counted as a tombstone, but count it again to be safe. Writes look for

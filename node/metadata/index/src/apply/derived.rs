@@ -34,11 +34,12 @@ use crate::renames::operations::LoanOutcome;
 pub(super) fn delete_read(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     mode: VersionMode,
     read: Stamp,
 ) -> Result<Outcome, MachineError> {
-    let (current, mode) = match still_current(apply, stamp, (bucket, &key), mode, read)? {
+    let (current, mode) = match still_current(apply, stamp, bucket, &key, mode, read)? {
         Ok(found) => found,
         Err(refusal) => return Ok(refusal),
     };
@@ -61,7 +62,8 @@ pub(super) fn delete_read(
 pub(super) fn remove_read(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     version: VersionId,
     read: Stamp,
 ) -> Result<Outcome, MachineError> {
@@ -93,7 +95,7 @@ pub(super) fn remove_read(
             false,
         );
     }
-    if let Some(refusal) = refusal_to_follow(apply, stamp, (bucket, &key), &row, VersionMode::Null)? {
+    if let Some(refusal) = refusal_to_follow(apply, stamp, bucket, &key, &row, VersionMode::Null)? {
         return Ok(refusal);
     }
     let tombstone = removal(apply, stamp, directly_after(&row), VersionMode::Null);
@@ -106,11 +108,13 @@ pub(super) fn remove_read(
 pub(super) fn replace_read(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
-    (mode, body): (VersionMode, ObjectBody),
+    bucket: BucketId,
+    key: ObjectKey,
+    mode: VersionMode,
+    body: ObjectBody,
     read: Stamp,
 ) -> Result<Outcome, MachineError> {
-    let (current, mode) = match still_current(apply, stamp, (bucket, &key), mode, read)? {
+    let (current, mode) = match still_current(apply, stamp, bucket, &key, mode, read)? {
         Ok(found) => found,
         Err(refusal) => return Ok(refusal),
     };
@@ -137,12 +141,14 @@ pub(super) fn replace_read(
 pub(super) fn claim_name(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
-    (mode, read): (VersionMode, Stamp),
+    bucket: BucketId,
+    key: ObjectKey,
+    mode: VersionMode,
+    read: Stamp,
     (to_bucket, to): (BucketId, ObjectKey),
     chunks: Vec<ChunkRef>,
 ) -> Result<Outcome, MachineError> {
-    let (current, mode) = match still_current(apply, stamp, (bucket, &key), mode, read)? {
+    let (current, mode) = match still_current(apply, stamp, bucket, &key, mode, read)? {
         Ok(found) => found,
         Err(Outcome::Refused(Refusal::PreconditionFailed)) => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
         Err(refusal) => return Ok(refusal),
@@ -159,7 +165,8 @@ pub(super) fn remove_copied_name(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
     name: (BucketId, ObjectKey),
-    (after, mode): (Stamp, VersionMode),
+    after: Stamp,
+    mode: VersionMode,
     chunks: Vec<ChunkRef>,
 ) -> Result<Outcome, MachineError> {
     if after >= stamp {
@@ -177,8 +184,10 @@ pub(super) fn remove_copied_name(
 pub(super) fn complete_copied_name(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
-    (after, mode): (Stamp, VersionMode),
+    bucket: BucketId,
+    key: ObjectKey,
+    after: Stamp,
+    mode: VersionMode,
     chunks: Vec<ChunkRef>,
 ) -> Result<Outcome, MachineError> {
     if is_moved(apply.view, bucket, &key, after)? {
@@ -186,14 +195,15 @@ pub(super) fn complete_copied_name(
     }
     let renamed = versions::object_row(apply.view, bucket, &key)?.filter(|row| directly_after(row) == after);
     let mode = renamed.map_or(mode, |renamed| mode_after(&renamed, mode));
-    remove_copied_name(apply, stamp, (bucket, key), (after, mode), chunks)
+    remove_copied_name(apply, stamp, (bucket, key), after, mode, chunks)
 }
 
 /// Undoes `remove_copied_name`, because the new name or its bytes were lost with a datacenter.
 pub(super) fn restore_copied_name(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     after: Stamp,
 ) -> Result<Outcome, MachineError> {
     // The bucket's home is ignored, because it may be the lost datacenter.
@@ -201,8 +211,8 @@ pub(super) fn restore_copied_name(
         None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
         Some(refusal) => return Ok(refusal),
     }
-    let Some(Undoable { removal, replaced }) = undoable(apply.view, (bucket, &key), after)? else {
-        return keep_stranded(apply, stamp, (bucket, key), after);
+    let Some(Undoable { removal, replaced }) = undoable(apply.view, bucket, &key, after)? else {
+        return keep_stranded(apply, stamp, bucket, key, after);
     };
     let version = removal.version;
     if let Some(ReclaimRow::Version(returned)) = replaced.map(|replaced| replaced.row) {
@@ -222,10 +232,11 @@ pub(super) fn restore_copied_name(
 pub(super) fn keep_stranded(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     after: Stamp,
 ) -> Result<Outcome, MachineError> {
-    if !place_stranded(apply, stamp, (bucket, &key), after)? {
+    if !place_stranded(apply, stamp, bucket, &key, after)? {
         return Ok(Outcome::Refused(Refusal::NoSuchVersion));
     }
     apply.append_log(stamp, Mutation::Stranded { bucket, key, after }.encode());
@@ -237,7 +248,8 @@ pub(super) fn keep_stranded(
 pub(super) fn place_stranded(
     apply: &mut Apply<'_, '_>,
     logged: Stamp,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     after: Stamp,
 ) -> Result<bool, MachineError> {
     let Some(version) = stranded(apply.view, (bucket, key), after)? else { return Ok(false) };
@@ -251,7 +263,8 @@ pub(super) fn place_stranded(
 pub(super) fn place_derived(
     apply: &mut Apply<'_, '_>,
     logged: Stamp,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     row: ObjectVersion,
     mark: Option<Vec<ChunkRef>>,
 ) -> Result<(), MachineError> {
@@ -299,7 +312,7 @@ pub(super) fn write_derived(
         return Ok(false);
     }
     apply.append_log(stamp, encoded);
-    place_derived(apply, stamp, (bucket, &key), row, mark)?;
+    place_derived(apply, stamp, bucket, &key, row, mark)?;
     Ok(true)
 }
 
@@ -326,7 +339,8 @@ pub(super) fn removal(apply: &Apply<'_, '_>, stamp: Stamp, after: Stamp, mode: V
 fn still_current(
     apply: &Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     mode: VersionMode,
     read: Stamp,
 ) -> Result<Result<(ObjectVersion, VersionMode), Outcome>, MachineError> {
@@ -337,14 +351,15 @@ fn still_current(
         return Ok(Err(Outcome::Refused(Refusal::PreconditionFailed)));
     };
     let mode = mode_after(&current, mode);
-    Ok(refusal_to_follow(apply, stamp, (bucket, key), &current, mode)?.map_or(Ok((current, mode)), Err))
+    Ok(refusal_to_follow(apply, stamp, bucket, key, &current, mode)?.map_or(Ok((current, mode)), Err))
 }
 
 /// Why no change in this mode may follow the version now.
 fn refusal_to_follow(
     apply: &Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     version: &ObjectVersion,
     mode: VersionMode,
 ) -> Result<Option<Outcome>, MachineError> {

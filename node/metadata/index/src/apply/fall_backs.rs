@@ -113,7 +113,7 @@ pub(super) fn fall_back(
         let is_rename =
             to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
         return match is_rename {
-            true => derived::keep_stranded(apply, stamp, (bucket, key), lost),
+            true => derived::keep_stranded(apply, stamp, bucket, key, lost),
             false => Ok(Outcome::Refused(Refusal::NoSuchVersion)),
         };
     };
@@ -145,7 +145,8 @@ pub(super) fn revert_lost(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
     (bucket, key): (BucketId, ObjectKey),
-    (version, lost): (VersionId, Stamp),
+    version: VersionId,
+    lost: Stamp,
     to: Option<ReclaimName>,
     lost_with: DatacenterId,
 ) -> Result<Outcome, MachineError> {

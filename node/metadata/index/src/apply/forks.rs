@@ -23,7 +23,7 @@ pub(super) fn change_fork(
 ) -> Result<Outcome, MachineError> {
     match change {
         ForkOperation::DropMarker { bucket, key, marker } => {
-            imports::withdraw_row(apply, stamp, (bucket, key), VersionId::Null, marker)
+            imports::withdraw_row(apply, stamp, bucket, key, VersionId::Null, marker)
         }
         ForkOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
             Ok(Outcome::Refused(Refusal::TookTooLong))

@@ -43,7 +43,8 @@ pub(super) fn import(
 pub(super) fn remove_imported(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     version: VersionId,
     condition: &Condition,
     bypass_governance: bool,
@@ -89,14 +90,15 @@ pub(super) fn withdraw(
     if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
         return Ok(refusal);
     }
-    withdraw_row(apply, stamp, (bucket, key), version, removed)
+    withdraw_row(apply, stamp, bucket, key, version, removed)
 }
 
 /// Like `withdraw`, even if the bucket refuses writes.
 pub(super) fn withdraw_row(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     version: VersionId,
     removed: Stamp,
 ) -> Result<Outcome, MachineError> {

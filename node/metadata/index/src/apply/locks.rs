@@ -110,7 +110,8 @@ impl Apply<'_, '_> {
     /// Merges `incoming` into the row `place`, if a lock is involved. Returns false if none is; nothing is merged then.
     pub(super) fn place_under_locks(
         &mut self,
-        (bucket, key): (BucketId, &ObjectKey),
+        bucket: BucketId,
+        key: &ObjectKey,
         place: &[u8],
         incoming: &ObjectVersion,
         existing: Option<&ObjectVersion>,
@@ -149,12 +150,12 @@ impl Apply<'_, '_> {
                 self.view.put(place.to_vec(), winner.encode());
             }
         } else {
-            self.replace_version((bucket, key), place, winner, Some(existing))?;
+            self.replace_version(bucket, key, place, winner, Some(existing))?;
             if !is_same(winner, incoming) {
                 log_cut::save_tombstone(self, winner.stamp, place)?;
             }
         }
-        self.requeue((bucket, key), &rivals, &queued, [existing.stamp, incoming.stamp])?;
+        self.requeue(bucket, key, &rivals, &queued, [existing.stamp, incoming.stamp])?;
         Ok(true)
     }
 
@@ -186,7 +187,8 @@ impl Apply<'_, '_> {
     /// arrives later may restore the version, and must restore its tags too.
     pub(super) fn with_queued_annotations(
         &self,
-        (bucket, key): (BucketId, &ObjectKey),
+        bucket: BucketId,
+        key: &ObjectKey,
         winner: Stamp,
         loser: ObjectVersion,
     ) -> Result<ObjectVersion, MachineError> {
@@ -205,7 +207,8 @@ impl Apply<'_, '_> {
     /// the stored row and of the incoming row.
     fn requeue(
         &mut self,
-        (bucket, key): (BucketId, &ObjectKey),
+        bucket: BucketId,
+        key: &ObjectKey,
         rivals: &Rivals,
         queued: &[Reclaimable],
         met: [Stamp; 2],

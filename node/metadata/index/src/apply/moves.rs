@@ -68,8 +68,10 @@ pub(super) fn lend_chunks(
 pub(super) fn take_chunks(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
-    (mode, body): (VersionMode, ObjectBody),
+    bucket: BucketId,
+    key: ObjectKey,
+    mode: VersionMode,
+    body: ObjectBody,
     condition: &Condition,
     (name, from): (LoanName, Source),
 ) -> Result<Outcome, MachineError> {
@@ -95,7 +97,7 @@ pub(super) fn take_chunks(
     }
     let replaced = before.is_visible();
     let new = New::of(mode, VersionKind::Object(body));
-    if let Some(refusal) = objects::store_named(apply, stamp, (bucket, key), new, before, from)? {
+    if let Some(refusal) = objects::store_named(apply, stamp, bucket, key, new, before, from)? {
         return Ok(refusal);
     }
     apply.view.put(decision, DecisionRow { taken: Some(stamp) }.to_record());
@@ -138,7 +140,8 @@ pub(super) fn decide_loan(apply: &mut Apply<'_, '_>, stamp: Stamp, name: LoanNam
 pub(super) fn end_loan(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     version: Stamp,
     lent: Stamp,
     is_taken: bool,
@@ -148,7 +151,7 @@ pub(super) fn end_loan(
     };
     if is_taken && let Some(CopyLoan { after, mode, .. }) = row.copy {
         apply.view.delete(keys::loan(bucket, &key, version));
-        return derived::remove_copied_name(apply, stamp, (bucket, key), (after, mode), row.chunks);
+        return derived::remove_copied_name(apply, stamp, (bucket, key), after, mode, row.chunks);
     }
     if is_taken {
         return remove_old_name(apply, stamp, bucket, OldName { key, version, origin: row.origin }, row.chunks);

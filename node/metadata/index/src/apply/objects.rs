@@ -328,14 +328,15 @@ pub(super) fn store(
     new: New,
     before: Before,
 ) -> Result<Option<Outcome>, MachineError> {
-    store_named(apply, stamp, (bucket, key), new, before, Source::Written)
+    store_named(apply, stamp, bucket, key, new, before, Source::Written)
 }
 
 /// Like `store`, for an object that may have had another name.
 pub(super) fn store_named(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     new: New,
     before: Before,
     source: Source,

@@ -60,13 +60,13 @@ fn object_operation(
             objects::annotate(apply, stamp, bucket, key, (version, read), change, bypass_governance)
         }
         ObjectOperation::ReplaceRead { bucket, key, mode, body, read } => {
-            derived::replace_read(apply, stamp, (bucket, key), (mode, *body), read)
+            derived::replace_read(apply, stamp, bucket, key, mode, *body, read)
         }
         ObjectOperation::DeleteRead { bucket, key, mode, read } => {
-            derived::delete_read(apply, stamp, (bucket, key), mode, read)
+            derived::delete_read(apply, stamp, bucket, key, mode, read)
         }
         ObjectOperation::RemoveRead { bucket, key, version, read } => {
-            derived::remove_read(apply, stamp, (bucket, key), version, read)
+            derived::remove_read(apply, stamp, bucket, key, version, read)
         }
         ObjectOperation::Transition(change) => apply.transition(stamp, *change),
     }
@@ -104,26 +104,26 @@ fn rename_operation(
         }
         RenameOperation::TakeChunks { bucket, key, body, condition, name, old_names } => {
             let from = (name, Source::Renamed(old_names));
-            moves::take_chunks(apply, stamp, (bucket, key), (VersionMode::Null, *body), &condition, from)
+            moves::take_chunks(apply, stamp, bucket, key, VersionMode::Null, *body, &condition, from)
         }
         RenameOperation::ClaimName { bucket, key, mode, read, to, chunks } => {
-            derived::claim_name(apply, stamp, (bucket, key), (mode, read), to, chunks)
+            derived::claim_name(apply, stamp, bucket, key, mode, read, to, chunks)
         }
         RenameOperation::TakeCopy { bucket, key, mode, body, condition, name, from } => {
-            moves::take_chunks(apply, stamp, (bucket, key), (mode, *body), &condition, (name, Source::Copied(from)))
+            moves::take_chunks(apply, stamp, bucket, key, mode, *body, &condition, (name, Source::Copied(from)))
         }
         RenameOperation::DecideLoan { name } => moves::decide_loan(apply, stamp, name),
         RenameOperation::EndLoan { bucket, key, version, lent, is_taken } => {
-            moves::end_loan(apply, stamp, (bucket, key), version, lent, is_taken)
+            moves::end_loan(apply, stamp, bucket, key, version, lent, is_taken)
         }
         RenameOperation::RemoveOldName { bucket, name, chunks } => {
             moves::remove_old_name(apply, stamp, bucket, name, chunks)
         }
         RenameOperation::RemoveCopiedName { bucket, key, mode, after, chunks } => {
-            derived::complete_copied_name(apply, stamp, (bucket, key), (after, mode), chunks)
+            derived::complete_copied_name(apply, stamp, bucket, key, after, mode, chunks)
         }
         RenameOperation::RestoreCopiedName { bucket, key, after } => {
-            derived::restore_copied_name(apply, stamp, (bucket, key), after)
+            derived::restore_copied_name(apply, stamp, bucket, key, after)
         }
     }
 }
@@ -139,7 +139,7 @@ fn import_operation(
             imports::import(apply, stamp, bucket, key, New { mode, kind, original: Some(original) }, &condition)
         }
         ImportOperation::Remove { bucket, key, version, condition, bypass_governance } => {
-            imports::remove_imported(apply, stamp, (bucket, key), version, &condition, bypass_governance)
+            imports::remove_imported(apply, stamp, bucket, key, version, &condition, bypass_governance)
         }
         ImportOperation::Withdraw { bucket, key, version, stamp: removed } => {
             imports::withdraw(apply, stamp, (bucket, key), version, removed)
@@ -156,7 +156,7 @@ fn recovery_operation(
         RecoveryOperation::FallBack { bucket, key, version, lost, to, lost_with } => {
             let (name, to) = ((bucket, key), to.map(|to| *to));
             match lost_with {
-                Some(lost_with) => fall_backs::revert_lost(apply, stamp, name, (version, lost), to, lost_with),
+                Some(lost_with) => fall_backs::revert_lost(apply, stamp, name, version, lost, to, lost_with),
                 None => fall_backs::fall_back(apply, stamp, name, (version, lost), to),
             }
         }

@@ -193,8 +193,8 @@ fn merge_mutation(apply: &mut Apply<'_, '_>, entry: LogEntry, mutation: Mutation
         moves::note_rename(apply, (stamp, entry.incarnation), from.0, vec![from.1.clone()], body);
     }
     match mutation {
-        Mutation::Derived { bucket, key, row, mark } => place_derived(apply, stamp, (bucket, &key), *row, mark),
-        Mutation::Stranded { bucket, key, after } => place_stranded(apply, stamp, (bucket, &key), after).map(drop),
+        Mutation::Derived { bucket, key, row, mark } => place_derived(apply, stamp, bucket, &key, *row, mark),
+        Mutation::Stranded { bucket, key, after } => place_stranded(apply, stamp, bucket, &key, after).map(drop),
         Mutation::Annotated { bucket, key, row } => {
             let existing = versions::version_row(apply.view, bucket, &key, row.version)?;
             // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write
@@ -214,7 +214,7 @@ fn merge_mutation(apply: &mut Apply<'_, '_>, entry: LogEntry, mutation: Mutation
         Mutation::Holds(rows) => rows.into_iter().try_for_each(|row| holds::place_hold(apply, row)),
         mutation => match version_of(entry, mutation) {
             Some((bucket, key, row)) => {
-                write_freezes::record_if_late(apply, stamp, (bucket, &key), &row.kind)?;
+                write_freezes::record_if_late(apply, stamp, bucket, &key, &row.kind)?;
                 merge_version(apply, bucket, &key, row)
             }
             None => Ok(()),

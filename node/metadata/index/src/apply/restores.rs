@@ -96,14 +96,14 @@ fn restore_key(apply: &mut Apply<'_, '_>, stamp: Stamp, write: RestoreWrite) -> 
         RestoreContent::Held(moment) => {
             let held = object_at(apply.view, bucket, &key, &moment)?;
             match held.as_ref().and_then(|held| Some((held, held.body()?))) {
-                Some((held, body)) if may_restore_in_place(apply, (bucket, &key), held)? => {
+                Some((held, body)) if may_restore_in_place(apply, bucket, &key, held)? => {
                     Some((body.class_now().map(str::to_owned), body.list(), body.clone()))
                 }
                 _ => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
             }
         }
     };
-    let (version, position) = restored_position(apply, stamp, (bucket, &key), current.as_ref(), mode)?;
+    let (version, position) = restored_position(apply, stamp, bucket, &key, current.as_ref(), mode)?;
     if position >= stamp {
         return Ok(Outcome::Refused(Refusal::TookTooLong)); // the next attempt has a greater stamp
     }
@@ -141,7 +141,8 @@ fn restore_key(apply: &mut Apply<'_, '_>, stamp: Stamp, write: RestoreWrite) -> 
 /// Whether this datacenter and incarnation wrote the chunks of `held`, and they still belong to the key.
 fn may_restore_in_place(
     apply: &Apply<'_, '_>,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     held: &ObjectVersion,
 ) -> Result<bool, MachineError> {
     Ok((held.stamp.datacenter, held.origin.incarnation) == (apply.datacenter(), apply.state.incarnation)
@@ -153,7 +154,8 @@ fn may_restore_in_place(
 fn restored_position(
     apply: &Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     current: Option<&ObjectVersion>,
     mode: VersionMode,
 ) -> Result<(VersionId, Stamp), MachineError> {

@@ -45,7 +45,7 @@ impl Apply<'_, '_> {
                 keys::object_version(bucket, key, stamp)
             }
         };
-        if self.place_under_locks((bucket, key), &row, &incoming, existing.as_ref())? {
+        if self.place_under_locks(bucket, key, &row, &incoming, existing.as_ref())? {
             return Ok(());
         }
         let (winner, loser, concurrent) = match (merge(existing.as_ref(), &incoming), existing) {
@@ -55,14 +55,14 @@ impl Apply<'_, '_> {
                 return Ok(());
             }
             (Merge::Incoming { concurrent }, existing) => {
-                self.replace_version((bucket, key), &row, &incoming, existing.as_ref())?;
+                self.replace_version(bucket, key, &row, &incoming, existing.as_ref())?;
                 match existing {
                     Some(existing) => (incoming, existing, concurrent),
                     None => return Ok(()),
                 }
             }
             (Merge::Existing { concurrent }, Some(existing)) => {
-                let incoming = self.with_queued_annotations((bucket, key), existing.stamp, incoming)?;
+                let incoming = self.with_queued_annotations(bucket, key, existing.stamp, incoming)?;
                 (existing, incoming, concurrent)
             }
             (Merge::Existing { .. }, None) => unreachable!("a missing row can't win a merge"),
@@ -84,7 +84,8 @@ impl Apply<'_, '_> {
     /// Replaces `existing` in its row by a row of another write, and updates the counts of tombstones and of usage.
     pub(super) fn replace_version(
         &mut self,
-        (bucket, key): (BucketId, &ObjectKey),
+        bucket: BucketId,
+        key: &ObjectKey,
         row: &[u8],
         new: &ObjectVersion,
         existing: Option<&ObjectVersion>,

@@ -152,7 +152,8 @@ pub(super) fn refusal(apply: &Apply<'_, '_>, bucket: BucketId) -> Result<Option<
 pub(super) fn record_if_late(
     apply: &mut Apply<'_, '_>,
     write: Stamp,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     kind: &VersionKind,
 ) -> Result<(), MachineError> {
     if apply.state.write_freezes == 0 || apply.view.get(&keys::takeover(bucket, write.datacenter))?.is_none() {

@@ -166,7 +166,8 @@ impl Plan<'_> {
 
     fn enqueue(
         &mut self,
-        (key, row): (ObjectKey, &ObjectVersion),
+        key: ObjectKey,
+        row: &ObjectVersion,
         at_ms: u64,
         cause: Cause,
         follows_loss: bool,
@@ -224,7 +225,7 @@ impl Plan<'_> {
             self.list_unknown_misses();
         }
         for change in log.changes.into_iter().filter(|change| self.scope.covers(&change.key, &change.row)) {
-            self.enqueue((change.key, &change.row), change.at_ms, change.cause, change.follows_loss)?;
+            self.enqueue(change.key, &change.row, change.at_ms, change.cause, change.follows_loss)?;
         }
         self.progress.cursors = log.through;
         Ok(log.more_from_ms.is_some())
@@ -296,7 +297,7 @@ impl Plan<'_> {
             let row = versions::object_row(self.kv, *bucket, &key)?;
             if let Some(row) = row.filter(|row| self.scope.covers(&key, row)) {
                 pass.passed = (pass.passed.0 + u64::from(row.kind.is_visible()), pass.passed.1 + size_of(&row));
-                self.enqueue((key.clone(), &row), at_ms, Cause::of_row(&row), pass.follows_loss)?;
+                self.enqueue(key.clone(), &row, at_ms, Cause::of_row(&row), pass.follows_loss)?;
             }
             pass.after = Some(key);
         }

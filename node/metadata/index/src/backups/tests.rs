@@ -34,7 +34,7 @@ fn run(group: &mut Group, now_ms: u64, mut attempts: Vec<BackupAttempt>) -> Vec<
 }
 
 fn is_confirmed(group: &Group, name: &str) -> bool {
-    backed_up(&group.kv, (dc(1), 7), BUCKET, &key(name)).unwrap().is_some()
+    backed_up(&group.kv, dc(1), 7, BUCKET, &key(name)).unwrap().is_some()
 }
 
 #[test]

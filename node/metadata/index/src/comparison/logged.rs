@@ -30,7 +30,8 @@ const ENTRIES_READ_MAX: usize = 65_536;
 pub(crate) fn logged_row(
     kv: &dyn KvRead,
     own: DatacenterId,
-    (one, other): (&Stored, &Stored),
+    one: &Stored,
+    other: &Stored,
 ) -> Result<Option<ComparedRow>, IndexError> {
     let version_of = |stored: &Stored| match stored {
         Stored::Row(ComparedRow::Version { bucket, key, version }) => Some((*bucket, key.clone(), version.clone())),
@@ -53,7 +54,7 @@ pub(crate) fn logged_row(
             })
         }
         (Some((bucket, key, version)), None) | (None, Some((bucket, key, version))) => {
-            let last = last_change(kv, own, (bucket, &key), &version)?;
+            let last = last_change(kv, own, bucket, &key, &version)?;
             last.map(|last| (bucket, key, last))
         }
         (None, None) => None,
@@ -81,7 +82,8 @@ fn written(
 fn last_change(
     kv: &dyn KvRead,
     own: DatacenterId,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     version: &ObjectVersion,
 ) -> Result<Option<ObjectVersion>, IndexError> {
     for origin in origins(kv, own)? {
@@ -89,7 +91,7 @@ fn last_change(
             return Ok(None);
         }
     }
-    newest_kept(kv, own, (bucket, key), version)
+    newest_kept(kv, own, bucket, key, version)
 }
 
 /// The datacenters whose logs this partition stores, including `own`.
@@ -103,7 +105,8 @@ fn origins(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeSet<DatacenterId>,
 pub(crate) fn newest_kept(
     kv: &dyn KvRead,
     own: DatacenterId,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     version: &ObjectVersion,
 ) -> Result<Option<ObjectVersion>, IndexError> {
     let (mut last, mut entries) = (version.clone(), 0);

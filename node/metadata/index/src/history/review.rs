@@ -220,7 +220,7 @@ impl Reviewer<'_> {
         let mut queued = Vec::new();
         for (logged, change) in &changes.old {
             if live.as_ref().is_none_or(|live| live.stamp != change.version.stamp)
-                && may_return(kv, (review.bucket, &review.key), &change.version)?
+                && may_return(kv, review.bucket, &review.key, &change.version)?
             {
                 queued.push(*logged); // its retirement requests the next review
             }
@@ -257,7 +257,7 @@ impl Reviewer<'_> {
 
 /// Whether a version waits in the reclaim queue beyond its time: as a conflict's loser, or because a rename or another
 /// derived change may be undone.
-fn may_return(kv: &dyn KvRead, (bucket, key): (BucketId, &ObjectKey), it: &ObjectVersion) -> Result<bool, IndexError> {
+fn may_return(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey, it: &ObjectVersion) -> Result<bool, IndexError> {
     if it.chunks().is_empty() {
         return Ok(false);
     }

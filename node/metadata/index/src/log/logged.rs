@@ -147,8 +147,7 @@ mod tests {
             Stored::Row(ComparedRow::Version { bucket: BUCKET, key: key("a"), version: Box::new(version.clone()) })
         };
         let own = group.machine.datacenter;
-        let says = |group: &Group, one: &Stored, other: &Stored| match logged_row(&group.kv, own, (one, other)).unwrap()
-        {
+        let says = |group: &Group, one: &Stored, other: &Stored| match logged_row(&group.kv, own, one, other).unwrap() {
             Some(ComparedRow::Version { version, .. }) => Some(*version),
             _ => None,
         };

@@ -276,7 +276,7 @@ queries! { kv;
         backups::entries(kv, (*backup, *state), after.as_ref(), *limit);
     /// The current row of a key, if the remote has confirmed it or the backup does not cover it.
     92 Range BackedUp { own: DatacenterId, backup: u64, bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> =
-        backups::backed_up(kv, (*own, *backup), *bucket, key);
+        backups::backed_up(kv, *own, *backup, *bucket, key);
     93 Range MayFollowLoss { scope: crate::BackupScope, key: ObjectKey } -> bool =
         backups::may_follow_loss(kv, scope, key);
 

@@ -27,7 +27,8 @@ pub(crate) struct Undoable {
 /// old version is no longer kept.
 pub(crate) fn undoable(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     after: Stamp,
 ) -> Result<Option<Undoable>, IndexError> {
     if let Some(removal) = versions::object_version(kv, bucket, key, VersionId::Stamp(after))? {
@@ -68,7 +69,8 @@ pub(crate) fn stranded(
 /// The result of a search for a `stranded` version, unless that version is lost too or the key falls back to it.
 fn lost_name(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     after: Stamp,
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<Option<LostVersion>, IndexError> {
@@ -87,7 +89,8 @@ fn lost_name(
 /// it is not in the reclaim queue.
 fn hidden_by(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     marker: &ObjectVersion,
 ) -> Result<Option<Reclaimable>, IndexError> {
     let newest = versions::newest_version_without(kv, bucket, key, marker.version)?;
@@ -115,7 +118,8 @@ pub fn copy_of_renamed(kv: &dyn KvRead, queued: &Reclaimable) -> Result<Option<(
 /// Whether `row` removed the old name of a renamed object whose copy is lost.
 pub(crate) fn is_void_removal(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     row: &ObjectVersion,
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<bool, IndexError> {
@@ -151,13 +155,13 @@ pub(crate) fn lost_renames(
     })?;
     let mut versions = Vec::new();
     for (bucket, key, position, moved) in marks {
-        let Some(Undoable { removal, replaced }) = undoable(kv, (bucket, &key), position)? else {
-            versions.extend(lost_name(kv, (bucket, &key), position, is_lost)?);
+        let Some(Undoable { removal, replaced }) = undoable(kv, bucket, &key, position)? else {
+            versions.extend(lost_name(kv, bucket, &key, position, is_lost)?);
             continue;
         };
         if replaced.as_ref().is_none_or(|replaced| !replaced.chunks().iter().any(is_lost)) {
             let falls_back_to = match replaced {
-                None => hidden_by(kv, (bucket, &key), &removal)?,
+                None => hidden_by(kv, bucket, &key, &removal)?,
                 replaced => replaced,
             };
             let version = ObjectVersion { stamp: moved, ..removal };

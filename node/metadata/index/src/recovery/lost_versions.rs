@@ -140,7 +140,7 @@ pub(crate) fn fall_back_of(
 ) -> Result<Option<Reclaimable>, IndexError> {
     // There is no limit, because appends can supersede thousands of versions a minute.
     let mut best: Option<((bool, Stamp, Stamp), Reclaimable)> = None;
-    visit_superseded(kv, (bucket, key), VersionId::Null, lost, |row| {
+    visit_superseded(kv, bucket, key, VersionId::Null, lost, |row| {
         let ReclaimRow::Version(version) = &row.row else { return Ok(true) };
         // As in `merge`, an imported version ranks below its removal, which has a lower stamp.
         let rank = (!version.is_imported(), version.order(), version.stamp);
@@ -150,7 +150,7 @@ pub(crate) fn fall_back_of(
             && (is_complete(version, is_lost) || surviving_list(kv, (bucket, key), version, is_lost)?.is_some())
             && !is_without_chunks(version)
             && (is_derived(version.stamp) || !is_elsewhere(kv, bucket, key, version.stamp)?)
-            && !is_void_removal(kv, (bucket, key), version, is_lost)?
+            && !is_void_removal(kv, bucket, key, version, is_lost)?
         {
             best = Some((rank, row));
         }
@@ -179,7 +179,7 @@ pub(crate) fn versions_superseded_by(
     superseding: Stamp,
 ) -> Result<Vec<Reclaimable>, IndexError> {
     let mut found = Vec::new();
-    visit_superseded(kv, (bucket, key), id, superseding, |row| {
+    visit_superseded(kv, bucket, key, id, superseding, |row| {
         found.push(row);
         Ok(found.len() < SUPERSEDED_MAX)
     })?;
@@ -189,7 +189,8 @@ pub(crate) fn versions_superseded_by(
 /// Visits the rows of `versions_superseded_by` until `visit` returns false. Only their stamps stay in memory.
 fn visit_superseded(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     id: VersionId,
     superseding: Stamp,
     mut visit: impl FnMut(Reclaimable) -> Result<bool, IndexError>,

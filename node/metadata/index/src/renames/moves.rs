@@ -180,7 +180,8 @@ pub(crate) fn has_moves(kv: &dyn KvRead) -> Result<bool, IndexError> {
 /// `IndexError` when the store fails or a row is damaged.
 pub(crate) fn chunks_elsewhere(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     version: Stamp,
     ms: u64,
 ) -> Result<Vec<ChunkRef>, IndexError> {

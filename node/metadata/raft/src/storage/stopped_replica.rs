@@ -126,17 +126,17 @@ impl StoppedReplica {
         // then started another election.
         let term = self.end().term.max(term) + 1;
         batch.extend(self.group, writes);
-        self.reset(Some(log_id(term, self.last().map_or(0, |last| last.index + 1))), (node, term + 1), batch);
+        self.reset(Some(log_id(term, self.last().map_or(0, |last| last.index + 1))), node, term + 1, batch);
     }
 
     /// Makes this replica wait for `leader`, which has restarted the group with the same `term`. It keeps its applied
     /// state until the leader replaces it, but belongs to no majority of the old members any more.
     pub fn follow(&self, (leader, term): (NodeId, u64), batch: &mut Batch<'_>) {
-        self.reset(self.applied, (leader, self.end().term.max(term + 1)), batch);
+        self.reset(self.applied, leader, self.end().term.max(term + 1), batch);
     }
 
     /// Replaces the log by an empty one after `last`, with `voter` as the only member.
-    fn reset(&self, last: Option<LogId>, (voter, term): (NodeId, u64), batch: &mut Batch<'_>) {
+    fn reset(&self, last: Option<LogId>, voter: NodeId, term: u64, batch: &mut Batch<'_>) {
         let voter = u64::from(voter.0);
         batch.delete_range(Column::Log, self.group, b"", LOG_ROWS_END);
         batch.put(Column::Log, self.group, VOTE_ROW, &encode_vote(&Vote::new(term, voter)));

@@ -84,7 +84,7 @@ impl Blobs {
             name: put.name,
             content_type: put.content_type,
         };
-        let (mut bytes, permit) = self.gather(&head, put.body, (put.length, put.size_max)).await?;
+        let (mut bytes, permit) = self.gather(&head, put.body, put.length, put.size_max).await?;
         let head_size = head.size();
         let checksum = Digest::new(CrcAlgorithm::Crc64Nvme);
         let checksum = {
@@ -166,7 +166,8 @@ impl Blobs {
         &self,
         head: &Head,
         body: ByteStream,
-        (length, size_max): (Option<u64>, Option<u64>),
+        length: Option<u64>,
+        size_max: Option<u64>,
     ) -> Result<(BytesMut, OwnedSemaphorePermit), BlobError> {
         let room =
             length.or(size_max.map(|size_max| size_max.min(BLOB_SIZE_MAX as u64))).unwrap_or(BLOB_SIZE_MAX as u64);

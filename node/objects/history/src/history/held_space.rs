@@ -178,7 +178,7 @@ impl History {
             self.node.scans.refresh(vec![(bucket.id, bucket.owner.clone())], MEASURE_WAIT).await;
         }
         let earlier = self.predecessors(bucket).await?;
-        Ok(BucketHistory { earlier, ..self.history_report((&bucket.name, bucket.id), Some(bucket), &holds) })
+        Ok(BucketHistory { earlier, ..self.history_report(&bucket.name, bucket.id, Some(bucket), &holds) })
     }
 
     /// The deleted buckets of the same name and owner that still have a history, as `NAME~ID`.
@@ -213,7 +213,7 @@ impl History {
         }
         let ids = found.iter().map(|(_, id, _, holds)| (*id, owner_of(holds))).collect();
         self.node.scans.refresh(ids, MEASURE_WAIT).await;
-        let reports = found.iter().map(|(name, id, row, holds)| self.history_report((name, *id), row.as_ref(), holds));
+        let reports = found.iter().map(|(name, id, row, holds)| self.history_report(name, *id, row.as_ref(), holds));
         let mut reports: Vec<_> = reports.collect();
         reports.sort_by(|one, other| one.bucket.cmp(&other.bucket));
         Ok(reports)
@@ -271,7 +271,8 @@ impl History {
 
     fn history_report(
         &self,
-        (name, id): (&BucketName, BucketId),
+        name: &BucketName,
+        id: BucketId,
         row: Option<&BucketRow>,
         holds: &BucketHolds,
     ) -> BucketHistory {

@@ -65,7 +65,8 @@ impl Buckets {
     pub async fn put_class(
         &self,
         name: &str,
-        (is_new, dry_run): (bool, bool),
+        is_new: bool,
+        dry_run: bool,
         change: impl FnOnce(&mut ClassSettings),
     ) -> Result<ClassSettings, ObjectError> {
         let classes = self.classes().await?;

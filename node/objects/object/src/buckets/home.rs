@@ -141,13 +141,14 @@ impl Buckets {
         let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };
-        self.run_move(write_freezing, (name, bucket), home, change).await
+        self.run_move(write_freezing, name, bucket, home, change).await
     }
 
     pub(super) async fn run_move(
         &self,
         write_freezing: WriteFreezeCoordinator,
-        (name, bucket): (&BucketName, BucketId),
+        name: &BucketName,
+        bucket: BucketId,
         home: Option<DatacenterId>,
         change: BucketOperation,
     ) -> Result<Outcome, ObjectError> {

@@ -52,7 +52,7 @@ impl Buckets {
             return if is_left_out { Err(ObjectError::unavailable(doubt)) } else { Ok(None) };
         }
         let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(Some(own)) };
-        self.run_move(attempt, (name, row.id), Some(own), change).await?;
+        self.run_move(attempt, name, row.id, Some(own), change).await?;
         Ok(is_left_out.then_some(old))
     }
 

@@ -65,7 +65,7 @@ impl Objects {
         attributes: &Attributes,
         encryption: &Encryption,
     ) -> Result<Option<Encryption>, ObjectError> {
-        self.parts.data_keys.sealed_again((from, to), (key, key), attributes, encryption).await
+        self.parts.data_keys.sealed_again(from, to, key, key, attributes, encryption).await
     }
 
     /// Stores an object of another bucket of this cluster again, encrypted in the same way. The caller must commit the

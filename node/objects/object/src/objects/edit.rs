@@ -167,7 +167,7 @@ impl Edits<'_> {
         let mut attributes = self.objects.with_lock(bucket, attributes, self.objects.now_unix_ms())?;
         let storage = self.objects.buckets.storage(bucket, &mut attributes).await?;
         self.objects.rows.trace().check_copies(storage.code.other_datacenters())?;
-        let (patches, size) = self.patches(bucket, &old, (&change, length), &mut attributes).await?;
+        let (patches, size) = self.patches(bucket, &old, &change, length, &mut attributes).await?;
         // The parts are counted already.
         let counted: u64 = patches.parts.iter().map(|(_, part)| part.size).sum();
         let patched: u64 = patches.ranges.iter().map(|it| it.end.min(info.size).saturating_sub(it.start)).sum();
@@ -236,7 +236,8 @@ impl Edits<'_> {
         &self,
         bucket: &BucketRow,
         old: &Old,
-        (change, length): (&ContentChange, Option<u64>),
+        change: &ContentChange,
+        length: Option<u64>,
         attributes: &mut Attributes,
     ) -> Result<(Patches, u64), ObjectError> {
         let info = &old.0.info;

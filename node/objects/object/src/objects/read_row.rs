@@ -156,13 +156,15 @@ impl Objects {
             // carry the stamp of that removal. So record the state of the whole partition.
             Some(stamps) => self.rows.trace().note_stamps(partition, &stamps, own),
         }
-        self.found_row((bucket, key, version), found, found_at, self.now_unix_ms())
+        self.found_row(bucket, key, version, found, found_at, self.now_unix_ms())
     }
 
     /// What a client sees at `now_unix_ms` of a row that was read just after `found_at`.
     pub fn found_row(
         &self,
-        (bucket, key, version): (&BucketRow, &ObjectKey, Option<&VersionName>),
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        version: Option<&VersionName>,
         found: Option<ObjectVersion>,
         found_at: Instant,
         now_unix_ms: u64,

@@ -131,7 +131,7 @@ impl Renames<'_> {
         let (to, attributes) =
             ((*to_bucket, request.to.clone()), rename.copied_attributes(row.info.attributes.clone()));
         let body =
-            self.objects.stage_again((from_bucket.id, &row), to, attributes, request.condition.clone()).await?.body;
+            self.objects.stage_again(from_bucket.id, &row, to, attributes, request.condition.clone()).await?.body;
         let etag = body.etag.clone();
         let (stamp, ..) = self.objects.commit_object(to_bucket, &request.to, body, &request.condition).await?;
         let (key, condition) = (request.from.clone(), Condition::Etag(row.info.etag));
@@ -217,7 +217,7 @@ impl Renames<'_> {
             None => {
                 let attributes = rename.copied_attributes(row.info.attributes_to_keep());
                 let (to, condition) = ((*to_bucket, request.to.clone()), request.condition.clone());
-                let body = self.objects.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
+                let body = self.objects.stage_again(from_bucket.id, &row, to, attributes, condition).await?.body;
                 StoredCopy { version, chunks: self.objects.parts.chunks.uncommitted(body.chunks.clone()), body }
             }
         };
@@ -256,7 +256,7 @@ impl Renames<'_> {
         // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
         // without the customer's key.
         let is_lendable =
-            !is_expired && self.sealed_for(bucket, (&request.from, &request.to), &attributes).await?.is_some();
+            !is_expired && self.sealed_for(bucket, &request.from, &request.to, &attributes).await?.is_some();
         Ok(is_lendable.then_some(version.stamp))
     }
 
@@ -343,7 +343,7 @@ impl Renames<'_> {
                     ..rename.copied_attributes(source.attributes_now())
                 })
             }
-            None => self.sealed_for(from_bucket, (&loan.key, &request.to), &source.attributes_now()).await?,
+            None => self.sealed_for(from_bucket, &loan.key, &request.to, &source.attributes_now()).await?,
         };
         let Some(attributes) = attributes else { return Ok(None) };
         let body = Box::new(ObjectBody { attributes, annotations: None, ..copied.unwrap_or(source).clone() });
@@ -378,16 +378,13 @@ impl Renames<'_> {
     async fn sealed_for(
         &self,
         bucket: &BucketRow,
-        (from, to): (&ObjectKey, &ObjectKey),
+        from: &ObjectKey,
+        to: &ObjectKey,
         attributes: &Attributes,
     ) -> Result<Option<Attributes>, ObjectError> {
         let Some(encryption) = &attributes.encryption else { return Ok(Some(attributes.clone())) };
-        let Some(encryption) = self
-            .objects
-            .parts
-            .data_keys
-            .sealed_again((bucket.id, bucket.id), (from, to), attributes, encryption)
-            .await?
+        let Some(encryption) =
+            self.objects.parts.data_keys.sealed_again(bucket.id, bucket.id, from, to, attributes, encryption).await?
         else {
             return Ok(None);
         };

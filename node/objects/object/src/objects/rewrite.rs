@@ -45,7 +45,7 @@ impl Objects {
         };
         let attributes = row.info.attributes_to_keep();
         let Staged { key, body, .. } =
-            self.stage_again((bucket.id, &row), (&*bucket, key), attributes, Condition::None).await?;
+            self.stage_again(bucket.id, &row, (&*bucket, key), attributes, Condition::None).await?;
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
         let encryption = body.attributes.encryption.clone();
         let (chunks, mode) = (self.parts.chunks.uncommitted(body.chunks.clone()), bucket.settings.version_mode());
@@ -69,7 +69,8 @@ impl Objects {
     /// is encrypted in the same way as the object.
     pub(super) async fn stage_again(
         &self,
-        (from, row): (BucketId, &ReadRow),
+        from: BucketId,
+        row: &ReadRow,
         (bucket, key): (&BucketRow, ObjectKey),
         attributes: Attributes,
         condition: Condition,

@@ -66,7 +66,7 @@ impl SealedTexts<'_> {
             return Ok(());
         };
         let sealed =
-            self.objects.parts.data_keys.sealed_again((bucket, bucket), (key, key), attributes, encryption).await?;
+            self.objects.parts.data_keys.sealed_again(bucket, bucket, key, key, attributes, encryption).await?;
         let Some(sealed) = sealed.filter(|it| !it.sealed_key.starts_with(&prefix)) else { return Ok(()) };
         let (change, version, read) = (Change::SealedKey(sealed.sealed_key), Some(row.version), Some(row.stamp));
         let annotate =

@@ -176,7 +176,7 @@ impl Vdisks {
         if classes.named(&name).is_none() {
             let standard = classes.named(STANDARD_CLASS).map(|row| row.settings.clone()).unwrap_or_default();
             let class = ClassSettings { code: None, datacenters: sites, layouts: Vec::new(), ..standard };
-            self.buckets.put_class(&name, (true, false), |new| *new = class).await?;
+            self.buckets.put_class(&name, true, false, |new| *new = class).await?;
         }
         Ok(name)
     }

@@ -90,7 +90,7 @@ pub(super) fn check_bucket_effects(
             let read = Rule { action: "s3:GetObject", need: Need::Owner };
             let narrow = |policy: &Policy| policy.for_any_object(row.present_name(), keys);
             rules.iter().all(|rule| rule.destination.bucket == arn)
-                || has_narrowed_permission((caller, read), &arn, keys, access, narrow)
+                || has_narrowed_permission(caller, read, &arn, keys, access, narrow)
         }
         _ => true,
     };
@@ -113,7 +113,9 @@ pub(super) fn tests_etag(request: PolicyRequest<'_>) -> bool {
 /// As in S3, a GET or HEAD shows the lock and the number of tags only to a caller who may read them. Few objects have
 /// either, so the policies are evaluated only when the operation has found one.
 pub(super) fn conceal_attributes(
-    (user, access, keys): (Option<UserCaller>, BucketAccess, Context),
+    user: Option<UserCaller>,
+    access: BucketAccess,
+    keys: Context,
     (row, key, is_versioned): (&BucketRow, &str, bool),
     context: &RequestContext,
 ) {
@@ -145,7 +147,8 @@ impl Guard {
     pub(super) async fn may_test_etag(
         &self,
         caller: Caller<'_>,
-        (row, key): (&BucketRow, &str),
+        row: &BucketRow,
+        key: &str,
         keys: &Context,
         access: &BucketAccess,
     ) -> S3Result<bool> {
@@ -167,7 +170,8 @@ impl Guard {
         request: PolicyRequest<'_>,
         user: &Option<UserCaller>,
         source: Source<'_>,
-        (row, to): (&BucketRow, &str),
+        row: &BucketRow,
+        to: &str,
     ) -> S3Result<()> {
         let (caller, access, of_source) = (caller_of(user), self.bucket_access(row)?, self.bucket_access(source.row)?);
         if is_unrestricted(caller, &access) && is_unrestricted(caller, &of_source) {

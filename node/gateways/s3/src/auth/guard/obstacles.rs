@@ -50,7 +50,7 @@ impl Guard {
         let (access, mut keys) = (self.bucket_access(row)?, self.all_keys(request, &row.owner));
         let (version, needs_object) = (request.version(), rule.need.concerns_object());
         let object = match key.filter(|_| needs_object || uses_tags(caller, &access)) {
-            Some(key) => self.object_access(rule, row, (key, version.as_deref()), true).await?,
+            Some(key) => self.object_access(rule, row, key, version.as_deref(), true).await?,
             None => None,
         };
         for (name, value) in object.iter().flat_map(|object| &object.tags) {
@@ -90,7 +90,7 @@ impl Guard {
             Some(Obstacle::HiddenAbsence)
         } else if let Some(id) = kms_key {
             Some(caller.user().map_or(Obstacle::UnsignedKms, |user| {
-                let (resource, keys) = key_question(user, &id, (row, name), region, &keys);
+                let (resource, keys) = key_question(user, &id, row, name, region, &keys);
                 Obstacle::KmsKey { action: kms_action, resource, keys }
             }))
         } else {

@@ -41,7 +41,7 @@ impl Guard {
         let token = head.headers.get(TOKEN_HEADER).and_then(|token| token.to_str().ok());
         let principal = KeyHolder::of(&users, access_key).await?.principal(&users, access_key, token).await?;
         let Some(user) = self.caller(Some(&principal))? else { return Ok(false) };
-        let keys = self.keys_of_rest((head, &principal), row);
+        let keys = self.keys_of_rest(head, &principal, row);
         let (caller, mut access) = (Caller::User(&user), self.bucket_access(row)?);
         // A grant to everyone must not open the past (`history-is-private`).
         access.policy = access.policy.map(|policy| policy.for_named_callers().into());
@@ -69,23 +69,23 @@ impl Guard {
         if is_unrestricted(caller, &access) {
             return Ok(true);
         }
-        let mut keys = self.keys_of_rest((head, &principal), row);
+        let mut keys = self.keys_of_rest(head, &principal, row);
         Ok(match key {
             _ if action == LIST_RULE.action => {
                 keys.add("s3:prefix", key.unwrap_or_default());
                 has_permission(caller, rule, &arn, &keys, &access, None)
             }
             Some(key) => {
-                has_narrowed_permission((caller, rule), &format!("{arn}/{key}"), &keys, &access, Policy::for_any_tags)
+                has_narrowed_permission(caller, rule, &format!("{arn}/{key}"), &keys, &access, Policy::for_any_tags)
             }
             None => {
                 let narrow = |policy: &Policy| policy.for_any_object(row.present_name(), &keys);
-                has_narrowed_permission((caller, rule), &arn, &keys, &access, narrow)
+                has_narrowed_permission(caller, rule, &arn, &keys, &access, narrow)
             }
         })
     }
 
-    fn keys_of_rest(&self, (head, principal): (&Parts, &Principal), row: &BucketRow) -> Context {
+    fn keys_of_rest(&self, head: &Parts, principal: &Principal, row: &BucketRow) -> Context {
         // Parameters and headers of S3 have no effect here, so they must not satisfy a condition such as `s3:prefix`.
         let (uri, mut headers, peer) = (Uri::from_static("/"), HeaderMap::new(), head.extensions.get::<Peer>());
         for name in ["authorization", "user-agent", "x-amz-date", TOKEN_HEADER].map(header::HeaderName::from_static) {
@@ -135,7 +135,7 @@ impl Guard {
         }
         actions_on_objects(action, row).iter().copied().find(|&action| {
             let narrow = |policy: &Policy| policy.for_any_object(row.present_name(), keys);
-            !has_narrowed_permission((caller, Rule { action, need: Need::Owner }), &arn, keys, access, narrow)
+            !has_narrowed_permission(caller, Rule { action, need: Need::Owner }, &arn, keys, access, narrow)
         })
     }
 }

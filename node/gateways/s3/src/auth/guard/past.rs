@@ -59,7 +59,8 @@ pub(super) fn check_history(
 
 /// Like `has_permission`, after `narrow` has replaced each policy of the caller and of the bucket.
 pub(super) fn has_narrowed_permission(
-    (caller, rule): (Caller<'_>, Rule),
+    caller: Caller<'_>,
+    rule: Rule,
     arn: &str,
     keys: &Context,
     access: &BucketAccess,
@@ -79,9 +80,11 @@ impl Guard {
     /// choose a moment before the tag that keeps it out. A version that is gone may have had any tags.
     pub(super) async fn present_tags_allow(
         &self,
-        (caller, rule): (Caller<'_>, Rule),
+        caller: Caller<'_>,
+        rule: Rule,
         row: &BucketRow,
-        (key, version): (&str, Option<&str>),
+        key: &str,
+        version: Option<&str>,
         keys: &Context,
         access: &BucketAccess,
     ) -> S3Result<bool> {
@@ -92,7 +95,7 @@ impl Guard {
         read.version = shown.shown_version;
         let arn = format!("{}/{key}", bucket_arn(row));
         let Some(live) = self.version_info(read).await?.filter(|live| live.stamp == shown.stamp) else {
-            return Ok(has_narrowed_permission((caller, rule), &arn, keys, access, Policy::for_any_tags));
+            return Ok(has_narrowed_permission(caller, rule, &arn, keys, access, Policy::for_any_tags));
         };
         let mut keys = keys.clone();
         for (name, value) in live.attributes.tags {

@@ -32,7 +32,8 @@ impl Guard {
     pub async fn audit(
         &self,
         operation: Operation,
-        (resource, details): (&str, BTreeMap<String, String>),
+        resource: &str,
+        details: BTreeMap<String, String>,
         context: &RequestContext,
     ) -> Result<(), AuditError> {
         let Some(audit) = self.audit.as_ref().filter(|_| is_administrative(operation)) else { return Ok(()) };
@@ -56,7 +57,7 @@ impl Guard {
 
     /// Like `audit`, for an operation of S3.
     pub async fn audit_bucket(&self, operation: Operation, bucket: &str, context: &RequestContext) -> S3Result<()> {
-        let audited = self.audit(operation, (bucket, BTreeMap::new()), context).await;
+        let audited = self.audit(operation, bucket, BTreeMap::new(), context).await;
         audited.map_err(|failure| unavailable(failure.to_string(), RETRY_AFTER_S))
     }
 }

@@ -72,7 +72,7 @@ impl World {
             (1 | 2, Some(_)) => tag(name, choice),
             (3 | 4, Some(_)) if name == "v" => annotate(name, None, Change::LegalHold(choice % 3 == 0)),
             (5 | 6, Some(row)) if name == "v" => remove(name, row.version),
-            (3 | 4, Some(row)) => return self.rename(at, (key, KEYS[usize::from(choice) % 3]), row),
+            (3 | 4, Some(row)) => return self.rename(at, key, KEYS[usize::from(choice) % 3], row),
             (5, Some(row)) => Operation::Object(ObjectOperation::DeleteRead { bucket, key, mode, read: row.stamp }),
             (6, Some(row)) => Operation::Object(ObjectOperation::ReplaceRead {
                 bucket,
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Leaves the loan open.
-    fn rename(&mut self, at: usize, (from, to): (ObjectKey, &str), row: ObjectVersion) {
+    fn rename(&mut self, at: usize, from: ObjectKey, to: &str, row: ObjectVersion) {
         let old_names = old_names::old_names(&self.groups[at].kv, dc(at as u8 + 1), &from, &row).unwrap();
         let Some(old_names) = old_names.filter(|_| from != key(to)) else { return };
         let (bucket, version, condition) = (BUCKET, row.stamp, Condition::None);
