@@ -59,8 +59,8 @@ pub fn awaited_confirmations(boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskSt
 pub enum LostDisks {
     /// This node's disk is lost, but at least one other disk of the datacenter is intact. This node can't rejoin.
     Own,
-    /// No disk of the datacenter is left. The datacenter is founded again (bootstrapped anew), and gets its data from
-    /// other datacenters.
+    /// No disk of the datacenter is left. The datacenter is bootstrapped again (bootstrapped anew), and gets its data
+    /// from other datacenters.
     All,
     /// Undecided until these nodes respond.
     Unknown(BTreeSet<NodeId>),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datacenter_is_founded_again_only_when_all_disks_are_known_to_be_lost() {
+    fn a_datacenter_is_bootstrapped_again_only_when_all_disks_are_known_to_be_lost() {
         let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let judge = |nodes: &[u32], responded: &[(u32, DiskState)]| {
             let (voters, nodes) = (ids(&[1, 2, 3][..nodes.len().min(3)]), ids(nodes));

@@ -15,9 +15,9 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, LocalBoxFuture};
-use meridian_env::disk::{FaultDisk, SimulatedDisk};
+use meridian_env::disk::{FaultFileSystem, SimulatedFileSystem};
 use meridian_env::simulation::{self, Acceptor, Datagrams, JobId, Machine, Stream};
-use meridian_env::{Disk, Random};
+use meridian_env::{FileSystem, Random};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
@@ -113,7 +113,7 @@ pub(crate) struct Host {
     /// How the process ends when its disk stops.
     pub ending: Cell<Ending>,
     /// The faults of the disk. They end with the process.
-    pub faults: RefCell<Arc<FaultDisk>>,
+    pub faults: RefCell<Arc<FaultFileSystem>>,
     /// The number of tasks after the last step.
     pub tasks: Cell<usize>,
     process: RefCell<Option<Process>>,
@@ -126,7 +126,7 @@ pub(crate) struct Host {
 impl Host {
     pub fn new(id: HostId, name: String, network: SharedNetwork, seed: u64, timing: Timing) -> Rc<Self> {
         let (clocks, delays, due_us, tasks, process, jobs) = Default::default();
-        let faults = RefCell::new(FaultDisk::new(network.lock().interfaces[id].disk.clone()));
+        let faults = RefCell::new(FaultFileSystem::new(network.lock().interfaces[id].disk.clone()));
         let (ending, random) = (Cell::new(Ending::Kill), RefCell::new(Random::new(seed)));
         Rc::new(Self {
             id,
@@ -145,7 +145,7 @@ impl Host {
         })
     }
 
-    pub fn device(&self) -> Arc<SimulatedDisk> {
+    pub fn device(&self) -> Arc<SimulatedFileSystem> {
         Arc::clone(&self.network.lock().interfaces[self.id].disk)
     }
 
@@ -157,7 +157,7 @@ impl Host {
 
     pub fn start(self: &Rc<Self>, now_us: u64, main: LocalBoxFuture<'static, ()>) {
         self.advance_to(now_us);
-        self.faults.replace(FaultDisk::new(self.device()));
+        self.faults.replace(FaultFileSystem::new(self.device()));
         self.faults.borrow().set_free(Some(FREE_BYTES));
         let (idle, tasks) = (Arc::new(Notify::new()), LocalSet::new());
         let on_idle = Arc::clone(&idle);
@@ -246,7 +246,7 @@ impl Host {
 }
 
 impl Machine for Host {
-    fn disk(&self) -> Arc<dyn Disk> {
+    fn disk(&self) -> Arc<dyn FileSystem> {
         self.faults.borrow().new_handle()
     }
 

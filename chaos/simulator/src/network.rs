@@ -11,7 +11,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use meridian_env::Random;
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 
 use crate::HostId;
 
@@ -91,7 +91,7 @@ pub(crate) struct Interface {
     /// False while the machine is off or suspended.
     pub is_up: bool,
     /// A process has crashed when its disk has stopped. What it does until the scheduler notices must stay unseen.
-    pub disk: Arc<SimulatedDisk>,
+    pub disk: Arc<SimulatedFileSystem>,
 }
 
 pub(crate) struct Network {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use meridian_env::Random;
-use meridian_env::disk::{FaultDisk, SimulatedDisk};
+use meridian_env::disk::{FaultFileSystem, SimulatedFileSystem};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -102,7 +102,7 @@ impl Simulator {
     /// Adds a machine with an empty disk.
     pub fn add_host(&self, name: &str) -> HostId {
         let id = self.hosts.borrow().len();
-        self.network.lock().interfaces.push(Interface { is_up: true, disk: SimulatedDisk::new() });
+        self.network.lock().interfaces.push(Interface { is_up: true, disk: SimulatedFileSystem::new() });
         let seed = Random::mix(Random::mix(self.seed) ^ id as u64);
         self.hosts.borrow_mut().push(Host::new(id, name.to_owned(), Arc::clone(&self.network), seed, self.timing));
         id
@@ -168,18 +168,18 @@ impl Simulator {
         self.network.lock().reset_all(host);
     }
 
-    pub fn disk(&self, host: HostId) -> Arc<SimulatedDisk> {
+    pub fn disk(&self, host: HostId) -> Arc<SimulatedFileSystem> {
         self.host(host).device()
     }
 
     /// Gives another disk to a machine that has no process.
-    pub fn replace_disk(&self, host: HostId, disk: Arc<SimulatedDisk>) {
+    pub fn replace_disk(&self, host: HostId, disk: Arc<SimulatedFileSystem>) {
         assert!(!self.is_running(host), "the disk is in use");
         self.network.lock().interfaces[host].disk = disk;
     }
 
     /// Injects errors into the disk of the machine's current process.
-    pub fn disk_faults(&self, host: HostId) -> Arc<FaultDisk> {
+    pub fn disk_faults(&self, host: HostId) -> Arc<FaultFileSystem> {
         Arc::clone(&self.host(host).faults.borrow())
     }
 

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, IndexMachine, Machine, ObjectBody, ObjectOperation, ObjectOutcome, Operation,
-    Outcome, Proposal, Refusal, RemoteOutcome, Response, VersionMode, lost_versions, queries,
+    ChunkRef, Command, Condition, ForeignOutcome, IndexMachine, Machine, ObjectBody, ObjectOperation, ObjectOutcome,
+    Operation, Outcome, Proposal, Refusal, Response, VersionMode, lost_versions, queries,
 };
 use meridian_replicator::{Batch, LogHead, Remains, Survivors};
 use meridian_types::{
@@ -223,8 +223,8 @@ impl World {
         let (at, next) = (cursor.position, cursor.position.sequence.next());
         let entries = queries::log_entries(&self.sites[from].kv, origin, at.incarnation, next, entries_max, usize::MAX);
         let batch = Batch::new(self.sites[from].id, at, entries.map_err(broken)?, &head).map_err(broken)?;
-        match self.sites[to].apply(&Command::Remote(batch))? {
-            Response::Remote(RemoteOutcome::Applied(_) | RemoteOutcome::Ignored(_)) => Ok(()),
+        match self.sites[to].apply(&Command::Foreign(batch))? {
+            Response::Foreign(ForeignOutcome::Applied(_) | ForeignOutcome::Ignored(_)) => Ok(()),
             other => Err(broken(format!("unexpected response {other:?} to a batch"))),
         }
     }

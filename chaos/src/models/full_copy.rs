@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    Change, Command, Condition, CopiedPart, CopyPhase, CopyReason, CopyRow, IndexMachine, Machine, ObjectBody,
-    ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal, RemoteOutcome, Response, VersionMode, queries,
+    Change, Command, Condition, CopiedPart, CopyPhase, CopyReason, CopyRow, ForeignOutcome, IndexMachine, Machine,
+    ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal, Response, VersionMode, queries,
 };
 use meridian_replicator::{
     Batch, CopyEffect, CopyEvent, CopyNeeds, CopyStage, LogHead, MemberReport, OriginCursor, PartitionCopy,
@@ -269,8 +269,8 @@ impl World {
     }
 
     fn deliver(&mut self, to: usize, batch: Batch) -> Checked {
-        match self.sites[to].apply(&Command::Remote(batch))? {
-            Response::Remote(RemoteOutcome::Applied(_) | RemoteOutcome::Ignored(_)) => Ok(()),
+        match self.sites[to].apply(&Command::Foreign(batch))? {
+            Response::Foreign(ForeignOutcome::Applied(_) | ForeignOutcome::Ignored(_)) => Ok(()),
             other => Err(broken(format!("unexpected response {other:?} to a batch"))),
         }
     }

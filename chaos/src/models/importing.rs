@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    Command, Condition, Draft, ImportOperation, IndexMachine, Machine, ObjectBody, ObjectOperation, ObjectOutcome,
-    Original, Outcome, Proposal, Refusal, RemoteOutcome, Response, VersionId, VersionKind, VersionMode, queries,
+    Command, Condition, Draft, ForeignOutcome, ImportOperation, IndexMachine, Machine, ObjectBody, ObjectOperation,
+    ObjectOutcome, Original, Outcome, Proposal, Refusal, Response, VersionId, VersionKind, VersionMode, queries,
 };
 use meridian_replicator::{Batch, LogHead};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, RequestId, Stamp, Timestamp};
@@ -200,8 +200,8 @@ impl World {
         let (at, next) = (cursor.position, cursor.position.sequence.next());
         let entries = queries::log_entries(&self.sites[from].kv, origin, at.incarnation, next, entries_max, usize::MAX);
         let batch = Batch::new(origin, at, entries.map_err(broken)?, &head).map_err(broken)?;
-        match self.sites[to].apply(&Command::Remote(batch))? {
-            Response::Remote(RemoteOutcome::Applied(_)) => Ok(()),
+        match self.sites[to].apply(&Command::Foreign(batch))? {
+            Response::Foreign(ForeignOutcome::Applied(_)) => Ok(()),
             other => Err(broken(format!("unexpected response {other:?} to a batch"))),
         }
     }

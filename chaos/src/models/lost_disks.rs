@@ -53,7 +53,7 @@ fn boot(rng: &mut Random, tally: &mut Tally) -> Checked {
         tally.add("disk: a datacenter lost all disks", 1);
         tally.add("C2 a datacenter with a disk left is not initialised again", 1);
         if let Some((left, _)) = disks.iter().find(|(_, disk)| **disk == DiskState::Intact) {
-            let what = format!("the datacenter is founded again, but node {left} still has its disk: {disks:?}");
+            let what = format!("the datacenter is bootstrapped again, but node {left} still has its disk: {disks:?}");
             return Err(Violation::new("C2 (one-founding-again)", what));
         }
     }

@@ -1,12 +1,13 @@
 //! Simulates renames that move no bytes (the module `moves` of `meridian_index`) in three partitions of one datacenter.
 //! An object's bytes are stored in chunks, and each chunk is one record (needle) in a volume. In a rename, the old key
-//! lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any two steps.
-//! Meanwhile clients write and delete the same keys, old versions are reclaimed, and a background search deletes the
-//! needles that no row refers to. Another datacenter reads the log of each partition at a different speed. Half of the
-//! runs end with the loss of the first datacenter, and the other datacenter then completes the unfinished renames.
+//! prepares the move of its chunks (a prepared move), and the new key takes them. The coordinator of a rename may fail
+//! between any two steps. Meanwhile clients write and delete the same keys, old versions are reclaimed, and a
+//! background search deletes the needles that no row refers to. Another datacenter reads the log of each partition at a
+//! different speed. Half of the runs end with the loss of the first datacenter, and the other datacenter then completes
+//! the unfinished renames.
 //!
-//! The model checks that the bytes of every visible object exist. When all loans have ended, no two keys may share
-//! bytes. Throughout a rename, the object must be visible under its old or its new name, unless another operation
+//! The model checks that the bytes of every visible object exist. When all prepared moves have ended, no two keys may
+//! share bytes. Throughout a rename, the object must be visible under its old or its new name, unless another operation
 //! changes one of these keys. In the end the other datacenter must have the same objects, and it must not delete any
 //! bytes of these objects when it reclaims old versions.
 
@@ -15,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, Draft, HistoryStep, IndexMachine, LiveChunks, LoanDecision, LoanName, LoanOutcome,
-    Machine, ObjectBody, ObjectOperation, ObjectOutcome, OldName, OpenRename, Operation, Outcome, Proposal,
-    Reclaimable, RemoteOutcome, RenameOperation, Response, VersionMode, queries,
+    ChunkRef, Command, Condition, Draft, ForeignOutcome, HistoryStep, IndexMachine, LiveChunks, Machine, MoveDecision,
+    MoveName, MoveOutcome, ObjectBody, ObjectOperation, ObjectOutcome, OldName, OpenRename, Operation, Outcome,
+    Proposal, Reclaimable, RenameOperation, Response, VersionMode, queries,
 };
 use meridian_replicator::{Batch, StableTimes};
 use meridian_types::{
@@ -70,7 +71,7 @@ struct Rename {
     from: usize,
     to: usize,
     version: Stamp,
-    lent: Stamp,
+    reserved: Stamp,
     body: ObjectBody,
     old_names: Vec<OldName>,
     /// Whether the new name took the chunks; `None` until the outcome is known.
@@ -117,7 +118,7 @@ struct Renames {
     /// The partitions of the other datacenter.
     others: [Group; PARTITIONS],
     running: Vec<Rename>,
-    /// The loans whose chunks were taken. The old names are still visible, but no longer own the chunks.
+    /// The prepared moves whose chunks were taken. The old names are still visible, but no longer own the chunks.
     taken: BTreeSet<Stamp>,
     /// Delayed `TakeChunks` requests. They may arrive after their rename has ended.
     delayed: Vec<Rename>,
@@ -243,14 +244,14 @@ impl Renames {
         let Some(row) = queries::object(kv, BUCKET, &key(from)).map_err(unreadable)? else { return Ok(()) };
         let old_names = queries::old_names(kv, own(), &key(from), &row).map_err(unreadable)?;
         let (version, Some(body), Some(old_names)) = (row.stamp, row.body().cloned(), old_names) else { return Ok(()) };
-        let lend = RenameOperation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) };
-        if let Outcome::Loan(LoanOutcome::Lent { at: lent }) = self.propose(partition_of(from), lend)? {
+        let prepare = RenameOperation::PrepareMove { bucket: BUCKET, key: key(from), version, to: key(to) };
+        if let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = self.propose(partition_of(from), prepare)? {
             tally.add("… renames begun", 1);
             self.disturb(from);
             self.disturb(to);
             let is_disturbed =
                 self.running.iter().any(|other| [other.from, other.to].iter().any(|k| [from, to].contains(k)));
-            self.running.push(Rename { from, to, version, lent, body, old_names, is_taken: None, is_disturbed });
+            self.running.push(Rename { from, to, version, reserved, body, old_names, is_taken: None, is_disturbed });
         }
         Ok(())
     }
@@ -295,46 +296,46 @@ impl Renames {
         let outcome = self.propose(partition_of(rename.to), take)?;
         let is_stored = matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. }));
         if is_stored {
-            self.taken.insert(rename.lent);
+            self.taken.insert(rename.reserved);
             self.disturb_others(rename);
         }
-        Ok(is_stored || matches!(outcome, Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(_)))))
+        Ok(is_stored || matches!(outcome, Outcome::Move(MoveOutcome::Decided(MoveDecision::Taken(_)))))
     }
 
-    fn decide(&mut self, partition: usize, name: LoanName) -> Checked<bool> {
-        match self.propose(partition, RenameOperation::DecideLoan { name })? {
-            Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(_))) => Ok(true),
-            Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)) => Ok(false),
+    fn decide(&mut self, partition: usize, name: MoveName) -> Checked<bool> {
+        match self.propose(partition, RenameOperation::DecideMove { name })? {
+            Outcome::Move(MoveOutcome::Decided(MoveDecision::Taken(_))) => Ok(true),
+            Outcome::Move(MoveOutcome::Decided(MoveDecision::NotTaken)) => Ok(false),
             other => Err(Violation::new("C2 (one-owner-after-a-move)", format!("unexpected outcome {other:?}"))),
         }
     }
 
     fn disturb_others(&mut self, rename: &Rename) {
-        let others = self.running.iter_mut().filter(|other| other.lent != rename.lent);
+        let others = self.running.iter_mut().filter(|other| other.reserved != rename.reserved);
         let touched = others.filter(|other| [other.from, other.to].contains(&rename.to));
         touched.for_each(|other| other.is_disturbed = true);
     }
 
     fn end(&mut self, rename: &Rename, is_taken: bool) -> Checked {
-        let Rename { from, version, lent, .. } = *rename;
-        let end = RenameOperation::EndLoan { bucket: BUCKET, key: key(from), version, lent, is_taken };
+        let Rename { from, version, reserved, .. } = *rename;
+        let end = RenameOperation::EndMove { bucket: BUCKET, key: key(from), version, reserved, is_taken };
         self.propose(partition_of(from), end).map(drop)
     }
 
-    /// Another node ends the open loans, as `finish_left_renames` does. If `rng` is given, that node may fail before it
-    /// has finished.
+    /// Another node ends the open prepared moves, as `finish_left_renames` does. If `rng` is given, that node may fail
+    /// before it has finished.
     fn recover(&mut self, mut rng: Option<&mut Random>) -> Checked {
         for partition in 0..PARTITIONS {
-            let loans = queries::open_loans(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
-            for loan in loans {
-                let to = index_of(&loan.row.to);
-                let name = LoanName { from: PartitionId(partition as u16), lent: loan.row.lent };
+            let open_moves = queries::prepared_moves(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
+            for prepared in open_moves {
+                let to = index_of(&prepared.row.to);
+                let name = MoveName { from: PartitionId(partition as u16), reserved: prepared.row.reserved };
                 let is_taken = self.decide(partition_of(to), name)?;
                 if rng.as_mut().is_some_and(|rng| rng.chance(200)) {
                     return Ok(());
                 }
-                let (key, version, lent) = (loan.key, loan.version, loan.row.lent);
-                self.propose(partition, RenameOperation::EndLoan { bucket: BUCKET, key, version, lent, is_taken })?;
+                let (key, version, reserved) = (prepared.key, prepared.version, prepared.row.reserved);
+                self.propose(partition, RenameOperation::EndMove { bucket: BUCKET, key, version, reserved, is_taken })?;
             }
         }
         Ok(())
@@ -447,8 +448,8 @@ impl Renames {
         let head = queries::log_head(source, own()).map_err(unreadable)?;
         let batch = Batch::new(own(), after, entries.map_err(unreadable)?, &head);
         let batch = batch.map_err(|error| Violation::new("C2", format!("a log can't be read: {error}")))?;
-        match other.apply(&Command::Remote(batch))? {
-            Response::Remote(RemoteOutcome::Applied(_)) => Ok(()),
+        match other.apply(&Command::Foreign(batch))? {
+            Response::Foreign(ForeignOutcome::Applied(_)) => Ok(()),
             refused => Err(Violation::new("C2", format!("unexpected response {refused:?} to a batch"))),
         }
     }
@@ -456,10 +457,11 @@ impl Renames {
     fn check_bytes(&self, tally: &mut Tally) -> Checked {
         let mut visible = visible(&self.partitions)?;
         for partition in &self.partitions {
-            for loan in queries::open_loans(&partition.kv, usize::MAX).map_err(unreadable)? {
-                let shown = queries::object(&partition.kv, BUCKET, &loan.key).map_err(unreadable)?;
-                if self.taken.contains(&loan.row.lent) && shown.is_some_and(|row| row.stamp == loan.version) {
-                    visible.retain(|index, _| KEYS[*index] != loan.key.as_str());
+            for prepared in queries::prepared_moves(&partition.kv, usize::MAX).map_err(unreadable)? {
+                let shown = queries::object(&partition.kv, BUCKET, &prepared.key).map_err(unreadable)?;
+                if self.taken.contains(&prepared.row.reserved) && shown.is_some_and(|row| row.stamp == prepared.version)
+                {
+                    visible.retain(|index, _| KEYS[*index] != prepared.key.as_str());
                 }
             }
         }
@@ -539,8 +541,8 @@ fn broken(what: String) -> Violation {
     Violation::new("C2 (one-owner-after-a-move)", what)
 }
 
-fn name_of(rename: &Rename) -> LoanName {
-    LoanName { from: PartitionId(partition_of(rename.from) as u16), lent: rename.lent }
+fn name_of(rename: &Rename) -> MoveName {
+    MoveName { from: PartitionId(partition_of(rename.from) as u16), reserved: rename.reserved }
 }
 
 fn needles<'c>(chunks: impl IntoIterator<Item = &'c ChunkRef>) -> impl Iterator<Item = (VolumeId, NeedleKey)> {

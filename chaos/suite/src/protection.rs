@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 use serde_json::Value as Json;
 use tokio::time::sleep;
 

@@ -77,8 +77,8 @@ struct Queue {
     restart_at: Instant,
     /// When the queue last had no due rows after `after`.
     caught_up_at: Instant,
-    /// When no key was last due for a review of its history.
-    reviewed_at: Instant,
+    /// When no key was last due for a garbage collection of its history.
+    collected_at: Instant,
     /// The volumes that failed in this pass. Their rows are skipped until the next pass.
     failed: BTreeSet<VolumeId>,
 }
@@ -90,7 +90,7 @@ impl Queue {
             after: None,
             restart_at,
             caught_up_at: Instant::now(),
-            reviewed_at: Instant::now(),
+            collected_at: Instant::now(),
             failed: BTreeSet::new(),
         }
     }
@@ -264,17 +264,17 @@ impl Reclaim {
         protections: &Protections,
     ) -> Result<(), String> {
         let outcome = async {
-            let mut reviewed = Ok(());
+            let mut collected = Ok(());
             if self.has_completed_renames(partition).await? {
                 // History goes first, because a row whose key has none left needs no retirement.
-                reviewed = self.review(partition, queue, protections).await;
-                if self.work_off(partition, queue, protections.default_floor(self)).await? && reviewed.is_ok() {
-                    reviewed = self.review(partition, queue, protections).await;
+                collected = self.collection(partition, queue, protections).await;
+                if self.work_off(partition, queue, protections.default_floor(self)).await? && collected.is_ok() {
+                    collected = self.collection(partition, queue, protections).await;
                 }
             }
             self.trim(partition).await?;
             log_cuts::cut(self, partition).await?;
-            self.count(partition, queue).await.and(reviewed)
+            self.count(partition, queue).await.and(collected)
         };
         outcome.await.inspect_err(|reason| tracing::debug!(%partition, reason, "reclaim waits for the next round"))
     }

@@ -58,11 +58,11 @@ pub struct PeerReports {
     pub is_remembered_here: bool,
     /// The disk state of each sibling that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
-    /// After a datacenter has lost all its disks, it starts again from an empty state (a founding), and its logs get a
-    /// new incarnation. `foundings` holds the new incarnation for each sibling that reports such a founding.
+    /// After a datacenter has lost all its disks, it starts again from an empty state (a bootstrap), and its logs get a
+    /// new incarnation. `bootstraps` holds the new incarnation for each sibling that reports such a bootstrap.
     /// `map_versions` holds the version of the cluster map that each sibling knows, or 0 for a sibling without a
     /// cluster map.
-    pub foundings: BTreeMap<NodeId, Incarnation>,
+    pub bootstraps: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of this datacenter that any responding node has.
     pub map: Option<DatacenterMap>,
@@ -122,8 +122,8 @@ impl PeerReports {
         self.map_versions.insert(node, map_version);
         self.is_remembered_here |= reply.remembered_boot_counter > 0;
         self.has_committed_map |= reply.committed_map;
-        if reply.founded_again > 0 {
-            self.foundings.insert(node, Incarnation(reply.founded_again));
+        if reply.bootstrapped_again > 0 {
+            self.bootstraps.insert(node, Incarnation(reply.bootstrapped_again));
         }
     }
 

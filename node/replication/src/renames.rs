@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use meridian_index::kv::KvRead;
 use meridian_index::{
-    HistoryStep, LoanOutcome, ObjectOutcome, OpenRename, Operation, Outcome, Refusal, RemovedName, RenameOperation,
+    HistoryStep, MoveOutcome, ObjectOutcome, OpenRename, Operation, Outcome, Refusal, RemovedName, RenameOperation,
     VersionMode, is_derived, queries, query,
 };
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
@@ -232,7 +232,7 @@ impl Renames {
                         .await
                         .map_err(in_words)?
                     {
-                        Outcome::Loan(LoanOutcome::Ended) => {
+                        Outcome::Move(MoveOutcome::Ended) => {
                             tracing::info!(key = %name.key, "removed the old name of a renamed object")
                         }
                         other => return Err(format!("the old name {} can't be removed now: {other:?}", name.key)),

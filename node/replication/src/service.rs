@@ -89,9 +89,9 @@ pub struct BootKnowledge {
     pub map: Option<DatacenterMap>,
     /// Whether `map` is this datacenter's own map, as committed by the control group.
     pub is_map_committed: bool,
-    /// Set if this datacenter lost all of its disks and was founded again (bootstrapped anew). The value is the new
-    /// incarnation of its logs.
-    pub founded_again: Option<Incarnation>,
+    /// Set if this datacenter lost all of its disks and was bootstrapped again (bootstrapped anew). The value is the
+    /// new incarnation of its logs.
+    pub bootstrapped_again: Option<Incarnation>,
 }
 
 /// Looks up what this node knows about a booting node. It works even before this node's control group runs.
@@ -458,7 +458,8 @@ impl ReplicationRpc for ReplicationService {
     async fn boot(&self, request: Request<BootRequest>) -> Result<Response<BootReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
-        let BootKnowledge { remembered, incarnation, disk, map, is_map_committed, founded_again } = (self.memory)(peer);
+        let BootKnowledge { remembered, incarnation, disk, map, is_map_committed, bootstrapped_again } =
+            (self.memory)(peer);
         if request.unused_disk
             && remembered.is_some()
             && let Some(driver) = self.driver.get()
@@ -466,14 +467,14 @@ impl ReplicationRpc for ReplicationService {
             driver.replication.peers.disk_lost(peer);
         }
         let is_sibling = peer.datacenter == self.local.datacenter;
-        let founded_again = founded_again.filter(|_| is_sibling).map_or(0, |incarnation| incarnation.0);
+        let bootstrapped_again = bootstrapped_again.filter(|_| is_sibling).map_or(0, |incarnation| incarnation.0);
         Ok(Response::new(BootReply {
             wall: self.clock.wall().raw(),
             remembered_boot_counter: remembered.map_or(0, |boot| boot.boot_counter),
             remembered_incarnation: remembered.map_or(0, |boot| boot.incarnation.0),
             unused_disk: disk == DiskState::Unused,
             cluster_map: map.map(|map| map.encode().into()).unwrap_or_default(),
-            founded_again,
+            bootstrapped_again,
             committed_map: is_sibling && is_map_committed,
             datacenter_incarnation: incarnation.0,
         }))

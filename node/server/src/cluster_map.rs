@@ -35,8 +35,9 @@ pub struct ClusterMap {
     /// All datacenters as `node.toml` names them, the local one first.
     configured: Vec<Datacenter>,
     partitions: u16,
-    /// Whether this node was added to a running datacenter. The founders are the nodes that created the datacenter's
-    /// raft groups. An added node is not a founder, although its `node.toml` lists it together with the founders.
+    /// Whether this node was added to a running datacenter. The initial members are the nodes that created the
+    /// datacenter's raft groups. An added node is not an initial member, although its `node.toml` lists it together
+    /// with the initial members.
     joins: bool,
     maps: BTreeMap<DatacenterId, DatacenterMap>,
     /// The catalog's row for each datacenter. A datacenter without a row counts as a member.
@@ -167,7 +168,7 @@ impl ClusterMap {
     pub fn groups(&self) -> GroupPlan {
         match self.maps.get(&self.own) {
             Some(map) => GroupPlan::from(&map.groups),
-            None => GroupPlan::first(&self.founders().members(), self.partitions),
+            None => GroupPlan::first(&self.initial_members().members(), self.partitions),
         }
     }
 
@@ -183,12 +184,12 @@ impl ClusterMap {
     pub fn started(&self) -> BTreeSet<NodeId> {
         match self.maps.get(&self.own) {
             Some(map) => map.present().filter(|node| node.state != NodeState::Joining).map(|node| node.id).collect(),
-            None => self.founders().nodes.iter().map(|node| node.id).collect(),
+            None => self.initial_members().nodes.iter().map(|node| node.id).collect(),
         }
     }
 
     /// The local datacenter as configured. If this node was added later, the result omits this node.
-    fn founders(&self) -> Datacenter {
+    fn initial_members(&self) -> Datacenter {
         let mut datacenter = self.configured[0].clone();
         datacenter.nodes.retain(|node| !self.joins || node.id != self.node.id);
         datacenter
@@ -214,10 +215,10 @@ impl ClusterMap {
                 bulk_outside: member.bulk.to_string(),
             },
         };
-        let founders = self.founders();
-        let mut nodes: Vec<MapNode> = founders.nodes.iter().map(node).collect();
+        let initial_members = self.initial_members();
+        let mut nodes: Vec<MapNode> = initial_members.nodes.iter().map(node).collect();
         nodes.sort_by_key(|node| node.id);
-        let groups = GroupPlan::first(&founders.members(), self.partitions).into();
+        let groups = GroupPlan::first(&initial_members.members(), self.partitions).into();
         (!self.joins).then_some(DatacenterMap { datacenter: self.own, version: 1, nodes, groups })
     }
 

@@ -35,7 +35,7 @@ pub use webhooks::WebhookSection;
 pub const CONFIG_VERSION: u32 = 1;
 /// A marker file beside `node.toml`. It shows that the node belongs to a new datacenter. `init` writes the file, and
 /// the node deletes the file after starting (`founders-bootstrap`).
-pub const FOUNDING_MARK: &str = "new-datacenter";
+pub const BOOTSTRAP_MARK: &str = "new-datacenter";
 /// The length of a calendar day. Tests configure shorter days.
 const DAY_SECONDS: u64 = 24 * 3600;
 const BUCKET_LOGS_SECONDS: u64 = 300;
@@ -486,8 +486,8 @@ pub struct NodeConfig {
     pub member: Member,
     pub others: Vec<Datacenter>,
     pub data: PathBuf,
-    /// See `FOUNDING_MARK`.
-    pub founding_mark: PathBuf,
+    /// See `BOOTSTRAP_MARK`.
+    pub bootstrap_mark: PathBuf,
     pub smart_reports: PathBuf,
     /// With absolute paths.
     pub disks: Vec<DeclaredDisk>,
@@ -651,7 +651,7 @@ impl NodeConfig {
             member,
             others,
             data: base.join(&file.node.data),
-            founding_mark: base.join(FOUNDING_MARK),
+            bootstrap_mark: base.join(BOOTSTRAP_MARK),
             disks: file.node.disks.iter().map(|disk| disk.resolved(base, &file.node.name)).collect(),
             smart_reports: base.join(file.node.smart_reports.as_deref().unwrap_or(Path::new("/run/meridian-smart"))),
             tls: base.join(&file.node.tls),

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub const METADATA: &str = "meta";
 /// A marker file. After all disks of a datacenter were lost, the node may decide to recreate the datacenter's raft
 /// groups. The file is written at that moment. It is deleted when the new groups have committed that decision.
-const FOUNDS_AGAIN: &str = "founding-again";
+const FOUNDS_AGAIN: &str = "bootstrap-again";
 
 const IDENTITY_VERSION: u8 = 1;
 
@@ -249,20 +249,20 @@ impl Identity {
     }
 
     fn renewal(&self) -> Option<Renewal> {
-        let renewal = if self.founds_again { Renewal::FoundedAgain } else { Renewal::WentBack };
+        let renewal = if self.founds_again { Renewal::BootstrappedAgain } else { Renewal::WentBack };
         self.stored.renewal.map(renewal)
     }
 
-    /// Records that all disks of this datacenter were lost, and that its raft groups are founded again (recreated)
+    /// Records that all disks of this datacenter were lost, and that its raft groups are bootstrapped again (recreated)
     /// under a new incarnation of its logs. This function writes the marker file, and `confirm` writes the incarnation.
-    /// If the founding is interrupted after both are on disk, the node resumes it at the next start.
+    /// If the bootstrap is interrupted after both are on disk, the node resumes it at the next start.
     ///
     /// # Errors
     /// If the decision can't be written.
     pub fn found_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
         let incarnation = Incarnation(remembered.incarnation.0 + 1);
         tracing::error!(%incarnation, "all disks of this datacenter are empty, but other datacenters remember it: \
-            this datacenter is founded again, and recovers its data from the others");
+            this datacenter is bootstrapped again, and recovers its data from the others");
         let marker = self.path.with_file_name(FOUNDS_AGAIN);
         self.written("write", &marker, crate::private_files::write_atomically(&marker, b""))?;
         self.founds_again = true;
@@ -277,8 +277,8 @@ impl Identity {
         self.founds_again
     }
 
-    /// The incarnation under which the datacenter is being founded again.
-    pub fn founding(&self) -> Option<Incarnation> {
+    /// The incarnation under which the datacenter is being bootstrapped again.
+    pub fn bootstrap(&self) -> Option<Incarnation> {
         self.stored.renewal.filter(|_| self.founds_again)
     }
 
@@ -451,9 +451,9 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_founding_continues() {
+    fn an_interrupted_bootstrap_continues() {
         let dir = tempfile::tempdir().unwrap();
-        let again = Some(Renewal::FoundedAgain(Incarnation(3)));
+        let again = Some(Renewal::BootstrappedAgain(Incarnation(3)));
         {
             let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
             let remembered = RememberedBoot { boot_counter: 7, incarnation: Incarnation(2) };
@@ -463,7 +463,7 @@ mod tests {
         }
         let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
         assert_eq!((identity.disk(), identity.boot_counter()), (DiskState::Intact, 9));
-        assert_eq!(identity.judge(&reports(7, 2), 3).unwrap(), again, "the interrupted founding must continue");
+        assert_eq!(identity.judge(&reports(7, 2), 3).unwrap(), again, "the interrupted bootstrap must continue");
         identity.renewed().unwrap();
         drop(identity);
         let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();

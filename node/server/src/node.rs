@@ -196,8 +196,8 @@ impl RunningNode {
 }
 
 fn layout(config: &NodeConfig) -> Layout {
-    let founders = config.datacenter.nodes.iter().filter(|_| !config.joins);
-    let nodes = founders.map(|node| (node.id, node.rack.clone()));
+    let initial_members = config.datacenter.nodes.iter().filter(|_| !config.joins);
+    let nodes = initial_members.map(|node| (node.id, node.rack.clone()));
     Layout { partitions: config.partitions, nodes: nodes.collect() }
 }
 

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::UsageError;
 use crate::config::address::Address;
 use crate::config::{
-    CONFIG_VERSION, ClientTlsSection, ClusterSection, DatacenterSection, EncryptionSection, FOUNDING_MARK,
+    BOOTSTRAP_MARK, CONFIG_VERSION, ClientTlsSection, ClusterSection, DatacenterSection, EncryptionSection,
     LifecycleSection, LimitsSection, LogSection, MemberSection, NodeFile, NodeSection, ReplicationSection, RestSection,
     S3Section, Secrets, TimingSection,
 };
@@ -36,8 +36,8 @@ use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::pki::{Authority, VALID_DAYS, Validity};
 use crate::setup::sites::{NODE_PORTS, Site};
 
-/// The content of the `FOUNDING_MARK` file: a note for operators.
-const FOUNDING_TEXT: &[u8] = b"The node deletes this file when it has started. Do not restore it with a lost disk.\n";
+/// The content of the `BOOTSTRAP_MARK` file: a note for operators.
+const BOOTSTRAP_TEXT: &[u8] = b"The node deletes this file when it has started. Do not restore it with a lost disk.\n";
 
 /// The parameters of a new cluster.
 #[derive(Debug, Clone)]
@@ -284,7 +284,7 @@ impl ClusterPlan {
         write_atomically(&tls.join("node.pem"), identity.certificate_pem.as_bytes())?;
         write_atomically(&tls.join("node.key"), identity.key_pem.as_bytes())?;
         write_atomically(&home.join("secrets.toml"), toml::to_string(secrets)?.as_bytes())?;
-        write_atomically(&home.join(FOUNDING_MARK), FOUNDING_TEXT)?;
+        write_atomically(&home.join(BOOTSTRAP_MARK), BOOTSTRAP_TEXT)?;
         let file = NodeFile {
             version: CONFIG_VERSION,
             cluster: cluster.clone(),

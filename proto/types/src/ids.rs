@@ -239,8 +239,8 @@ bytes_id!(
 const DISK_MARK: &[u8; 10] = b"\xffvdisk\0\0\0\0";
 
 impl BucketId {
-    /// The id of the virtual disk whose bucket has this name. `None` unless `BucketName::of_disk` has made the name.
-    pub fn of_disk(name: &crate::BucketName) -> Option<Self> {
+    /// The id of the virtual disk whose bucket has this name. `None` unless `BucketName::of_vdisk` has made the name.
+    pub fn of_vdisk(name: &crate::BucketName) -> Option<Self> {
         let mut id = [0; 16];
         id[..DISK_MARK.len()].copy_from_slice(DISK_MARK);
         id[DISK_MARK.len()..].copy_from_slice(&name.disk_number()?.to_be_bytes()[2..]);
@@ -248,7 +248,7 @@ impl BucketId {
     }
 
     /// Whether the bucket is a virtual disk.
-    pub fn is_disk(self) -> bool {
+    pub fn is_vdisk(self) -> bool {
         self.0.starts_with(DISK_MARK)
     }
 

@@ -119,19 +119,19 @@ impl BucketName {
         [PAST_INFIX, FORK_INFIX]
             .into_iter()
             .find(|part| self.0.contains(part))
-            .or(self.is_of_disk().then_some(DISK_PREFIX))
+            .or(self.is_of_vdisk().then_some(DISK_PREFIX))
     }
 
     /// The unique name of the bucket of a virtual disk: 48 bits in base 32.
-    pub fn of_disk(random: [u8; 6]) -> Self {
+    pub fn of_vdisk(random: [u8; 6]) -> Self {
         let number = random.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let digits =
             (0..DISK_DIGITS).rev().filter_map(|place| char::from_digit((number >> (5 * place)) as u32 % 32, 32));
         Self(DISK_PREFIX.chars().chain(digits).collect::<String>().into())
     }
 
-    /// Whether `of_disk` can make this name.
-    pub fn is_of_disk(&self) -> bool {
+    /// Whether `of_vdisk` can make this name.
+    pub fn is_of_vdisk(&self) -> bool {
         self.disk_number().is_some()
     }
 

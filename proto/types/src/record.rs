@@ -52,7 +52,7 @@ pub enum RecordKind {
     Corrections = 82,
     ComparisonCycle = 83,
     EventCursorRow = 90,
-    LoanRow = 91,
+    PreparedRow = 91,
     MovedRow = 92,
     DecisionRow = 93,
     RenameRow = 94,
@@ -74,8 +74,8 @@ pub enum RecordKind {
     NameClaimRow = 183,
     RestoreJobRow = 184,
     RestoreFenceRow = 185,
-    DiskLabel = 186,
-    DiskFenceRow = 187,
+    VdiskLabel = 186,
+    VdiskFenceRow = 187,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

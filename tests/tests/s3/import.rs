@@ -93,7 +93,7 @@ async fn clients_use_the_new_cluster_while_their_buckets_are_imported() -> Resul
     new.wait_replicated("dc-b", &[])?;
 
     // From now on clients use the new cluster. Every object is visible there, even if its bytes are still only in the
-    // old store.
+    // source store.
     let listed = a.list("plain", "").await?;
     assert_eq!(listed.len(), OBJECTS + 1);
     for (s3, number) in [(&a, OBJECTS - 1), (&b, OBJECTS - 2)] {
@@ -103,7 +103,7 @@ async fn clients_use_the_new_cluster_while_their_buckets_are_imported() -> Resul
     a.put("plain", "k/001", "written here").await?;
     b.delete("plain", "k/002").await?;
     let taken = a.call(Method::PUT, "/plain/k/003", &[("if-none-match", "*")], "x").await?;
-    assert_eq!(taken.status, StatusCode::PRECONDITION_FAILED, "the old store's key was ignored");
+    assert_eq!(taken.status, StatusCode::PRECONDITION_FAILED, "the source store's key was ignored");
     there.put("plain", "k/004", "changed there").await?;
     assert_eq!(get(&a, "plain", "k/004").await?.ok()?.text(), "changed there");
 
@@ -182,7 +182,7 @@ async fn changes_are_written_back_after_a_pause_and_emptied_folders_are_not_list
         let listed = (here.list("plain", "").await.ok(), there.list("plain", "").await.ok());
         listed.0.as_ref().is_some_and(|keys| keys.len() == 3) && listed.0 == listed.1
     };
-    wait_until("the changes in the old store", SOON, is_written_back).await?;
+    wait_until("the changes in the source store", SOON, is_written_back).await?;
     json(&new, &["import", "cut-over", NAME])?;
     for s3 in [&here, &there] {
         for (key, content) in [("added", "new"), ("half/b", "only there"), ("replaced", "new")] {

@@ -87,7 +87,7 @@ fn nodes_reach_threads_sockets_and_files_only_through_env() {
         "thread :: sleep",
     ];
     const SOCKETS: &[&str] = &["tokio :: net", "std :: net :: Tcp", "std :: net :: Udp"];
-    const FILES: &[&str] = &["std :: fs", "tokio :: fs", " RealDisk"];
+    const FILES: &[&str] = &["std :: fs", "tokio :: fs", " RealFileSystem"];
     // These don't run inside a node, or they are the way to the machine.
     const OUTSIDE: [&str; 4] = ["node/base/env", "node/cli", "node/drivers/csi", "node/drivers/mount"];
     let exceptions = [

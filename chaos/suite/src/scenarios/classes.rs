@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 
 use super::scene::{Scene, mentions, pass, put, request};
 use super::{Scenario, scenario, shape};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 
 use super::scene::{SIZES, Scene, mentions, pass, put, request};
 use super::{Scenario, scenario, shape};

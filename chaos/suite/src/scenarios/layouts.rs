@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 use meridian_simulator::{FREE_BYTES, Link};
 
 use self::duplicates::duplicates_outlive_their_original;

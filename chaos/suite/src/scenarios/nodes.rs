@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use meridian_env::disk::Fault;
-use meridian_env::{Disk, Random};
+use meridian_env::{FileSystem, Random};
 use meridian_simulator::Link;
 use meridian_types::FeatureLevel;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use meridian_env::{Disk, Random};
+use meridian_env::{FileSystem, Random};
 use meridian_simulator::Link;
 
 use super::layouts::{coded, convert, expect_stored};

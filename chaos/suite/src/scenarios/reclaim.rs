@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 use meridian_server::config::NodeConfig;
 use serde_json::Value as Json;
 use tokio::time::sleep;

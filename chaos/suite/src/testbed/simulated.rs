@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
-use meridian_env::disk::SimulatedDisk;
-use meridian_env::{Disk, Random};
+use meridian_env::disk::SimulatedFileSystem;
+use meridian_env::{FileSystem, Random};
 use meridian_server::config::NodeConfig;
 use meridian_server::node::{ProcessMemory, RunningNode};
 use meridian_simulator::{Ending, Link, Simulator};
@@ -37,7 +37,7 @@ pub struct Simulated {
     journal: Journal,
     random: RefCell<Random>,
     stop_signals: RefCell<BTreeMap<usize, Rc<Notify>>>,
-    backups: RefCell<BTreeMap<usize, Arc<SimulatedDisk>>>,
+    backups: RefCell<BTreeMap<usize, Arc<SimulatedFileSystem>>>,
 }
 
 impl Simulated {
@@ -121,7 +121,7 @@ impl Testbed for Simulated {
     fn change_disk(&self, machine: &Machine, change: DiskChange) -> Result<()> {
         let (host, mut backups) = (machine.number, self.backups.borrow_mut());
         match change {
-            DiskChange::Wipe => self.simulator.replace_disk(host, SimulatedDisk::new()),
+            DiskChange::Wipe => self.simulator.replace_disk(host, SimulatedFileSystem::new()),
             DiskChange::Backup => drop(backups.insert(host, self.simulator.disk(host).duplicate())),
             DiskChange::Restore => self.simulator.replace_disk(host, backups[&host].duplicate()),
         }

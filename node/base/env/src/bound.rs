@@ -23,7 +23,7 @@ use std::sync::Arc;
 use meridian_types::{RecordKind, Timestamp, decode_record, encode_record};
 
 use crate::disk::replace_file;
-use crate::{Disk, DiskError, DiskFile};
+use crate::{DiskError, DiskFile, FileSystem};
 
 const SLOT_SIZE: usize = 4096;
 const SLOTS: u64 = 2;
@@ -52,7 +52,7 @@ pub(crate) struct BoundFile {
 
 impl BoundFile {
     /// Opens or creates the file. Returns the bound of the previous process, if that process issued any stamps.
-    pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<(Self, Option<Timestamp>), BoundError> {
+    pub(crate) fn open(disk: &dyn FileSystem, path: &Path) -> Result<(Self, Option<Timestamp>), BoundError> {
         let file = match disk.open(path) {
             Err(error) if error.is_not_found() => {
                 let mut first = vec![0; SLOT_SIZE * SLOTS as usize];
@@ -135,11 +135,11 @@ fn record_in(slot: &[u8]) -> Result<&[u8], &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::SimulatedDisk;
+    use crate::disk::SimulatedFileSystem;
 
     const PATH: &str = "/node/clock.bound";
 
-    fn open(disk: &SimulatedDisk) -> (BoundFile, Option<Timestamp>) {
+    fn open(disk: &SimulatedFileSystem) -> (BoundFile, Option<Timestamp>) {
         BoundFile::open(disk, Path::new(PATH)).unwrap()
     }
 
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn the_given_up_flag_is_durable_and_a_damaged_flag_does_not_affect_the_bound() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let (mut file, _) = open(&disk);
         file.write(Timestamp::from_raw(10)).unwrap();
         assert!(!open(&disk).0.is_given_up());
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn the_last_bound_is_read_back() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let (mut file, bound) = open(&disk);
         assert_eq!(bound, None);
         for raw in 1..=5 {
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn power_cuts_preserve_the_last_durable_bound() {
         for seed in 0..300 {
-            let disk = SimulatedDisk::new();
+            let disk = SimulatedFileSystem::new();
             disk.cut_power_after(seed % 20);
             let mut durable = 0;
             if let Ok((mut file, _)) = BoundFile::open(&*disk, Path::new(PATH)) {
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn one_damaged_slot_is_tolerated_and_two_are_rejected() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let (mut file, _) = open(&disk);
         file.write(Timestamp::from_raw(10)).unwrap();
         file.write(Timestamp::from_raw(20)).unwrap();

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::{RealDisk, simulation};
+use crate::{RealFileSystem, simulation};
 
 /// Bytes that may still be written below `path`.
 ///
@@ -13,7 +13,7 @@ use crate::{RealDisk, simulation};
 /// The system's error for the path.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let simulated = simulation::current().and_then(|machine| machine.disk().free_bytes(path));
-    simulated.map_or_else(|| RealDisk::available_bytes(path), Ok)
+    simulated.map_or_else(|| RealFileSystem::available_bytes(path), Ok)
 }
 
 /// Size of the file system that `path` is on, in bytes.

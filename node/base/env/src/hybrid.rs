@@ -22,7 +22,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, watch};
 
 use crate::bound::{BoundError, BoundFile};
-use crate::{Clock, Disk, Thread, local_disk};
+use crate::{Clock, FileSystem, Thread, local_disk};
 
 /// The longest time that a waiter sleeps before it tries again. The waiter wakes earlier when the bound advances.
 const RETRY_MS: u64 = 20;
@@ -70,7 +70,7 @@ struct State {
 
 impl HybridClock {
     /// Opens the clock. Its bound is stored in the file `path`, which is created if it is missing. The file gets its
-    /// own `Disk`, so an I/O error on another file does not stop the clock.
+    /// own `FileSystem`, so an I/O error on another file does not stop the clock.
     ///
     /// # Errors
     /// `BoundError::Damaged` when the previous process's bound cannot be read. Without that bound, this node could
@@ -81,7 +81,7 @@ impl HybridClock {
 
     /// `open` on the given disk.
     pub fn open_on(
-        disk: &dyn Disk,
+        disk: &dyn FileSystem,
         path: &Path,
         clock: Arc<dyn Clock>,
         config: ClockConfig,
@@ -377,19 +377,19 @@ mod tests {
     use std::io::IoSlice;
 
     use super::*;
-    use crate::disk::{Fault, FaultDisk, SimulatedDisk};
+    use crate::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
     use crate::{ManualClock, SystemClock};
 
     const PATH: &str = "/node/clock.bound";
     const NOW_MS: u64 = 1_800_000_000_000;
 
-    fn open(disk: &dyn Disk, clock: &Arc<ManualClock>) -> Arc<HybridClock> {
+    fn open(disk: &dyn FileSystem, clock: &Arc<ManualClock>) -> Arc<HybridClock> {
         HybridClock::open_on(disk, Path::new(PATH), clock.clone(), ClockConfig { skew_ms_max: 500 }).unwrap()
     }
 
     #[test]
     fn a_restart_remembers_that_the_datacenter_was_given_up() {
-        let (disk, clock) = (SimulatedDisk::new(), Arc::new(ManualClock::new(NOW_MS)));
+        let (disk, clock) = (SimulatedFileSystem::new(), Arc::new(ManualClock::new(NOW_MS)));
         let first = open(&*disk, &clock);
         assert!(!first.is_given_up());
         first.give_up();
@@ -399,7 +399,7 @@ mod tests {
 
     #[tokio::test]
     async fn stamps_increase_and_stay_within_the_durable_bound() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         let mut last = Timestamp::ZERO;
@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn stamps_after_a_restart_are_above_all_earlier_stamps() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         let last = hybrid.next_blocking().unwrap();
@@ -437,7 +437,7 @@ mod tests {
 
     #[test]
     fn waiting_threads_continue_when_time_advances() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let config = ClockConfig { skew_ms_max: 40 };
         let path = Path::new(PATH);
@@ -454,7 +454,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_sync_stops_the_clock_with_an_error() {
-        let disk = FaultDisk::new(SimulatedDisk::new());
+        let disk = FaultFileSystem::new(SimulatedFileSystem::new());
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         disk.plan(Fault::Sync, "clock.bound", 0);
@@ -469,7 +469,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_clock_writes_nothing() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         hybrid.next_waiting().await.unwrap();
@@ -487,7 +487,7 @@ mod tests {
 
     #[test]
     fn remote_stamps_too_far_ahead_are_rejected_and_not_merged() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         let error = hybrid.observe_remote(clock.wall().plus_ms(700)).unwrap_err();
@@ -499,7 +499,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_blocked_clock_issues_no_stamps() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let hybrid = open(&*disk, &Arc::new(ManualClock::new(NOW_MS)));
         hybrid.next_blocking().unwrap();
         hybrid.forbid();
@@ -510,7 +510,7 @@ mod tests {
 
     #[test]
     fn stamps_are_refused_while_the_wall_clock_is_off() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         let last = hybrid.next_blocking().unwrap();
@@ -525,7 +525,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_wait_until_a_clock_step_is_evaluated() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);
         hybrid.next_waiting().await.unwrap();

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{FileSystem, RealFileSystem};
 
 /// Identifies work that `Machine::spawn` has started.
 pub type JobId = u64;
@@ -24,7 +24,7 @@ pub type JobId = u64;
 /// A simulated computer, as its process sees it.
 pub trait Machine {
     /// A new handle of the machine's disk, with a failure state of its own.
-    fn disk(&self) -> Arc<dyn Disk>;
+    fn disk(&self) -> Arc<dyn FileSystem>;
 
     /// See `Clock::monotonic_ms`.
     fn monotonic_ms(&self) -> u64;
@@ -87,8 +87,8 @@ pub fn is_simulated() -> bool {
 }
 
 /// A new handle of the disk of the caller's machine. Each handle is a failure domain of its own.
-pub fn local_disk() -> Arc<dyn Disk> {
-    current().map_or_else(|| RealDisk::new() as Arc<dyn Disk>, |machine| machine.disk())
+pub fn local_disk() -> Arc<dyn FileSystem> {
+    current().map_or_else(|| RealFileSystem::new() as Arc<dyn FileSystem>, |machine| machine.disk())
 }
 
 pub(crate) fn current() -> Option<Rc<dyn Machine>> {

@@ -36,7 +36,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         BucketCommand::Limits { name, limits } => return limits::limits(connection, &client, &name, limits).await,
         BucketCommand::List => {
             let mut buckets: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
-            buckets.retain(|it| !it.name.parse::<meridian_types::BucketName>().is_ok_and(|name| name.is_of_disk()));
+            buckets.retain(|it| !it.name.parse::<meridian_types::BucketName>().is_ok_and(|name| name.is_of_vdisk()));
             return show(connection, &buckets, || rows_of(&buckets));
         }
         BucketCommand::Create { name, owner, replication, class, home, remote, cache_size, opaque_etags } => {

@@ -347,11 +347,11 @@ mod tests {
         blocks.insert(id(1), Bytes::from(vec![1; 10]));
         blocks.insert(id(2), Bytes::from(vec![2; 10]));
         blocks.insert(id(2), Bytes::from(vec![2; 10]));
-        assert!(blocks.get(&id(1)).is_some());
+        assert!(blocks.ready.get(&id(1)).is_some());
         blocks.insert(id(3), Bytes::from(vec![3; 10]));
-        assert_eq!((blocks.get(&id(2)), blocks.used_bytes), (None, 20));
+        assert_eq!((blocks.ready.get(&id(2)).cloned(), blocks.used_bytes), (None, 20));
         blocks.insert(id(4), Bytes::from(vec![4; 30]));
-        assert_eq!((blocks.ready.len(), blocks.by_use.len(), blocks.used_bytes), (0, 0, 0));
+        assert_eq!((blocks.ready.len(), blocks.used_bytes), (0, 0));
     }
 
     #[test]

@@ -30,8 +30,8 @@ use tokio::time::Instant;
 use crate::body::{ByteStream, StreamError};
 use crate::compression::{self, BlockTable};
 use crate::error::ChunkError;
+use crate::foreign::ForeignError;
 use crate::memory::{SMALL_SIZE_MAX, reserved, trim};
-use crate::remote::RemoteError;
 use crate::store::ChunkStore;
 
 /// Largest piece of a local chunk.
@@ -583,7 +583,7 @@ impl ChunkStore {
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ChunkError> {
         match tokio::time::timeout(REMOTE_WAIT, self.remote.fetch(fid, range)).await {
             Ok(Ok(bytes)) => Ok(bytes),
-            Ok(Err(error @ (RemoteError::Unreachable { .. } | RemoteError::NotFound { .. }))) => {
+            Ok(Err(error @ (ForeignError::Unreachable { .. } | ForeignError::NotFound { .. }))) => {
                 Err(ChunkError::unavailable(format!("the object's bytes are not here: {error}")))
             }
             Err(_) => {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Bytes, BytesMut};
 use meridian_cipher::{ChunkCipher, DATA_KEY_LENGTH, stored_length, window};
 use meridian_control::PLACEMENT_FREE_BYTES_MIN;
-use meridian_env::{Disk, DiskError, DiskFile, entropy};
+use meridian_env::{DiskError, DiskFile, FileSystem, entropy};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::ChunkError;
@@ -30,7 +30,7 @@ const FREE_BYTES_MIN: u64 = PLACEMENT_FREE_BYTES_MIN;
 /// The directory in which chunks of slow uploads are gathered.
 #[derive(Debug)]
 pub struct Spool {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     directory: PathBuf,
     /// Number of the next file.
     next: AtomicU64,
@@ -42,7 +42,7 @@ impl Spool {
     ///
     /// # Errors
     /// The directory can't be created or emptied.
-    pub fn open(disk: Arc<dyn Disk>, directory: PathBuf) -> Result<Arc<Self>, DiskError> {
+    pub fn open(disk: Arc<dyn FileSystem>, directory: PathBuf) -> Result<Arc<Self>, DiskError> {
         disk.create_directory(&directory)?;
         for name in disk.list(&directory)? {
             disk.remove(&directory.join(name))?;
@@ -170,7 +170,7 @@ async fn blocking<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use meridian_env::RealDisk;
+    use meridian_env::RealFileSystem;
 
     use super::*;
 
@@ -180,7 +180,7 @@ mod tests {
         let path = directory.path().join("spool");
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join("7"), "left by a crash").unwrap();
-        let spool = Spool::open(RealDisk::new(), path.clone()).unwrap();
+        let spool = Spool::open(RealFileSystem::new(), path.clone()).unwrap();
         let pieces = [vec![1; 1], vec![2; 70_000], vec![3; 1 << 20]];
         let mut chunk = spool.begin().await.unwrap();
         for piece in &pieces {
@@ -198,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn corrupt_spooled_bytes_cause_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        let spool = Spool::open(RealDisk::new(), directory.path().to_owned()).unwrap();
+        let spool = Spool::open(RealFileSystem::new(), directory.path().to_owned()).unwrap();
         for changed in [0, 65_000, 65_560] {
             let mut chunk = spool.begin().await.unwrap();
             chunk.append(Bytes::from(vec![5; 65_000])).await.unwrap();

@@ -11,10 +11,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::body::ByteStream;
 use crate::cache::{CacheFigures, ChunkCache};
 use crate::error::ChunkError;
+use crate::foreign::ForeignChunks;
 use crate::incoming::{Gathered, Incoming};
 use crate::md5_lanes::UNHASHED_SIZE_MAX;
 use crate::memory::{SMALL_SIZE_MAX, TransferMemory};
-use crate::remote::RemoteChunks;
 use crate::spool::Spool;
 
 /// The smallest memory budget. It covers the chunk that is being written, the next chunk that is being filled, and the
@@ -32,7 +32,7 @@ const COPIES_MAX: usize = 2;
 pub struct ChunkStore {
     pub(crate) replicas: Replicas,
     pub(crate) control: Control,
-    pub(crate) remote: Arc<dyn RemoteChunks>,
+    pub(crate) remote: Arc<dyn ForeignChunks>,
     pub(crate) memory: TransferMemory,
     pub(crate) spool: Arc<Spool>,
     pub(crate) compressions: Semaphore,
@@ -49,7 +49,7 @@ impl ChunkStore {
         spool: Arc<Spool>,
         replicas: Replicas,
         control: Control,
-        remote: Arc<dyn RemoteChunks>,
+        remote: Arc<dyn ForeignChunks>,
     ) -> Arc<Self> {
         let memory = TransferMemory::new(budget_bytes.clamp(CHUNK_BUDGET_BYTES_MIN, Semaphore::MAX_PERMITS));
         let cache = (cache_bytes > 0).then(|| ChunkCache::new(cache_bytes));

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use meridian_env::{ClockConfig, HybridClock, RealDisk, SystemClock};
+use meridian_env::{ClockConfig, HybridClock, RealFileSystem, SystemClock};
 use meridian_types::{Cookie, DatacenterId, Epoch, FileGeneration, NeedleKey, VolumeId};
 use meridian_volume::{NewNeedle, VolumeHeader, VolumeSet};
 
@@ -53,7 +53,7 @@ async fn measure(directory: &Path, needles: u64) {
         code: "001".parse().expect("a code"),
     };
     let open =
-        || VolumeSet::open(&directory.join("volumes"), RealDisk::new(), clock.clone()).expect("open the volumes");
+        || VolumeSet::open(&directory.join("volumes"), RealFileSystem::new(), clock.clone()).expect("open the volumes");
 
     let set = open();
     set.create(header).expect("create a volume");

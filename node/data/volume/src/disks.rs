@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use meridian_env::{Disk, DiskError};
+use meridian_env::{DiskError, FileSystem};
 use meridian_types::DiskId;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -30,7 +30,7 @@ pub(crate) struct DataDisk {
     pub(crate) id: DiskId,
     /// The directory of the volume files.
     pub(crate) directory: PathBuf,
-    pub(crate) device: Arc<dyn Disk>,
+    pub(crate) device: Arc<dyn FileSystem>,
     failure: watch::Sender<Option<String>>,
     /// The first change for which the device has reported an error.
     device_error: OnceLock<String>,
@@ -45,7 +45,7 @@ pub(crate) struct DataDisk {
 }
 
 impl DataDisk {
-    pub(crate) fn new(id: DiskId, directory: PathBuf, device: Arc<dyn Disk>) -> Arc<Self> {
+    pub(crate) fn new(id: DiskId, directory: PathBuf, device: Arc<dyn FileSystem>) -> Arc<Self> {
         let (failure, device_error, running_changes, is_late, drafts, largest_segment) = Default::default();
         let reads = Arc::new(Semaphore::new(READS_AT_ONCE_MAX));
         Arc::new(Self {

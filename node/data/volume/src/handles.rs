@@ -85,7 +85,7 @@ handle! {
         async fn recheck_damage(volume: VolumeId) -> ();
         async fn record_damage(volume: VolumeId) -> ();
         async fn repair(volume: VolumeId, generation: FileGeneration, offset: u64, data: Bytes) -> ();
-        async fn restore_file(volume: VolumeId) -> bool;
+        async fn rewrite_file(volume: VolumeId) -> bool;
         async fn rebuild_index(volume: VolumeId) -> ();
     }
 }

@@ -45,7 +45,7 @@ pub use set::moving::DiskMove;
 pub use set::segments::SegmentFiles;
 pub use set::segments::SegmentStatus;
 pub use set::stubs::Stubs;
-pub use set::stubs::{NeedleList, Restoration};
+pub use set::stubs::{NeedleList, Rehydration};
 pub use set::unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use status::{
     Appended, DamagedRange, FenceReport, ReplicaRole, SegmentName, VolumeHeader, VolumeOptions, VolumeSpace,

@@ -13,6 +13,7 @@ pub(crate) mod check;
 mod creating;
 pub(crate) mod data_disks;
 pub(crate) mod delete_sets;
+mod indexes;
 mod lengths;
 pub(crate) mod live_needles;
 mod loading;
@@ -21,7 +22,6 @@ pub(crate) mod moving;
 pub(crate) mod segments;
 pub(crate) mod stubs;
 pub(crate) mod unknown_needles;
-mod upkeep;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,7 +31,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_env::{Disk, DiskError, HybridClock};
+use meridian_env::{DiskError, FileSystem, HybridClock};
 use meridian_types::limits::{NEEDLE_SIZE_MAX, VOLUME_SIZE_MAX};
 use meridian_types::{ClassId, Cookie, DiskId, Epoch, Fid, FileGeneration, NeedleKey, Timestamp, VolumeId};
 use parking_lot::{Mutex, RwLock};
@@ -96,8 +96,12 @@ impl VolumeSet {
     /// A volume that cannot be opened does not prevent the others from opening: see `unopened`.
     ///
     /// # Errors
-    /// `Disk` when the directory itself cannot be read.
-    pub fn open(directory: &Path, disk: Arc<dyn Disk>, clock: Arc<HybridClock>) -> Result<Arc<Self>, VolumeError> {
+    /// `FileSystem` when the directory itself cannot be read.
+    pub fn open(
+        directory: &Path,
+        disk: Arc<dyn FileSystem>,
+        clock: Arc<HybridClock>,
+    ) -> Result<Arc<Self>, VolumeError> {
         Self::open_with(directory, disk, clock, VolumeOptions::default())
     }
 
@@ -107,7 +111,7 @@ impl VolumeSet {
     /// As `open`.
     pub fn open_with(
         directory: &Path,
-        disk: Arc<dyn Disk>,
+        disk: Arc<dyn FileSystem>,
         clock: Arc<HybridClock>,
         options: VolumeOptions,
     ) -> Result<Arc<Self>, VolumeError> {
@@ -122,7 +126,7 @@ impl VolumeSet {
     /// Like `open_with`, for all disks of a node. An added disk that can't be read counts as failed.
     ///
     /// # Errors
-    /// `Disk` if the list of disks can't be read or written.
+    /// `FileSystem` if the list of disks can't be read or written.
     pub fn open_disks(
         setup: DiskSetup,
         clock: Arc<HybridClock>,
@@ -211,7 +215,7 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `Exists` when the volume exists with another code, generation or role; `BadFile` when the volume's files already
-    /// exist but could not be opened; `Disk`.
+    /// exist but could not be opened; `FileSystem`.
     pub fn create(&self, header: VolumeHeader) -> Result<(), VolumeError> {
         let others = header.code.other_racks() + header.code.same_rack();
         let role = if others > 0 { ReplicaRole::Primary } else { ReplicaRole::Sole };
@@ -243,7 +247,7 @@ impl VolumeSet {
     /// Makes all bytes of a fenced replica readable, if the volume is sealed at a greater `length`. Blocks on the disk.
     ///
     /// # Errors
-    /// `NoSuchVolume`; `Disk`.
+    /// `NoSuchVolume`; `FileSystem`.
     pub fn commit_prefix(&self, volume: VolumeId, length: u64) -> Result<(), VolumeError> {
         repair::commit_prefix(&self.slot(volume)?.volume, length)
     }
@@ -303,7 +307,7 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `NoSuchNeedle` when the needle is missing or the cookie (the check value in `fid`) is wrong; `MaybeDamaged` or
-    /// `CorruptNeedle` when the caller should read another copy; `RangeOutside`; `Disk`.
+    /// `CorruptNeedle` when the caller should read another copy; `RangeOutside`; `FileSystem`.
     pub async fn read(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
         reader::read(self.slot(fid.volume)?.volume.clone(), fid, range).await
     }
@@ -377,7 +381,7 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `CorruptNeedle` when the new bytes are invalid too; `Gap` beyond the committed length; `WrongGeneration`,
-    /// `Disk`.
+    /// `FileSystem`.
     pub async fn repair(
         &self,
         volume: VolumeId,
@@ -443,7 +447,7 @@ impl VolumeSet {
     /// may start or end inside a needle. The result is empty if `offset` equals the committed length.
     ///
     /// # Errors
-    /// `WrongGeneration` (mirror-by-generation), `Gap` beyond the committed length, `Disk`.
+    /// `WrongGeneration` (mirror-by-generation), `Gap` beyond the committed length, `FileSystem`.
     pub async fn read_raw(
         &self,
         volume: VolumeId,
@@ -540,7 +544,7 @@ impl VolumeSet {
     /// `count_max`. The order of the entries never changes.
     ///
     /// # Errors
-    /// `WrongGeneration`, `Disk`.
+    /// `WrongGeneration`, `FileSystem`.
     pub async fn deletes(
         &self,
         volume: VolumeId,
@@ -577,7 +581,7 @@ impl VolumeSet {
     /// journal.
     ///
     /// # Errors
-    /// `Unsealed`, `Failed`, `Disk`.
+    /// `Unsealed`, `Failed`, `FileSystem`.
     pub async fn punch_holes(&self, volume: VolumeId) -> Result<HolePunch, VolumeError> {
         let volume = self.slot(volume)?.volume.clone();
         blocking(move || HolePunch::plan(volume)).await
@@ -587,7 +591,7 @@ impl VolumeSet {
     /// datacenter's volume registry (`rows-delete-files`). May be repeated.
     ///
     /// # Errors
-    /// `Disk`: some files are left.
+    /// `FileSystem`: some files are left.
     pub async fn remove(self: &Arc<Self>, volume: VolumeId) -> Result<(), VolumeError> {
         let set = Arc::clone(self);
         blocking(move || {
@@ -619,7 +623,7 @@ impl VolumeSet {
     /// durable length. This is the first half of a seal (seal-keeps-acknowledged). May be repeated with the same epoch.
     ///
     /// # Errors
-    /// `StaleEpoch` when `epoch` is not above the volume's epoch; `Disk`.
+    /// `StaleEpoch` when `epoch` is not above the volume's epoch; `FileSystem`.
     pub async fn fence(&self, volume: VolumeId, epoch: Epoch) -> Result<u64, VolumeError> {
         Ok(self.fence_report(volume, epoch).await?.length)
     }
@@ -649,7 +653,7 @@ impl VolumeSet {
     /// Seals a fenced volume at `length`, and truncates the bytes after that offset (committed-bytes-only).
     ///
     /// # Errors
-    /// `Incomplete` when the replica is shorter; `StaleEpoch` when it is not fenced at `epoch`; `Disk`.
+    /// `Incomplete` when the replica is shorter; `StaleEpoch` when it is not fenced at `epoch`; `FileSystem`.
     pub async fn seal_at(&self, volume: VolumeId, epoch: Epoch, length: u64) -> Result<(), VolumeError> {
         let slot = self.slot(volume)?;
         blocking(move || slot.volume.seal_at(epoch, length)).await
@@ -658,8 +662,8 @@ impl VolumeSet {
     /// Fences a volume that has no other replica, and seals the volume at its committed length. Returns that length.
     ///
     /// # Errors
-    /// As `fence`. `Disk` when the disk has failed, so that the fence can't be recorded. The volume then accepts no
-    /// appends until the process restarts, but `state` still returns its committed length. After the restart, the
+    /// As `fence`. `FileSystem` when the disk has failed, so that the fence can't be recorded. The volume then accepts
+    /// no appends until the process restarts, but `state` still returns its committed length. After the restart, the
     /// volume must be fenced again before it is used.
     pub async fn seal(&self, volume: VolumeId, epoch: Epoch) -> Result<u64, VolumeError> {
         let length = self.fence(volume, epoch).await?;

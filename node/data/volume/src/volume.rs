@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use parking_lot::{Mutex, RwLock};
 
@@ -178,7 +178,7 @@ pub(crate) struct Counters {
 }
 
 /// Whether the disk of `path` has room for this many more bytes of needles.
-pub(crate) fn has_room(disk: &dyn Disk, path: &Path, bytes: u64) -> bool {
+pub(crate) fn has_room(disk: &dyn FileSystem, path: &Path, bytes: u64) -> bool {
     disk.free_bytes(path).is_none_or(|free| free >= DISK_RESERVE_BYTES.saturating_add(bytes))
 }
 

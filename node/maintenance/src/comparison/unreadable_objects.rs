@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use meridian_index::{ChunkRef, ObjectChunks, VersionId, object_chunks, query};
-use meridian_object::RemoteChunks;
+use meridian_object::ForeignChunks;
 use meridian_replication::REPORT_DEADLINE;
 use meridian_topology::FileCensus;
 use meridian_types::{NeedleKey, PartitionId, VolumeId};

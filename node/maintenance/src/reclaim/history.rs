@@ -1,5 +1,5 @@
 //! Prunes history, and deletes the needles that only history has kept (docs/design/history.md). The decisions are made
-//! by `queries::Reviewer`.
+//! by `queries::GarbageCollector`.
 //!
 //! Invariants: protections are read after the time against which they are measured (`holds-arrive-first`). A needle
 //! stays retired until it is deleted on every replica.
@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use meridian_index::queries::{Reviewer, Reviews, waiting_buckets};
+use meridian_index::queries::{Collections, GarbageCollector, waiting_buckets};
 use meridian_index::{ChunkRef, HistoryStep, Protection, query};
 use meridian_replication::in_words;
 use meridian_store::GroupView;
@@ -53,8 +53,8 @@ impl Protections {
 }
 
 impl Reclaim {
-    /// Reviews the keys that are due, for at most `QUEUE_TIME_MAX`.
-    pub(super) async fn review(
+    /// Collects the garbage of the keys that are due, for at most `QUEUE_TIME_MAX`.
+    pub(super) async fn collection(
         self: &Arc<Self>,
         partition: PartitionId,
         queue: &mut Queue,
@@ -64,57 +64,58 @@ impl Reclaim {
         let protections = Arc::new(protections.of(self, buckets).await?);
         let until = Instant::now() + QUEUE_TIME_MAX;
         while Instant::now() < until {
-            let mut reviews = self.next_reviews(partition, queue, Arc::clone(&protections)).await?;
-            if reviews.keys.is_empty() {
-                queue.reviewed_at = Instant::now();
+            let mut collections = self.next_collections(partition, queue, Arc::clone(&protections)).await?;
+            if collections.keys.is_empty() {
+                queue.collected_at = Instant::now();
                 break;
             }
-            if let Some(error) = &reviews.damage {
+            if let Some(error) = &collections.damage {
                 tracing::error!(%partition, %error, "the history of a key can't be pruned, because a row is damaged");
             }
-            if reviews.keys.iter().any(|review| review.awaits_queue) {
+            if collections.keys.iter().any(|collection| collection.awaits_queue) {
                 self.restart_soon(queue);
             }
             let (mut needles, mut buckets) = (BTreeMap::new(), BTreeSet::new());
-            for review in reviews.keys.iter().filter(|review| !review.freed.is_empty()) {
-                self.add_needles(&mut needles, &review.freed, &BTreeSet::new());
-                buckets.insert(review.bucket);
+            for collection in collections.keys.iter().filter(|collection| !collection.freed.is_empty()) {
+                self.add_needles(&mut needles, &collection.freed, &BTreeSet::new());
+                buckets.insert(collection.bucket);
             }
             self.delete_unshared(partition, queue, buckets, needles).await?;
-            for review in &mut reviews.keys {
-                if review.freed.iter().any(|chunk| queue.failed.contains(&chunk.fid.volume)) {
-                    review.postpone(self.retry_ms());
+            for collection in &mut collections.keys {
+                if collection.freed.iter().any(|chunk| queue.failed.contains(&chunk.fid.volume)) {
+                    collection.postpone(self.retry_ms());
                 }
             }
-            self.commit_history(partition, reviews.into_steps()).await?;
+            self.commit_history(partition, collections.into_steps()).await?;
         }
         Ok(())
     }
 
-    async fn next_reviews(
+    async fn next_collections(
         self: &Arc<Self>,
         partition: PartitionId,
         queue: &Queue,
         protections: Arc<BTreeMap<BucketId, Protection>>,
-    ) -> Result<Reviews, String> {
+    ) -> Result<Collections, String> {
         if protections.is_empty() {
-            return Ok(Reviews::default());
+            return Ok(Collections::default());
         }
         let mut pace = self.pace.lock().await;
         tokio::time::sleep_until(pace.free_at()).await;
         let (began, reclaim, unread) = (Instant::now(), Arc::clone(self), self.unread(partition));
         let is_idle = pace.is_idle(began, self.local.meta.request_count());
-        let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.reviewed_at);
+        let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.collected_at);
         let read = move |view: &GroupView| {
             let is_missing = |stamp: Stamp, chunk: &ChunkRef| reclaim.is_missing(stamp, chunk, unread);
             let (now, retry_ms) = (reclaim.local.clock.confirmed().max(unread), reclaim.retry_ms());
-            let reviewer = Reviewer { protections: &protections, unread, now, retry_ms, is_missing: &is_missing };
-            reviewer.review(view, speed.batch_size() * CHANGES_IN_ROW)
+            let collector =
+                GarbageCollector { protections: &protections, unread, now, retry_ms, is_missing: &is_missing };
+            collector.run(view, speed.batch_size() * CHANGES_IN_ROW)
         };
-        let reviews = self.read(partition, read).await?;
+        let collections = self.read(partition, read).await?;
         // One key can exceed the batch by far. It has its own pause, and must not stop the other partitions.
-        pace.note_batch(speed, began, (reviews.rows / CHANGES_IN_ROW).min(speed.batch_size()));
-        Ok(reviews)
+        pace.note_batch(speed, began, (collections.rows / CHANGES_IN_ROW).min(speed.batch_size()));
+        Ok(collections)
     }
 
     pub(super) async fn commit_history(&self, partition: PartitionId, steps: Vec<HistoryStep>) -> Result<(), String> {

@@ -193,7 +193,7 @@ impl ScrubWorker {
     async fn verify_part(&mut self, volume: VolumeId, offset: u64) -> (u64, u64) {
         match self.try_verify_part(volume, offset).await {
             Ok(done) => done,
-            Err(VolumeError::FileMissing(_)) => (self.restore_file(volume).await, 1),
+            Err(VolumeError::FileMissing(_)) => (self.rewrite_file(volume).await, 1),
             Err(VolumeError::NoSuchVolume(_) | VolumeError::ShuttingDown) => (u64::MAX, 0), // it was dropped meanwhile
             Err(error) => {
                 tracing::error!(%volume, offset, %error, "a volume can't be verified");
@@ -284,9 +284,9 @@ impl ScrubWorker {
 
     /// Restores the deleted file of a volume. Returns the offset at which verification continues: 0 if the file was
     /// restored, or `u64::MAX` to skip the volume.
-    async fn restore_file(&mut self, volume: VolumeId) -> u64 {
+    async fn rewrite_file(&mut self, volume: VolumeId) -> u64 {
         self.check = None;
-        let restored = self.scrub.checks.restore_file(volume).await;
+        let restored = self.scrub.checks.rewrite_file(volume).await;
         let is_new = {
             let mut shared = self.scrub.state.shared.lock();
             let is_new = match &restored {
@@ -314,7 +314,7 @@ impl ScrubWorker {
     async fn repair_all(&mut self) {
         let deleted = self.scrub.state.shared.lock().deleted_files.clone();
         for volume in deleted {
-            self.restore_file(volume).await;
+            self.rewrite_file(volume).await;
         }
         let damaged = self.scrub.checks.damaged_volumes();
         self.retry_at.retain(|volume, _| damaged.contains(volume));

@@ -9,11 +9,11 @@ mod adopt;
 mod buckets;
 mod correct;
 mod derived;
-mod disks;
 mod drives;
 mod edits;
 mod events;
 mod fall_backs;
+mod foreign;
 mod forks;
 mod holds;
 mod imports;
@@ -25,13 +25,13 @@ mod moves;
 mod objects;
 mod operations;
 mod reclaim;
-mod remote;
 mod restores;
 pub(crate) mod stable;
 mod supersede;
 mod uploads;
 mod usage;
 mod users;
+mod vdisks;
 mod write_freezes;
 
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ pub(crate) fn apply(
     };
     let response = match command {
         Command::Local(proposals) => Response::Local(local::local(&mut apply, proposals)?),
-        Command::Remote(batch) => Response::Remote(remote::remote(&mut apply, &batch)?),
+        Command::Foreign(batch) => Response::Foreign(foreign::remote(&mut apply, &batch)?),
         // The closed timestamp is a promise that all later writes get greater timestamps. A datacenter that has lost
         // its log does not advance this timestamp until the log is restored.
         Command::Close(_) if apply.state.is_incomplete => Response::Closed(apply.state.closed),

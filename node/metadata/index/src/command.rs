@@ -24,7 +24,7 @@ use crate::{
 };
 
 pub use self::operations::Operation;
-pub use self::outcomes::{Outcome, Refusal, RemoteOutcome, Response};
+pub use self::outcomes::{ForeignOutcome, Outcome, Refusal, Response};
 pub use self::proposals::{Draft, Proposal};
 
 /// A command in the raft log of a partition (or the catalog).
@@ -34,7 +34,7 @@ pub enum Command {
     /// Proposals in the order of their stamps. The response is `Response::Local`, with one outcome each.
     Local(Vec<Proposal>),
     /// A batch of another datacenter's log. The response is `Response::Remote`.
-    Remote(RemoteBatch),
+    Foreign(ForeignBatch),
     /// Promises that no later local entry is stamped at or below this timestamp (stamps-only-rise). The response is
     /// `Response::Closed`.
     Close(Timestamp),
@@ -103,7 +103,7 @@ pub enum Command {
 }
 
 /// A batch of another datacenter's log, as pulled.
-pub type RemoteBatch = Batch;
+pub type ForeignBatch = Batch;
 
 row!(Command, Command, 1);
 row!(Response, Response, 1);

@@ -13,7 +13,7 @@ use meridian_types::{Incarnation, Stamp, Timestamp};
 
 use crate::testing::{BUCKET, Group, delete, key, put, put_if, stamp};
 use crate::{
-    Command, Condition, ConflictRow, ObjectOutcome, Outcome, Proposal, ReclaimRow, Refusal, RemoteOutcome, Response,
+    Command, Condition, ConflictRow, ForeignOutcome, ObjectOutcome, Outcome, Proposal, ReclaimRow, Refusal, Response,
     VersionKind, conflicts, reclaim,
 };
 
@@ -164,7 +164,7 @@ impl World {
         let before = self.groups[to].cursor(origin.get());
         let follows = batch.after == before.position;
         match self.groups[to].deliver(batch) {
-            RemoteOutcome::Applied(cursor) => {
+            ForeignOutcome::Applied(cursor) => {
                 assert!(follows, "seed {}: applied a batch that does not follow", self.seed);
                 assert_eq!(cursor, self.groups[to].cursor(origin.get()), "seed {}", self.seed);
                 assert!(cursor.applied_through >= before.applied_through, "seed {}", self.seed);
@@ -176,8 +176,8 @@ impl World {
                     assert!(self.applied[to].contains(stamp), "seed {}: W_meta skipped {stamp}", self.seed);
                 }
             }
-            RemoteOutcome::Ignored(cursor) => assert_eq!((cursor, follows), (before, false), "seed {}", self.seed),
-            RemoteOutcome::Rejected { reason, .. } => panic!("seed {}: {reason}", self.seed),
+            ForeignOutcome::Ignored(cursor) => assert_eq!((cursor, follows), (before, false), "seed {}", self.seed),
+            ForeignOutcome::Rejected { reason, .. } => panic!("seed {}: {reason}", self.seed),
         }
     }
 

@@ -5,11 +5,11 @@
 
 pub(crate) mod arrival;
 pub(crate) mod fold;
+pub(crate) mod garbage;
 pub(crate) mod keeping;
 pub(crate) mod losses;
 pub(crate) mod past_view;
 pub(crate) mod reports;
-pub(crate) mod review;
 pub(crate) mod row;
 pub(crate) mod row_keys;
 pub(crate) mod which;
@@ -77,7 +77,7 @@ pub fn row_at(
 }
 
 /// Whether a new version of the key may take the chunks of `version`, which a protected moment shows. It may not if
-/// they are lent to a rename, or belong to another key (chunks-stay-with-their-key).
+/// they are being moved to a rename, or belong to another key (chunks-stay-with-their-key).
 pub fn owns_chunks(
     kv: &dyn KvRead,
     bucket: BucketId,

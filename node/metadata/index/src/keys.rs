@@ -259,10 +259,10 @@ pub(crate) fn latest_list(bucket: BucketId, key: &ObjectKey, version: Stamp) -> 
     join(LATEST_LISTS, &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
 }
 
-/// The key of a loan row. While a version is being renamed, this row records that the version's chunks (the pieces of
-/// its bytes) are lent to the partition of the new name (see `moves`).
-pub(crate) fn loan(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {
-    join(LOANS, &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
+/// The key of a prepared move row. While a version is being renamed, this row records that the version's chunks (the
+/// pieces of its bytes) are offered to the partition of the new name (see `moves`).
+pub(crate) fn prepared(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {
+    join(PREPARED_MOVES, &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
 }
 
 /// The key of the row that records that the chunks of a version now belong to another object key.
@@ -270,7 +270,7 @@ pub(crate) fn moved(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8
     join(MOVED, &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
 }
 
-/// Bucket, key and version in a row of `loan` or `moved`.
+/// Bucket, key and version in a row of `prepared` or `moved`.
 pub(crate) fn parse_moved(row: &[u8]) -> Option<(BucketId, ObjectKey, Stamp)> {
     let (bucket, rest) = row.get(1..)?.split_first_chunk::<BUCKET_LENGTH>()?;
     let (key, stamp) = rest.split_last_chunk::<{ Stamp::LENGTH }>()?;
@@ -293,12 +293,12 @@ pub(crate) fn moved_behind(through: Timestamp) -> Vec<u8> {
     join(MOVED_AT, &[&through.raw().saturating_add(1).to_be_bytes()])
 }
 
-/// The row that records whether a partition has taken the chunks that another partition lent.
-pub(crate) fn decision(lent: Stamp, from: PartitionId) -> Vec<u8> {
-    join(DECISIONS, &[&lent.to_bytes(), &from.0.to_be_bytes()])
+/// The row that records whether a partition has taken the chunks that another partition prepared.
+pub(crate) fn decision(reserved: Stamp, from: PartitionId) -> Vec<u8> {
+    join(DECISIONS, &[&reserved.to_bytes(), &from.0.to_be_bytes()])
 }
 
-/// The start of the `decision` rows whose loans are stamped above `through`.
+/// The start of the `decision` rows whose prepared moves are stamped above `through`.
 pub(crate) fn decisions_behind(through: Timestamp) -> Vec<u8> {
     join(DECISIONS, &[&through.raw().saturating_add(1).to_be_bytes()])
 }
@@ -406,12 +406,12 @@ pub(crate) fn restore_job(bucket: BucketId, has_ended: bool) -> Vec<u8> {
     join(if has_ended { ENDED_RESTORES } else { OPEN_RESTORES }, &[&bucket.0])
 }
 
-pub(crate) fn disk_fence(bucket: BucketId) -> Vec<u8> {
-    join(DISK_FENCES, &[&bucket.0])
+pub(crate) fn vdisk_fence(bucket: BucketId) -> Vec<u8> {
+    join(VDISK_FENCES, &[&bucket.0])
 }
 
-pub(crate) fn disk_claim(name: &BucketName) -> Vec<u8> {
-    join(DISK_CLAIMS, &[name.as_str().as_bytes()])
+pub(crate) fn vdisk_claim(name: &BucketName) -> Vec<u8> {
+    join(VDISK_CLAIMS, &[name.as_str().as_bytes()])
 }
 
 pub(crate) fn restore_fence(bucket: BucketId) -> Vec<u8> {

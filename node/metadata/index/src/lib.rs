@@ -54,10 +54,6 @@ pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX};
 pub use backups::planning::{BackupAttempt, BackupNews, BackupScope};
 pub use backups::row::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
 pub use backups::{BackupBacklog, progress as backup_progress};
-pub use buckets::disks::operations::DiskOperation;
-pub use buckets::disks::{
-    DESCRIPTOR_KEY, DiskBucket, DiskLabel, DiskPass, DiskWriter, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX,
-};
 pub use buckets::forks::operations::ForkOperation;
 pub use buckets::forks::{Fork, ForkState, NameTurn};
 pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits};
@@ -68,9 +64,13 @@ pub use buckets::row::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
     SettingStamp, StoredBucket, Versioning,
 };
+pub use buckets::vdisks::operations::VdiskOperation;
+pub use buckets::vdisks::{
+    DESCRIPTOR_KEY, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, VdiskBucket, VdiskLabel, VdiskPass, VdiskWriter,
+};
 pub use buckets::write_freezes::{WriteFreezeAttempt, WriteFreezeRow};
 pub use buckets::write_freezes::{WriteFreezeOutcome, WriteFreezePage};
-pub use command::{Command, Draft, Operation, Outcome, Proposal, Refusal, RemoteBatch, RemoteOutcome, Response};
+pub use command::{Command, Draft, ForeignBatch, ForeignOutcome, Operation, Outcome, Proposal, Refusal, Response};
 pub use comparison::compared_rows::ComparedRow;
 pub use comparison::compared_rows::Correction;
 pub use comparison::{
@@ -130,9 +130,9 @@ pub use recovery::lost_renames::copy_of_renamed;
 pub use recovery::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
 pub use recovery::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use recovery::operations::RecoveryOperation;
-pub use renames::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
+pub use renames::moves::{DecisionRow, MoveDecision, MoveName, MovedRow, PreparedCopy, PreparedMove, PreparedRow};
 pub use renames::old_names::{OldName, OpenRename, RemovedName, RenameRow};
-pub use renames::operations::{LoanOutcome, RenameOperation};
+pub use renames::operations::{MoveOutcome, RenameOperation};
 pub use restores::operations::{RestoreOperation, RestoreOutcome};
 pub use restores::row::{
     RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,

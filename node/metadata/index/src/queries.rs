@@ -8,7 +8,7 @@ pub use crate::buckets::write_freezes::{is_deleted, is_frozen, open_write_freeze
 pub use crate::conflicts::{conflicts, kept_loser};
 pub use crate::events::progress::event_progress;
 pub use crate::full_copy::copied_rows;
-pub use crate::history::review::{Reviewer, Reviews, retirement, waiting_buckets};
+pub use crate::history::garbage::{Collections, GarbageCollector, retirement, waiting_buckets};
 pub use crate::objects::list::list;
 pub use crate::objects::version_list::list_versions;
 pub use crate::objects::versions::{object, object_row, version_row};
@@ -18,7 +18,7 @@ pub use crate::partition::{
     whole_through,
 };
 pub use crate::reclaim::{reclaimable_after, released, removed_ranges, superseded_after, trimmable, trimmed_count};
-pub use crate::renames::moves::open_loans;
+pub use crate::renames::moves::prepared_moves;
 pub use crate::renames::old_names::{old_names, open_renames, removed_at, removed_names};
 pub use crate::scans::visit_chunks;
 pub use crate::tables::datacenters::{datacenter, datacenters};

@@ -23,7 +23,7 @@ pub use kinds::{Activity, Differences, HeldSpace, ListAt, ListVersionsAt, RowAt,
 pub use kinds::{
     AllApplied, AllMembers, AllUsage, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets,
     Changes, Classes, Conflicts, Contents, Datacenters, DriveRows, Entries, FreezeOutcome, FullCopy, Group, Groups,
-    HasReached, Head, ImportedAt, IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListLayer,
+    HasReached, Head, ImportedAt, IsPrepared, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListLayer,
     ListVersions, LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read,
     Remotes, RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed,
     StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users,
@@ -32,7 +32,7 @@ pub use kinds::{
 
 pub use crate::history::Which;
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};
-pub use kinds::{ChangedSince, Disk, Disks, Editable, LastRestore, OpenRestores};
+pub use kinds::{ChangedSince, Editable, LastRestore, OpenRestores, Vdisk, Vdisks};
 pub use kinds::{HeldBuckets, Holds, HoldsOf, LostHistory, OmitsWrite, Passed, Protections};
 pub use kinds::{NeedlesIn, ProtectedBuckets, VolumesOfBucket};
 

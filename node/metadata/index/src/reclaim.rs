@@ -29,7 +29,7 @@ use crate::objects::row::ObjectVersion;
 use crate::partition::{stable, stable_row, state, trimmed};
 use crate::reclaim::second_copies::SecondCopies;
 use crate::record::{collect, decode, read, row, scan};
-use crate::renames::moves::{MovedRow, chunks_elsewhere, has_moves, loan};
+use crate::renames::moves::{MovedRow, chunks_elsewhere, has_moves, prepared};
 use crate::uploads::Part;
 
 /// The maximum number of log entries that one command removes.
@@ -121,9 +121,9 @@ pub(crate) fn reclaimable(kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimab
 }
 
 /// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below
-/// `through`. Omits versions whose rename may still be undone: those that are being renamed (their chunks are lent to
-/// the new key), and those that were renamed after `through`. See `moves`, `old_names` and `derived`. Also omits
-/// versions that are queued again under a later stamp (`second_copies`).
+/// `through`. Omits versions whose rename may still be undone: those that are being renamed (their chunks are being
+/// moved to the new key), and those that were renamed after `through`. See `moves`, `old_names` and `derived`. Also
+/// omits versions that are queued again under a later stamp (`second_copies`).
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -138,7 +138,7 @@ pub fn reclaimable_after(
     let mut copies = SecondCopies::new(kv, due);
     superseded(kv, after, due, limit, |row| {
         if has_moves && let ReclaimRow::Version(version) = &row.row {
-            if loan(kv, row.bucket, &row.key, version.stamp)?.is_some() {
+            if prepared(kv, row.bucket, &row.key, version.stamp)?.is_some() {
                 return Ok(true);
             }
             let mut renamed: Option<Timestamp> = None;
@@ -318,9 +318,9 @@ fn is_trim_due(trimmed: Option<Cursor>, through: OriginCursor) -> bool {
 }
 
 /// The key ranges in which most rows are short-lived, as `[start, end)`: logs, the reclaim queue and the
-/// queue of reviews.
+/// queue of garbage collections.
 pub fn removed_ranges() -> [(Vec<u8>, Vec<u8>); 3] {
-    [keys::LOGS, keys::RECLAIM, keys::REVIEWS].map(|letter| (letter.to_vec(), keys::successor(letter.to_vec())))
+    [keys::LOGS, keys::RECLAIM, keys::COLLECTIONS].map(|letter| (letter.to_vec(), keys::successor(letter.to_vec())))
 }
 
 /// A superseded row in the reclaim queue, where it waits until its bytes may be deleted. The whole row is kept until

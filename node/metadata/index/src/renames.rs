@@ -1,4 +1,4 @@
-//! Renames of objects: the loans of their chunks, and their old names.
+//! Renames of objects: the prepared moves of their chunks, and their old names.
 
 pub(crate) mod moves;
 pub(crate) mod old_names;

@@ -10,12 +10,12 @@ use crate::objects::chunks::ChunkRef;
 use crate::objects::row::ObjectVersion;
 use crate::reclaim::ReclaimRow;
 use crate::record::{decode, scan};
-use crate::renames::moves::{LoanRow, MovedRow};
+use crate::renames::moves::{MovedRow, PreparedRow};
 use crate::uploads::Part;
 use crate::{history, keys};
 
 /// Visits the chunk references of all rows of a partition: objects and their versions, parts, the reclaim queue, and
-/// the rows that record renames in progress (`LoanRow`) and completed renames (`MovedRow`). Includes history. Reads
+/// the rows that record renames in progress (`PreparedRow`) and completed renames (`MovedRow`). Includes history. Reads
 /// most of the partition's state.
 ///
 /// # Errors
@@ -34,9 +34,9 @@ pub fn visit_chunks(kv: &dyn KvRead, visit: &mut dyn FnMut(&ChunkRef)) -> Result
         decode::<Part>(row, value)?.chunks.iter().for_each(&mut *visit);
         Ok(Step::Next)
     })?;
-    let (start, end) = range(keys::LOANS);
+    let (start, end) = range(keys::PREPARED_MOVES);
     scan(kv, &start, &end, |row, value| {
-        decode::<LoanRow>(row, value)?.chunks.iter().for_each(&mut *visit);
+        decode::<PreparedRow>(row, value)?.chunks.iter().for_each(&mut *visit);
         Ok(Step::Next)
     })?;
     let (start, end) = range(keys::MOVED);

@@ -10,8 +10,8 @@ use meridian_types::{
 use crate::kv::{MemoryKv, Overlay};
 use crate::objects::versions;
 use crate::{
-    Attributes, BucketHome, Change, ChunkRef, Command, Condition, Draft, IndexMachine, Machine, ObjectBody,
-    ObjectOperation, ObjectVersion, Operation, Outcome, Proposal, RemoteOutcome, Response, UploadOperation, VersionId,
+    Attributes, BucketHome, Change, ChunkRef, Command, Condition, Draft, ForeignOutcome, IndexMachine, Machine,
+    ObjectBody, ObjectOperation, ObjectVersion, Operation, Outcome, Proposal, Response, UploadOperation, VersionId,
     VersionKind, VersionMode, WriteFreezeAttempt, partition,
 };
 
@@ -226,9 +226,9 @@ impl Group {
         Batch::new(self.machine.datacenter, after, entries, &self.head_of(after.origin)).unwrap()
     }
 
-    pub(crate) fn deliver(&mut self, batch: Batch) -> RemoteOutcome {
-        match self.apply(&Command::Remote(batch)) {
-            Response::Remote(outcome) => outcome,
+    pub(crate) fn deliver(&mut self, batch: Batch) -> ForeignOutcome {
+        match self.apply(&Command::Foreign(batch)) {
+            Response::Foreign(outcome) => outcome,
             other => panic!("unexpected response to a batch: {other:?}"),
         }
     }
@@ -240,7 +240,7 @@ impl Group {
             let batch = source.batch(&cursor, limits::LOG_BATCH_ENTRIES_MAX);
             let is_last = batch.entries.len() < limits::LOG_BATCH_ENTRIES_MAX;
             let outcome = self.deliver(batch);
-            assert!(matches!(outcome, RemoteOutcome::Applied(_)), "{outcome:?}");
+            assert!(matches!(outcome, ForeignOutcome::Applied(_)), "{outcome:?}");
             if is_last {
                 return;
             }
@@ -252,7 +252,7 @@ impl Group {
         let head = self.head_of(self.machine.datacenter);
         let cursor = Cursor { position: head.position, applied_through: head.closed };
         let outcome = self.deliver(source.batch(&cursor, usize::MAX));
-        assert!(matches!(outcome, RemoteOutcome::Applied(_)), "{outcome:?}");
+        assert!(matches!(outcome, ForeignOutcome::Applied(_)), "{outcome:?}");
     }
 
     pub(crate) fn object(&self, key_text: &str) -> Option<ObjectVersion> {

@@ -22,7 +22,7 @@ use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
 use meridian_index::{
-    BucketHome, ClassList, Command, Correction, Draft, EventMove, Outcome, ReclaimName, RemoteOutcome, Response,
+    BucketHome, ClassList, Command, Correction, Draft, EventMove, ForeignOutcome, Outcome, ReclaimName, Response,
     WriteFreezeAttempt, queries,
 };
 use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
@@ -346,10 +346,10 @@ impl Meta {
     /// After `Skewed` the batch was not proposed. After `Unknown` the caller may repeat the same batch, because `apply`
     /// ignores a batch that does not start at the partition's cursor, the position up to which that log has been
     /// applied (entry-never-skipped).
-    pub async fn apply_remote(&self, partition: PartitionId, batch: Batch) -> Result<RemoteOutcome, MetaError> {
+    pub async fn apply_remote(&self, partition: PartitionId, batch: Batch) -> Result<ForeignOutcome, MetaError> {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Remote(batch)).await? {
-            Response::Remote(outcome) => Ok(outcome),
+            Response::Foreign(outcome) => Ok(outcome),
             other => Err(slot.unexpected_response("a batch", &other)),
         }
     }

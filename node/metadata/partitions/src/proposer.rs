@@ -312,7 +312,7 @@ impl Proposer {
         }
         let is_activity = matches!(&command, EntryCommand::Remote(batch) if !batch.entries.is_empty());
         let command = match command {
-            EntryCommand::Remote(batch) => Command::Remote(batch),
+            EntryCommand::Remote(batch) => Command::Foreign(batch),
             EntryCommand::Close(at) => Command::Close(at),
             EntryCommand::Plain(command) => command,
         };

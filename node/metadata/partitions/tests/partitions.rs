@@ -12,8 +12,8 @@ use bytes::Bytes;
 use meridian_env::{SystemClock, entropy};
 use meridian_index::kv::Step;
 use meridian_index::{
-    BucketOperation, BucketOutcome, BucketSettings, Condition, Mutation, ObjectBody, ObjectOperation, ObjectOutcome,
-    Operation, Outcome, Refusal, RemoteOutcome, VersionKind, VersionMode, WriteFreezeAttempt, queries, query,
+    BucketOperation, BucketOutcome, BucketSettings, Condition, ForeignOutcome, Mutation, ObjectBody, ObjectOperation,
+    ObjectOutcome, Operation, Outcome, Refusal, VersionKind, VersionMode, WriteFreezeAttempt, queries, query,
 };
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::{Batch, CursorVector, LogEntry};
@@ -163,9 +163,9 @@ async fn skewed_batches_are_not_proposed_and_valid_ones_advance_the_clock() {
 
     let remote = stack.clock.wall().plus_ms(SKEW_MS_MAX / 2);
     let batch = remote_batch(remote);
-    assert!(matches!(stack.meta.apply_remote(PARTITION, batch.clone()).await, Ok(RemoteOutcome::Applied(_))));
+    assert!(matches!(stack.meta.apply_remote(PARTITION, batch.clone()).await, Ok(ForeignOutcome::Applied(_))));
     assert!(
-        matches!(stack.meta.apply_remote(PARTITION, batch).await, Ok(RemoteOutcome::Ignored(_))),
+        matches!(stack.meta.apply_remote(PARTITION, batch).await, Ok(ForeignOutcome::Ignored(_))),
         "a repeated batch was not ignored (entry-never-skipped)"
     );
     assert_eq!(cursor(&stack).position.sequence, Sequence(1));

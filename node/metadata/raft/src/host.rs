@@ -143,7 +143,7 @@ pub struct RaftHost {
     declines_leads: AtomicBool,
     /// Set when the node learns that the groups of its datacenter have already been bootstrapped. The node learns this
     /// before it starts any group.
-    is_founded: AtomicBool,
+    is_bootstrapped: AtomicBool,
 }
 
 #[derive(Default)]
@@ -188,7 +188,7 @@ impl Running {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     /// This node is one of the group's first members.
-    Founded,
+    Bootstrapped,
     Joined,
 }
 
@@ -224,7 +224,7 @@ impl RaftHost {
             handlers: Mutex::default(),
             views: HeldViews::new(workers),
             declines_leads: AtomicBool::new(false),
-            is_founded: AtomicBool::new(false),
+            is_bootstrapped: AtomicBool::new(false),
         });
         service::serve_streams(&host);
         let beats = heartbeats::run(Arc::downgrade(&host), host.leases.clone(), host.changed.clone(), host.heartbeat());
@@ -249,13 +249,13 @@ impl RaftHost {
 
     /// Whether this node is one of the first nodes of a new datacenter, and so may bootstrap groups.
     pub fn founds_groups(&self) -> bool {
-        self.config.founds_groups && !self.is_founded.load(Ordering::Relaxed)
+        self.config.founds_groups && !self.is_bootstrapped.load(Ordering::Relaxed)
     }
 
-    /// Records that the datacenter has already been founded. From now on, this node joins the groups that it does not
-    /// have yet, and never bootstraps them.
-    pub fn set_founded(&self) {
-        self.is_founded.store(true, Ordering::Relaxed);
+    /// Records that the datacenter has already been bootstrapped. From now on, this node joins the groups that it does
+    /// not have yet, and never bootstraps them.
+    pub fn set_bootstrapped(&self) {
+        self.is_bootstrapped.store(true, Ordering::Relaxed);
     }
 
     /// Returns a route to the group from this node. `here` is this node's replica of the group, if there is one.
@@ -296,12 +296,12 @@ impl RaftHost {
         if !members.holds(node) {
             return Err(RaftError::NotAMember { group, node });
         }
-        self.start(group, machine, members, Origin::Founded).await
+        self.start(group, machine, members, Origin::Bootstrapped).await
     }
 
-    /// Starts the replica of a group that other nodes have founded. The replica uses its stored state, or starts empty
-    /// and waits until the leader adds this node. It never bootstraps. `members` need not include this node. Even if
-    /// this node is not in `members`, the replica takes part in the group until a membership change removes it.
+    /// Starts the replica of a group that other nodes have bootstrapped. The replica uses its stored state, or starts
+    /// empty and waits until the leader adds this node. It never bootstraps. `members` need not include this node. Even
+    /// if this node is not in `members`, the replica takes part in the group until a membership change removes it.
     ///
     /// # Errors
     /// As `start_group`.
@@ -412,7 +412,7 @@ impl RaftHost {
         // Register the group (below) before it starts an election, so that messages from peers find it.
         let initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
         let (voters, is_first) = (members.voters(), members.first() == node);
-        let founds = origin == Origin::Founded && !initialized;
+        let founds = origin == Origin::Bootstrapped && !initialized;
         if founds {
             plan.confirm();
         }

@@ -8,7 +8,7 @@ mod in_memory;
 use std::path::Path;
 
 use bytes::Bytes;
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, WriteOptions};
 
 use crate::database::in_memory::{InMemory, MapCursor, Maps, Write};
@@ -55,7 +55,7 @@ impl Database {
         Ok(Self::Rocks(rocks, SyncMark::load(path)?))
     }
 
-    pub(crate) fn open_in_memory(disk: &dyn Disk, path: &Path) -> Result<Self, StoreError> {
+    pub(crate) fn open_in_memory(disk: &dyn FileSystem, path: &Path) -> Result<Self, StoreError> {
         InMemory::open(disk, path).map(Self::InMemory).map_err(StoreError::disk)
     }
 

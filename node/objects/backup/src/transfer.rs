@@ -55,7 +55,7 @@ type Left = Option<(BackupState, String)>;
 impl Transfers {
     pub fn new(objects: Objects, bucket: BucketRow, backup: Backup, memory: Arc<Semaphore>) -> Self {
         let scope = backup.scope(&bucket, objects.datacenter());
-        // An object that is being imported is backed up when it has a row, and never read from its old store.
+        // An object that is being imported is backed up when it has a row, and never read from its source store.
         let objects = if bucket.kind().traits().has_source { objects.here_only() } else { objects };
         Self { objects, bucket, backup, scope, memory, turns: Semaphore::new(TRANSFERS_MAX) }
     }

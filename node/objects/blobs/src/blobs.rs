@@ -13,7 +13,7 @@ use std::sync::Arc;
 use meridian_chunks::ChunkStore;
 use meridian_control::Control;
 use meridian_replicas::Replicas;
-use meridian_rows::{RemoteBytes, Rows};
+use meridian_rows::{ForeignBytes, Rows};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{Planted, ReplicaCode};
 
@@ -30,7 +30,7 @@ pub struct Blobs {
     chunks: Arc<ChunkStore>,
     replicas: Replicas,
     control: Control,
-    remote: Arc<dyn RemoteBytes>,
+    remote: Arc<dyn ForeignBytes>,
     capabilities: Capabilities,
 }
 
@@ -41,7 +41,7 @@ impl Blobs {
         chunks: Arc<ChunkStore>,
         replicas: Replicas,
         control: Control,
-        remote: Arc<dyn RemoteBytes>,
+        remote: Arc<dyn ForeignBytes>,
         cluster_keys: ClusterKeys,
     ) -> Self {
         Self { rows, chunks, replicas, control, remote, capabilities: Capabilities::new(cluster_keys) }

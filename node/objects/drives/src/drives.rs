@@ -8,7 +8,7 @@ mod blocks;
 mod bytes;
 mod list;
 mod store;
-pub(crate) mod upkeep;
+pub(crate) mod workers;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -23,7 +23,7 @@ use meridian_index::query::{self, Which};
 use meridian_index::{
     BaseKind, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
 };
-use meridian_object::{Base, ListPage, ListRequest, Objects, Place, ReadRow, read_row};
+use meridian_object::{Base, ListPage, ListRequest, Objects, ReadRow, VersionRef, read_row};
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp, Timestamp};
 use meridian_workers::Workers;
@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 use self::bytes::{DriveBytes, Fill};
 use self::store::{DriveStore, Found};
-use self::upkeep::DriveUsage;
+use self::workers::DriveUsage;
 
 /// For this long after a comparison with the remote, a node trusts a row.
 const TRUST: Duration = Duration::from_secs(10);
@@ -92,7 +92,7 @@ impl Drives {
     pub fn start(objects: &Objects, workers: &Workers) -> Self {
         let drives = Self { objects: objects.clone(), state: Arc::default() };
         objects.set_base(BaseKind::Remote, Arc::new(RemoteBase(Arc::clone(&drives.state))));
-        upkeep::start(&drives, workers);
+        workers::start(&drives, workers);
         drives
     }
 
@@ -289,7 +289,7 @@ impl RemoteBase {
 
 #[async_trait]
 impl Base for RemoteBase {
-    async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
+    async fn look_up(&self, objects: &Objects, (bucket, key, version): VersionRef<'_>) -> Result<ReadRow, ObjectError> {
         self.of_request(objects).drive_row(bucket, key, version).await
     }
 
@@ -297,7 +297,7 @@ impl Base for RemoteBase {
         self.of_request(objects).list_drive(bucket, request).await
     }
 
-    async fn copy_up(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<(), ObjectError> {
+    async fn copy_up(&self, objects: &Objects, (bucket, key, _): VersionRef<'_>) -> Result<(), ObjectError> {
         self.of_request(objects).update_drive_row(bucket, key).await
     }
 

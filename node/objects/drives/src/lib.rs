@@ -5,5 +5,5 @@
 
 mod drives;
 
-pub use drives::upkeep::DriveUsage;
+pub use drives::workers::DriveUsage;
 pub use drives::{DriveState, Drives};

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use meridian_env::disk::{read_file, replace_file};
 use meridian_env::net::TcpStream;
-use meridian_env::{Disk, DiskError, local_disk, spawn_blocking};
+use meridian_env::{DiskError, FileSystem, local_disk, spawn_blocking};
 use meridian_replicator::DeliveryEvent;
 use meridian_types::{Planted, RecordKind, decode_record, encode_record};
 use meridian_workers::{Health, Workers};
@@ -96,7 +96,7 @@ pub enum AuditError {
 pub struct Audit {
     config: AuditConfig,
     webhook: Option<Webhook>,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     queue: Mutex<Queue>,
     ended: Notify,
 }

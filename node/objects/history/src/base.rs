@@ -7,11 +7,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use meridian_boxed::boxed;
 use meridian_index::{
-    BucketRow, Capability, Condition, DiskPass, Draft, Fork, ImportOperation, ObjectOutcome, ObjectVersion, Original,
-    Outcome, Refusal, VersionMode,
+    BucketRow, Capability, Condition, Draft, Fork, ImportOperation, ObjectOutcome, ObjectVersion, Original, Outcome,
+    Refusal, VdiskPass, VersionMode,
 };
 use meridian_object::{
-    Base, ListPage, ListRequest, ListVersionsRequest, Objects, Place, ReadRow, VersionsPage, read_row,
+    Base, ListPage, ListRequest, ListVersionsRequest, Objects, ReadRow, VersionRef, VersionsPage, read_row,
 };
 use meridian_rows::{ObjectError, VersionName, refusal, unexpected};
 use meridian_types::{BucketId, ObjectKey, Timestamp};
@@ -26,7 +26,7 @@ pub(crate) struct HistoryBase;
 
 #[async_trait]
 impl Base for HistoryBase {
-    async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
+    async fn look_up(&self, objects: &Objects, (bucket, key, version): VersionRef<'_>) -> Result<ReadRow, ObjectError> {
         let history = History::of(objects.buckets());
         let (at, found_at) = (history.past_of(bucket).await?, Instant::now());
         let shown = history.shown_version(bucket, key, VersionName::which(version), at.as_ref()).await?;
@@ -61,14 +61,14 @@ impl Base for HistoryBase {
         Ok(self.list(objects, bucket, request.of_objects()).await?.into_versions())
     }
 
-    async fn copy_up(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<(), ObjectError> {
+    async fn copy_up(&self, objects: &Objects, (bucket, key, _): VersionRef<'_>) -> Result<(), ObjectError> {
         copy_inherited(objects, bucket, key).await
     }
 
     async fn prepare_write(
         &self,
         objects: &Objects,
-        (bucket, key, _): Place<'_>,
+        (bucket, key, _): VersionRef<'_>,
     ) -> Result<Option<ObjectVersion>, ObjectError> {
         Ok(shown_inherited(objects, bucket, key).await?.map(|shown| shown.row))
     }
@@ -76,13 +76,17 @@ impl Base for HistoryBase {
     async fn condition(
         &self,
         objects: &Objects,
-        (bucket, key, _): Place<'_>,
+        (bucket, key, _): VersionRef<'_>,
         condition: Condition,
     ) -> Result<Condition, ObjectError> {
         History::of(objects.buckets()).fork_condition(bucket, key, condition).await
     }
 
-    async fn removal_mode(&self, objects: &Objects, (bucket, key, _): Place<'_>) -> Result<VersionMode, ObjectError> {
+    async fn removal_mode(
+        &self,
+        objects: &Objects,
+        (bucket, key, _): VersionRef<'_>,
+    ) -> Result<VersionMode, ObjectError> {
         History::of(objects.buckets()).removal_mode(bucket, key).await
     }
 }
@@ -121,7 +125,7 @@ pub(crate) async fn copy_inherited(objects: &Objects, bucket: &BucketRow, key: &
     let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body)), Condition::None);
     let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
     let draft =
-        Draft::with_pass(operation, bucket.kind().supports(Capability::FencedWrite).then_some(DiskPass::Inherited));
+        Draft::with_pass(operation, bucket.kind().supports(Capability::FencedWrite).then_some(VdiskPass::Inherited));
     match objects.commit(objects.rows().partition(bucket.id, key), draft, chunks, Timestamp::ZERO).await? {
         Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(()),
         Outcome::Refused(Refusal::PreconditionFailed) => match shown_inherited(objects, bucket, key).await? {

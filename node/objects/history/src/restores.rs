@@ -108,9 +108,9 @@ impl Restores {
         Ok(BucketRow::clone(&*self.history.create_again(old, &name, is_admin).await?))
     }
 
-    /// See `DiskBuckets::restore`.
+    /// See `VdiskBuckets::restore`.
     #[boxed]
-    pub async fn restore_disk(
+    pub async fn restore_vdisk(
         &self,
         disk: &BucketRow,
         generation: u64,
@@ -128,7 +128,7 @@ impl Restores {
             Some(job) if job.to != request.to => self.end_job(disk.id, |open| open.started == job.started).await?,
             Some(job) if job.phase == RestorePhase::Failed => failed = Some(self.shown(job)),
             Some(job) if job.phase != RestorePhase::Ended => return Ok(self.shown(job)),
-            // The upkeep of a fork can change a key meanwhile, but a disk needs all of them.
+            // The copy-up of a fork can change a key meanwhile, but a disk needs all of them.
             Some(job) if job.is_cancelled || job.progress.kept > 0 => request.resume = false,
             Some(job) => return Ok(self.shown(job)),
             None => {}

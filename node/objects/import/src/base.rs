@@ -1,11 +1,11 @@
-//! Defines the interface to the "old store", the store from which a bucket is being imported. Also serves reads of
+//! Defines the interface to the "source store", the store from which a bucket is being imported. Also serves reads of
 //! objects that are not imported yet.
 //!
-//! During an import, a read also checks the old store, unless a client has written or deleted the key here. A small
-//! object is imported at once and then read locally. A large object is streamed from the old store.
+//! During an import, a read also checks the source store, unless a client has written or deleted the key here. A small
+//! object is imported at once and then read locally. A large object is streamed from the source store.
 //!
-//! Invariants: what clients wrote or deleted here is never replaced by the old store's state (import-yields). If the
-//! old store does not respond, a read of an object returns the local data, and fails only if there is none.
+//! Invariants: what clients wrote or deleted here is never replaced by the source store's state (import-yields). If the
+//! source store does not respond, a read of an object returns the local data, and fails only if there is none.
 
 use crate::versions::{imported_encryption, is_annotated, is_withdrawn};
 use std::cmp::Reverse;
@@ -18,8 +18,8 @@ use meridian_index::query::{self, Query, Which};
 use meridian_index::{BaseKind, LayerItem, LayerPage, LayeredListing};
 use meridian_index::{BucketRow, ObjectVersion, VersionId, VersionKind, VersionListQuery, imported_place};
 use meridian_object::{
-    Base, BaseBytes, DefaultMethod, ListPage, ListRequest, ListVersionsRequest, ObjectInfo, Objects, Place, ReadRow,
-    VersionInfo, VersionsPage,
+    Base, BaseBytes, DefaultMethod, ListPage, ListRequest, ListVersionsRequest, ObjectInfo, Objects, ReadRow,
+    VersionInfo, VersionRef, VersionsPage,
 };
 use meridian_rows::{ObjectError, VersionName};
 use meridian_types::{BucketId, ObjectKey, Stamp};
@@ -40,9 +40,9 @@ pub enum Here {
     Written,
 }
 
-/// The state of a key in the old store, relative to the local state.
+/// The state of a key in the source store, relative to the local state.
 pub enum There {
-    /// The old store has nothing newer.
+    /// The source store has nothing newer.
     Same,
     /// The object has just been imported. The caller must read it again.
     Arrived,
@@ -50,23 +50,23 @@ pub enum There {
     Object(Box<OldObject>),
 }
 
-/// An object of the old store.
+/// An object of the source store.
 #[derive(Clone)]
 pub struct OldObject {
     pub info: ObjectInfo,
-    /// How the old store encrypts the object.
+    /// How the source store encrypts the object.
     pub encryption: Option<DefaultMethod>,
     pub bytes: Arc<dyn BaseBytes>,
 }
 
 /// The stores that buckets are imported from.
 #[async_trait]
-pub trait OldStore: Send + Sync {
-    /// Checks whether the old store has something newer than the local state `here`. If `whole` is set, a newer object
-    /// is imported before the call returns, even if it is large.
+pub trait SourceStore: Send + Sync {
+    /// Checks whether the source store has something newer than the local state `here`. If `whole` is set, a newer
+    /// object is imported before the call returns, even if it is large.
     ///
     /// # Errors
-    /// `Unavailable` when the old store does not respond.
+    /// `Unavailable` when the source store does not respond.
     async fn look(
         &self,
         bucket: &BucketRow,
@@ -76,18 +76,18 @@ pub trait OldStore: Send + Sync {
         whole: bool,
     ) -> Result<There, ObjectError>;
 
-    /// Lists a page of the old store's objects. Returns `None` if the old store has nothing to add to the local
+    /// Lists a page of the source store's objects. Returns `None` if the source store has nothing to add to the local
     /// listing.
     ///
     /// # Errors
-    /// `Unavailable` when the old store does not respond.
+    /// `Unavailable` when the source store does not respond.
     async fn list(&self, bucket: &BucketRow, request: &ListRequest) -> Result<Option<ListPage>, ObjectError>;
 
-    /// Lists a page of the old store's versions. Returns `None` if the old store has nothing to add to the local
+    /// Lists a page of the source store's versions. Returns `None` if the source store has nothing to add to the local
     /// listing.
     ///
     /// # Errors
-    /// `Unavailable` when the old store does not respond.
+    /// `Unavailable` when the source store does not respond.
     async fn list_versions(
         &self,
         bucket: &BucketRow,
@@ -96,11 +96,11 @@ pub trait OldStore: Send + Sync {
 }
 
 /// The base of the buckets that are being imported.
-struct SourceBase(Arc<dyn OldStore>);
+struct SourceBase(Arc<dyn SourceStore>);
 
 #[async_trait]
 impl Base for SourceBase {
-    async fn look_up(&self, objects: &Objects, (bucket, key, version): Place<'_>) -> Result<ReadRow, ObjectError> {
+    async fn look_up(&self, objects: &Objects, (bucket, key, version): VersionRef<'_>) -> Result<ReadRow, ObjectError> {
         row_here_or_there(objects, &*self.0, bucket, key, version).await
     }
 
@@ -117,44 +117,44 @@ impl Base for SourceBase {
         list_versions_with_old(objects, &*self.0, bucket, request).await
     }
 
-    async fn copy_up(&self, objects: &Objects, place: Place<'_>) -> Result<(), ObjectError> {
-        bring(objects, &*self.0, place).await
+    async fn copy_up(&self, objects: &Objects, place: VersionRef<'_>) -> Result<(), ObjectError> {
+        copy_up(objects, &*self.0, place).await
     }
 }
 
-/// Makes `old_store` the base of the buckets that are being imported.
-pub fn set_old_store(objects: &Objects, old_store: Arc<dyn OldStore>) {
-    objects.set_base(BaseKind::Source, Arc::new(SourceBase(old_store)));
+/// Makes `source_store` the base of the buckets that are being imported.
+pub fn set_source_store(objects: &Objects, source_store: Arc<dyn SourceStore>) {
+    objects.set_base(BaseKind::Source, Arc::new(SourceBase(source_store)));
 }
 
-/// Imports the object with this key from the old store, for an operation that needs a local copy.
+/// Imports the object with this key from the source store, for an operation that needs a local copy.
 ///
 /// # Errors
-/// `Unavailable` when the key has no local row and the old store does not respond.
-async fn bring(
+/// `Unavailable` when the key has no local row and the source store does not respond.
+async fn copy_up(
     objects: &Objects,
-    old_store: &dyn OldStore,
-    (bucket, key, version): Place<'_>,
+    source_store: &dyn SourceStore,
+    (bucket, key, version): VersionRef<'_>,
 ) -> Result<(), ObjectError> {
     let here = what_is_here(objects, bucket, key, version).await?;
     if here == Here::Written {
         return Ok(());
     }
-    match old_store.look(bucket, key, version, &here, true).await {
+    match source_store.look(bucket, key, version, &here, true).await {
         Ok(_) => Ok(()),
         Err(error) if here == Here::Nothing => Err(error),
         Err(error) => {
-            tracing::warn!(%error, "the old store does not respond; what was imported before is used");
+            tracing::warn!(%error, "the source store does not respond; what was imported before is used");
             Ok(())
         }
     }
 }
 
-/// Like `row_here`, but returns the old store's object if that is newer than the local one.
+/// Like `row_here`, but returns the source store's object if that is newer than the local one.
 #[boxed]
 pub(crate) async fn row_here_or_there(
     objects: &Objects,
-    old_store: &dyn OldStore,
+    source_store: &dyn SourceStore,
     bucket: &BucketRow,
     key: &ObjectKey,
     version: Option<&VersionName>,
@@ -163,7 +163,7 @@ pub(crate) async fn row_here_or_there(
     if here == Here::Written {
         return objects.row_here(bucket, key, version).await;
     }
-    match old_store.look(bucket, key, version, &here, false).await {
+    match source_store.look(bucket, key, version, &here, false).await {
         Ok(There::Same | There::Arrived) => objects.row_here(bucket, key, version).await,
         Ok(There::Object(object)) => {
             let OldObject { mut info, encryption, bytes } = *object;
@@ -176,7 +176,7 @@ pub(crate) async fn row_here_or_there(
         }
         Err(error) if here == Here::Nothing => Err(error),
         Err(error) => {
-            tracing::debug!(%error, "the old store does not respond; reading what was imported before");
+            tracing::debug!(%error, "the source store does not respond; reading what was imported before");
             objects.row_here(bucket, key, version).await
         }
     }
@@ -189,10 +189,10 @@ async fn what_is_here(
     version: Option<&VersionName>,
 ) -> Result<Here, ObjectError> {
     let row = objects.rows().row(bucket.id, key, VersionName::which(version)).await?;
-    // `Written` means that the old store is not queried. It is returned in three cases. First, a client has changed
+    // `Written` means that the source store is not queried. It is returned in three cases. First, a client has changed
     // the key here. Second, the request names a version id that has a local row. Such a version is immutable, so
     // the row is up to date. Third, the request names an id that was generated here. Such an id can't exist in the
-    // old store.
+    // source store.
     let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
     let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
     Ok(match row.filter(|row| !is_withdrawn(row)) {
@@ -205,20 +205,20 @@ async fn what_is_here(
     })
 }
 
-/// A page of a bucket, including the objects that exist only in its old store.
+/// A page of a bucket, including the objects that exist only in its source store.
 #[boxed]
 pub(crate) async fn list_with_old(
     objects: &Objects,
-    old_store: &dyn OldStore,
+    source_store: &dyn SourceStore,
     bucket: &BucketRow,
     request: ListRequest,
 ) -> Result<ListPage, ObjectError> {
     let mut listing = LayeredListing::over_remote(request.query(), SEARCHES_MAX);
     while let Some(query) = listing.next_query() {
         let request = ListRequest::of_query(bucket, query);
-        let mut there = old_store.list(bucket, &request).await?.unwrap_or_default();
+        let mut there = source_store.list(bucket, &request).await?.unwrap_or_default();
         let here = objects.list_here(bucket.id, request).await?;
-        remove_deleted_objects(objects, old_store, bucket, &mut there).await?;
+        remove_deleted_objects(objects, source_store, bucket, &mut there).await?;
         let ([mut own, base], end) = layers(here, there);
         let is_doubtful = |(name, item): &(&String, &LayerItem)| {
             **item == LayerItem::Folder && !own.items.contains_key(*name) && end.as_ref().is_none_or(|end| *name <= end)
@@ -231,10 +231,10 @@ pub(crate) async fn list_with_old(
     Ok(listing.into())
 }
 
-/// Filters a page of the old store: removes the objects that clients have deleted here.
+/// Filters a page of the source store: removes the objects that clients have deleted here.
 async fn remove_deleted_objects(
     objects: &Objects,
-    old_store: &dyn OldStore,
+    source_store: &dyn SourceStore,
     bucket: &BucketRow,
     there: &mut ListPage,
 ) -> Result<(), ObjectError> {
@@ -245,17 +245,19 @@ async fn remove_deleted_objects(
         match state {
             ListedState::Shown => entries.push(entry),
             ListedState::Deleted => {}
-            // The newest version at the old store may be one that a client has removed here.
-            ListedState::HasRemovals => match row_here_or_there(objects, old_store, bucket, &entry.key, None).await {
-                Ok(row) => {
-                    let ObjectInfo { size, etag, stamp, last_modified_unix_ms, .. } = row.info;
-                    (entry.size, entry.etag, entry.stamp) = (size, etag, stamp);
-                    entry.modified_ms = last_modified_unix_ms;
-                    entries.push(entry);
+            // The newest version at the source store may be one that a client has removed here.
+            ListedState::HasRemovals => {
+                match row_here_or_there(objects, source_store, bucket, &entry.key, None).await {
+                    Ok(row) => {
+                        let ObjectInfo { size, etag, stamp, last_modified_unix_ms, .. } = row.info;
+                        (entry.size, entry.etag, entry.stamp) = (size, etag, stamp);
+                        entry.modified_ms = last_modified_unix_ms;
+                        entries.push(entry);
+                    }
+                    Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => {}
+                    Err(error) => return Err(error),
                 }
-                Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => {}
-                Err(error) => return Err(error),
-            },
+            }
         }
     }
     there.entries = entries;
@@ -294,7 +296,7 @@ async fn query_keys<Q: Query>(
     Ok(partitions.into_iter().filter_map(|partition| replies[partition].next()).collect())
 }
 
-/// Decides for each of the old store's keys whether it appears in the merged listing.
+/// Decides for each of the source store's keys whether it appears in the merged listing.
 async fn listed_states(
     objects: &Objects,
     bucket: BucketId,
@@ -302,7 +304,7 @@ async fn listed_states(
 ) -> Result<Vec<ListedState>, ObjectError> {
     let states: Vec<_> = keys.into_iter().map(|key| (key.clone(), query::RowAndRemovals { bucket, key })).collect();
     let state_of = |(row, has_removals): (Option<ObjectVersion>, bool)| match row {
-        // A client may have written the key after the local page was read. The listing then shows the old store's
+        // A client may have written the key after the local page was read. The listing then shows the source store's
         // entry. That is correct, because this entry was the key's state before the write.
         Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
         _ if has_removals => ListedState::HasRemovals,
@@ -311,22 +313,22 @@ async fn listed_states(
     Ok(query_keys(objects, bucket, states).await?.into_iter().map(state_of).collect())
 }
 
-/// A page of a bucket's versions, including the versions that exist only in its old store.
+/// A page of a bucket's versions, including the versions that exist only in its source store.
 #[boxed]
 pub(crate) async fn list_versions_with_old(
     objects: &Objects,
-    old_store: &dyn OldStore,
+    source_store: &dyn SourceStore,
     bucket: &BucketRow,
     mut request: ListVersionsRequest,
 ) -> Result<VersionsPage, ObjectError> {
-    // Convert the version marker to its position among the key's versions, so that the local listing and the old
+    // Convert the version marker to its position among the key's versions, so that the local listing and the source
     // store's listing continue at the same position.
     if let (Some(key), Some(version)) = (&request.after_key, &request.after_version)
         && let Some(place) = objects.place_of(bucket.id, key, version).await?
     {
         request.after_version = Some(VersionName::Own(VersionId::Stamp(place)));
     }
-    let there = old_store.list_versions(bucket, &request).await?;
+    let there = source_store.list_versions(bucket, &request).await?;
     let continues = request.after_version.as_ref().and(request.after_key.clone());
     let limit = request.limit;
     let here = objects.list_versions_here(bucket.id, request, None).await?;
@@ -353,7 +355,7 @@ pub(crate) async fn list_versions_with_old(
     Ok(merge_version_pages(here, there, limit, continues.as_deref()))
 }
 
-/// The local row of a version that the old store lists.
+/// The local row of a version that the source store lists.
 fn row_of(bucket: BucketId, version: &VersionInfo) -> query::Row {
     let which = match &version.shown_version {
         VersionName::Original(id) => Which::ImportedAt(id.clone(), version.last_modified_unix_ms),
@@ -362,12 +364,12 @@ fn row_of(bucket: BucketId, version: &VersionInfo) -> query::Row {
     query::Row { bucket, key: version.key.clone(), which }
 }
 
-/// Whether a key of the old store appears in the merged listing.
+/// Whether a key of the source store appears in the merged listing.
 enum ListedState {
     Shown,
     /// A client has deleted the key here.
     Deleted,
-    /// A client has removed versions here, and the old store may list one of them.
+    /// A client has removed versions here, and the source store may list one of them.
     HasRemovals,
 }
 
@@ -380,7 +382,7 @@ fn common_end<K: Ord>(here: Option<K>, there: Option<K>) -> Option<K> {
 }
 
 /// Two pages of the same request as layers, and the last name that both cover. An object that a client wrote here
-/// always takes precedence. An imported one yields to a newer object of the old store.
+/// always takes precedence. An imported one yields to a newer object of the source store.
 fn layers(here: ListPage, there: ListPage) -> ([LayerPage; 2], Option<String>) {
     let end_of = |page: &ListPage| page.next.clone().filter(|_| page.truncated);
     let end = common_end(end_of(&here), end_of(&there));
@@ -405,7 +407,7 @@ fn end_here(page: &VersionsPage) -> Option<VersionAt> {
     version.max(prefix).filter(|_| page.truncated)
 }
 
-/// The end of a page of the old store. Such a page contains all versions of its last key, so the page ends at the
+/// The end of a page of the source store. Such a page contains all versions of its last key, so the page ends at the
 /// position of the oldest version that this key could have.
 fn end_there(page: &VersionsPage) -> Option<VersionAt> {
     let oldest = imported_place(0, 0);
@@ -451,7 +453,7 @@ fn merge_version_pages(here: VersionsPage, there: VersionsPage, limit: usize, co
     VersionsPage { versions, common_prefixes, truncated, next_key, next_version }
 }
 
-/// A version that is only in the old store; `object` is `None` for a delete marker.
+/// A version that is only in the source store; `object` is `None` for a delete marker.
 pub(crate) fn source_version(
     key: ObjectKey,
     version: VersionId,

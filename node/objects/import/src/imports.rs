@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::source_version;
-use crate::base::{Here, OldObject, OldStore, There};
+use crate::base::{Here, OldObject, SourceStore, There};
 use crate::versions::{ImportedSlot, ImportedVersion};
 use async_trait::async_trait;
 use meridian_object::{
@@ -42,7 +42,7 @@ const WAIT_SIZE_MAX: u64 = 8 << 20;
 /// How long a read waits for the source if an older version exists here.
 const LOOK_WAIT: Duration = Duration::from_secs(3);
 /// How long a read waits for an object to be imported. After that, its bytes are streamed from the source.
-const BRING_WAIT: Duration = Duration::from_secs(5);
+const COPY_UP_WAIT: Duration = Duration::from_secs(5);
 /// How long a source is not contacted after it failed to respond.
 const DOWN_FOR: Duration = Duration::from_secs(5);
 /// A client's read can import an object on demand. This is the maximum number of such concurrent imports on this node.
@@ -78,7 +78,7 @@ impl Imports {
             linked: Mutex::default(),
             reads_importing: Semaphore::new(READS_IMPORTING_MAX),
         });
-        base::set_old_store(objects, Arc::clone(&imports) as Arc<dyn OldStore>);
+        base::set_source_store(objects, Arc::clone(&imports) as Arc<dyn SourceStore>);
         imports
     }
 
@@ -288,7 +288,7 @@ impl Imports {
 }
 
 #[async_trait]
-impl OldStore for Imports {
+impl SourceStore for Imports {
     async fn look(
         &self,
         bucket: &BucketRow,
@@ -305,7 +305,7 @@ impl OldStore for Imports {
             let copier = Copier { source: Arc::clone(&linked.unlimited), ..self.copier(bucket, &linked) };
             let brought = async {
                 let _place = self.reads_importing.acquire().await.map_err(unavailable)?;
-                copier.bring(key, id.as_deref()).await
+                copier.copy_up(key, id.as_deref()).await
             };
             let is_damaged = |error| match error {
                 ObjectError::BadDigest => unavailable("the bytes that it returns differ from their checksum"),
@@ -316,7 +316,7 @@ impl OldStore for Imports {
             }
             // The import may time out on a slow source, or fail because the bucket's home is another datacenter. In
             // both cases the object is streamed from the source below.
-            match tokio::time::timeout(BRING_WAIT, brought).await {
+            match tokio::time::timeout(COPY_UP_WAIT, brought).await {
                 Ok(Ok(())) => return Ok(There::Arrived),
                 Ok(Err(error @ ObjectError::BadDigest)) => return Err(is_damaged(error)),
                 Ok(Err(error)) => tracing::debug!(%error, key = key.as_str(), "import failed; reading from the source"),
@@ -409,7 +409,7 @@ struct VersionsThere {
 fn without_source<T>(bucket: &BucketRow, error: SourceError) -> Result<Option<T>, ObjectError> {
     match progress_of(bucket).is_some_and(|progress| progress.complete_ms > 0) {
         true => {
-            tracing::debug!(%error, bucket = bucket.name.as_str(), "listing without the old store");
+            tracing::debug!(%error, bucket = bucket.name.as_str(), "listing without the source store");
             Ok(None)
         }
         false => Err(unavailable(error)),

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_env::{ClockConfig, HybridClock, ManualClock};
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
@@ -239,7 +239,7 @@ fn read() -> Run {
 
 /// Creates a volume on a simulated in-memory disk.
 fn volume() -> Arc<VolumeSet> {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let config = ClockConfig { skew_ms_max: 500 };
     // Use a manual clock, because under valgrind each reading of the real time is a system call.
     let time = Arc::new(ManualClock::new(NOW_UNIX_MS));

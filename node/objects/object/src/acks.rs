@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_chunks::RemoteError;
+use meridian_chunks::ForeignError;
 use meridian_control::Control;
-use meridian_rows::{ACK_HEADER, Ack, ObjectError, RemoteBytes, RequestTrace, Rows};
+use meridian_rows::{ACK_HEADER, Ack, ForeignBytes, ObjectError, RequestTrace, Rows};
 use meridian_types::{DatacenterId, Timestamp, VolumeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -44,13 +44,13 @@ impl AckTurn {
 pub struct Acks {
     rows: Rows,
     control: Control,
-    remote: Arc<dyn RemoteBytes>,
+    remote: Arc<dyn ForeignBytes>,
     /// Limits the number of writes whose responses wait for other datacenters.
     remote_waits: Arc<Semaphore>,
 }
 
 impl Acks {
-    pub(crate) fn new(rows: Rows, control: Control, remote: Arc<dyn RemoteBytes>) -> Self {
+    pub(crate) fn new(rows: Rows, control: Control, remote: Arc<dyn ForeignBytes>) -> Self {
         Self { rows, control, remote, remote_waits: Arc::new(Semaphore::new(REMOTE_WAITS_MAX)) }
     }
 
@@ -134,10 +134,10 @@ impl Acks {
     }
 
     /// The error for a write that is committed here, but that other datacenters did not confirm.
-    fn not_acknowledged(&self, error: RemoteError) -> ObjectError {
+    fn not_acknowledged(&self, error: ForeignError) -> ObjectError {
         let (datacenters, reason) = match error {
-            RemoteError::Unreachable { datacenter, reason } => (datacenter, reason),
-            RemoteError::NotFound { reason } => ("another datacenter".to_owned(), reason),
+            ForeignError::Unreachable { datacenter, reason } => (datacenter, reason),
+            ForeignError::NotFound { reason } => ("another datacenter".to_owned(), reason),
         };
         ObjectError::NotAcknowledged { region: self.rows.region().to_string(), datacenters, reason }
     }

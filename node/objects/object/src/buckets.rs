@@ -7,7 +7,6 @@
 mod cache;
 pub(crate) mod classes;
 mod delete;
-mod disks;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;
 mod home;
@@ -18,6 +17,7 @@ mod remote_clients;
 pub(crate) mod remotes;
 pub(crate) mod retainer;
 pub(crate) mod takeover;
+pub(crate) mod vdisks;
 pub(crate) mod write_freezing;
 
 use std::collections::HashMap;
@@ -37,6 +37,7 @@ use parking_lot::Mutex;
 use self::cache::BucketCache;
 use self::remote_clients::RemoteClients;
 use self::retainer::{BucketEvent, Retainer};
+use crate::buckets::event_rules::Webhooks;
 
 /// The maximum number of attempts at a change that conflicts with concurrent changes.
 const REVISIONS_MAX: usize = 64;
@@ -53,14 +54,14 @@ pub(crate) struct BucketsConfig {
     pub cluster: String,
     pub owner_limits: crate::OwnerLimits,
     pub cluster_keys: ClusterKeys,
-    pub webhooks: event_rules::Webhooks,
+    pub webhooks: Webhooks,
 }
 
 /// What all requests of a node share.
 struct Node {
     control: Control,
     cluster_keys: ClusterKeys,
-    webhooks: event_rules::Webhooks,
+    webhooks: Webhooks,
     cache: BucketCache,
     /// For the buckets that have none of their own.
     owner_limits: crate::OwnerLimits,

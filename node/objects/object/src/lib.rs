@@ -35,7 +35,7 @@ pub use encryption::bucket_default::{DefaultEncryption, DefaultMethod};
 pub use encryption::kms::{EveryKey, KMS_KEYS_MAX, Kms, KmsKey, KmsKeys};
 pub use encryption::transit::TransitConfig;
 pub use encryption::{CustomerKey, MANAGED_KEY_ID, NewEncryption, RequestedEncryption, invalid_request, key_name};
-pub use objects::base::{Base, BaseBytes, Place};
+pub use objects::base::{Base, BaseBytes, VersionRef};
 pub use objects::change::{ChangeOutcome, ChangeRequest};
 pub use objects::copy::{CopyDigest, CopyRequest, CopySource, Directive};
 pub use objects::copy_up::CopiedBody;
@@ -70,7 +70,7 @@ pub use meridian_accounts::{
     ProviderSettings, Quota, Revived, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf,
     SignOnConfig, SignOnError, SignedOn, SourceKey, Standings, WebToken, managed_policy, new_account_id, policy_arn,
 };
-pub use meridian_chunks::{ByteStream, CopyError, RemoteChunks, RemoteError, Spool, StreamError};
+pub use meridian_chunks::{ByteStream, CopyError, ForeignChunks, ForeignError, Spool, StreamError};
 pub use meridian_index::{
     AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, ClassSettings,
     Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,
@@ -79,13 +79,13 @@ pub use meridian_index::{
     UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
 };
 pub use meridian_index::{
-    BucketKind, Capability, DiskBucket, DiskLabel, DiskWriter, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX,
-    Schedule,
+    BucketKind, Capability, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule, VdiskBucket, VdiskLabel,
+    VdiskWriter,
 };
 pub use meridian_remote::{RemoteSettings, SENDER_HEADER, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
-    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ObjectError, RefusalCode, RemoteBuckets, RemoteBytes,
-    RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
-    WrittenPlaces, WrittenPlacesError, require,
+    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ForeignBytes, ObjectError, OtherDatacenters,
+    RefusalCode, RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport,
+    WriteFreezeStep, WrittenPositions, WrittenPositionsError, require,
 };

@@ -30,21 +30,22 @@ use meridian_accounts::Accounts;
 use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
-use meridian_index::{BucketRow, Capability, DiskPass, DiskWriter, Draft, Operation};
+use meridian_index::{BucketRow, Capability, Draft, Operation, VdiskPass, VdiskWriter};
 use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
-use meridian_rows::{ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, Rows, require};
+use meridian_rows::{ForeignBytes, ObjectError, OtherDatacenters, RequestTrace, Rows, require};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketName, DatacenterId, DatacenterName, Planted, Timestamp};
 use meridian_workers::Workers;
 
-use self::rename::loans::finish_left_renames;
 use crate::acks::Acks;
 use crate::buckets::Buckets;
 use crate::buckets::left_write_freezes::LeftWriteFreezes;
 use crate::buckets::takeover::FormerHomes;
 use crate::encryption::DataKeys;
 use crate::encryption::kms::{Kms, KmsKeys, ListedKeys};
+use crate::objects::base::Base;
+use crate::objects::rename::prepared_moves::finish_left_renames;
 use crate::quotas::Quotas;
 
 #[derive(Debug, Clone)]
@@ -98,7 +99,7 @@ struct Parts {
     kms: Kms,
     quotas: Quotas,
     /// By `BaseKind`.
-    bases: [OnceLock<Arc<dyn base::Base>>; 3],
+    bases: [OnceLock<Arc<dyn Base>>; 3],
     read_grace: Duration,
 }
 
@@ -109,8 +110,8 @@ impl Objects {
         replicas: Replicas,
         control: Control,
         clock: Arc<HybridClock>,
-        remote: Arc<dyn RemoteBytes>,
-        others: Arc<dyn RemoteBuckets>,
+        remote: Arc<dyn ForeignBytes>,
+        others: Arc<dyn OtherDatacenters>,
     ) -> Self {
         let ObjectsConfig { datacenter, partitions, region, cluster_keys: keys, spool, .. } = config;
         let catalog = meta.clone();
@@ -266,7 +267,8 @@ impl Objects {
     /// A client's put or delete, and the time above which it must be stamped. That of a disk names its generation, and
     /// follows the client's token.
     fn client_draft(&self, operation: Operation) -> Result<(Draft, Timestamp), ObjectError> {
-        let pass = self.rows.trace().generation().map(|generation| DiskPass::Generation(generation, DiskWriter::Host));
+        let pass =
+            self.rows.trace().generation().map(|generation| VdiskPass::Generation(generation, VdiskWriter::Host));
         let is_ordered = pass.is_some() && !Planted::DiskWriteNotOrdered.is_enabled();
         let seen = if is_ordered { self.rows.seen_by_client()? } else { Timestamp::ZERO };
         Ok((Draft::with_pass(operation, pass), seen))

@@ -225,7 +225,7 @@ pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
         Outcome::Refused(Refusal::BucketGone | Refusal::NoSuchBucket) => ObjectError::NoSuchBucket(bucket.clone()),
         Outcome::Refused(Refusal::Locked) => ObjectError::Locked,
         Outcome::Refused(Refusal::GenerationEnded) => ObjectError::generation_ended(bucket),
-        Outcome::Refused(Refusal::NotForDisks) => ObjectError::Refused {
+        Outcome::Refused(Refusal::NotForVdisks) => ObjectError::Refused {
             code: RefusalCode::InvalidRequest,
             message: format!("{bucket} is a virtual disk, which does not allow this: use `meridian vdisk`"),
         },

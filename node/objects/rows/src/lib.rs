@@ -6,8 +6,8 @@
 mod authorized_read;
 mod error;
 mod expiring;
+mod foreign;
 mod refusals;
-mod remote;
 mod request_trace;
 mod rows;
 mod version_name;
@@ -16,10 +16,12 @@ mod written_places;
 pub use authorized_read::AuthorizedRead;
 pub use error::{ObjectError, index_error, meta_error, refusal, require, unexpected};
 pub use expiring::{EXPIRY_METADATA, expires_unix_ms, expiry_in};
+pub use foreign::{
+    BudgetEvent, ForeignBytes, OtherDatacenters, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
+};
 pub use refusals::{FailedCondition, RefusalCode};
-pub use remote::{BudgetEvent, RemoteBuckets, RemoteBytes, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep};
 pub use request_trace::{ACK_HEADER, AFTER_HEADER, Ack, BudgetOf, RequestSender, RequestTrace, Written};
 pub use rows::propose::Proposed;
 pub use rows::{Rows, on_blocking_thread};
 pub use version_name::VersionName;
-pub use written_places::{WRITTEN_HEADER, WrittenPlaces, WrittenPlacesError};
+pub use written_places::{WRITTEN_HEADER, WrittenPositions, WrittenPositionsError};

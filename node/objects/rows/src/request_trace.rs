@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::authorized_read::AuthorizedRead;
 use crate::error::ObjectError;
 use crate::version_name::VersionName;
-use crate::written_places::WrittenPlaces;
+use crate::written_places::WrittenPositions;
 
 /// The request header that contains a causal token. The request waits until this datacenter has the writes that the
 /// token names.
@@ -60,7 +60,7 @@ struct Record {
     written: Written,
     /// The partitions that the request has written or read. They are recorded only for requests that another datacenter
     /// has forwarded.
-    places: Option<WrittenPlaces>,
+    places: Option<WrittenPositions>,
     /// The objects on which the authorisation of the request depends: its target and its source.
     authorized: Vec<AuthorizedRead>,
     requester: Option<Box<Requester>>,
@@ -89,13 +89,13 @@ impl RequestTrace {
     /// datacenter has forwarded.
     #[must_use]
     pub fn with_places(self) -> Self {
-        self.record(|record| record.places = Some(WrittenPlaces::default()));
+        self.record(|record| record.places = Some(WrittenPositions::default()));
         self
     }
 
     /// The partitions in which the request has written or read log entries. Only entries that originate in this
     /// datacenter count. `None` unless `with_places` was called.
-    pub fn places(&self) -> Option<WrittenPlaces> {
+    pub fn places(&self) -> Option<WrittenPositions> {
         self.0.as_ref()?.record.lock().places.clone()
     }
 
@@ -299,7 +299,7 @@ pub struct Written {
     /// The loss budget of the bucket that was written to: the longest time span of writes that may be lost with a
     /// datacenter.
     pub budget: Option<BudgetOf>,
-    /// `DiskLabel::sites`, if the bucket is a virtual disk.
+    /// `VdiskLabel::sites`, if the bucket is a virtual disk.
     pub sites: BTreeSet<meridian_types::DatacenterId>,
 }
 

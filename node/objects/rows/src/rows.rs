@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use meridian_boxed::boxed;
-use meridian_chunks::RemoteError;
+use meridian_chunks::ForeignError;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, LastStamps, Query, Which};
 use meridian_index::{ObjectVersion, VersionKind};
@@ -22,7 +22,7 @@ use meridian_types::{
 };
 
 use crate::error::{ObjectError, meta_error};
-use crate::remote::{RemoteBuckets, RemoteBytes};
+use crate::foreign::{ForeignBytes, OtherDatacenters};
 use crate::request_trace::{AFTER_HEADER, RequestTrace};
 use crate::version_name::VersionName;
 
@@ -44,8 +44,8 @@ struct Node {
     meta: Meta,
     /// Used only to read the wall time. Mutations are stamped by `meta`.
     clock: Arc<HybridClock>,
-    remote: Arc<dyn RemoteBytes>,
-    others: Arc<dyn RemoteBuckets>,
+    remote: Arc<dyn ForeignBytes>,
+    others: Arc<dyn OtherDatacenters>,
 }
 
 impl Rows {
@@ -56,8 +56,8 @@ impl Rows {
         partitions: u16,
         meta: Meta,
         clock: Arc<HybridClock>,
-        remote: Arc<dyn RemoteBytes>,
-        others: Arc<dyn RemoteBuckets>,
+        remote: Arc<dyn ForeignBytes>,
+        others: Arc<dyn OtherDatacenters>,
     ) -> Self {
         assert!(partitions > 0, "a cluster has at least one partition");
         let node = Node { datacenter, region, partitions, meta, clock, remote, others };
@@ -88,7 +88,7 @@ impl Rows {
     }
 
     /// The other datacenters of the cluster.
-    pub fn others(&self) -> &dyn RemoteBuckets {
+    pub fn others(&self) -> &dyn OtherDatacenters {
         &*self.node.others
     }
 
@@ -267,8 +267,8 @@ impl Rows {
         let wanted =
             CausalToken::from_text(text).map_err(|error| refused(format!("is not a session token: {error}")))?;
         self.node.remote.await_seen(&wanted).await.map_err(|error| match error {
-            RemoteError::NotFound { reason } => refused(reason),
-            RemoteError::Unreachable { datacenter, reason } => {
+            ForeignError::NotFound { reason } => refused(reason),
+            ForeignError::Unreachable { datacenter, reason } => {
                 let reason = format!("this session still waits for writes from datacenter {datacenter}: {reason}");
                 ObjectError::SessionBehind { origin: self.datacenter_named(&datacenter), reason }
             }

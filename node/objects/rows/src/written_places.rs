@@ -29,7 +29,7 @@ const MANY: &str = "many";
 
 /// The partitions and stamps that identify entries in one datacenter's logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WrittenPlaces {
+pub enum WrittenPositions {
     /// The greatest stamp in each partition.
     Named(BTreeMap<PartitionId, Timestamp>),
     /// The entries are in more than `PLACES_MAX` partitions.
@@ -39,15 +39,15 @@ pub enum WrittenPlaces {
 /// The text is not a valid list of partitions and stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a list of partitions and stamps")]
-pub struct WrittenPlacesError;
+pub struct WrittenPositionsError;
 
-impl Default for WrittenPlaces {
+impl Default for WrittenPositions {
     fn default() -> Self {
         Self::Named(BTreeMap::new())
     }
 }
 
-impl WrittenPlaces {
+impl WrittenPositions {
     /// Notes an entry of this datacenter's log.
     pub fn note(&mut self, partition: PartitionId, stamp: Timestamp) {
         let Self::Named(places) = self else { return };
@@ -61,7 +61,7 @@ impl WrittenPlaces {
 }
 
 /// The text form is `PARTITION:STAMP,…` with hexadecimal stamps, or `many`.
-impl fmt::Display for WrittenPlaces {
+impl fmt::Display for WrittenPositions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::Named(places) = self else { return f.write_str(MANY) };
         for (index, (partition, stamp)) in places.iter().enumerate() {
@@ -72,15 +72,15 @@ impl fmt::Display for WrittenPlaces {
     }
 }
 
-impl FromStr for WrittenPlaces {
-    type Err = WrittenPlacesError;
+impl FromStr for WrittenPositions {
+    type Err = WrittenPositionsError;
 
-    fn from_str(text: &str) -> Result<Self, WrittenPlacesError> {
+    fn from_str(text: &str) -> Result<Self, WrittenPositionsError> {
         if text == MANY {
             return Ok(Self::Many);
         }
         if text.len() > TEXT_LENGTH_MAX {
-            return Err(WrittenPlacesError);
+            return Err(WrittenPositionsError);
         }
         let place = |text: &str| {
             let (partition, stamp) = text.split_once(':')?;
@@ -88,7 +88,7 @@ impl FromStr for WrittenPlaces {
         };
         let texts = text.split(',').filter(|text| !text.is_empty());
         let places: Option<BTreeMap<_, _>> = texts.map(place).collect();
-        places.map(Self::Named).ok_or(WrittenPlacesError)
+        places.map(Self::Named).ok_or(WrittenPositionsError)
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn places_round_trip_as_text() {
-        let mut places = WrittenPlaces::default();
+        let mut places = WrittenPositions::default();
         assert_eq!((places.to_string().as_str(), "".parse()), ("", Ok(places.clone())));
         places.note(PartitionId(7), Timestamp::from_raw(0x2a));
         places.note(PartitionId::CATALOG, Timestamp::MAX);
@@ -106,19 +106,19 @@ mod tests {
         assert!(places.to_string().starts_with("7:2a,"), "{places}");
         assert_eq!(places.to_string().parse(), Ok(places));
         for wrong in ["7", "7:", "7:zz", "70000:1", "7:1;8:2"] {
-            assert_eq!(wrong.parse::<WrittenPlaces>(), Err(WrittenPlacesError), "{wrong}");
+            assert_eq!(wrong.parse::<WrittenPositions>(), Err(WrittenPositionsError), "{wrong}");
         }
     }
 
     #[test]
     fn the_number_of_named_partitions_is_limited() {
-        let mut places = WrittenPlaces::default();
+        let mut places = WrittenPositions::default();
         (0..PLACES_MAX as u16).for_each(|partition| places.note(PartitionId(partition), Timestamp::MAX));
         let text = places.to_string();
         assert!(text.len() <= TEXT_LENGTH_MAX && text.parse() == Ok(places.clone()), "{}", text.len());
         places.note(PartitionId(0), Timestamp::MAX);
-        assert_ne!(places, WrittenPlaces::Many);
+        assert_ne!(places, WrittenPositions::Many);
         places.note(PartitionId(999), Timestamp::MAX);
-        assert_eq!((places.to_string().parse(), &places), (Ok(WrittenPlaces::Many), &WrittenPlaces::Many));
+        assert_eq!((places.to_string().parse(), &places), (Ok(WrittenPositions::Many), &WrittenPositions::Many));
     }
 }

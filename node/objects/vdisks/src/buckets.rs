@@ -10,9 +10,9 @@ use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_history::{History, NewFork, Past, RestoreReport, RestoreState, Restores};
 use meridian_index::{
-    Attributes, BucketOperation, BucketOutcome, BucketRow, BucketSettings, Condition, DESCRIPTOR_KEY, DiskBucket,
-    DiskLabel, DiskOperation, DiskPass, DiskWriter, DocumentKind, Draft, HoldRow, ListQuery, ObjectBody,
-    ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal, VersionMode, query,
+    Attributes, BucketOperation, BucketOutcome, BucketRow, BucketSettings, Condition, DESCRIPTOR_KEY, DocumentKind,
+    Draft, HoldRow, ListQuery, ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal,
+    VdiskBucket, VdiskLabel, VdiskOperation, VdiskPass, VdiskWriter, VersionMode, query,
 };
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, RefusalCode, refusal, unexpected};
@@ -29,14 +29,14 @@ const CHECKED_KEYS_MAX: usize = 128;
 
 /// The buckets of virtual disks. Cheap to clone.
 #[derive(Clone)]
-pub struct DiskBuckets {
+pub struct VdiskBuckets {
     objects: Objects,
     history: History,
 }
 
 /// One version of a disk's descriptor.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DiskDescriptor {
+pub struct VdiskDescriptor {
     pub bytes: Vec<u8>,
     /// Random, so it differs also between versions with equal bytes.
     pub etag: String,
@@ -45,7 +45,7 @@ pub struct DiskDescriptor {
     pub is_inherited: bool,
 }
 
-impl DiskBuckets {
+impl VdiskBuckets {
     /// `is_by_admin` as for `History::by_admin`.
     pub fn new(objects: &Objects, is_by_admin: bool) -> Self {
         Self { objects: objects.clone(), history: History::of(objects.buckets()).by_admin(is_by_admin) }
@@ -56,8 +56,8 @@ impl DiskBuckets {
     /// # Errors
     /// `Unavailable`.
     #[boxed]
-    pub async fn list(&self) -> Result<Vec<DiskBucket>, ObjectError> {
-        self.objects.rows().query(PartitionId::CATALOG, query::Disks {}).await
+    pub async fn list(&self) -> Result<Vec<VdiskBucket>, ObjectError> {
+        self.objects.rows().query(PartitionId::CATALOG, query::Vdisks {}).await
     }
 
     /// The disk with this name, or whose bucket has it. It may be deleted.
@@ -65,8 +65,8 @@ impl DiskBuckets {
     /// # Errors
     /// `Unavailable`.
     #[boxed]
-    pub async fn find(&self, name: &BucketName) -> Result<Option<DiskBucket>, ObjectError> {
-        self.objects.rows().query(PartitionId::CATALOG, query::Disk { name: name.clone() }).await
+    pub async fn find(&self, name: &BucketName) -> Result<Option<VdiskBucket>, ObjectError> {
+        self.objects.rows().query(PartitionId::CATALOG, query::Vdisk { name: name.clone() }).await
     }
 
     /// Creates a disk without a descriptor and without fences.
@@ -76,19 +76,20 @@ impl DiskBuckets {
     #[boxed]
     pub async fn create(
         &self,
-        label: DiskLabel,
+        label: VdiskLabel,
         settings: BucketSettings,
         owner: &str,
-    ) -> Result<DiskBucket, ObjectError> {
+    ) -> Result<VdiskBucket, ObjectError> {
         self.check_new(&label, owner).await?;
-        self.objects.buckets().check_new_disk(&label, &settings).await?;
-        let (name, own_name) = (label.name.clone(), BucketName::of_disk(entropy::secret()));
+        self.objects.buckets().check_new_vdisk(&label, &settings).await?;
+        let (name, own_name) = (label.name.clone(), BucketName::of_vdisk(entropy::secret()));
         let (owner, deadline) = (owner.to_owned(), Timestamp::MAX);
-        let creation = Box::new(DiskOperation::Create { own_name: own_name.clone(), label, settings, owner, deadline });
+        let creation =
+            Box::new(VdiskOperation::Create { own_name: own_name.clone(), label, settings, owner, deadline });
         match self
             .objects
             .rows()
-            .propose(PartitionId::CATALOG, Operation::Disk(creation), Timestamp::ZERO)
+            .propose(PartitionId::CATALOG, Operation::Vdisk(creation), Timestamp::ZERO)
             .await
             .outcome?
         {
@@ -109,21 +110,21 @@ impl DiskBuckets {
     pub async fn fork(
         &self,
         parent: &BucketRow,
-        label: DiskLabel,
+        label: VdiskLabel,
         at: Option<&Past>,
         allow_incomplete: bool,
-    ) -> Result<DiskBucket, ObjectError> {
+    ) -> Result<VdiskBucket, ObjectError> {
         self.check_new(&label, &parent.owner).await?;
         let rescue = self.rescue(parent).await?.as_ref().map(Past::of);
-        self.objects.buckets().check_new_disk(&label, &parent.settings).await?;
-        let own_name = BucketName::of_disk(entropy::secret());
-        let id = BucketId::of_disk(&own_name).expect("it is the name of a disk");
+        self.objects.buckets().check_new_vdisk(&label, &parent.settings).await?;
+        let own_name = BucketName::of_vdisk(entropy::secret());
+        let id = BucketId::of_vdisk(&own_name).expect("it is the name of a disk");
         let new = NewFork { name: label.name.clone(), own_name, id, disk: Some(label) };
         let name = self.history.create_fork(parent, new, at.or(rescue.as_ref()), allow_incomplete).await?.name.clone();
         self.find(&name).await?.ok_or(ObjectError::NoSuchBucket(name))
     }
 
-    async fn check_new(&self, label: &DiskLabel, owner: &str) -> Result<(), ObjectError> {
+    async fn check_new(&self, label: &VdiskLabel, owner: &str) -> Result<(), ObjectError> {
         if self.find(&label.name).await?.is_some_and(|disk| disk.row.is_active()) {
             return Err(ObjectError::BucketAlreadyExists(label.name.clone()));
         }
@@ -137,14 +138,14 @@ impl DiskBuckets {
     #[boxed]
     pub async fn reserve(&self, disk: &BucketRow, bytes: u64) -> Result<(), ObjectError> {
         let row = self.objects.buckets().bucket_row_linearizable(&disk.name).await?;
-        let Some(label) = DiskLabel::of(&row).filter(|label| label.reserved_bytes < bytes) else { return Ok(()) };
+        let Some(label) = VdiskLabel::of(&row).filter(|label| label.reserved_bytes < bytes) else { return Ok(()) };
         self.objects.quotas().check_reservation(&row.owner, bytes - label.reserved_bytes).await?;
-        let (read, text) = (label.document(), DiskLabel { reserved_bytes: bytes, ..label }.document());
+        let (read, text) = (label.document(), VdiskLabel { reserved_bytes: bytes, ..label }.document());
         let revise = |now: Option<&str>| match now == Some(&read) {
             true => Ok(Some(text.clone())),
             false => Err(ObjectError::Busy("the disk was resized at the same time")),
         };
-        self.objects.buckets().revise_document(&row.name, DocumentKind::Disk, revise).await?
+        self.objects.buckets().revise_document(&row.name, DocumentKind::Vdisk, revise).await?
     }
 
     /// The descriptor now, or at a moment.
@@ -152,12 +153,16 @@ impl DiskBuckets {
     /// # Errors
     /// Those of `History::shown_row`.
     #[boxed]
-    pub async fn descriptor(&self, disk: &BucketRow, at: Option<&Past>) -> Result<Option<DiskDescriptor>, ObjectError> {
+    pub async fn descriptor(
+        &self,
+        disk: &BucketRow,
+        at: Option<&Past>,
+    ) -> Result<Option<VdiskDescriptor>, ObjectError> {
         let Some(shown) = self.history.shown_row(disk, &descriptor_key(), at).await? else { return Ok(None) };
         let (stamp, is_inherited) = (shown.row.stamp, shown.bucket != disk.id || shown.row.is_imported());
         let descriptor = shown.row.body().and_then(|body| {
             let (_, text) = body.attributes.user_metadata.iter().find(|(name, _)| name == DESCRIPTOR_METADATA)?;
-            Some(DiskDescriptor { bytes: hex::decode(text).ok()?, etag: body.etag.clone(), stamp, is_inherited })
+            Some(VdiskDescriptor { bytes: hex::decode(text).ok()?, etag: body.etag.clone(), stamp, is_inherited })
         });
         descriptor.map(Some).ok_or_else(|| ObjectError::Storage(format!("the descriptor of {} is damaged", disk.name)))
     }
@@ -173,7 +178,7 @@ impl DiskBuckets {
         bytes: &[u8],
         replaces: Option<&str>,
         above: Timestamp,
-    ) -> Result<DiskDescriptor, ObjectError> {
+    ) -> Result<VdiskDescriptor, ObjectError> {
         if bytes.len() > DESCRIPTOR_BYTES_MAX {
             return Err(ObjectError::MetadataTooLarge);
         }
@@ -190,10 +195,10 @@ impl DiskBuckets {
         let (partition, mode) = (self.objects.rows().partition(disk.id, &key), disk.settings.version_mode());
         let put = Draft::with_pass(
             ObjectOperation::Put { bucket: disk.id, key, mode, body, condition },
-            Some(DiskPass::Descriptor),
+            Some(VdiskPass::Descriptor),
         );
         let stamp = self.commit(disk, partition, put, above.max(disk.created.timestamp)).await?;
-        Ok(DiskDescriptor { bytes: bytes.to_vec(), etag, stamp, is_inherited: false })
+        Ok(VdiskDescriptor { bytes: bytes.to_vec(), etag, stamp, is_inherited: false })
     }
 
     /// A generation that is greater than `above`, and than each one that has written an object that is known here.
@@ -214,15 +219,15 @@ impl DiskBuckets {
     /// `Refused` with the code `GenerationEnded` if a fence is higher, or `OperationAborted` for a host while the disk
     /// has a `rescue`.
     #[boxed]
-    pub async fn fence(&self, disk: &BucketRow, generation: u64, writer: DiskWriter) -> Result<Stamp, ObjectError> {
-        if writer == DiskWriter::Host
+    pub async fn fence(&self, disk: &BucketRow, generation: u64, writer: VdiskWriter) -> Result<Stamp, ObjectError> {
+        if writer == VdiskWriter::Host
             && let Some(name) = self.rescue(disk).await?.and_then(|hold| hold.name())
         {
             let message = format!("the last writes of the disk were partly lost: restore or clone its snapshot {name}");
             return Err(ObjectError::Refused { code: RefusalCode::OperationAborted, message });
         }
         let (fence, mut commits) =
-            (Operation::Disk(Box::new(DiskOperation::Fence { bucket: disk.id, generation, writer })), Vec::new());
+            (Operation::Vdisk(Box::new(VdiskOperation::Fence { bucket: disk.id, generation, writer })), Vec::new());
         for partition in 0..self.objects.partitions() {
             commits.push(self.commit(
                 disk,
@@ -248,7 +253,7 @@ impl DiskBuckets {
         generation: u64,
         snapshot: &str,
     ) -> Result<RestoreReport, ObjectError> {
-        let report = Restores::new(&self.objects).restore_disk(disk, generation, snapshot).await?;
+        let report = Restores::new(&self.objects).restore_vdisk(disk, generation, snapshot).await?;
         if report.state == RestoreState::Done {
             for hold in self.rescues(disk).await? {
                 self.history.remove_hold(disk.id, hold.id).await?;
@@ -355,7 +360,7 @@ impl DiskBuckets {
                 if object.key.as_str() != DESCRIPTOR_KEY {
                     deletes.push(self.delete(
                         disk,
-                        DiskPass::Generation(generation, DiskWriter::Node),
+                        VdiskPass::Generation(generation, VdiskWriter::Node),
                         object.key,
                         above,
                     ));
@@ -375,7 +380,7 @@ impl DiskBuckets {
         match self.objects.rows().propose(PartitionId::CATALOG, deletion, Timestamp::ZERO).await.outcome? {
             // The descriptor goes last, because a disk without one looks like a new one.
             Outcome::Bucket(BucketOutcome::Deleted) | Outcome::Refused(Refusal::BucketGone) => {
-                self.delete(disk, DiskPass::Descriptor, descriptor_key(), Timestamp::ZERO).await
+                self.delete(disk, VdiskPass::Descriptor, descriptor_key(), Timestamp::ZERO).await
             }
             outcome => Err(refusal(&outcome, &disk.name).unwrap_or_else(|| unexpected("a deletion", &outcome))),
         }
@@ -384,7 +389,7 @@ impl DiskBuckets {
     async fn delete(
         &self,
         disk: &BucketRow,
-        pass: DiskPass,
+        pass: VdiskPass,
         key: ObjectKey,
         above: Timestamp,
     ) -> Result<(), ObjectError> {
@@ -403,7 +408,7 @@ impl DiskBuckets {
     ) -> Result<Stamp, ObjectError> {
         match self.objects.rows().propose(partition, draft, above).await.outcome? {
             Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
-            | Outcome::DiskFenced { stamp } => Ok(stamp),
+            | Outcome::VdiskFenced { stamp } => Ok(stamp),
             outcome => Err(refusal(&outcome, &disk.name).unwrap_or_else(|| unexpected("a change of a disk", &outcome))),
         }
     }

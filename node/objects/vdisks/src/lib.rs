@@ -9,5 +9,5 @@ mod buckets;
 mod descriptor;
 mod vdisks;
 
-pub use buckets::{DiskBuckets, DiskDescriptor};
+pub use buckets::{VdiskBuckets, VdiskDescriptor};
 pub use vdisks::Vdisks;

@@ -11,11 +11,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_history::{History, Past};
 use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
-use meridian_object::{Buckets, DiskBucket, ObjectError, Objects, RefusalCode};
+use meridian_object::{Buckets, ObjectError, Objects, RefusalCode, VdiskBucket};
 use meridian_types::{DatacenterId, PartitionId, Timestamp, VolumeId};
 use meridian_vdisk_api::{RecoveryPoint, Vdisk, VdiskState};
 
-use crate::buckets::{DiskBuckets, DiskDescriptor};
+use crate::buckets::{VdiskBuckets, VdiskDescriptor};
 use crate::descriptor::{Descriptor, Origin, Source, State, conflict, decode, encode};
 
 /// How many disks a listing reads at once.
@@ -31,7 +31,7 @@ pub struct Vdisks {
     objects: Objects,
     buckets: Buckets,
     history: History,
-    disks: DiskBuckets,
+    disks: VdiskBuckets,
     missing: MissingVolumes,
 }
 
@@ -42,13 +42,13 @@ type MissingVolumes = BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>>;
 /// The present descriptor of a disk.
 struct Reading {
     descriptor: Descriptor,
-    stored: Option<DiskDescriptor>,
+    stored: Option<VdiskDescriptor>,
 }
 
 impl Vdisks {
     /// `is_by_admin` as for `History::by_admin`.
     pub fn new(objects: &Objects, is_by_admin: bool) -> Self {
-        let (buckets, disks) = (objects.buckets().clone(), DiskBuckets::new(objects, is_by_admin));
+        let (buckets, disks) = (objects.buckets().clone(), VdiskBuckets::new(objects, is_by_admin));
         let history = History::of(&buckets).by_admin(is_by_admin);
         Self { objects: objects.clone(), buckets, history, disks, missing: BTreeMap::new() }
     }
@@ -60,7 +60,7 @@ impl Vdisks {
     }
 
     /// The members that can take over. When all that the disk names have left, those of its class replace them.
-    async fn sites_of(&self, disk: &DiskBucket, owner: DatacenterId) -> Result<Vec<DatacenterId>, ObjectError> {
+    async fn sites_of(&self, disk: &VdiskBucket, owner: DatacenterId) -> Result<Vec<DatacenterId>, ObjectError> {
         let named = origin_of(disk)?.settings.sites;
         let others = |sites: &BTreeSet<DatacenterId>| -> Vec<_> {
             sites.iter().copied().filter(|site| *site != owner && self.is_member(*site)).collect()
@@ -81,7 +81,7 @@ impl Vdisks {
     /// watermark before it has the older volumes. So without its list of files, the result is `None`.
     async fn misses_bytes(
         &self,
-        disk: &DiskBucket,
+        disk: &VdiskBucket,
         site: DatacenterId,
         is_named: bool,
     ) -> Result<Option<bool>, ObjectError> {
@@ -97,13 +97,13 @@ impl Vdisks {
 
     /// The disk with this name or id. It may be deleted.
     #[boxed]
-    pub async fn find(&self, text: &str) -> Result<DiskBucket, ObjectError> {
+    pub async fn find(&self, text: &str) -> Result<VdiskBucket, ObjectError> {
         let name = text.parse().map_err(|_| missing(text))?;
         self.disks.find(&name).await?.ok_or_else(|| missing(text))
     }
 
     #[boxed]
-    pub async fn show(&self, disk: &DiskBucket) -> Result<Vdisk, ObjectError> {
+    pub async fn show(&self, disk: &VdiskBucket) -> Result<Vdisk, ObjectError> {
         let descriptor = match self.read(disk).await {
             // It may have lost its parent with a datacenter. That must not hide all other disks.
             Err(_) if self.is_unfinished_clone(disk).await? => descriptor_of(disk, None)?,
@@ -112,7 +112,7 @@ impl Vdisks {
         self.shown(disk, descriptor).await
     }
 
-    async fn is_unfinished_clone(&self, disk: &DiskBucket) -> Result<bool, ObjectError> {
+    async fn is_unfinished_clone(&self, disk: &VdiskBucket) -> Result<bool, ObjectError> {
         let (row, key) = (&disk.row, DESCRIPTOR_KEY.parse().expect("it is a valid key"));
         Ok(row.is_active()
             && row.settings.may_inherit()
@@ -121,7 +121,7 @@ impl Vdisks {
 
     /// Shows disks that are not deleted, sorted by name.
     #[boxed]
-    pub async fn show_all(&self, disks: &[DiskBucket]) -> Result<Vec<Vdisk>, ObjectError> {
+    pub async fn show_all(&self, disks: &[VdiskBucket]) -> Result<Vec<Vdisk>, ObjectError> {
         let reads: Vec<_> = disks.iter().map(|disk| self.show(disk)).collect();
         let mut shown: Vec<Vdisk> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
         shown.sort_by(|one, other| one.name.cmp(&other.name));
@@ -130,16 +130,16 @@ impl Vdisks {
 
     /// All disks of the cluster. If this node knows of none, that needs no quorum.
     #[boxed]
-    pub async fn all(&self) -> Result<Vec<DiskBucket>, ObjectError> {
+    pub async fn all(&self) -> Result<Vec<VdiskBucket>, ObjectError> {
         let known = self.objects.rows().meta().query_applied(PartitionId::CATALOG, query::Buckets {}).await;
-        if known.is_ok_and(|rows| !rows.iter().any(|row| row.id.is_disk())) {
+        if known.is_ok_and(|rows| !rows.iter().any(|row| row.id.is_vdisk())) {
             return Ok(Vec::new());
         }
         self.disks.list().await
     }
 
     #[boxed]
-    async fn shown(&self, disk: &DiskBucket, descriptor: Descriptor) -> Result<Vdisk, ObjectError> {
+    async fn shown(&self, disk: &VdiskBucket, descriptor: Descriptor) -> Result<Vdisk, ObjectError> {
         let (rows, row, Origin { settings, source, first }) = (self.objects.rows(), &disk.row, origin_of(disk)?);
         let usages = rows.query_all(vec![query::BucketUsage { bucket: row.id }; rows.partitions().into()]).await?;
         let (mut failover, mut unprotected, sites) = (Vec::new(), None, self.sites_of(disk, descriptor.owner).await?);
@@ -207,7 +207,7 @@ impl Vdisks {
     }
 
     #[boxed]
-    async fn read(&self, disk: &DiskBucket) -> Result<Reading, ObjectError> {
+    async fn read(&self, disk: &VdiskBucket) -> Result<Reading, ObjectError> {
         if !disk.row.is_active() {
             return Err(missing(disk.name.as_str()));
         }
@@ -223,7 +223,7 @@ impl Vdisks {
     }
 
     /// Like `read`, for a change.
-    async fn read_own(&self, disk: &DiskBucket) -> Result<Reading, ObjectError> {
+    async fn read_own(&self, disk: &VdiskBucket) -> Result<Reading, ObjectError> {
         let mut reading = self.read(disk).await?;
         if matches!(reading.descriptor.state, State::Moving { .. }) {
             // Another node may have shown the end of the move already.
@@ -241,7 +241,7 @@ impl Vdisks {
         Err(conflict(format!("the disk {name} belongs to {owner}{advice} `meridian vdisk failover`")))
     }
 
-    async fn read_at(&self, disk: &DiskBucket, past: &Past) -> Result<Descriptor, ObjectError> {
+    async fn read_at(&self, disk: &VdiskBucket, past: &Past) -> Result<Descriptor, ObjectError> {
         descriptor_of(disk, self.disks.descriptor(&disk.row, Some(past)).await?.as_ref())
     }
 
@@ -252,7 +252,7 @@ impl Vdisks {
     #[boxed]
     async fn write(
         &self,
-        disk: &DiskBucket,
+        disk: &VdiskBucket,
         read: Reading,
         descriptor: Descriptor,
         above: Timestamp,
@@ -308,11 +308,11 @@ impl Vdisks {
     }
 }
 
-fn origin_of(disk: &DiskBucket) -> Result<Origin, ObjectError> {
+fn origin_of(disk: &VdiskBucket) -> Result<Origin, ObjectError> {
     decode(disk.label.request.as_bytes())
 }
 
-fn descriptor_of(disk: &DiskBucket, stored: Option<&DiskDescriptor>) -> Result<Descriptor, ObjectError> {
+fn descriptor_of(disk: &VdiskBucket, stored: Option<&VdiskDescriptor>) -> Result<Descriptor, ObjectError> {
     match stored.map(|stored| decode::<Descriptor>(&stored.bytes)).transpose()? {
         Some(own) if own.disk == disk.row.name.as_str() => Ok(own),
         _ => Ok(Descriptor { disk: disk.row.name.to_string(), ..origin_of(disk)?.first }),

@@ -55,7 +55,7 @@ impl Datacenters {
     pub(super) async fn rescue_disks(&self, lost: DatacenterId) -> Result<(), ReplicationError> {
         let both = (query::Buckets {}, query::Classes {});
         let (mut disks, classes) = self.local.query(PartitionId::CATALOG, READ, both).await?;
-        disks.retain(|row| row.id.is_disk());
+        disks.retain(|row| row.id.is_vdisk());
         let reverted = if disks.is_empty() { BTreeMap::new() } else { self.first_reverted(lost).await? };
         for disk in disks {
             let class = disk.settings.document(DocumentKind::StorageClass).and_then(|name| classes.named(name));
@@ -88,7 +88,7 @@ impl Datacenters {
             loop {
                 let page = query::RevertedWrites { lost_with: lost, after, limit: ROWS_IN_STEP };
                 let rows = self.local.query(partition, READ, page).await?;
-                for (_, write) in rows.iter().filter(|(_, write)| write.bucket.is_disk()) {
+                for (_, write) in rows.iter().filter(|(_, write)| write.bucket.is_vdisk()) {
                     let first = firsts.entry(write.bucket).or_insert(Timestamp::MAX);
                     *first = write.stamp.timestamp.min(*first);
                 }

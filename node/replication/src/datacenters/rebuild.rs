@@ -1,5 +1,5 @@
-//! Rebuilds a datacenter that has lost all of its disks and was started again with empty disks ("founded again"). The
-//! data comes from the other datacenters.
+//! Rebuilds a datacenter that has lost all of its disks and was started again with empty disks ("bootstrapped again").
+//! The data comes from the other datacenters.
 //!
 //! `full_copy` restores the metadata: the rows and the last entries of the log. This module registers the datacenter's
 //! volumes again. To find the volumes, it asks every other datacenter for a list of its mirrors. The nodes then fetch

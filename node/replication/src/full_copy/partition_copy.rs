@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::ROUND_INTERVAL;
 use bytes::Bytes;
-use meridian_index::{CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, RemoteOutcome, queries, query};
+use meridian_index::{
+    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, ForeignOutcome, queries, query,
+};
 use meridian_replicator::{Batch, CopyEffect, CopyEvent, CopyNeeds, CopyStage, Cursor, LogHead, PartitionCopy};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
@@ -233,9 +235,9 @@ impl Copying {
                 Kept::Entries(batch) => batch,
             };
             match self.full_copy.local.meta.apply_remote(self.partition, batch).await {
-                Ok(RemoteOutcome::Applied(_)) => {}
-                Ok(RemoteOutcome::Ignored(_)) => return Err("this datacenter's log has changed meanwhile".to_owned()),
-                Ok(RemoteOutcome::Rejected { reason, .. }) => return Err(reason),
+                Ok(ForeignOutcome::Applied(_)) => {}
+                Ok(ForeignOutcome::Ignored(_)) => return Err("this datacenter's log has changed meanwhile".to_owned()),
+                Ok(ForeignOutcome::Rejected { reason, .. }) => return Err(reason),
                 Err(error) => return Err(error.to_string()),
             }
         }

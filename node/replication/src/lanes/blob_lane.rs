@@ -37,7 +37,7 @@ use crate::peers::{LaneState, MirrorRelay, RELAY_WAIT, STANDSTILL_MAX, Source, S
 type Lengths = BTreeMap<VolumeId, u64>;
 
 /// A volume of the source, validated.
-pub(crate) struct RemoteVolume {
+pub(crate) struct ForeignVolume {
     pub(crate) id: VolumeId,
     header: VolumeHeader,
     pub(crate) committed: u64,
@@ -62,7 +62,7 @@ pub(crate) struct RemoteVolume {
     held: Option<u64>,
 }
 
-impl RemoteVolume {
+impl ForeignVolume {
     /// Whether the source reports fewer bytes than `mirror_length`. The header is ignored: the source reports length 0
     /// for a volume that has no file yet, but a new mirror already contains the header.
     fn is_shorter_than(&self, mirror_length: u64) -> bool {
@@ -227,7 +227,7 @@ async fn take_report(
     queried_node: Option<NodeId>,
     had: &Lengths,
     sealed_known: u64,
-) -> Result<(Vec<RemoteVolume>, bool), String> {
+) -> Result<(Vec<ForeignVolume>, bool), String> {
     let is_relayed = queried_node.is_none();
     let check = |info| check_volume(info, source.id(), is_relayed);
     // After a restart, a relay may have mirrors of volumes that the source has not reported to the relay yet. The relay
@@ -307,7 +307,8 @@ async fn take_report(
     if !unassigned.is_empty() {
         return Err(format!("{} mirrors have no node here yet", unassigned.len()));
     }
-    let is_due = |volume: &RemoteVolume| volume.mirrored_here && !volume.unreported && !failed.contains_key(&volume.id);
+    let is_due =
+        |volume: &ForeignVolume| volume.mirrored_here && !volume.unreported && !failed.contains_key(&volume.id);
     let due = volumes.into_iter().filter(|volume| is_due(volume) && !volume.dropped).collect();
     Ok((due, failed.is_empty()))
 }
@@ -315,7 +316,7 @@ async fn take_report(
 /// Returns the dropped volumes whose mirror on this node has live needles and is longer than the volume was. Marks them
 /// as still mirrored here. The source had lost the additional bytes when it dropped the volume, so it could not know
 /// whether they are still needed.
-fn keep_longer_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> BTreeSet<VolumeId> {
+fn keep_longer_mirrors(lanes: &Lanes, volumes: &mut [ForeignVolume]) -> BTreeSet<VolumeId> {
     let mut kept = BTreeSet::new();
     for volume in volumes.iter_mut().filter(|volume| volume.dropped) {
         let mirror = lanes.local.volumes.state(volume.id);
@@ -347,12 +348,12 @@ async fn create_adopted(lanes: &Arc<Lanes>, origin: DatacenterId, volumes: &[Vol
 /// Returns the volumes for which the relay has no report from the source. A volume is included only if both the relay
 /// and this node have a mirror of it. These volumes are fetched up to the length of the relay's mirror, because the
 /// volumes of a forgotten datacenter survive only in mirrors.
-fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
+fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<ForeignVolume> {
     let unreported = volumes.iter().filter(|info| info.unreported && info.held_bytes > 0);
     let known = unreported.filter_map(|info| {
         let volume = VolumeId::from_raw(info.volume).ok()?;
         let header = lanes.local.volumes.state(volume).filter(|state| state.mirror)?.header;
-        Some(RemoteVolume {
+        Some(ForeignVolume {
             id: volume,
             header,
             committed: info.held_bytes,
@@ -375,11 +376,11 @@ fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
 /// Assigns each unassigned mirror to a node of this datacenter. Afterwards `mirrored_here` is set only for the mirrors
 /// that are assigned to this node. Returns the mirrors that could not be assigned. Every node counts the bytes of such
 /// a mirror as missing when it computes W_data (closed-before-watermark).
-async fn share_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> Result<BTreeSet<VolumeId>, String> {
+async fn share_mirrors(lanes: &Lanes, volumes: &mut [ForeignVolume]) -> Result<BTreeSet<VolumeId>, String> {
     if lanes.peers.siblings().is_empty() {
         return Ok(BTreeSet::new());
     }
-    let without = |volumes: &[RemoteVolume]| -> Vec<VolumeId> {
+    let without = |volumes: &[ForeignVolume]| -> Vec<VolumeId> {
         let missing = volumes
             .iter()
             .filter(|volume| volume.mirrored_here && lanes.local.control.mirroring().mirror_node(volume.id).is_none());
@@ -402,7 +403,7 @@ async fn share_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> Result<BT
 /// Updates the watermark with this node's progress on a volume. Before that, it parks the ranges that are damaged or
 /// that the source has lost. A parked range is recorded as missing, and holds the watermark back. `had` is the length
 /// of the mirror before the request.
-fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
+fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &ForeignVolume, had: u64) {
     let Some(state) = lanes.local.volumes.state(volume.id) else { return };
     if !state.mirror || state.header.generation != volume.header.generation {
         return;
@@ -424,7 +425,7 @@ fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolu
     facts.watermark.have(volume.id, volume.header.generation, state.committed);
 }
 
-async fn create_mirror(lanes: &Arc<Lanes>, volume: &RemoteVolume) -> Result<(), String> {
+async fn create_mirror(lanes: &Arc<Lanes>, volume: &ForeignVolume) -> Result<(), String> {
     let header = volume.header;
     let (files, wants_stub) = (lanes.files.clone(), lanes.layout.wants_stub(volume.id));
     if volume.is_filling && !wants_stub && lanes.local.volumes.room_bytes() < FILLING_ROOM_BYTES_MIN {
@@ -441,12 +442,12 @@ async fn create_mirror(lanes: &Arc<Lanes>, volume: &RemoteVolume) -> Result<(), 
     .map_err(|error| error.to_string())
 }
 
-fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Result<RemoteVolume, String> {
+fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Result<ForeignVolume, String> {
     let id = fields::volume("volume", info.volume).map_err(|error| error.to_string())?;
     if id.datacenter() != source {
         return Err(format!("volume {id} does not belong to datacenter {source}"));
     }
-    Ok(RemoteVolume {
+    Ok(ForeignVolume {
         id,
         header: VolumeHeader {
             volume: id,
@@ -470,7 +471,7 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
 }
 
 /// `is_unassigned` is true if this datacenter has to mirror the volume, and no node is assigned to it yet.
-fn volume_report(volume: &RemoteVolume, is_unassigned: bool) -> VolumeReport {
+fn volume_report(volume: &ForeignVolume, is_unassigned: bool) -> VolumeReport {
     VolumeReport {
         volume: volume.id,
         generation: volume.header.generation,
@@ -481,7 +482,7 @@ fn volume_report(volume: &RemoteVolume, is_unassigned: bool) -> VolumeReport {
     }
 }
 
-fn start_fetch(lanes: &Arc<Lanes>, source: &Arc<Source>, targets: &Targets, workers: &Workers, volume: &RemoteVolume) {
+fn start_fetch(lanes: &Arc<Lanes>, source: &Arc<Source>, targets: &Targets, workers: &Workers, volume: &ForeignVolume) {
     let have = lanes.local.volumes.state(volume.id).map_or(0, |state| state.committed);
     // A relay can serve only the bytes of its own mirror. That mirror may exceed the length that the source last
     // reported.

@@ -25,7 +25,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use meridian_control::{PeerRecord, RememberedBoot};
-use meridian_index::{DatacenterState, RemoteOutcome};
+use meridian_index::{DatacenterState, ForeignOutcome};
 use meridian_partitions::MetaError;
 use meridian_replicator::{Batch, Cursor, Effect, Event, HoldReason, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
@@ -348,14 +348,14 @@ impl MetadataLane {
                 Err(MetaError::Unavailable { partition, reason: "the source is recovering its log".to_owned() })
             });
             match &applied {
-                Ok(RemoteOutcome::Applied(_)) => arrivals.applied(&lanes, &source, &workers),
+                Ok(ForeignOutcome::Applied(_)) => arrivals.applied(&lanes, &source, &workers),
                 _ => arrivals.failed("the batch was not applied"),
             }
             let event = match applied {
-                Ok(RemoteOutcome::Applied(cursor) | RemoteOutcome::Ignored(cursor)) => {
+                Ok(ForeignOutcome::Applied(cursor) | ForeignOutcome::Ignored(cursor)) => {
                     Event::Applied { number, cursor }
                 }
-                Ok(RemoteOutcome::Rejected { reason, .. }) => Event::Rejected { number, reason },
+                Ok(ForeignOutcome::Rejected { reason, .. }) => Event::Rejected { number, reason },
                 Err(MetaError::Skewed { ahead_ms }) => Event::Skewed { number, ahead_ms },
                 Err(error) => Event::ApplyFailed { number, reason: error.to_string() },
             };

@@ -17,7 +17,7 @@ use meridian_types::{DatacenterId, VolumeId};
 use tokio::time::Instant;
 
 use crate::lanes::Lanes;
-use crate::lanes::blob_lane::RemoteVolume;
+use crate::lanes::blob_lane::ForeignVolume;
 use crate::peers::Source;
 
 /// How often all sealed volumes are listed again. This is needed because a mirror may have been damaged, or the
@@ -55,7 +55,7 @@ impl SealedVolumes {
         &mut self,
         lanes: &Lanes,
         source: DatacenterId,
-        volumes: &[RemoteVolume],
+        volumes: &[ForeignVolume],
         listed: Option<u64>,
     ) {
         if let Some(token) = listed {

@@ -15,8 +15,9 @@ use crate::report::Reporter;
 /// The progress of a rebuild. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebuildProgress {
-    /// When the datacenter was founded again, in milliseconds since the Unix epoch. The value is 0 if the datacenter
-    /// has lost a disk and has sent no report since then. In that case it is not yet known whether a rebuild is needed.
+    /// When the datacenter was bootstrapped again, in milliseconds since the Unix epoch. The value is 0 if the
+    /// datacenter has lost a disk and has sent no report since then. In that case it is not yet known whether a rebuild
+    /// is needed.
     pub since_ms: u64,
     /// The datacenter has registered its volumes again. Until then, the amount of missing data is unknown.
     pub volumes_known: bool,

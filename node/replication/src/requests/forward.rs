@@ -26,7 +26,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1::SendRequest;
-use meridian_object::RemoteError;
+use meridian_object::ForeignError;
 use meridian_types::DatacenterId;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -111,11 +111,11 @@ impl Forwarding {
         to: DatacenterId,
         request: Request<ForwardBody>,
         client: &ForwardedClient,
-    ) -> Result<Response<ForwardBody>, RemoteError> {
+    ) -> Result<Response<ForwardBody>, ForeignError> {
         let Some(source) = self.peers.sources().get(to) else {
-            return Err(RemoteError::NotFound { reason: format!("datacenter {to} is not a member of this cluster") });
+            return Err(ForeignError::NotFound { reason: format!("datacenter {to} is not a member of this cluster") });
         };
-        let failed = |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
+        let failed = |reason: String| ForeignError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         let Some(slot) = self.forwards.slot(to) else {
             return Err(failed(format!("{FORWARDS_MAX} forwarded requests are already in flight")));
         };

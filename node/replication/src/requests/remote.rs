@@ -19,7 +19,7 @@ use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use meridian_index::{ChunkRef, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
-    BudgetEvent, RemoteBuckets, RemoteBytes, RemoteChunks, RemoteError, WriteFreezePosition, WriteFreezeReport,
+    BudgetEvent, ForeignBytes, ForeignChunks, ForeignError, OtherDatacenters, WriteFreezePosition, WriteFreezeReport,
     WriteFreezeStep,
 };
 use meridian_replicas::{PeerClient, PeerError};
@@ -84,12 +84,12 @@ impl Remote {
 }
 
 #[async_trait]
-impl RemoteChunks for Remote {
+impl ForeignChunks for Remote {
     async fn before_append(&self, size: usize) {
         self.lags.before_append(size).await;
     }
 
-    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
+    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ForeignError> {
         tokio::select! {
             biased;
             bytes = self.arrival(fid, range.clone()) => Ok(bytes),
@@ -100,7 +100,7 @@ impl RemoteChunks for Remote {
         }
     }
 
-    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
+    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), ForeignError> {
         let limit = size_max as usize + PREFIX_LENGTH_SIZE;
         let response =
             self.query_holders(fid, &prefix_path(fid, size_max), limit, &|bytes| is_prefix(bytes, size_max)).await;
@@ -112,8 +112,8 @@ impl RemoteChunks for Remote {
 }
 
 #[async_trait]
-impl RemoteBytes for Remote {
-    async fn delete_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
+impl ForeignBytes for Remote {
+    async fn delete_at_owner(&self, fid: Fid) -> Result<(), ForeignError> {
         self.delete_needle_at_owner(fid).await
     }
 
@@ -125,7 +125,7 @@ impl RemoteBytes for Remote {
         self.peers.write_refusal()
     }
 
-    async fn await_seen(&self, wanted: &CausalToken) -> Result<(), RemoteError> {
+    async fn await_seen(&self, wanted: &CausalToken) -> Result<(), ForeignError> {
         self.waits.await_seen(wanted).await
     }
 
@@ -134,7 +134,7 @@ impl RemoteBytes for Remote {
         through: Timestamp,
         holders: &BTreeSet<DatacenterId>,
         needed: usize,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<(), ForeignError> {
         self.waits.copies_among(through, None, holders.clone(), needed).await
     }
 
@@ -146,7 +146,7 @@ impl RemoteBytes for Remote {
         &self,
         through: Timestamp,
         among: Option<&BTreeSet<DatacenterId>>,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<(), ForeignError> {
         self.waits.any_copy(through, among).await
     }
 
@@ -182,7 +182,7 @@ impl Remote {
         lane_works && self.local.volumes.state(fid.volume).is_some_and(|state| state.mirror)
     }
 
-    async fn fetch_from_holders(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
+    async fn fetch_from_holders(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ForeignError> {
         if self.is_followed(fid) {
             tokio::time::sleep(MIRROR_HEAD_START).await;
         }
@@ -199,13 +199,13 @@ impl Remote {
         path: &str,
         limit: usize,
         is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
-    ) -> Result<Bytes, RemoteError> {
+    ) -> Result<Bytes, ForeignError> {
         let control = &self.local.control;
         let place = || (control.mirroring().mirror_node(fid.volume), control.mirroring().is_whole_mirror(fid.volume));
         let before = place();
         match self.query_each(fid, path, limit, is_whole).await {
             // The only mirror may have moved meanwhile, and no owner would respond in its place.
-            Err(missing @ RemoteError::NotFound { .. }) if self.peers.is_forgotten(fid.volume.datacenter()) => {
+            Err(missing @ ForeignError::NotFound { .. }) if self.peers.is_forgotten(fid.volume.datacenter()) => {
                 let datacenter = self.local.config.datacenter_name.to_string();
                 let reason = match control.catch_up().await {
                     Ok(()) if place() == before => return Err(missing),
@@ -215,7 +215,7 @@ impl Remote {
                     },
                     Err(error) => error.to_string(),
                 };
-                Err(RemoteError::Unreachable { datacenter, reason })
+                Err(ForeignError::Unreachable { datacenter, reason })
             }
             outcome => outcome,
         }
@@ -227,7 +227,7 @@ impl Remote {
         path: &str,
         limit: usize,
         is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
-    ) -> Result<Bytes, RemoteError> {
+    ) -> Result<Bytes, ForeignError> {
         let mut waiting = self.holders(fid);
         let mut requests = FuturesUnordered::new();
         let mut unreachable = Vec::new();
@@ -264,15 +264,15 @@ impl Remote {
             unreachable.push((self.local.config.datacenter_name.to_string(), reason));
         }
         if unreachable.is_empty() {
-            return Err(RemoteError::NotFound { reason: format!("no datacenter has the needle {fid:?}") });
+            return Err(ForeignError::NotFound { reason: format!("no datacenter has the needle {fid:?}") });
         }
         let (names, reasons): (Vec<String>, Vec<String>) = unreachable.into_iter().unzip();
-        Err(RemoteError::Unreachable { datacenter: names.join(", "), reason: reasons.join("; ") })
+        Err(ForeignError::Unreachable { datacenter: names.join(", "), reason: reasons.join("; ") })
     }
 }
 
 #[async_trait]
-impl RemoteBuckets for Remote {
+impl OtherDatacenters for Remote {
     fn holds_arrived(&self) -> Timestamp {
         self.stable.holds_arrived()
     }
@@ -301,7 +301,7 @@ impl RemoteBuckets for Remote {
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
         without: Option<DatacenterId>,
-    ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
+    ) -> Result<Vec<WriteFreezeReport>, ForeignError> {
         // Wait for all calls, even if one fails. When a write freeze is lifted, an unreachable member must not keep the
         // other members frozen.
         let sources = self.peers.sources().all();
@@ -314,8 +314,8 @@ impl RemoteBuckets for Remote {
         &self,
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
-    ) -> Result<WriteFreezeOutcome, RemoteError> {
-        let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
+    ) -> Result<WriteFreezeOutcome, ForeignError> {
+        let unreachable = |datacenter: String, reason| ForeignError::Unreachable { datacenter, reason };
         if self.peers.has_final_log(attempt.datacenter).await {
             // The datacenter that started this write freeze is gone, and the local copy of its log is final. So the
             // outcome can be determined locally: an attempt that is not committed by now will never commit.
@@ -404,9 +404,9 @@ impl Remote {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
-    ) -> Result<WriteFreezeReport, RemoteError> {
+    ) -> Result<WriteFreezeReport, ForeignError> {
         let unreachable =
-            |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
+            |reason: String| ForeignError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         let request = WriteFreezeRequest {
             caller: self.local.caller(),
             bucket: Bytes::copy_from_slice(&bucket.0),

@@ -53,7 +53,7 @@ fn network(identities: &[Identity], directory: &Path) -> turmoil::Sim<'static> {
                 disk: DiskState::Intact,
                 map: None,
                 is_map_committed: false,
-                founded_again: None,
+                bootstrapped_again: None,
             });
             let service = ReplicationService::new(local(index), members(), Arc::clone(&clock), memory);
             let identity = identity.clone();

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use meridian_control::{Control, ControlConfig, NodeInfo};
-use meridian_env::{ClockConfig, HybridClock, ManualClock, RealDisk};
+use meridian_env::{ClockConfig, HybridClock, ManualClock, RealFileSystem};
 use meridian_object::{Objects, ObjectsConfig};
 use meridian_partitions::{Meta, MetaConfig};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
@@ -71,7 +71,7 @@ impl Datacenter {
         std::fs::create_dir_all(directory.join("volumes")).unwrap();
         let options = VolumeOptions::default();
         let volumes =
-            VolumeSet::open_with(&directory.join("volumes"), RealDisk::new(), clock.clone(), options).unwrap();
+            VolumeSet::open_with(&directory.join("volumes"), RealFileSystem::new(), clock.clone(), options).unwrap();
         let memory = {
             let (store, own) = (store.clone(), local.datacenter);
             Arc::new(move |peer: meridian_wire::Peer| {
@@ -83,7 +83,7 @@ impl Datacenter {
                     disk: DiskState::Intact,
                     map: None,
                     is_map_committed: false,
-                    founded_again: None,
+                    bootstrapped_again: None,
                 }
             })
         };
@@ -131,7 +131,7 @@ impl Datacenter {
 
             chunk_budget_bytes: 64 << 20,
             cache_bytes: 0,
-            spool: meridian_object::Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),
+            spool: meridian_object::Spool::open(RealFileSystem::new(), directory.join("spool")).unwrap(),
             read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),
             webhooks: Default::default(),

@@ -7,8 +7,8 @@
 //! this node's disk. This module waits for the confirmations, and responds to other nodes that boot.
 //!
 //! To found a datacenter means to create its raft groups. If all disks of this datacenter were lost but other
-//! datacenters remember it, the datacenter is founded again: its raft groups are created anew (`one-founding-again`).
-//! `meridian_topology::judge_lost_disks` makes this decision after every node has responded.
+//! datacenters remember it, the datacenter is bootstrapped again: its raft groups are created anew
+//! (`one-founding-again`). `meridian_topology::judge_lost_disks` makes this decision after every node has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -45,7 +45,7 @@ const START_EMPTY: &str = "all disks of this datacenter that have responded are 
     other datacenters";
 
 /// How long a node with an empty disk waits for responses from other datacenters, which might remember the node. The
-/// wait ends early if all datacenters have responded. `meridian init` writes a file called the founding mark, which is
+/// wait ends early if all datacenters have responded. `meridian init` writes a file called the bootstrap mark, which is
 /// deleted after the first confirmed boot. If the wait times out and the node still has this file, the node assumes
 /// that its datacenter is new (`founders-bootstrap`).
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
@@ -73,20 +73,20 @@ struct Booting {
     map: Option<DatacenterMap>,
     /// The incarnation under which this node founds its datacenter again. The incarnation is a counter that increases
     /// whenever a datacenter starts new replication logs.
-    founding: Option<Incarnation>,
+    bootstrap: Option<Incarnation>,
 }
 
 impl OwnDisk {
     pub fn new(datacenter: DatacenterId, store: Store, identity: &Identity) -> Self {
         let is_confirmed = Arc::new(AtomicBool::new(identity.disk() == DiskState::Intact));
-        let booting = Booting { founding: identity.founding(), ..Booting::default() };
+        let booting = Booting { bootstrap: identity.bootstrap(), ..Booting::default() };
         Self { datacenter, store, is_confirmed, booting: Arc::new(Mutex::new(booting)) }
     }
 
-    /// Makes the learned cluster map and incarnation available to other booting nodes. When a datacenter is founded
-    /// again, all its nodes must use the same map.
-    fn learned(&self, map: Option<DatacenterMap>, founding: Option<Incarnation>) {
-        *self.booting.lock() = Booting { map, founding };
+    /// Makes the learned cluster map and incarnation available to other booting nodes. When a datacenter is
+    /// bootstrapped again, all its nodes must use the same map.
+    fn learned(&self, map: Option<DatacenterMap>, bootstrap: Option<Incarnation>) {
+        *self.booting.lock() = Booting { map, bootstrap };
     }
 
     /// Records that the node's boot is confirmed. The node may vote from now on.
@@ -128,7 +128,7 @@ impl OwnDisk {
                 disk,
                 map: committed.or(learned).cloned(),
                 is_map_committed: committed.is_some(),
-                founded_again: booting.founding.or(rebuild.map(|record| record.incarnation)),
+                bootstrapped_again: booting.bootstrap.or(rebuild.map(|record| record.incarnation)),
             }
         })
     }
@@ -142,10 +142,10 @@ pub struct ConfirmedBoot {
     pub has_groups: bool,
 }
 
-/// Whether a datacenter is founded again.
-enum Founding {
-    /// Either the datacenter does not have to be founded again, or this node has already decided to found it again,
-    /// during an earlier round of requests or an earlier boot.
+/// Whether a datacenter is bootstrapped again.
+enum Bootstrap {
+    /// Either the datacenter does not have to be bootstrapped again, or this node has already decided to found it
+    /// again, during an earlier round of requests or an earlier boot.
     No,
     /// All nodes that have responded have empty disks. The decision waits for the nodes in this set.
     Awaits(BTreeSet<NodeId>),
@@ -154,16 +154,16 @@ enum Founding {
 
 /// Decides whether this node must found its datacenter again. `is_mapped` is true if a cluster map of the datacenter is
 /// known, which means that the datacenter is not new.
-fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
+fn bootstrap(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Bootstrap {
     if boot.disk != DiskState::Unused || reports.is_remembered_here {
         // Either this disk is not empty, or another node of the datacenter remembers this node. In the second case,
         // that other node has not lost its own disk.
-        return Founding::No;
+        return Bootstrap::No;
     }
-    let begun = reports.foundings.values().copied().max();
+    let begun = reports.bootstraps.values().copied().max();
     let remembered = match (reports.remembered, begun) {
         // All nodes must use the same new incarnation, which no node has used before. If another node has already begun
-        // the founding, use its incarnation. `Identity::found_again` adds 1 to the value that is chosen here.
+        // the bootstrap, use its incarnation. `Identity::found_again` adds 1 to the value that is chosen here.
         (Some(boot), begun) => {
             let last = boot.incarnation.max(reports.incarnation);
             let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
@@ -173,24 +173,25 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
         // none is reachable now. If the datacenter has a cluster map, the node follows the decision of the other nodes
         // of the datacenter. If the node assumed that the datacenter is new, it would initialise its disk, and the
         // other nodes would wrongly conclude that this disk has survived.
-        (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
+        (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Bootstrap::No,
         (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
         (None, None) => {
             let others: BTreeSet<NodeId> = boot.nodes.iter().copied().filter(|node| *node != boot.node).collect();
             let is_left = reports.siblings.values().any(|disk| *disk == DiskState::Intact);
-            return if is_left || others.is_empty() { Founding::No } else { Founding::Awaits(others) };
+            return if is_left || others.is_empty() { Bootstrap::No } else { Bootstrap::Awaits(others) };
         }
     };
-    // Another node may already have initialised its disk as part of this same founding. Count that disk as unused, not
+    // Another node may already have initialised its disk as part of this same bootstrap. Count that disk as unused, not
     // as a surviving one.
     let known = reports.remembered.map_or(Incarnation(0), |boot| boot.incarnation);
-    let is_founder = |node| reports.foundings.get(node).is_some_and(|founding| *founding > known);
+    let is_initial_member = |node| reports.bootstraps.get(node).is_some_and(|bootstrap| *bootstrap > known);
     let disks = reports.siblings.iter();
-    let disks = disks.map(|(node, disk)| (*node, if is_founder(node) { DiskState::Unused } else { *disk })).collect();
+    let disks =
+        disks.map(|(node, disk)| (*node, if is_initial_member(node) { DiskState::Unused } else { *disk })).collect();
     match judge_lost_disks(boot, &disks) {
-        LostDisks::Own => Founding::No,
-        LostDisks::Unknown(nodes) => Founding::Awaits(nodes),
-        LostDisks::All => Founding::Again(remembered),
+        LostDisks::Own => Bootstrap::No,
+        LostDisks::Unknown(nodes) => Bootstrap::Awaits(nodes),
+        LostDisks::All => Bootstrap::Again(remembered),
     }
 }
 
@@ -210,7 +211,7 @@ pub async fn confirm(
     let until = began + Duration::from_millis(JOIN_WAIT_MS_MAX);
     let (mut awaited_before, mut refused_since, mut has_warned) = (BTreeSet::new(), None, false);
     let mut earlier = PeerReports::default();
-    let may_found = config.founding_mark.exists();
+    let may_found = config.bootstrap_mark.exists();
     loop {
         let replication = replication_config(config, identity.boot_counter(), timings);
         let mut reports = query_peers(&replication, tls, clock, identity.disk()).await?;
@@ -223,21 +224,21 @@ pub async fn confirm(
             members.forget(map.forgotten_certificates());
             members.replace(map.certificates(), map.removed_certificates());
         }
-        disk.learned(map.own().cloned(), identity.founding());
+        disk.learned(map.own().cloned(), identity.bootstrap());
         let (voters, nodes) = (map.groups().control.into_iter().collect(), map.started());
         let boot = Boot { node: config.member.id, disk: identity.disk(), voters: &voters, nodes: &nodes };
-        let founding = founding(boot, &reports, map.is_committed());
+        let bootstrap = bootstrap(boot, &reports, map.is_committed());
         // An empty disk may belong to a new datacenter, or it may replace a lost disk. Only another datacenter can
         // distinguish the two cases.
         let is_empty =
             boot.disk == DiskState::Unused && !reports.siblings.values().any(|disk| *disk == DiskState::Intact);
         let is_unheard = reports.remembering_datacenters == 0 && reports.datacenters < config.others.len();
-        let is_alone = is_empty && is_unheard && matches!(founding, Founding::No);
-        let is_lost = matches!(founding, Founding::Awaits(_));
-        let awaited = match &founding {
-            Founding::No => awaited_confirmations(boot, &reports.siblings),
-            Founding::Awaits(silent) => silent.clone(),
-            Founding::Again(_) => {
+        let is_alone = is_empty && is_unheard && matches!(bootstrap, Bootstrap::No);
+        let is_lost = matches!(bootstrap, Bootstrap::Awaits(_));
+        let awaited = match &bootstrap {
+            Bootstrap::No => awaited_confirmations(boot, &reports.siblings),
+            Bootstrap::Awaits(silent) => silent.clone(),
+            Bootstrap::Again(_) => {
                 // All nodes must create the same raft groups. So wait while any node has a different version of the
                 // cluster map.
                 let version = map.version(config.datacenter.id);
@@ -245,10 +246,10 @@ pub async fn confirm(
                 others.map(|(node, _)| *node).collect()
             }
         };
-        let renewal = match founding {
-            Founding::No => identity.judge(&reports, config.datacenter.nodes.len())?,
-            Founding::Again(remembered) if awaited.is_empty() => identity.found_again(remembered)?,
-            Founding::Again(_) | Founding::Awaits(_) => None,
+        let renewal = match bootstrap {
+            Bootstrap::No => identity.judge(&reports, config.datacenter.nodes.len())?,
+            Bootstrap::Again(remembered) if awaited.is_empty() => identity.found_again(remembered)?,
+            Bootstrap::Again(_) | Bootstrap::Awaits(_) => None,
         };
         // A node that was added to a running datacenter never creates raft groups. It waits until it has the cluster
         // map, which names the existing groups.
@@ -259,11 +260,11 @@ pub async fn confirm(
             has_warned = true;
         }
         if awaited.is_empty() && has_groups && may_be_new {
-            disk.learned(map.own().cloned(), identity.founding());
+            disk.learned(map.own().cloned(), identity.bootstrap());
             identity.confirm()?;
-            forget_founding(&config.founding_mark);
-            let is_founded = (map.is_committed() || config.joins) && !identity.founds_again();
-            return Ok(ConfirmedBoot { renewal, has_groups: is_founded || reports.has_committed_map });
+            forget_bootstrap(&config.bootstrap_mark);
+            let is_bootstrapped = (map.is_committed() || config.joins) && !identity.founds_again();
+            return Ok(ConfirmedBoot { renewal, has_groups: is_bootstrapped || reports.has_committed_map });
         }
         let names = config.datacenter.nodes.iter().filter(|node| awaited.contains(&node.id));
         let names = names.map(|node| node.name.to_string()).collect::<Vec<_>>().join(", ");
@@ -289,9 +290,9 @@ pub async fn confirm(
     }
 }
 
-/// Removes the founding mark once the datacenter is founded. Otherwise, if this disk were lost later, this node could
-/// found the datacenter again by itself.
-fn forget_founding(mark: &Path) {
+/// Removes the bootstrap mark once the datacenter is bootstrapped. Otherwise, if this disk were lost later, this node
+/// could found the datacenter again by itself.
+fn forget_bootstrap(mark: &Path) {
     match std::fs::remove_file(mark) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             tracing::warn!(%error, file = %mark.display(), "delete this file: while it exists, a node whose disk was \
@@ -306,31 +307,31 @@ mod tests {
     use super::*;
 
     /// Returns the decision of node 1, which has an empty disk, in a datacenter of three nodes. `siblings` lists the
-    /// other nodes with the states of their disks. If a node is founding the datacenter again, its entry also has the
-    /// new incarnation.
+    /// other nodes with the states of their disks. If a node is bootstrapping the datacenter again, its entry also has
+    /// the new incarnation.
     fn judge(
         remembered: Option<(u64, u32)>,
         last: u32,
         is_mapped: bool,
         siblings: &[(u32, DiskState, Option<u32>)],
-    ) -> Founding {
+    ) -> Bootstrap {
         let nodes: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         let boot = Boot { node: NodeId(1), disk: DiskState::Unused, voters: &nodes, nodes: &nodes };
-        let founded = siblings.iter().filter_map(|(node, _, again)| Some((NodeId(*node), Incarnation((*again)?))));
+        let bootstrapped = siblings.iter().filter_map(|(node, _, again)| Some((NodeId(*node), Incarnation((*again)?))));
         let reports = PeerReports {
             remembered: remembered
                 .map(|(boot_counter, last)| RememberedBoot { boot_counter, incarnation: Incarnation(last) }),
             incarnation: Incarnation(last),
             siblings: siblings.iter().map(|(node, disk, _)| (NodeId(*node), *disk)).collect(),
-            foundings: founded.collect(),
+            bootstraps: bootstrapped.collect(),
             ..PeerReports::default()
         };
-        founding(boot, &reports, is_mapped)
+        bootstrap(boot, &reports, is_mapped)
     }
 
-    fn again(founding: &Founding) -> Option<u32> {
-        match founding {
-            Founding::Again(remembered) => Some(remembered.incarnation.0 + 1),
+    fn again(bootstrap: &Bootstrap) -> Option<u32> {
+        match bootstrap {
+            Bootstrap::Again(remembered) => Some(remembered.incarnation.0 + 1),
             _ => None,
         }
     }
@@ -339,15 +340,15 @@ mod tests {
     const INTACT: DiskState = DiskState::Intact;
 
     #[test]
-    fn all_nodes_choose_the_same_incarnation_for_a_new_founding() {
+    fn all_nodes_choose_the_same_incarnation_for_a_new_bootstrap() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];
         assert_eq!(again(&judge(Some((7, 0)), 0, true, &empty)), Some(1));
         assert_eq!(again(&judge(Some((7, 0)), 2, true, &empty)), Some(3), "a later known incarnation");
         let begun = [(2, INTACT, Some(3)), (3, EMPTY, None)];
-        assert_eq!(again(&judge(Some((7, 0)), 3, true, &begun)), Some(3), "it must join the begun founding");
+        assert_eq!(again(&judge(Some((7, 0)), 3, true, &begun)), Some(3), "it must join the begun bootstrap");
         assert_eq!(again(&judge(None, 3, true, &begun)), Some(3), "also if nobody remembers this node");
         let earlier = [(2, INTACT, Some(2)), (3, EMPTY, None)];
-        assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "node 2 still has its disk");
+        assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Bootstrap::No), "node 2 still has its disk");
     }
 
     /// If this node assumed that its datacenter is new, the other nodes would mistake this node's disk for a surviving
@@ -355,9 +356,9 @@ mod tests {
     #[test]
     fn a_node_unknown_to_its_peers_does_not_assume_that_its_lost_datacenter_is_new() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];
-        assert!(matches!(judge(None, 0, true, &empty), Founding::Awaits(others) if others.len() == 2));
-        assert!(matches!(judge(None, 0, false, &empty), Founding::No), "a new datacenter");
+        assert!(matches!(judge(None, 0, true, &empty), Bootstrap::Awaits(others) if others.len() == 2));
+        assert!(matches!(judge(None, 0, false, &empty), Bootstrap::No), "a new datacenter");
         let left = [(2, INTACT, None), (3, EMPTY, None)];
-        assert!(matches!(judge(None, 0, true, &left), Founding::No));
+        assert!(matches!(judge(None, 0, true, &left), Bootstrap::No));
     }
 }

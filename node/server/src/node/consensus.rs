@@ -138,7 +138,7 @@ impl Consensus {
         secrets.catch_up().await;
         disk.confirmed();
         if has_groups {
-            host.set_founded();
+            host.set_bootstrapped();
         }
         host.set_takes_leads(clock.refusal().is_none());
         // Read the boot counter only now, because a renewal in `boot::confirm` may have raised it.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use http::{Request, Response};
 use meridian_http_listener::{Peer, TlsVersion};
-use meridian_object::{RemoteError, WrittenPlaces};
+use meridian_object::{ForeignError, WrittenPositions};
 use meridian_replication::{ForwardHandler, ForwardedClient, Replication};
 use meridian_rest::S3Handler;
 use meridian_s3::{Forward, ForwardBody, ForwardedRequests};
@@ -31,13 +31,13 @@ impl Forward for Elsewhere {
         to: DatacenterId,
         request: Request<ForwardBody>,
         client: Option<Peer>,
-    ) -> Result<Response<ForwardBody>, RemoteError> {
+    ) -> Result<Response<ForwardBody>, ForeignError> {
         let address = client.map(|client| client.address.ip());
         let tls = client.and_then(|client| client.tls).map(|version| version.name().to_owned());
         self.0.forwarding.forward(to, request, &ForwardedClient { address, tls }).await
     }
 
-    async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces) {
+    async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) {
         self.0.progress.waits.await_written(origin, written).await;
     }
 }

@@ -129,7 +129,7 @@ impl MapChanges {
             members,
             leaving,
             departed: self.map.departed(),
-            founders: self.map.joined(Joined::AtStart).len(),
+            initial_count: self.map.joined(Joined::AtStart).len(),
             without_copies: self.map.joined(Joined::WithoutCopies),
             named: None,
         });

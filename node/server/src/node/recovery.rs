@@ -484,7 +484,7 @@ impl Recovery {
                 else {
                     continue;
                 };
-                let step = Step::TakeBack(partition, Command::Remote(batch).encode().into());
+                let step = Step::TakeBack(partition, Command::Foreign(batch).encode().into());
                 match self.step::<Result<LogHead, String>>(node, step).await? {
                     Ok(reached) => head = reached,
                     Err(reason) => drop(problems.insert(problem(partition, name, &reason))),

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use meridian_env::{DiskRoom, HybridClock, OnDemandDisk, SystemClock, local_disk, says_no_space};
+use meridian_env::{DiskRoom, HybridClock, OnDemandFileSystem, SystemClock, local_disk, says_no_space};
 use meridian_replicator::ClockConfig;
 use meridian_store::Store;
 use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, VolumeOptions, VolumeSet};
@@ -89,7 +89,7 @@ async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Ar
     let options = VolumeOptions { size_max: config.limits.volume_size_mib << 20 };
     // Volumes get a quarter of the file descriptors. The rest is for connections and the metadata store.
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let disk = OnDemandDisk::new(local_disk(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
+    let disk = OnDemandFileSystem::new(local_disk(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
     let owner =
         format!("node {} in datacenter {} of cluster {}", config.member.id, config.datacenter.id, config.cluster);
     let setup = DiskSetup { directory, owner, new_handle: Box::new(move || disk.beside(local_disk())) };

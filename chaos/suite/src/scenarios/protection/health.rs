@@ -1,7 +1,7 @@
 //! Faults that raise health checks, and the remedies that clear them. `tests/tests/tidy.rs` demands one for each id.
 
 use anyhow::{Context, Result, ensure};
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 use meridian_simulator::FREE_BYTES;
 
 use crate::cloud::Mode;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 
 use super::poison::Poison;
-use super::{Disk, DiskError, DiskFile};
+use super::{DiskError, DiskFile, FileSystem};
 
 /// The kind of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,13 +112,13 @@ impl Plan {
 
 /// Wraps another disk and injects the planned faults.
 #[derive(Debug)]
-pub struct FaultDisk {
-    inner: Arc<dyn Disk>,
+pub struct FaultFileSystem {
+    inner: Arc<dyn FileSystem>,
     plan: Arc<Plan>,
 }
 
-impl FaultDisk {
-    pub fn new(inner: Arc<dyn Disk>) -> Arc<Self> {
+impl FaultFileSystem {
+    pub fn new(inner: Arc<dyn FileSystem>) -> Arc<Self> {
         Arc::new(Self { inner, plan: Arc::default() })
     }
 
@@ -174,7 +174,7 @@ impl FaultDisk {
     }
 }
 
-impl Disk for FaultDisk {
+impl FileSystem for FaultFileSystem {
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
         self.plan.poison.check("create", path)?;
         Ok(self.file(self.inner.create(path)?, path))
@@ -316,11 +316,11 @@ impl DiskFile for FaultFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::SimulatedDisk;
+    use crate::disk::SimulatedFileSystem;
 
     #[test]
     fn a_failed_sync_permanently_fails_all_files_of_the_disk() {
-        let disk = FaultDisk::new(SimulatedDisk::new());
+        let disk = FaultFileSystem::new(SimulatedFileSystem::new());
         let (a, b) = (disk.create(Path::new("/d/a")).unwrap(), disk.create(Path::new("/d/b")).unwrap());
         disk.plan(Fault::Sync, "a", 1);
         a.sync_data().unwrap();
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_does_not_count_as_failed() {
-        let disk = FaultDisk::new(SimulatedDisk::new());
+        let disk = FaultFileSystem::new(SimulatedFileSystem::new());
         let file = disk.create(Path::new("/d/a")).unwrap();
         disk.plan(Fault::NoSpace { bytes: 2 }, "a", 0);
         assert!(file.write_at(&[IoSlice::new(b"abcd")], 0).unwrap_err().is_no_space());

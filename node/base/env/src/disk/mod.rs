@@ -1,9 +1,9 @@
 //! Traits for a node's file operations: reads and writes at an offset, syncs, and directory operations.
 //!
-//! `RealDisk` is the machine's file system, `OnDemandDisk` bounds how many files of a disk are open, `FaultDisk` adds
-//! chosen errors to any other disk, and `SimulatedDisk` keeps everything in memory and loses unsynced data when its
-//! power is cut. This layer is independent of file formats and does not retry; a `Disk` is one failure domain (one
-//! directory tree on one device).
+//! `RealFileSystem` is the machine's file system, `OnDemandFileSystem` bounds how many files of a disk are open,
+//! `FaultFileSystem` adds chosen errors to any other disk, and `SimulatedFileSystem` keeps everything in memory and
+//! loses unsynced data when its power is cut. This layer is independent of file formats and does not retry; a
+//! `FileSystem` is one failure domain (one directory tree on one device).
 //!
 //! Invariants:
 //! - After a failed sync, or a failed write that is not caused by a full disk, the whole disk has failed permanently:
@@ -25,10 +25,10 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-pub use fault::{Fault, FaultDisk};
-pub use on_demand::OnDemandDisk;
-pub use real::RealDisk;
-pub use simulated::SimulatedDisk;
+pub use fault::{Fault, FaultFileSystem};
+pub use on_demand::OnDemandFileSystem;
+pub use real::RealFileSystem;
+pub use simulated::SimulatedFileSystem;
 
 /// Why a file operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ impl DiskError {
 
 /// A set of files that form one failure domain. Paths may be absolute or relative to the working directory of the
 /// process.
-pub trait Disk: Send + Sync + Debug + 'static {
+pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Creates a new, empty file; its name is durable after `sync_directory`.
     ///
     /// # Errors
@@ -166,7 +166,7 @@ pub const HOLE_ALIGNMENT: u64 = 4096;
 ///
 /// The new content is synced under another name before the rename, and the rename is synced before this returns, so
 /// that a crash leaves either the complete old file or the complete new one.
-pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskError> {
+pub fn replace_file(disk: &dyn FileSystem, path: &Path, content: &[u8]) -> Result<(), DiskError> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".new");
     let draft = PathBuf::from(draft);
@@ -184,7 +184,7 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), 
 }
 
 /// The whole content of a small file.
-pub fn read_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, DiskError> {
+pub fn read_file(disk: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, DiskError> {
     let file = disk.open(path)?;
     let mut content = vec![0; file.length()? as usize];
     let read = file.read_at(&mut content, 0)?;

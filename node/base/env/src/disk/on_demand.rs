@@ -1,7 +1,7 @@
 //! Opens files when they are used, and closes idle ones. This is needed because the number of volumes on a node can
 //! exceed the limit on open files.
 //!
-//! `OnDemandDisk` wraps another disk, and returns only the errors of that disk. When a closed file is used, it is
+//! `OnDemandFileSystem` wraps another disk, and returns only the errors of that disk. When a closed file is used, it is
 //! reopened by its path.
 //!
 //! Invariants:
@@ -16,12 +16,12 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::{Disk, DiskError, DiskFile};
+use super::{DiskError, DiskFile, FileSystem};
 
 /// A disk that limits how many files of another disk are open at once.
 #[derive(Debug)]
-pub struct OnDemandDisk {
-    inner: Arc<dyn Disk>,
+pub struct OnDemandFileSystem {
+    inner: Arc<dyn FileSystem>,
     open_files: Arc<OpenFiles>,
 }
 
@@ -40,7 +40,7 @@ struct OnDemandFile(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     open_files: Arc<OpenFiles>,
     handle: RwLock<Option<Arc<dyn DiskFile>>>,
     used_at: AtomicU64,
@@ -49,15 +49,15 @@ struct Shared {
     synced: AtomicU64,
 }
 
-impl OnDemandDisk {
+impl OnDemandFileSystem {
     /// Keeps at most `open_max` idle files of `inner` open.
-    pub fn new(inner: Arc<dyn Disk>, open_max: usize) -> Arc<Self> {
+    pub fn new(inner: Arc<dyn FileSystem>, open_max: usize) -> Arc<Self> {
         let open_files = OpenFiles { open_max: open_max.max(1), clock: AtomicU64::new(0), files: Mutex::default() };
         Arc::new(Self { inner, open_files: Arc::new(open_files) })
     }
 
     /// Wraps another disk. Its files count towards the limit of this one.
-    pub fn beside(&self, inner: Arc<dyn Disk>) -> Arc<Self> {
+    pub fn beside(&self, inner: Arc<dyn FileSystem>) -> Arc<Self> {
         Arc::new(Self { inner, open_files: Arc::clone(&self.open_files) })
     }
 
@@ -199,7 +199,7 @@ impl DiskFile for OnDemandFile {
     }
 }
 
-impl Disk for OnDemandDisk {
+impl FileSystem for OnDemandFileSystem {
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
         Ok(self.file(path, self.inner.create(path)?))
     }
@@ -244,7 +244,7 @@ impl Disk for OnDemandDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RealDisk;
+    use crate::RealFileSystem;
 
     /// Descriptors of this process for files below `directory`.
     fn descriptors(directory: &Path) -> usize {
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn idle_files_are_closed_unless_they_have_unsynced_writes() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = OnDemandDisk::new(RealDisk::new(), 16);
+        let disk = OnDemandFileSystem::new(RealFileSystem::new(), 16);
         let path = |number: usize| directory.path().join(number.to_string());
         let files: Vec<_> = (0..200).map(|number| disk.create(&path(number)).unwrap()).collect();
         for (number, file) in files.iter().enumerate() {

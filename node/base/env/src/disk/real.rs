@@ -15,19 +15,19 @@ use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::poison::Poison;
-use super::{Disk, DiskError, DiskFile};
+use super::{DiskError, DiskFile, FileSystem};
 
 /// The maximum number of pieces in one vectored write (IOV_MAX of Linux).
 const PIECES_MAX: usize = 1024;
 
-/// Files of the operating system. All clones of an `Arc<RealDisk>` share one failure state: after a failed sync through
-/// one clone, writes fail through all of them.
+/// Files of the operating system. All clones of an `Arc<RealFileSystem>` share one failure state: after a failed sync
+/// through one clone, writes fail through all of them.
 #[derive(Debug, Default)]
-pub struct RealDisk {
+pub struct RealFileSystem {
     poison: Arc<Poison>,
 }
 
-impl RealDisk {
+impl RealFileSystem {
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
     }
@@ -43,7 +43,7 @@ impl RealDisk {
     }
 }
 
-impl Disk for RealDisk {
+impl FileSystem for RealFileSystem {
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
         self.poison.check("create", path)?;
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path);
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn vectored_writes_are_read_back() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new();
+        let disk = RealFileSystem::new();
         let path = directory.path().join("file");
         let file = disk.create(&path).unwrap();
         let bytes: Vec<u8> = (0..5000).map(|n| n as u8).collect();
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_hole_reads_as_zeros_and_frees_its_space() {
         let directory = tempfile::tempdir().unwrap();
-        let file = RealDisk::new().create(&directory.path().join("file")).unwrap();
+        let file = RealFileSystem::new().create(&directory.path().join("file")).unwrap();
         file.write_at(&[IoSlice::new(&[7; 1 << 20])], 0).unwrap();
         file.sync_data().unwrap();
         let before = file.occupied().unwrap();
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn files_are_listed_renamed_and_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new();
+        let disk = RealFileSystem::new();
         let path = |name: &str| directory.path().join(name);
         disk.create_directory(&path("a/b")).unwrap();
         for name in ["2", "1"] {
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn file_replacement_is_atomic() {
         let directory = tempfile::tempdir().unwrap();
-        let (disk, path) = (RealDisk::new(), directory.path().join("file"));
+        let (disk, path) = (RealFileSystem::new(), directory.path().join("file"));
         for content in [b"first".as_slice(), b"the second", b""] {
             super::super::replace_file(&*disk, &path, content).unwrap();
             assert_eq!(super::super::read_file(&*disk, &path).unwrap(), content);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Disk, DiskError, DiskFile, HOLE_ALIGNMENT};
+use super::{DiskError, DiskFile, FileSystem, HOLE_ALIGNMENT};
 use crate::Random;
 
 /// The unit that a device writes atomically.
@@ -62,11 +62,11 @@ struct Device {
 
 /// A disk in memory that loses unsynced data when its power is cut. All clones of the `Arc` share one device.
 #[derive(Debug)]
-pub struct SimulatedDisk {
+pub struct SimulatedFileSystem {
     device: Arc<Mutex<Device>>,
 }
 
-impl SimulatedDisk {
+impl SimulatedFileSystem {
     pub fn new() -> Arc<Self> {
         Arc::new(Self { device: Arc::new(Mutex::new(Device { powered: true, ..Device::default() })) })
     }
@@ -241,7 +241,7 @@ impl Device {
     }
 }
 
-impl Disk for SimulatedDisk {
+impl FileSystem for SimulatedFileSystem {
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
         let mut device = self.device.lock();
         if device.seen.contains_key(path) {
@@ -411,7 +411,7 @@ mod tests {
         let path = Path::new("/d/file");
         let (mut lost, mut kept, mut holes) = (0, 0, 0);
         for seed in 0..200 {
-            let disk = SimulatedDisk::new();
+            let disk = SimulatedFileSystem::new();
             let file = disk.create(path).unwrap();
             write(&file, 0, &[1; 100]);
             file.sync_data().unwrap();
@@ -434,7 +434,7 @@ mod tests {
     fn file_names_may_be_lost_until_the_directory_is_synced() {
         let outcomes: Vec<bool> = (0..50)
             .map(|seed| {
-                let disk = SimulatedDisk::new();
+                let disk = SimulatedFileSystem::new();
                 disk.create(Path::new("/d/file")).unwrap().sync_data().unwrap();
                 disk.restore(seed);
                 disk.content(Path::new("/d/file")).is_some()
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn an_operation_interrupted_by_a_planned_power_cut_fails() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let file = disk.create(Path::new("/d/file")).unwrap();
         disk.cut_power_after(1);
         write(&file, 0, b"a");

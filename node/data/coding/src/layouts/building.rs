@@ -326,7 +326,7 @@ impl Layouts {
     pub async fn restore(&self, volume: VolumeId, progress: Progress<'_>) -> Result<(), String> {
         let stub = self.volumes.state(volume).ok_or("its stub is gone")?;
         let (generation, size_max) = (stub.header.generation, STREAMED_SIZE_MAX);
-        let restoration = self.volumes.stubs().begin_restoration(volume).await.map_err(text)?;
+        let rehydration = self.volumes.stubs().begin_rehydration(volume).await.map_err(text)?;
         let has_bytes = |node: &_| *node != self.local.node;
         let nodes: Vec<_> = self.file_nodes(volume).into_iter().filter(has_bytes).collect();
         let others = self.context.get().map(|context| context.datacenters()).unwrap_or_default();
@@ -337,8 +337,8 @@ impl Layouts {
             Some(placed) => self.live_entries(placed).await.map(|needles| (placed, needles)),
             None => None,
         };
-        while restoration.length() < stub.committed {
-            let (began, offset) = (Instant::now(), restoration.length());
+        while rehydration.length() < stub.committed {
+            let (began, offset) = (Instant::now(), rehydration.length());
             let call = SegmentCall::Stream { generation, offset, size_max };
             let request = SegmentRequest { volume, layout: LayoutId::default(), index: 0, call };
             let bytes = match (source, others.get(usize::saturating_sub(source, 2))) {
@@ -353,7 +353,7 @@ impl Layouts {
                 (_, None) => return Err(reasons.join("; ")),
             };
             let reached = match bytes {
-                Ok(bytes) => restoration.append(offset, bytes).await.map_err(text),
+                Ok(bytes) => rehydration.append(offset, bytes).await.map_err(text),
                 Err(reason) => Err(reason),
             };
             if let Err(reason) =
@@ -362,9 +362,9 @@ impl Layouts {
                 reasons.push(reason);
                 source += 1;
             }
-            progress(restoration.length());
+            progress(rehydration.length());
             self.nodes.pause(began).await;
         }
-        self.volumes.stubs().finish_restoration(restoration).await.map_err(text)
+        self.volumes.stubs().finish_rehydration(rehydration).await.map_err(text)
     }
 }

@@ -30,7 +30,7 @@ pub struct KnownDatacenters {
     /// The datacenters that are leaving. This one may be among them.
     pub leaving: BTreeSet<DatacenterId>,
     /// The number of datacenters with which the cluster began.
-    pub founders: usize,
+    pub initial_count: usize,
     /// These get mirrors only where a replica code can't be met without them.
     pub without_copies: BTreeSet<DatacenterId>,
     /// Set by `only`: these members get a mirror, and no others, whatever the replica code says.
@@ -87,7 +87,7 @@ impl KnownDatacenters {
 
     /// Whether the configured code, with `configured` mirrors, means that every datacenter keeps a copy.
     fn is_everywhere(&self, configured: u8) -> bool {
-        (1..=usize::from(configured) + 1).contains(&self.founders) && !Planted::JoinerStaysEmpty.is_enabled()
+        (1..=usize::from(configured) + 1).contains(&self.initial_count) && !Planted::JoinerStaysEmpty.is_enabled()
     }
 
     /// The number of mirrors of the default code of `own`, and whether a further datacenter would raise it.
@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_default_of_every_datacenter_includes_those_that_join() {
-        let grown = KnownDatacenters { founders: 2, without_copies: [dc(3)].into(), ..known(&[1, 2, 3, 4], 0, false) };
+        let grown =
+            KnownDatacenters { initial_count: 2, without_copies: [dc(3)].into(), ..known(&[1, 2, 3, 4], 0, false) };
         assert_eq!((grown.default_mirrors(dc(1), 1), grown.default_mirrors(dc(3), 1)), ((2, true), (3, true)));
         assert_eq!(grown.default_mirrors(dc(1), 0), (0, false), "the cluster has never copied everywhere");
         let plan = |record| grown.plan(dc(1), &record, (2, true), true);

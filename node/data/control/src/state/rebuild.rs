@@ -1,6 +1,6 @@
-//! A datacenter that has lost all of its disks is "founded again": it restarts empty, and recovers its data from the
-//! other datacenters. Its control group (the raft group that stores the volume registry) then records which ids must
-//! not be issued, and which volumes of this datacenter have mirrors in other datacenters.
+//! A datacenter that has lost all of its disks is "bootstrapped again": it restarts empty, and recovers its data from
+//! the other datacenters. Its control group (the raft group that stores the volume registry) then records which ids
+//! must not be issued, and which volumes of this datacenter have mirrors in other datacenters.
 //!
 //! The incarnation is a counter that increases whenever the datacenter starts new replication logs, as it does after
 //! losing its disks. After the loss, no local state shows which volume ids and needle keys (the ids of stored blobs)
@@ -21,7 +21,7 @@ use super::machine::{Failure, put, put_state};
 use super::records::{ControlState, REBUILD_KEY, Row, VolumeRecord, VolumeState, node_key, volume_key};
 use super::renewal::{KEYS_SKIPPED, VOLUMES_SKIPPED};
 
-/// The progress of a datacenter that was founded again.
+/// The progress of a datacenter that was bootstrapped again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RebuildStage {
     /// The volumes that other datacenters mirror are not registered yet. No new volume may be created in this stage.
@@ -37,7 +37,7 @@ pub enum RebuildStage {
 pub struct RebuildRecord {
     /// The first incarnation of the datacenter's logs since the loss.
     pub incarnation: Incarnation,
-    /// When the datacenter was founded again, according to the clock of the node that proposed `FoundAgain`.
+    /// When the datacenter was bootstrapped again, according to the clock of the node that proposed `FoundAgain`.
     pub began: Timestamp,
     pub stage: RebuildStage,
 }
@@ -47,26 +47,26 @@ pub struct RebuildRecord {
 pub enum Renewal {
     /// The disk of its only node was restored from an older copy.
     WentBack(Incarnation),
-    /// All of its disks were lost, and it is founded again.
-    FoundedAgain(Incarnation),
+    /// All of its disks were lost, and it is bootstrapped again.
+    BootstrappedAgain(Incarnation),
 }
 
 impl Renewal {
     pub fn incarnation(self) -> Incarnation {
         match self {
-            Self::WentBack(incarnation) | Self::FoundedAgain(incarnation) => incarnation,
+            Self::WentBack(incarnation) | Self::BootstrappedAgain(incarnation) => incarnation,
         }
     }
 
     pub(crate) fn command(self, node: NodeId, now: Timestamp) -> Command {
         match self {
             Self::WentBack(incarnation) => Command::Renew { node, incarnation },
-            Self::FoundedAgain(incarnation) => Command::FoundAgain { incarnation, began: now },
+            Self::BootstrappedAgain(incarnation) => Command::FoundAgain { incarnation, began: now },
         }
     }
 }
 
-/// Records that the datacenter was founded again, and skips the ids of earlier incarnations. Every node sends this
+/// Records that the datacenter was bootstrapped again, and skips the ids of earlier incarnations. Every node sends this
 /// command, but it takes effect once per incarnation. If the nodes send different incarnations, the greatest
 /// incarnation is used.
 pub(crate) fn found_again(
@@ -187,7 +187,7 @@ mod tests {
         Response::decode(&response).unwrap()
     }
 
-    fn founded_again(incarnation: u32) -> MemoryKv {
+    fn bootstrapped_again(incarnation: u32) -> MemoryKv {
         let mut kv = MemoryKv::new();
         let [name, rack, s3, rest, grpc, bulk] = [(); 6].map(|()| "a".to_owned());
         let info = NodeInfo { name: name.parse().unwrap(), rack, s3, rest, grpc, bulk };
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn no_id_of_an_earlier_incarnation_is_issued_again() {
-        let (first, second) = (founded_again(1), founded_again(2));
+        let (first, second) = (bootstrapped_again(1), bootstrapped_again(2));
         let state = |kv: &MemoryKv| Registry::load(kv).unwrap().state;
         assert!(state(&second).next_key >= state(&first).next_key + KEYS_SKIPPED, "incarnations share a range");
         assert!(state(&second).next_volume >= state(&first).next_volume + VOLUMES_SKIPPED);
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn the_first_key_of_an_incarnation_is_above_all_earlier_keys() {
-        let mut kv = founded_again(1);
+        let mut kv = bootstrapped_again(1);
         let first = |kv: &MemoryKv, incarnation| Registry::load(kv).unwrap().first_key_since(Incarnation(incarnation));
         let next = |kv: &MemoryKv| Registry::load(kv).unwrap().state.next_key;
         assert_eq!((first(&kv, 1).map(|key| key.0), first(&kv, 2)), (Some(next(&kv)), None));
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn the_stage_never_goes_back() {
-        let mut kv = founded_again(1);
+        let mut kv = bootstrapped_again(1);
         let advance = |kv: &mut MemoryKv, incarnation, to| {
             commit(kv, Command::AdvanceRebuild { incarnation: Incarnation(incarnation), to })
         };

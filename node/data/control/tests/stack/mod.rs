@@ -10,8 +10,8 @@ use bytes::Bytes;
 use meridian_control::{
     Command, CommittedLengths, Control, ControlConfig, ControlError, ControlMachine, NodeInfo, Response, VolumeState,
 };
-use meridian_env::disk::FaultDisk;
-use meridian_env::{ClockConfig, Disk, HybridClock, RealDisk, SystemClock, entropy};
+use meridian_env::disk::FaultFileSystem;
+use meridian_env::{ClockConfig, FileSystem, HybridClock, RealFileSystem, SystemClock, entropy};
 use meridian_raft::{Group, HostConfig, PeerChannels, RaftHost};
 use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
 use meridian_store::{GroupId, SharedMemory, Store};
@@ -30,7 +30,7 @@ pub struct Stack {
     pub clock: Arc<HybridClock>,
     pub volumes: Arc<VolumeSet>,
     /// The disk of the volumes.
-    pub disk: Arc<FaultDisk>,
+    pub disk: Arc<FaultFileSystem>,
     host: Arc<RaftHost>,
 }
 
@@ -112,7 +112,7 @@ fn config(boot_counter: u64) -> ControlConfig {
 fn open(
     directory: &Path,
     options: VolumeOptions,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
 ) -> (Arc<RaftHost>, Arc<HybridClock>, Arc<VolumeSet>) {
     let memory = SharedMemory::new(8 << 20, 8 << 20);
     let store = Store::open(&directory.join("db"), &memory).unwrap();
@@ -159,7 +159,7 @@ impl Stack {
         boot_counter: u64,
         options: VolumeOptions,
     ) -> Result<Self, ControlError> {
-        let disk = FaultDisk::new(RealDisk::new());
+        let disk = FaultFileSystem::new(RealFileSystem::new());
         let (host, clock, volumes) = open(directory, options, disk.clone());
         let (replicas, workers) = (replicas(boot_counter, &volumes), Workers::for_tests());
         match Control::start(config(boot_counter), host.clone(), clock.clone(), replicas, &workers).await {
@@ -203,7 +203,7 @@ impl Stack {
 /// Proposes commands directly to the raft group, without a `Control`, to simulate a node that stopped in the middle of
 /// an operation.
 pub async fn propose_raw(directory: &Path, boot_counter: u64, commands: impl IntoIterator<Item = Command>) {
-    let (host, _clock, volumes) = open(directory, VolumeOptions::default(), RealDisk::new());
+    let (host, _clock, volumes) = open(directory, VolumeOptions::default(), RealFileSystem::new());
     let machine = Arc::new(ControlMachine::new(datacenter(1)));
     let group: Group = host.start_group(GroupId::CONTROL, machine, BTreeSet::from([NODE])).await.unwrap();
     let mut leadership = group.leadership();

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{ClockConfig, Disk, HybridClock, RealDisk, SystemClock};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
+use meridian_env::{ClockConfig, FileSystem, HybridClock, RealFileSystem, SystemClock};
 use meridian_replicas::{
     FileHolders, NodeAddress, Placement, ReplicaDirectory, ReplicaError, ReplicaTimings, Replicas, ReplicasConfig,
     Stage,
@@ -117,7 +117,7 @@ impl ReplicaDirectory for Directory {
 
 pub struct Node {
     pub replicas: Replicas,
-    pub disk: Arc<FaultDisk>,
+    pub disk: Arc<FaultFileSystem>,
     pub port: Port,
 }
 
@@ -185,7 +185,7 @@ impl Cluster {
     /// A client that claims to be `node` and serves no requests. It is used for calls with another identity or epoch.
     pub fn stranger(&self, node: NodeId, identity: Identity, cluster: ClusterId) -> Replicas {
         let directory = tempfile::tempdir().unwrap();
-        let volumes = VolumeSet::open(directory.path(), RealDisk::new(), clock()).unwrap();
+        let volumes = VolumeSet::open(directory.path(), RealFileSystem::new(), clock()).unwrap();
         let local = LocalNode { cluster, datacenter: datacenter(), node };
         let config = ReplicasConfig { local, boot_counter: 999, timings: timings(self.acknowledge_max) };
         let replicas = Replicas::new(config, Some(identity), volumes, &Workers::for_tests());
@@ -204,7 +204,7 @@ impl Cluster {
 
     pub async fn boot(&mut self, node: NodeId) {
         self.lives += 1;
-        let disk = FaultDisk::new(RealDisk::new());
+        let disk = FaultFileSystem::new(RealFileSystem::new());
         let volumes = VolumeSet::open(&self.path(node), disk.clone(), clock()).unwrap();
         let local = LocalNode { cluster: CLUSTER, datacenter: datacenter(), node };
         let config = ReplicasConfig { local, boot_counter: self.lives, timings: timings(self.acknowledge_max) };
@@ -365,5 +365,5 @@ fn timings(acknowledge_max: Duration) -> ReplicaTimings {
 pub fn clock() -> Arc<HybridClock> {
     let config = ClockConfig { skew_ms_max: 500 };
     let path = std::path::Path::new("/clock.bound");
-    HybridClock::open_on(&*SimulatedDisk::new(), path, Arc::new(SystemClock::new()), config).unwrap()
+    HybridClock::open_on(&*SimulatedFileSystem::new(), path, Arc::new(SystemClock::new()), config).unwrap()
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use meridian_env::disk::{read_file, replace_file};
-use meridian_env::{Disk, DiskError};
+use meridian_env::{DiskError, FileSystem};
 use meridian_types::{DiskId, RecordKind, VolumeId, decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,7 @@ pub(crate) struct DiskRecord {
 
 impl DiskList {
     /// Reads the list in a node's data directory. `None` if the node has never had one.
-    pub(crate) fn read(disk: &dyn Disk, data: &Path) -> Result<Option<Self>, DiskError> {
+    pub(crate) fn read(disk: &dyn FileSystem, data: &Path) -> Result<Option<Self>, DiskError> {
         let mut outcome = Ok(None);
         for path in COPIES.map(|name| data.join(name)) {
             match read_file(disk, &path).map(|bytes| decode_record(RecordKind::DiskList, VERSION, &bytes)) {
@@ -56,7 +56,7 @@ impl DiskList {
         outcome
     }
 
-    pub(crate) fn write(&self, disk: &dyn Disk, data: &Path) -> Result<(), DiskError> {
+    pub(crate) fn write(&self, disk: &dyn FileSystem, data: &Path) -> Result<(), DiskError> {
         let bytes = encode_record(RecordKind::DiskList, VERSION, self);
         COPIES.iter().try_for_each(|name| replace_file(disk, &data.join(name), &bytes))
     }
@@ -75,19 +75,19 @@ pub(crate) struct DiskIdentity {
 
 impl DiskIdentity {
     /// Reads the file from the device, not from the page cache.
-    pub(crate) fn read(disk: &dyn Disk, directory: &Path) -> Result<Self, DiskError> {
+    pub(crate) fn read(disk: &dyn FileSystem, directory: &Path) -> Result<Self, DiskError> {
         let path = directory.join(IDENTITY);
         disk.open(&path)?.drop_cached(0, meridian_env::disk::HOLE_ALIGNMENT);
         decode_record(RecordKind::DiskIdentity, VERSION, &read_file(disk, &path)?)
             .map_err(|error| invalid(&path, &error.to_string()))
     }
 
-    pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> Result<(), DiskError> {
+    pub(crate) fn write(&self, disk: &dyn FileSystem, directory: &Path) -> Result<(), DiskError> {
         replace_file(disk, &directory.join(IDENTITY), &encode_record(RecordKind::DiskIdentity, VERSION, self))
     }
 
     /// Fails unless `directory` has this identity (no-identity-no-writes).
-    pub(crate) fn check(&self, disk: &dyn Disk, directory: &Path) -> Result<(), DiskError> {
+    pub(crate) fn check(&self, disk: &dyn FileSystem, directory: &Path) -> Result<(), DiskError> {
         match Self::read(disk, directory)? {
             found if found == *self => Ok(()),
             Self { id, owner } => Err(invalid(directory, &format!("it is another disk: {:016x} of {owner}", id.0))),
@@ -97,7 +97,7 @@ impl DiskIdentity {
 
 #[cfg(test)]
 mod tests {
-    use meridian_env::disk::SimulatedDisk;
+    use meridian_env::disk::SimulatedFileSystem;
 
     use super::*;
 
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (disk, root) = (SimulatedDisk::new(), Path::new("/"));
+        let (disk, root) = (SimulatedFileSystem::new(), Path::new("/"));
         list().write(&*disk, root).unwrap();
         DiskIdentity { id: DiskId(7), owner: "n".to_owned() }.write(&*disk, root).unwrap();
         let unchecked = |name| disk.content(&root.join(name)).unwrap().split_last_chunk::<4>().unwrap().0.to_vec();
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_list_survives_one_damaged_copy_and_is_never_taken_for_absent() {
-        let (disk, root) = (SimulatedDisk::new(), Path::new("/"));
+        let (disk, root) = (SimulatedFileSystem::new(), Path::new("/"));
         assert_eq!(DiskList::read(&*disk, root).unwrap(), None);
         list().write(&*disk, root).unwrap();
         disk.corrupt(&root.join(COPIES[0]), |bytes| bytes[3] ^= 1);

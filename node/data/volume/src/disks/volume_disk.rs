@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use meridian_env::disk::HOLE_ALIGNMENT;
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::Planted;
 use parking_lot::{Mutex, RwLock};
 
@@ -89,7 +89,7 @@ impl VolumeDisk {
         self.disk.read().directory.join(name)
     }
 
-    fn change<T>(&self, change: impl FnOnce(&dyn Disk) -> Result<T, DiskError>) -> Result<T, DiskError> {
+    fn change<T>(&self, change: impl FnOnce(&dyn FileSystem) -> Result<T, DiskError>) -> Result<T, DiskError> {
         let is_closed = self.is_closed.read();
         self.check_open(*is_closed)?;
         let disk = self.current();
@@ -197,7 +197,7 @@ impl VolumeDisk {
 }
 
 /// Makes `bytes` the durable end of a file from `offset` on, and reads them back. Blocks of zeros become holes.
-fn write_end(disk: &dyn Disk, path: &Path, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+fn write_end(disk: &dyn FileSystem, path: &Path, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
     let file = match disk.open(path) {
         Err(error) if error.is_not_found() => disk.create(path)?,
         opened => opened?,
@@ -225,7 +225,7 @@ fn write_end(disk: &dyn Disk, path: &Path, offset: u64, bytes: &[u8]) -> Result<
     if seen == bytes { Ok(()) } else { Err(invalid(path, "it differs from what was just written")) }
 }
 
-impl Disk for VolumeDisk {
+impl FileSystem for VolumeDisk {
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
         let name = name_of(path);
         self.change(|disk| {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::NeedleKey;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -45,7 +45,7 @@ struct Waiting {
 
 /// The open journal.
 pub(crate) struct DeleteJournal {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn FileSystem>,
     path: PathBuf,
     header: FileHeader,
     waiting: Mutex<Vec<Waiting>>,
@@ -113,7 +113,7 @@ impl DeleteJournal {
     /// # Errors
     /// A `DiskError` if the file cannot be read, or if the journal ends before `from`.
     pub(crate) fn load(
-        disk: Arc<dyn Disk>,
+        disk: Arc<dyn FileSystem>,
         path: PathBuf,
         header: FileHeader,
         from: DeletesPoint,
@@ -342,7 +342,7 @@ fn read_entries(
 
 #[cfg(test)]
 mod tests {
-    use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
+    use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
     use meridian_types::{DatacenterId, FileGeneration, VolumeId};
 
     use super::*;
@@ -355,7 +355,7 @@ mod tests {
         FileHeader { identity, code: "000".parse().unwrap() }
     }
 
-    fn load(disk: &Arc<impl Disk>) -> LoadedDeletes {
+    fn load(disk: &Arc<impl FileSystem>) -> LoadedDeletes {
         DeleteJournal::load(disk.clone(), PathBuf::from(PATH), header(), DeletesPoint::default()).unwrap()
     }
 
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn acknowledged_deletes_survive_a_power_cut() {
         for seed in 0..200 {
-            let disk = SimulatedDisk::new();
+            let disk = SimulatedFileSystem::new();
             let journal = load(&disk).journal;
             disk.cut_power_after(seed % 17);
             let responded = (1..100).take_while(|key| delete(&journal, *key).is_ok()).count();
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn one_flush_completes_all_waiting_deletes() {
-        let disk = FaultDisk::new(SimulatedDisk::new());
+        let disk = FaultFileSystem::new(SimulatedFileSystem::new());
         let journal = load(&disk).journal;
         delete(&journal, 1).unwrap();
         // Allow only one more sync, so that all deletes must share it.
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn damaged_entries_are_counted_and_valid_entries_are_kept() {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let journal = load(&disk).journal;
         (1..=5).for_each(|key| delete(&journal, key).unwrap());
         disk.corrupt(Path::new(PATH), |bytes| bytes[64 + 32 + 9] ^= 1);

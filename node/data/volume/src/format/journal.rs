@@ -32,7 +32,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use meridian_env::disk::replace_file;
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::{NeedleKey, Timestamp};
 
 use crate::DamagedRange;
@@ -110,7 +110,7 @@ pub(crate) struct Loaded {
 
 impl IndexJournal {
     /// Creates a journal. The file and its name are durable when the call returns.
-    pub(crate) fn create(disk: &dyn Disk, path: &Path, header: &FileHeader) -> Result<Self, DiskError> {
+    pub(crate) fn create(disk: &dyn FileSystem, path: &Path, header: &FileHeader) -> Result<Self, DiskError> {
         replace_file(disk, path, &file_header::encode(FileKind::Index, header))?;
         Ok(Self { file: disk.open(path)?, identity: header.identity, end: JournalPoint::START, pending: Vec::new() })
     }
@@ -120,9 +120,9 @@ impl IndexJournal {
     /// journal.
     ///
     /// # Errors
-    /// `Disk`, also if the journal ends before `from`.
+    /// `FileSystem`, also if the journal ends before `from`.
     pub(crate) fn load(
-        disk: &dyn Disk,
+        disk: &dyn FileSystem,
         path: &Path,
         header: &FileHeader,
         from: JournalPoint,
@@ -171,7 +171,7 @@ impl IndexJournal {
     /// Visits the needles in their order, up to the first invalid block. Returns the offset up to which the journal
     /// covers the volume file, and the damaged ranges that the journal lists. Changes nothing.
     pub(crate) fn visit(
-        disk: &dyn Disk,
+        disk: &dyn FileSystem,
         path: &Path,
         header: &FileHeader,
         visit: &mut dyn FnMut(Entry),
@@ -261,7 +261,7 @@ impl IndexJournal {
     pub(crate) fn replace(
         mut self,
         before: &mut Self,
-        disk: &dyn Disk,
+        disk: &dyn FileSystem,
         (draft, path): (&Path, &Path),
     ) -> Result<(), DiskError> {
         self.sync()?;
@@ -309,7 +309,7 @@ pub(crate) struct JournalReader {
 
 impl JournalReader {
     /// Returns `None` if the file is not the journal of this volume.
-    pub(crate) fn open(disk: &dyn Disk, path: &Path, header: &FileHeader) -> Result<Option<Self>, DiskError> {
+    pub(crate) fn open(disk: &dyn FileSystem, path: &Path, header: &FileHeader) -> Result<Option<Self>, DiskError> {
         let file = disk.open(path)?;
         let found = file_header::read(FileKind::Index, &*file)?;
         if found.as_ref() == Ok(header) {

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use parking_lot::RwLock;
 
 use crate::format::file_header::{FileHeader, VOLUME_HEADER_SIZE};
@@ -39,7 +39,7 @@ pub(crate) struct PackedNames {
 }
 
 impl PackedNames {
-    pub(crate) fn remove(&self, disk: &dyn Disk) -> Result<(), DiskError> {
+    pub(crate) fn remove(&self, disk: &dyn FileSystem) -> Result<(), DiskError> {
         // Remove the tables first, because a table marks the packed data as complete.
         self.places.iter().try_for_each(|path| disk.remove(path))?;
         disk.remove(&self.data)
@@ -97,7 +97,11 @@ pub(crate) struct VolumeFile {
 
 impl Packed {
     /// Opens a packed file. Returns `None` if it is missing or unfinished.
-    pub(crate) fn open(disk: &dyn Disk, names: &PackedNames, header: &FileHeader) -> Result<Option<Self>, DiskError> {
+    pub(crate) fn open(
+        disk: &dyn FileSystem,
+        names: &PackedNames,
+        header: &FileHeader,
+    ) -> Result<Option<Self>, DiskError> {
         let mut places = Vec::new();
         for path in &names.places {
             places.extend(SortedIndex::open(disk, path, header)?);

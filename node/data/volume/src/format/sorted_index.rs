@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::{NeedleKey, Timestamp};
 
 use crate::error::invalid;
@@ -84,7 +84,7 @@ pub(crate) struct SortedIndex {
 
 impl SortedIndex {
     /// Opens the file at `path`; `None` if it is missing, unfinished or damaged.
-    pub(crate) fn open(disk: &dyn Disk, path: &Path, header: &FileHeader) -> Result<Option<Self>, DiskError> {
+    pub(crate) fn open(disk: &dyn FileSystem, path: &Path, header: &FileHeader) -> Result<Option<Self>, DiskError> {
         let file = match disk.open(path) {
             Err(error) if error.is_not_found() => return Ok(None),
             opened => opened?,
@@ -132,7 +132,7 @@ impl SortedIndex {
     /// The live needle with this key. Reads one page.
     ///
     /// # Errors
-    /// `Disk`, also for damage.
+    /// `FileSystem`, also for damage.
     pub(crate) fn get(&self, key: NeedleKey) -> Result<Option<NeedleLocation>, DiskError> {
         let Some(number) = self.page_of(key) else { return Ok(None) };
         Ok(self.search(number, &self.read(number)?, key).map(|(_, place)| place))
@@ -214,7 +214,7 @@ impl SortedIndex {
     /// durable when this function returns. `more` must be sorted by key. If both contain a key, the needle of `more` is
     /// kept.
     pub(crate) fn write(
-        disk: &dyn Disk,
+        disk: &dyn FileSystem,
         path: &Path,
         header: &FileHeader,
         covered: Covered,
@@ -331,7 +331,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn create(disk: &dyn Disk, path: &Path, identity: FileIdentity) -> Result<Self, DiskError> {
+    fn create(disk: &dyn FileSystem, path: &Path, identity: FileIdentity) -> Result<Self, DiskError> {
         disk.remove(path)?; // a crash may have left a file with this name
         let (page, waiting, firsts, total) = (Vec::new(), Vec::new(), Vec::new(), Total::default());
         let position = position_of(0);

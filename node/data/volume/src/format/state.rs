@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use meridian_env::disk::{read_file, replace_file};
-use meridian_env::{Disk, DiskError};
+use meridian_env::{DiskError, FileSystem};
 use meridian_types::{
     Epoch, FileGeneration, RecordError, RecordKind, ReplicaCode, VolumeId, decode_record, encode_record,
 };
@@ -53,11 +53,11 @@ impl VolumeState {
     }
 
     /// Writes the state file. The file is durable when the call returns.
-    pub(crate) fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+    pub(crate) fn write(&self, disk: &dyn FileSystem, path: &Path) -> Result<(), DiskError> {
         replace_file(disk, path, &self.encode())
     }
 
-    pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Result<Self, RecordError>, DiskError> {
+    pub(crate) fn read(disk: &dyn FileSystem, path: &Path) -> Result<Result<Self, RecordError>, DiskError> {
         Ok(Self::decode(&read_file(disk, path)?))
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use meridian_env::{Disk, DiskFile};
+use meridian_env::{DiskFile, FileSystem};
 use meridian_types::{NeedleKey, VolumeId};
 
 use crate::disks::blocking;
@@ -61,7 +61,7 @@ impl VolumeSet {
     /// needles are checked by `VolumeCheck::step`, which may be called at any later time.
     ///
     /// # Errors
-    /// `FileMissing`: see `restore_file`; `NoSuchVolume`; `Disk`.
+    /// `FileMissing`: see `rewrite_file`; `NoSuchVolume`; `FileSystem`.
     pub async fn check(self: &Arc<Self>, volume: VolumeId, offset: u64) -> Result<VolumeCheck, VolumeError> {
         let (set, volume) = (Arc::clone(self), self.opened(volume)?);
         blocking(move || {
@@ -115,7 +115,7 @@ impl VolumeSet {
     /// Makes the list of a volume's damaged ranges durable, so that it survives a restart.
     ///
     /// # Errors
-    /// `NoSuchVolume`, `Disk`.
+    /// `NoSuchVolume`, `FileSystem`.
     pub async fn record_damage(&self, volume: VolumeId) -> Result<(), VolumeError> {
         let volume = self.opened(volume)?;
         blocking(move || {
@@ -131,7 +131,7 @@ impl VolumeSet {
     /// unknown, because the journal does not list these needles.
     ///
     /// # Errors
-    /// `NoSuchVolume`, `DiskFull`, `Disk`.
+    /// `NoSuchVolume`, `DiskFull`, `FileSystem`.
     pub async fn rebuild_index(&self, volume: VolumeId) -> Result<(), VolumeError> {
         let volume = self.opened(volume)?;
         blocking(move || rebuild_index(&volume)).await
@@ -167,7 +167,7 @@ impl VolumeCheck {
     /// checked.
     ///
     /// # Errors
-    /// `FileMissing`, `Disk`; `ShuttingDown`.
+    /// `FileMissing`, `FileSystem`; `ShuttingDown`.
     pub async fn step(mut self, size_max: u64) -> Result<(Self, Option<CheckedPart>), VolumeError> {
         blocking(move || {
             let part = self.check_part(size_max)?;

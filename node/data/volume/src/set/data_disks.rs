@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meridian_env::{Disk, DiskError, entropy, says_no_space};
+use meridian_env::{DiskError, FileSystem, entropy, says_no_space};
 use meridian_topology::APPEND_ROOM_BYTES;
 use meridian_types::{DiskId, Planted, VolumeId};
 
@@ -34,7 +34,7 @@ pub struct DiskSetup {
     /// Names the cluster, the datacenter and the node. It is written to each disk, and must never change.
     pub owner: String,
     /// Returns a handle of the file system with a failure state of its own.
-    pub new_handle: Box<dyn Fn() -> Arc<dyn Disk> + Send + Sync>,
+    pub new_handle: Box<dyn Fn() -> Arc<dyn FileSystem> + Send + Sync>,
 }
 
 /// The state of a disk.
@@ -315,7 +315,7 @@ impl DataDisks<'_> {
     /// waits for a data disk. Call it regularly.
     ///
     /// # Errors
-    /// `Disk` if the list can't be written.
+    /// `FileSystem` if the list can't be written.
     pub fn close_failed_disks(&self) -> Result<(), VolumeError> {
         let table = self.table();
         for (record, disk) in table.working().filter(|_| table.is_stored) {
@@ -382,7 +382,7 @@ impl DataDisks<'_> {
     /// a disk that is in use, only the given settings change. Durable on return.
     ///
     /// # Errors
-    /// `DiskRefused` says what is wrong with the directory; `Disk`.
+    /// `DiskRefused` says what is wrong with the directory; `FileSystem`.
     pub fn add_disk(&self, path: &Path, disk_type: Option<String>, device: Option<String>) -> Result<(), VolumeError> {
         let _command = self.set.commanding.lock();
         let (table, path) = (self.table(), Some(path).filter(|path| *path != self.set.setup.data()));
@@ -479,7 +479,7 @@ impl DataDisks<'_> {
     /// Begins to drain a disk for `reason`, or ends that with `None`. Durable on return.
     ///
     /// # Errors
-    /// `DiskRefused` if no other disk could take the files; `Disk`.
+    /// `DiskRefused` if no other disk could take the files; `FileSystem`.
     pub fn drain_disk(&self, id: DiskId, reason: Option<String>) -> Result<(), VolumeError> {
         let mut outcome = Err(refused("no other disk of this node can take its files; add one, or drain the node"));
         self.change_table(|table| {
@@ -494,7 +494,7 @@ impl DataDisks<'_> {
     /// Removes a drained disk from the list or, with `is_lost`, a failed one with whatever it holds. Durable on return.
     ///
     /// # Errors
-    /// `DiskRefused` if the disk is in another state; `Disk`.
+    /// `DiskRefused` if the disk is in another state; `FileSystem`.
     pub fn remove_disk(&self, id: DiskId, is_lost: bool) -> Result<(), VolumeError> {
         let (_command, table) = (self.set.commanding.lock(), self.table());
         let (record, disk) = table.get(id)?;

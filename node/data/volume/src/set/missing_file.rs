@@ -9,7 +9,7 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::VolumeId;
 
 use crate::disks::blocking;
@@ -25,8 +25,8 @@ impl VolumeSet {
     /// lost. In that case this node no longer has the volume, and may copy it again from another node.
     ///
     /// # Errors
-    /// `Unsealed`: the volume has to be sealed first; `DiskFull`, `Disk`.
-    pub async fn restore_file(self: &Arc<Self>, volume: VolumeId) -> Result<bool, VolumeError> {
+    /// `Unsealed`: the volume has to be sealed first; `DiskFull`, `FileSystem`.
+    pub async fn rewrite_file(self: &Arc<Self>, volume: VolumeId) -> Result<bool, VolumeError> {
         let (set, volume) = (Arc::clone(self), self.opened(volume)?);
         blocking(move || {
             let is_sealed = matches!(volume.tail.lock().phase, Phase::Sealed { .. });

@@ -33,7 +33,7 @@ pub struct NeedleList {
 }
 
 /// The file that is being written to replace a stub. If it is dropped, the stub stays.
-pub struct Restoration {
+pub struct Rehydration {
     stub: Arc<Volume>,
     file: Option<Arc<Volume>>,
 }
@@ -167,7 +167,7 @@ impl Stubs<'_> {
     ///
     /// # Errors
     /// `NoSuchVolume`; `Exists` if the file is no stub; `DiskFull`, `Disk`.
-    pub async fn begin_restoration(&self, volume: VolumeId) -> Result<Restoration, VolumeError> {
+    pub async fn begin_rehydration(&self, volume: VolumeId) -> Result<Rehydration, VolumeError> {
         let stub = Some(self.set.opened(volume)?).filter(|it| it.disk.is_stub).ok_or(VolumeError::Exists(volume))?;
         let set = self.set.shared();
         blocking(move || {
@@ -175,7 +175,7 @@ impl Stubs<'_> {
             let disk = VolumeDisk::new(&set.data_disks().disk_for(header)?, &stub.disk.stem);
             let file = Arc::new(set.stubs().create_empty(&disk, &header, copy_role(&stub))?);
             drop(creating);
-            let begun = Restoration { file: Some(Arc::clone(&file)), stub };
+            let begun = Rehydration { file: Some(Arc::clone(&file)), stub };
             file.check_room(begun.stub.space().live_bytes)?;
             pass_deletes(&begun.stub, &file).map(|()| begun)
         })
@@ -186,15 +186,15 @@ impl Stubs<'_> {
     ///
     /// # Errors
     /// `NotCovered` if the file misses a live needle; `Disk`. The stub then stays.
-    pub async fn finish_restoration(&self, mut restoration: Restoration) -> Result<(), VolumeError> {
+    pub async fn finish_rehydration(&self, mut rehydration: Rehydration) -> Result<(), VolumeError> {
         let set = self.set.shared();
         blocking(move || {
-            let (stub, file) = (Arc::clone(&restoration.stub), restoration.file());
+            let (stub, file) = (Arc::clone(&rehydration.stub), rehydration.file());
             let list =
                 NeedleList { needles: Arc::new(live(&file)?), length: file.committed(), newest: Timestamp::ZERO };
             check_covered(&stub, &list)?;
             let replaced = set.stubs().replace(&stub, &file);
-            restoration.file.take_if(|file| set.opened(file.id()).is_ok_and(|used| Arc::ptr_eq(&used, file)));
+            rehydration.file.take_if(|file| set.opened(file.id()).is_ok_and(|used| Arc::ptr_eq(&used, file)));
             replaced
         })
         .await
@@ -234,7 +234,7 @@ impl Stubs<'_> {
     }
 }
 
-impl Restoration {
+impl Rehydration {
     fn file(&self) -> Arc<Volume> {
         Arc::clone(self.file.as_ref().expect("it is taken only at the end"))
     }
@@ -254,7 +254,7 @@ impl Restoration {
     }
 }
 
-impl Drop for Restoration {
+impl Drop for Rehydration {
     fn drop(&mut self) {
         let _ = self.file.as_deref().map(discard); // if this fails, the next start removes it
     }

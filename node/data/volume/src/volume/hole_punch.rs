@@ -151,8 +151,8 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     Ok(())
 }
 
-/// Syncs the file and measures its holes. Uses blocking I/O. The sync is needed because `OnDemandDisk`, which closes
-/// idle files, keeps a file open while it has unsynced writes.
+/// Syncs the file and measures its holes. Uses blocking I/O. The sync is needed because `OnDemandFileSystem`, which
+/// closes idle files, keeps a file open while it has unsynced writes.
 fn finish(volume: &Volume) -> Result<(), VolumeError> {
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;
     volume.measure()?;
@@ -203,7 +203,7 @@ mod tests {
     use std::path::Path;
 
     use bytes::Bytes;
-    use meridian_env::disk::SimulatedDisk;
+    use meridian_env::disk::SimulatedFileSystem;
     use meridian_env::{ClockConfig, HybridClock, SystemClock};
     use meridian_types::{Cookie, DatacenterId, Epoch, Fid, FileGeneration, NeedleKey, VolumeId};
 
@@ -215,12 +215,12 @@ mod tests {
     #[tokio::test]
     async fn a_hole_in_a_live_needle_is_found_by_reading_it() {
         let clock = HybridClock::open_on(
-            &*SimulatedDisk::new(),
+            &*SimulatedFileSystem::new(),
             Path::new("/clock.bound"),
             Arc::new(SystemClock::new()),
             ClockConfig { skew_ms_max: 500 },
         );
-        let set = VolumeSet::open(Path::new("/volumes"), SimulatedDisk::new(), clock.unwrap()).unwrap();
+        let set = VolumeSet::open(Path::new("/volumes"), SimulatedFileSystem::new(), clock.unwrap()).unwrap();
         let volume = VolumeId::new(1, DatacenterId::new(1).unwrap()).unwrap();
         let code = "100".parse().unwrap();
         set.create(VolumeHeader { volume, generation: FileGeneration(0), epoch: Epoch(1), code }).unwrap();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use meridian_env::disk::replace_file;
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use meridian_types::limits::VOLUME_SIZE_MAX;
 use meridian_types::{Epoch, Timestamp};
 use parking_lot::{Mutex, RwLock};
@@ -65,7 +65,7 @@ pub(crate) fn create(
 }
 
 /// Refuses to replace files that may hold needles.
-fn refuse_leftovers(disk: &dyn Disk, files: &Files) -> Result<(), VolumeError> {
+fn refuse_leftovers(disk: &dyn FileSystem, files: &Files) -> Result<(), VolumeError> {
     let bad = |path: &Path, reason: &str| {
         Err(VolumeError::BadFile { file: path.display().to_string(), reason: reason.to_owned() })
     };
@@ -82,7 +82,7 @@ fn refuse_leftovers(disk: &dyn Disk, files: &Files) -> Result<(), VolumeError> {
 }
 
 /// Whether there may be needles in the files of a volume.
-pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, DiskError> {
+pub(crate) fn holds_needles(disk: &dyn FileSystem, files: &Files) -> Result<bool, DiskError> {
     for path in [&files.data, &files.packed[0].data, &files.packed[1].data] {
         let length = match disk.open(path) {
             Err(error) if error.is_not_found() => continue,
@@ -98,7 +98,7 @@ pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, Disk
 /// Switches to the volume's packed file, if there is one. Packing frees the space of deleted needles by copying the
 /// other needles into such a file. A crash may have left a second packed file. That second file is not removed here,
 /// because it may hold the only intact copy of the needles. The next packing removes it.
-fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
+fn use_packed(disk: &dyn FileSystem, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
     let mut best: Option<Packed> = None;
     for names in &files.packed {
         if let Some(found) = Packed::open(disk, names, header)?
@@ -134,7 +134,7 @@ fn open_data(disk: &VolumeDisk, files: &Files) -> Result<Arc<dyn DiskFile>, Disk
 /// Opens a volume, and truncates a torn write at the end of its data file.
 ///
 /// # Errors
-/// `BadFile` when the volume cannot be identified; `Disk`.
+/// `BadFile` when the volume cannot be identified; `FileSystem`.
 pub(crate) fn open(disk: &Arc<VolumeDisk>, files: &Files, changes: &Arc<Changes>) -> Result<Volume, VolumeError> {
     let file = VolumeFile::new(open_data(disk, files)?);
     let data: Arc<dyn DiskFile> = file.clone();

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meridian_env::{Disk, DiskFile};
+use meridian_env::{DiskFile, FileSystem};
 use meridian_types::NeedleKey;
 
 use crate::disks::blocking;
@@ -93,7 +93,7 @@ impl Packing {
     /// The volume is then packed, unless it has grown or was repaired meanwhile.
     ///
     /// # Errors
-    /// `ShuttingDown`, `DiskFull`, `Disk`, `Failed`: the volume stays as it is.
+    /// `ShuttingDown`, `DiskFull`, `FileSystem`, `Failed`: the volume stays as it is.
     pub async fn step(mut self, size_max: u64) -> Result<Option<(Self, u64)>, VolumeError> {
         blocking(move || {
             if self.volume.tail.lock().stopping {
@@ -140,7 +140,7 @@ impl Packing {
     fn finish(&mut self) -> Result<(), VolumeError> {
         let volume = Arc::clone(&self.volume);
         {
-            // A volume can be reopened after a crash, or by `VolumeSet::restore_file`. It then uses any packed file
+            // A volume can be reopened after a crash, or by `VolumeSet::rewrite_file`. It then uses any packed file
             // that has a table, even if that file is out of date. So the volume must not be written between the
             // creation of the tables and the switch to the packed file. This lock blocks writes until the switch is
             // done or the tables are removed.

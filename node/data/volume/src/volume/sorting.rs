@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
-use meridian_env::{Disk, DiskError};
+use meridian_env::{DiskError, FileSystem};
 use parking_lot::MutexGuard;
 
 use crate::format::file_header::FileHeader;
@@ -54,7 +54,7 @@ impl Volume {
     /// Writes the index to a new sorted file, and switches to that file. This call blocks.
     ///
     /// # Errors
-    /// `Unsealed`; `DiskFull`, `Disk`: the index stays as it is.
+    /// `Unsealed`; `DiskFull`, `FileSystem`: the index stays as it is.
     pub(crate) fn sort_index(&self) -> Result<(), VolumeError> {
         let _one = self.locks.sorting.lock();
         if !self.may_sort() {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use meridian_env::RealDisk;
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
+use meridian_env::RealFileSystem;
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Cookie, Fid, NeedleKey, Timestamp};
 use meridian_volume::{BLOCK_SIZE, VOLUME_HEADER_SIZE, VolumeError, VolumeOptions, VolumeSet};
@@ -19,7 +19,7 @@ const LENGTHS: [usize; 10] = [0, 1, 7, 8, 4096, BLOCK_SIZE - 1, BLOCK_SIZE, BLOC
 #[tokio::test]
 async fn needles_of_all_sizes_are_readable_on_real_files_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let (clock, disk) = (clock(), RealDisk::new());
+    let (clock, disk) = (clock(), RealFileSystem::new());
     let set = VolumeSet::open(directory.path(), disk.clone(), clock.clone()).unwrap();
     set.create(header(1)).unwrap();
     let (mut end, mut stamp) = (VOLUME_HEADER_SIZE, Timestamp::ZERO);
@@ -50,7 +50,7 @@ async fn needles_of_all_sizes_are_readable_on_real_files_after_a_restart() {
 
 #[tokio::test]
 async fn small_needles_are_written_to_preallocated_space() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let file = || disk.content(&path(1, "data")).unwrap();
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
@@ -80,7 +80,7 @@ async fn small_needles_are_written_to_preallocated_space() {
 
 #[tokio::test]
 async fn wrong_cookies_and_unknown_keys_are_not_found() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     for (key, length) in [(1, 10), (2, 100_000)] {
@@ -102,7 +102,7 @@ async fn wrong_cookies_and_unknown_keys_are_not_found() {
 
 #[tokio::test]
 async fn a_full_volume_a_used_key_and_a_too_large_needle_are_rejected() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open_limited(&disk, &clock, VOLUME_HEADER_SIZE + 3 * 136);
     set.create(header(1)).unwrap();
     for key in 0..3 {
@@ -120,7 +120,7 @@ async fn a_full_volume_a_used_key_and_a_too_large_needle_are_rejected() {
 
 #[tokio::test]
 async fn volume_creation_is_idempotent() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     append(&set, 1, 1, 8).await.unwrap();
@@ -133,7 +133,7 @@ async fn volume_creation_is_idempotent() {
 
 #[tokio::test]
 async fn deleted_needles_stay_deleted_after_a_restart() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     for key in 0..20 {
@@ -174,7 +174,7 @@ async fn futures_join<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 
 #[tokio::test]
 async fn one_sync_completes_all_waiting_appends_in_order() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     disk.stall(".data");
@@ -212,7 +212,7 @@ async fn readers_and_a_mirror_get_correct_bytes_during_concurrent_appends() {
     const TASKS: u64 = 16;
     const EACH: u64 = 60;
     let directory = tempfile::tempdir().unwrap();
-    let (clock, disk) = (clock(), RealDisk::new());
+    let (clock, disk) = (clock(), RealFileSystem::new());
     let source = VolumeSet::open(&directory.path().join("a"), disk.clone(), clock.clone()).unwrap();
     let mirror = VolumeSet::open(&directory.path().join("b"), disk.clone(), clock.clone()).unwrap();
     source.create(header(1)).unwrap();
@@ -298,7 +298,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let directory = tempfile::tempdir().unwrap();
         let options = VolumeOptions::default();
-        let set = VolumeSet::open_with(directory.path(), RealDisk::new(), clock(), options).unwrap();
+        let set = VolumeSet::open_with(directory.path(), RealFileSystem::new(), clock(), options).unwrap();
         set.create(header(1)).unwrap();
         let whole = content(5, length);
         runtime.block_on(async {

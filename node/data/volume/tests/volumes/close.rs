@@ -1,13 +1,13 @@
 //! Tests the closed timestamp of a volume: the time up to which all appends are committed. Every later append gets a
 //! greater timestamp (closed-before-watermark).
 
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
 
 use crate::setup::{append, clock, header, open, volume};
 
 #[tokio::test]
 async fn appends_after_a_close_get_greater_timestamps() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     let mut changed = set.changed();
@@ -25,7 +25,7 @@ async fn appends_after_a_close_get_greater_timestamps() {
 
 #[tokio::test]
 async fn pending_appends_limit_the_closed_timestamp() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     set.create(header(2)).unwrap();
@@ -53,7 +53,7 @@ async fn pending_appends_limit_the_closed_timestamp() {
 
 #[tokio::test]
 async fn a_failed_volume_is_not_closed_until_it_is_sealed() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     let before = append(&set, 1, 1, 10).await.unwrap();

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{Disk, HybridClock, Random};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
+use meridian_env::{FileSystem, HybridClock, Random};
 use meridian_types::Timestamp;
 use meridian_volume::VolumeError;
 
@@ -34,7 +34,7 @@ fn length(random: &mut Random) -> usize {
     }
 }
 
-async fn check(seed: u64, disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, responded: &Acknowledged) {
+async fn check(seed: u64, disk: &Arc<SimulatedFileSystem>, clock: &Arc<HybridClock>, responded: &Acknowledged) {
     let set = open(disk, clock);
     let status = set.state(volume(1)).expect("the volume was created");
     assert_eq!((status.damaged, status.failed), (vec![], None), "seed {seed}");
@@ -58,7 +58,7 @@ async fn check(seed: u64, disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, r
 
 /// Tasks append and delete until the power fails.
 async fn live(
-    disk: &Arc<SimulatedDisk>,
+    disk: &Arc<SimulatedFileSystem>,
     clock: &Arc<HybridClock>,
     random: &mut Random,
     first_key: u64,
@@ -111,7 +111,7 @@ async fn acknowledged_needles_survive_any_power_cut() {
     let mut acknowledged = 0;
     for seed in 0..ROUNDS {
         let mut random = Random::new(seed);
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         open(&disk, &clock).create(header(1)).unwrap();
         let mut responded = Acknowledged::default();
         for life in 0..LIVES {
@@ -143,7 +143,7 @@ async fn a_power_cut_during_startup_loses_nothing() {
     let clock = clock();
     for seed in 0..150 {
         let mut random = Random::new(seed ^ 0x5eed);
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         open(&disk, &clock).create(header(1)).unwrap();
         let mut responded = Acknowledged::default();
         live(&disk, &clock, &mut random, 0, &mut responded).await;
@@ -164,7 +164,7 @@ async fn a_power_cut_during_creation_leaves_a_complete_volume_or_none() {
     let clock = clock();
     let mut created = 0;
     for seed in 0..200 {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let set = open(&disk, &clock);
         disk.cut_power_after(seed % 12);
         let responded = set.create(header(1)).is_ok();
@@ -185,7 +185,7 @@ async fn a_seal_can_be_repeated_after_a_power_cut() {
     let clock = clock();
     for seed in 0..150 {
         let mut random = Random::new(seed);
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let set = open(&disk, &clock);
         set.create(header(1)).unwrap();
         for key in 0..5 {
@@ -209,8 +209,8 @@ async fn a_seal_can_be_repeated_after_a_power_cut() {
 async fn data_reported_as_committed_at_startup_is_durable() {
     let clock = clock();
     for seed in 0..60 {
-        let inner = SimulatedDisk::new();
-        let disk = FaultDisk::new(inner.clone());
+        let inner = SimulatedFileSystem::new();
+        let disk = FaultFileSystem::new(inner.clone());
         let set = open(&disk, &clock);
         set.create(header(1)).unwrap();
         append(&set, 1, 1, 100).await.unwrap();

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use meridian_env::Disk;
+use meridian_env::FileSystem;
 use meridian_env::HybridClock;
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_types::NeedleKey;
 use meridian_volume::{VolumeError, VolumeSet};
 
@@ -15,7 +15,7 @@ use crate::setup::{append, assert_reads, clock, fid, header, open, path, volume}
 const SPAN: usize = 136;
 
 /// Creates a volume with `count` needles of 100 bytes. Each needle is written in a separate group commit.
-async fn filled(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64) -> Arc<VolumeSet> {
+async fn filled(disk: &Arc<SimulatedFileSystem>, clock: &Arc<HybridClock>, count: u64) -> Arc<VolumeSet> {
     let set = open(disk, clock);
     set.create(header(1)).unwrap();
     for key in 0..count {
@@ -24,13 +24,13 @@ async fn filled(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64)
     set
 }
 
-fn flip(disk: &SimulatedDisk, at: usize) {
+fn flip(disk: &SimulatedFileSystem, at: usize) {
     disk.corrupt(&path(1, "data"), |bytes| bytes[at] ^= 0x10);
 }
 
 #[tokio::test]
 async fn a_flipped_bit_fails_the_read_and_is_listed_as_damage() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = filled(&disk, &clock, 3).await;
     for at in [0, 9, 17, 30, 40, 131] {
         flip(&disk, 64 + SPAN + at);
@@ -48,7 +48,7 @@ async fn a_flipped_bit_fails_the_read_and_is_listed_as_damage() {
 
 #[tokio::test]
 async fn range_reads_are_verified_and_ignore_damage_elsewhere() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     append(&set, 1, 1, 300_000).await.unwrap();
@@ -64,7 +64,7 @@ async fn range_reads_are_verified_and_ignore_damage_elsewhere() {
 async fn an_index_rebuild_lists_damage_and_keeps_all_other_needles() {
     for at in [0, 5, 8, 21, 50] {
         for rebuild in [true, false] {
-            let (disk, clock) = (SimulatedDisk::new(), clock());
+            let (disk, clock) = (SimulatedFileSystem::new(), clock());
             let set = filled(&disk, &clock, 5).await;
             set.shutdown().await;
             let committed = set.state(volume(1)).unwrap().committed;
@@ -99,7 +99,7 @@ async fn an_index_rebuild_lists_damage_and_keeps_all_other_needles() {
 
 #[tokio::test]
 async fn damage_is_listed_even_if_the_journal_lost_its_end() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     drop(filled(&disk, &clock, 5).await); // five commits; a power cut then loses the journal's unsynced blocks
     disk.corrupt(&path(1, "index"), |bytes| bytes.truncate(64 + 56));
     flip(&disk, 64 + 2 * SPAN + 50);
@@ -113,7 +113,7 @@ async fn damage_is_listed_even_if_the_journal_lost_its_end() {
 
 #[tokio::test]
 async fn damage_stays_listed_across_restarts() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = filled(&disk, &clock, 5).await;
     set.shutdown().await;
     drop(set);
@@ -129,7 +129,7 @@ async fn damage_stays_listed_across_restarts() {
 #[tokio::test]
 async fn damage_in_the_last_acknowledged_needle_is_not_truncated() {
     for clean in [true, false] {
-        let (disk, clock) = (SimulatedDisk::new(), clock());
+        let (disk, clock) = (SimulatedFileSystem::new(), clock());
         let set = filled(&disk, &clock, 3).await;
         if clean {
             set.shutdown().await;
@@ -155,7 +155,7 @@ async fn damage_in_the_last_acknowledged_needle_is_not_truncated() {
 async fn an_invalid_tail_is_truncated_and_appends_continue() {
     for tail in [vec![0u8; 5], vec![0; 4096], b"Mn garbage that is not a needle at all, and long".to_vec()] {
         for rebuild in [true, false] {
-            let (disk, clock) = (SimulatedDisk::new(), clock());
+            let (disk, clock) = (SimulatedFileSystem::new(), clock());
             drop(filled(&disk, &clock, 3).await);
             disk.corrupt(&path(1, "data"), |bytes| bytes.extend_from_slice(&tail));
             if rebuild {
@@ -176,7 +176,7 @@ async fn a_volume_that_lost_its_acknowledged_tail_is_marked_failed_but_stays_rea
     const KEPT: usize = 64 + 2 * SPAN;
     let losses: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(KEPT + 8), |bytes| bytes[KEPT..].fill(0)];
     for lose in losses {
-        let (disk, clock) = (SimulatedDisk::new(), clock());
+        let (disk, clock) = (SimulatedFileSystem::new(), clock());
         let set = filled(&disk, &clock, 3).await;
         set.shutdown().await;
         drop(set);
@@ -195,7 +195,7 @@ async fn a_volume_that_lost_its_acknowledged_tail_is_marked_failed_but_stays_rea
 
 #[tokio::test]
 async fn needles_that_contain_a_volume_file_do_not_confuse_a_rebuild() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = filled(&disk, &clock, 10).await;
     let copy = bytes::Bytes::from(disk.content(&path(1, "data")).unwrap()).slice(..64 + 10 * SPAN);
     set.append(volume(1), NeedleKey(50), crate::setup::COOKIE, copy.clone()).await.unwrap();
@@ -212,7 +212,7 @@ async fn needles_that_contain_a_volume_file_do_not_confuse_a_rebuild() {
 
 #[tokio::test]
 async fn a_damaged_state_file_makes_the_volume_read_only() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     drop(filled(&disk, &clock, 3).await);
     disk.corrupt(&path(1, "state"), |bytes| bytes[3] ^= 1);
     let set = open(&disk, &clock);
@@ -230,7 +230,7 @@ async fn a_damaged_state_file_makes_the_volume_read_only() {
 
 #[tokio::test]
 async fn a_seal_that_races_with_a_removal_leaves_no_file() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     for counter in 1..2000 {
         set.begin_filling(header(counter)).unwrap();
@@ -242,7 +242,7 @@ async fn a_seal_that_races_with_a_removal_leaves_no_file() {
 
 #[tokio::test]
 async fn a_large_needle_with_damaged_data_is_still_identified() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     for key in 0..3 {

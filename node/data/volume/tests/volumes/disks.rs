@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use meridian_env::disk::{SimulatedDisk, replace_file};
-use meridian_env::{Disk, OnDemandDisk, RealDisk};
+use meridian_env::disk::{SimulatedFileSystem, replace_file};
+use meridian_env::{FileSystem, OnDemandFileSystem, RealFileSystem};
 use meridian_types::{DiskId, Epoch, LayoutId, NeedleKey};
 use meridian_volume::{DiskSetup, SegmentName, VolumeError, VolumeOptions, VolumeSet};
 
 use crate::setup::{GENERATION, append, assert_reads, clock, fid, fill, header, volume};
 
-async fn open_as(owner: &str, disk: Arc<dyn Disk>, data: &Path) -> Arc<VolumeSet> {
+async fn open_as(owner: &str, disk: Arc<dyn FileSystem>, data: &Path) -> Arc<VolumeSet> {
     let new_handle = Box::new(move || Arc::clone(&disk));
     let setup = DiskSetup { directory: data.join("volumes"), owner: owner.to_owned(), new_handle };
     let open = move || VolumeSet::open_disks(setup, clock(), VolumeOptions::default());
@@ -20,7 +20,7 @@ async fn open_as(owner: &str, disk: Arc<dyn Disk>, data: &Path) -> Arc<VolumeSet
     set
 }
 
-async fn open(disk: &Arc<SimulatedDisk>) -> Arc<VolumeSet> {
+async fn open(disk: &Arc<SimulatedFileSystem>) -> Arc<VolumeSet> {
     open_as("one", disk.clone(), Path::new("/data")).await
 }
 
@@ -48,7 +48,7 @@ fn fail(set: &VolumeSet, disk: DiskId) {
 }
 
 /// The number of data files on the data directory and on `/new`.
-fn data_files(disk: &SimulatedDisk) -> usize {
+fn data_files(disk: &SimulatedFileSystem) -> usize {
     let names = ["/data/volumes", "/new/volumes"].map(|directory| disk.list(Path::new(directory)).unwrap()).concat();
     names.iter().filter(|name| name.ends_with(".data")).count()
 }
@@ -56,7 +56,7 @@ fn data_files(disk: &SimulatedDisk) -> usize {
 #[tokio::test]
 async fn a_power_cut_at_any_point_of_a_move_leaves_one_complete_file() {
     for seed in 0.. {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let set = open(&disk).await;
         set.create(header(1)).unwrap();
         append(&set, 1, 0, 100).await.unwrap();
@@ -90,7 +90,7 @@ async fn a_power_cut_at_any_point_of_a_move_leaves_one_complete_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_reads_and_deletes_go_on_while_real_files_move() {
     let [data, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let open = || open_as("one", OnDemandDisk::new(RealDisk::new(), 1), data.path());
+    let open = || open_as("one", OnDemandFileSystem::new(RealFileSystem::new(), 1), data.path());
     let (set, is_done) = (open().await, AtomicBool::new(false));
     set.create(header(1)).unwrap();
     let new = add(&set, other.path()).await.unwrap();
@@ -123,7 +123,7 @@ async fn appends_reads_and_deletes_go_on_while_real_files_move() {
 
 #[tokio::test]
 async fn a_move_keeps_holes_and_follows_files_that_are_replaced() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let set = open(&disk).await;
     fill(&set, 100, 100_000).await;
     set.delete_keys(volume(1), (5..95).map(NeedleKey).collect(), 0).await.unwrap();
@@ -144,7 +144,7 @@ async fn a_move_keeps_holes_and_follows_files_that_are_replaced() {
 
 #[tokio::test]
 async fn a_volume_that_is_removed_during_its_move_leaves_no_file() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let set = open(&disk).await;
     fill(&set, 3, 100).await;
     let running = set.data_disks().move_to(volume(1), add(&set, "/new").await.unwrap()).await.unwrap();
@@ -156,7 +156,7 @@ async fn a_volume_that_is_removed_during_its_move_leaves_no_file() {
 
 #[tokio::test]
 async fn a_returning_file_replaces_an_unfinished_copy_and_gets_its_deletes() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let set = open(&disk).await;
     fill(&set, 3, 1000).await;
     let (header, start) = (set.state(volume(1)).unwrap().header, set.read_raw(volume(1), GENERATION, 0, 1500).await);
@@ -172,7 +172,7 @@ async fn a_returning_file_replaces_an_unfinished_copy_and_gets_its_deletes() {
 
 #[tokio::test]
 async fn a_returning_disk_brings_back_neither_removed_volumes_nor_empty_twins() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let set = open(&disk).await;
     (1..=3).for_each(|counter| set.create(header(counter)).unwrap());
     let new = add(&set, "/new").await.unwrap();
@@ -193,7 +193,7 @@ async fn a_returning_disk_brings_back_neither_removed_volumes_nor_empty_twins() 
 
 #[tokio::test]
 async fn directories_that_may_hold_other_data_are_refused() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let set = open(&disk).await;
     set.create(header(1)).unwrap();
     add(&open_as("two", disk.clone(), Path::new("/data2")).await, "/theirs").await.unwrap();
@@ -215,7 +215,7 @@ async fn directories_that_may_hold_other_data_are_refused() {
 /// Two moves that each even out the disks would together reverse them, again and again.
 #[tokio::test]
 async fn no_volume_is_balanced_while_a_segment_is_written() {
-    let set = open(&SimulatedDisk::new()).await;
+    let set = open(&SimulatedFileSystem::new()).await;
     for counter in [1, 2] {
         set.create(header(counter)).unwrap();
         append(&set, counter, 0, 1 << 20).await.unwrap();

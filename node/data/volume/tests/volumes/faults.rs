@@ -1,7 +1,7 @@
 //! Tests with disks that fail, are full or hang. The tests check what is acknowledged, and which operations continue.
 
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{Disk, RealDisk};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
+use meridian_env::{FileSystem, RealFileSystem};
 use meridian_types::{Epoch, NeedleKey};
 use meridian_volume::{DISK_RESERVE_BYTES, VolumeError, VolumeSet};
 
@@ -11,7 +11,7 @@ use crate::setup::{COOKIE, GENERATION, append, assert_reads, clock, content, fid
 async fn a_failed_sync_stops_acknowledgements_of_all_volumes_on_the_disk() {
     for passes in 0..5 {
         let directory = tempfile::tempdir().unwrap();
-        let disk = FaultDisk::new(RealDisk::new());
+        let disk = FaultFileSystem::new(RealFileSystem::new());
         let set = VolumeSet::open(directory.path(), disk.clone(), clock()).unwrap();
         set.create(header(1)).unwrap();
         set.create(header(2)).unwrap();
@@ -44,7 +44,7 @@ async fn a_failed_sync_stops_acknowledgements_of_all_volumes_on_the_disk() {
 
 #[tokio::test]
 async fn a_failed_sync_fails_all_waiting_appends() {
-    let disk = FaultDisk::new(SimulatedDisk::new());
+    let disk = FaultFileSystem::new(SimulatedFileSystem::new());
     let set = open(&disk, &clock());
     set.create(header(1)).unwrap();
     disk.stall(".data");
@@ -66,8 +66,8 @@ async fn a_failed_sync_fails_all_waiting_appends() {
 #[tokio::test]
 async fn a_failed_or_short_write_fails_the_volume_until_it_is_reopened() {
     for fault in [Fault::Write, Fault::ShortWrite { bytes: 1 }, Fault::ShortWrite { bytes: 70 }] {
-        let inner = SimulatedDisk::new();
-        let (disk, clock) = (FaultDisk::new(inner.clone()), clock());
+        let inner = SimulatedFileSystem::new();
+        let (disk, clock) = (FaultFileSystem::new(inner.clone()), clock());
         let set = open(&disk, &clock);
         set.create(header(1)).unwrap();
         append(&set, 1, 1, 100).await.unwrap();
@@ -87,8 +87,8 @@ async fn a_failed_or_short_write_fails_the_volume_until_it_is_reopened() {
 #[tokio::test]
 async fn a_full_disk_rejects_the_append_and_keeps_the_volume_intact() {
     for bytes in [0, 10, 100] {
-        let inner = SimulatedDisk::new();
-        let (disk, clock) = (FaultDisk::new(inner.clone()), clock());
+        let inner = SimulatedFileSystem::new();
+        let (disk, clock) = (FaultFileSystem::new(inner.clone()), clock());
         let set = open(&disk, &clock);
         set.create(header(1)).unwrap();
         append(&set, 1, 1, 100).await.unwrap();
@@ -117,8 +117,8 @@ async fn a_full_disk_rejects_the_append_and_keeps_the_volume_intact() {
 
 #[tokio::test]
 async fn appends_leave_a_disk_reserve_that_deletes_may_use() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
-    let (set, source) = (open(&disk, &clock), open(&SimulatedDisk::new(), &clock));
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
+    let (set, source) = (open(&disk, &clock), open(&SimulatedFileSystem::new(), &clock));
     set.create(header(1)).unwrap();
     append(&set, 1, 1, 100).await.unwrap();
     source.create(header(2)).unwrap();
@@ -142,7 +142,7 @@ async fn appends_leave_a_disk_reserve_that_deletes_may_use() {
 
 #[tokio::test]
 async fn a_full_disk_fails_the_volume_if_truncation_fails() {
-    let disk = FaultDisk::new(SimulatedDisk::new());
+    let disk = FaultFileSystem::new(SimulatedFileSystem::new());
     let set = open(&disk, &clock());
     set.create(header(1)).unwrap();
     disk.plan(Fault::NoSpace { bytes: 10 }, ".data", 0);
@@ -153,7 +153,7 @@ async fn a_full_disk_fails_the_volume_if_truncation_fails() {
 
 #[tokio::test]
 async fn read_errors_are_not_reported_as_missing_needles() {
-    let disk = FaultDisk::new(SimulatedDisk::new());
+    let disk = FaultFileSystem::new(SimulatedFileSystem::new());
     let set = open(&disk, &clock());
     set.create(header(1)).unwrap();
     set.append(volume(1), NeedleKey(1), COOKIE, content(1, 100_000)).await.unwrap();
@@ -167,8 +167,8 @@ async fn read_errors_are_not_reported_as_missing_needles() {
 async fn a_mirror_acknowledges_nothing_once_a_sync_failed() {
     for suffix in [".data", ".index"] {
         let clock = clock();
-        let source = open(&SimulatedDisk::new(), &clock);
-        let disk = FaultDisk::new(SimulatedDisk::new());
+        let source = open(&SimulatedFileSystem::new(), &clock);
+        let disk = FaultFileSystem::new(SimulatedFileSystem::new());
         let mirror = open(&disk, &clock);
         source.create(header(1)).unwrap();
         mirror.create_mirror(header(1)).unwrap();
@@ -188,8 +188,8 @@ async fn a_mirror_acknowledges_nothing_once_a_sync_failed() {
 async fn a_mirror_on_a_full_disk_resumes_when_space_is_free() {
     for suffix in [".data", ".index"] {
         let clock = clock();
-        let source = open(&SimulatedDisk::new(), &clock);
-        let disk = FaultDisk::new(SimulatedDisk::new());
+        let source = open(&SimulatedFileSystem::new(), &clock);
+        let disk = FaultFileSystem::new(SimulatedFileSystem::new());
         let mirror = open(&disk, &clock);
         source.create(header(1)).unwrap();
         mirror.create_mirror(header(1)).unwrap();

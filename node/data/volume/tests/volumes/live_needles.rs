@@ -2,7 +2,7 @@
 //! deleted). There is one sum for each range of offsets. If one copy misses a delete, the sums differ only for the
 //! range that contains the deleted needle.
 
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_types::NeedleKey;
 use meridian_volume::VolumeError;
 
@@ -10,7 +10,7 @@ use crate::setup::{GENERATION, append, clock, fid, header, open, volume};
 
 #[tokio::test]
 async fn sums_of_live_needles_are_equal_until_one_copy_misses_a_delete() {
-    let (source, mirror) = (open(&SimulatedDisk::new(), &clock()), open(&SimulatedDisk::new(), &clock()));
+    let (source, mirror) = (open(&SimulatedFileSystem::new(), &clock()), open(&SimulatedFileSystem::new(), &clock()));
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();
     let mut ends = vec![0];

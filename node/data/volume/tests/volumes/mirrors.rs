@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_env::{HybridClock, Random};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Epoch, FileGeneration};
@@ -15,7 +15,7 @@ fn length(key: u64) -> usize {
     [10, 0, 3000, 70_000, 1, 65_536, 200_000, 8][key as usize % 8]
 }
 
-async fn source(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64) -> Arc<VolumeSet> {
+async fn source(disk: &Arc<SimulatedFileSystem>, clock: &Arc<HybridClock>, count: u64) -> Arc<VolumeSet> {
     let set = open(disk, clock);
     set.create(header(1)).unwrap();
     for key in 0..count {
@@ -28,7 +28,7 @@ async fn source(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64)
 async fn mirrors_are_identical_whatever_the_transfer_boundaries() {
     for seed in 0..40 {
         let mut random = Random::new(seed);
-        let (source_disk, mirror_disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+        let (source_disk, mirror_disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
         let source = source(&source_disk, &clock, 16).await;
         let mirror = open(&mirror_disk, &clock);
         mirror.create_mirror(header(1)).unwrap();
@@ -67,8 +67,8 @@ async fn mirrors_are_identical_whatever_the_transfer_boundaries() {
 #[tokio::test]
 async fn the_largest_needle_is_mirrored_in_one_request() {
     let clock = clock();
-    let source = open(&SimulatedDisk::new(), &clock);
-    let mirror = open(&SimulatedDisk::new(), &clock);
+    let source = open(&SimulatedFileSystem::new(), &clock);
+    let mirror = open(&SimulatedFileSystem::new(), &clock);
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();
     append(&source, 1, 1, NEEDLE_SIZE_MAX).await.unwrap();
@@ -82,8 +82,8 @@ async fn the_largest_needle_is_mirrored_in_one_request() {
 #[tokio::test]
 async fn corrupt_needles_are_rejected_and_preceding_ones_kept() {
     let clock = clock();
-    let source = source(&SimulatedDisk::new(), &clock, 5).await;
-    let mirror = open(&SimulatedDisk::new(), &clock);
+    let source = source(&SimulatedFileSystem::new(), &clock, 5).await;
+    let mirror = open(&SimulatedFileSystem::new(), &clock);
     mirror.create_mirror(header(1)).unwrap();
     let good = source.read_raw(volume(1), GENERATION, 64, 1 << 20).await.unwrap();
     let third = 64 + 48 + 32; // after needles of 10 and 0 bytes
@@ -108,8 +108,8 @@ async fn corrupt_needles_are_rejected_and_preceding_ones_kept() {
 #[tokio::test]
 async fn gaps_wrong_generations_and_wrong_roles_are_rejected() {
     let clock = clock();
-    let source = source(&SimulatedDisk::new(), &clock, 2).await;
-    let mirror = open(&SimulatedDisk::new(), &clock);
+    let source = source(&SimulatedFileSystem::new(), &clock, 2).await;
+    let mirror = open(&SimulatedFileSystem::new(), &clock);
     mirror.create_mirror(header(1)).unwrap();
     let bytes = source.read_raw(volume(1), GENERATION, 64, 1000).await.unwrap();
     let gap = mirror.mirror_append(volume(1), GENERATION, 72, bytes.clone()).await;
@@ -130,8 +130,8 @@ async fn gaps_wrong_generations_and_wrong_roles_are_rejected() {
 #[tokio::test]
 async fn a_mirror_cannot_be_sealed_beyond_its_end() {
     let clock = clock();
-    let source = source(&SimulatedDisk::new(), &clock, 3).await;
-    let disk = SimulatedDisk::new();
+    let source = source(&SimulatedFileSystem::new(), &clock, 3).await;
+    let disk = SimulatedFileSystem::new();
     let mirror = open(&disk, &clock);
     mirror.create_mirror(header(1)).unwrap();
     let length = source.seal(volume(1), Epoch(2)).await.unwrap();
@@ -154,7 +154,7 @@ async fn a_mirror_cannot_be_sealed_beyond_its_end() {
 async fn mirrored_data_survives_power_cuts_once_acknowledged() {
     for seed in 0..250 {
         let mut random = Random::new(seed ^ 0xabc);
-        let (source_disk, mirror_disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+        let (source_disk, mirror_disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
         let source = source(&source_disk, &clock, 10).await;
         open(&mirror_disk, &clock).create_mirror(header(1)).unwrap();
         let end = source.state(volume(1)).unwrap().committed;
@@ -189,8 +189,8 @@ async fn mirrored_data_survives_power_cuts_once_acknowledged() {
 #[tokio::test]
 async fn the_operations_of_a_layout_suffice_to_build_another_copy() {
     let clock = clock();
-    let source: Arc<dyn meridian_volume::VolumeLayout> = source(&SimulatedDisk::new(), &clock, 3).await;
-    let mirror = open(&SimulatedDisk::new(), &clock);
+    let source: Arc<dyn meridian_volume::VolumeLayout> = source(&SimulatedFileSystem::new(), &clock, 3).await;
+    let mirror = open(&SimulatedFileSystem::new(), &clock);
     let (files, copy) = (meridian_volume::GrowingFiles::of(&mirror), &*mirror as &dyn meridian_volume::VolumeLayout);
     source.delete(fid(1, 0)).await.unwrap();
 

@@ -1,6 +1,6 @@
 //! The cached lists of all volumes reflect every change.
 
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_types::Epoch;
 use meridian_volume::{VolumeSet, VolumeStatus};
 
@@ -25,7 +25,7 @@ fn assert_lists(set: &VolumeSet, deletes: &[(u32, u64)]) {
 
 #[tokio::test]
 async fn cached_volume_lists_are_updated_after_every_kind_of_change() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     for counter in [3, 1, 2] {
         set.create(header(counter)).unwrap();

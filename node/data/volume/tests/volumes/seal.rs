@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use meridian_env::Disk;
-use meridian_env::disk::{FaultDisk, SimulatedDisk};
+use meridian_env::FileSystem;
+use meridian_env::disk::{FaultFileSystem, SimulatedFileSystem};
 use meridian_types::Epoch;
 use meridian_volume::{VolumeError, VolumeHeader, VolumeSet};
 
@@ -26,7 +26,7 @@ async fn assert_sealed(set: &VolumeSet, length: u64) {
 
 #[tokio::test]
 async fn sealed_volumes_keep_their_length_and_reject_appends() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     for key in 0..5 {
@@ -49,7 +49,7 @@ async fn sealed_volumes_keep_their_length_and_reject_appends() {
 
 #[tokio::test]
 async fn epochs_that_do_not_exceed_the_current_one_are_rejected() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     for epoch in [0, 1] {
@@ -64,7 +64,7 @@ async fn epochs_that_do_not_exceed_the_current_one_are_rejected() {
 
 #[tokio::test]
 async fn fences_survive_a_power_cut() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     append(&set, 1, 1, 100).await.unwrap();
@@ -81,7 +81,7 @@ async fn fences_survive_a_power_cut() {
 
 #[tokio::test]
 async fn replicas_are_truncated_to_the_sealed_length_before_serving() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     for key in 0..5 {
@@ -105,7 +105,7 @@ async fn replicas_are_truncated_to_the_sealed_length_before_serving() {
 
 #[tokio::test]
 async fn sealing_waits_for_the_pending_append_and_includes_it() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     disk.stall(".data");
@@ -133,7 +133,7 @@ async fn sealing_waits_for_the_pending_append_and_includes_it() {
 
 #[tokio::test]
 async fn a_volume_copy_accepts_deletes_before_its_data_and_removal_leaves_no_files() {
-    let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+    let (source_disk, disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
     let source = open(&source_disk, &clock);
     source.create(header(1)).unwrap();
     for key in 1..=3 {

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::disk::SimulatedDisk;
-use meridian_env::{ClockConfig, Disk, HybridClock, SystemClock};
+use meridian_env::disk::SimulatedFileSystem;
+use meridian_env::{ClockConfig, FileSystem, HybridClock, SystemClock};
 use meridian_types::{Cookie, DatacenterId, Epoch, Fid, FileGeneration, NeedleKey, VolumeId};
 use meridian_volume::{Appended, NewNeedle, VolumeError, VolumeHeader, VolumeOptions, VolumeSet};
 
@@ -17,7 +17,7 @@ pub const GENERATION: FileGeneration = FileGeneration(0);
 /// disk faults injected by a test do not affect the clock.
 pub fn clock() -> Arc<HybridClock> {
     let config = ClockConfig { skew_ms_max: 500 };
-    HybridClock::open_on(&*SimulatedDisk::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config)
+    HybridClock::open_on(&*SimulatedFileSystem::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config)
         .unwrap()
 }
 
@@ -29,11 +29,11 @@ pub fn header(counter: u32) -> VolumeHeader {
     VolumeHeader { volume: volume(counter), generation: GENERATION, epoch: Epoch(1), code: "100".parse().unwrap() }
 }
 
-pub fn open(disk: &Arc<impl Disk>, clock: &Arc<HybridClock>) -> Arc<VolumeSet> {
+pub fn open(disk: &Arc<impl FileSystem>, clock: &Arc<HybridClock>) -> Arc<VolumeSet> {
     open_limited(disk, clock, u64::MAX)
 }
 
-pub fn open_limited(disk: &Arc<impl Disk>, clock: &Arc<HybridClock>, size_max: u64) -> Arc<VolumeSet> {
+pub fn open_limited(disk: &Arc<impl FileSystem>, clock: &Arc<HybridClock>, size_max: u64) -> Arc<VolumeSet> {
     let options = VolumeOptions { size_max };
     let set = VolumeSet::open_with(Path::new(DIRECTORY), disk.clone(), clock.clone(), options).unwrap();
     assert_eq!(set.unopened(), []);

@@ -5,8 +5,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{Disk, RealDisk};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
+use meridian_env::{FileSystem, RealFileSystem};
 use meridian_volume::{VolumeError, VolumeSet};
 
 use crate::setup::{GENERATION, append, assert_reads, clock, content, fid, fill, header, open, path, volume};
@@ -17,7 +17,7 @@ async fn a_needle_of_a_sealed_volume_takes_at_most_2_bytes_of_memory() {
     let count = if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { 10_000_000 } else { 100_000 };
     let directory = tempfile::tempdir().unwrap();
     let clock = clock();
-    let open = || VolumeSet::open(directory.path(), RealDisk::new(), clock.clone()).unwrap();
+    let open = || VolumeSet::open(directory.path(), RealFileSystem::new(), clock.clone()).unwrap();
     let set = open();
     fill(&set, count, 8).await;
     assert!(set.index_memory() > 16 * count);
@@ -41,7 +41,7 @@ async fn a_needle_of_a_sealed_volume_takes_at_most_2_bytes_of_memory() {
 
 #[tokio::test]
 async fn startup_reads_no_index_entries_and_a_lookup_reads_one_index_page() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     fill(&open(&disk, &clock), 5000, 8).await;
     drop(open(&disk, &clock)); // opening a sealed volume sorts its index
     for _ in 0..2 {
@@ -64,9 +64,9 @@ async fn startup_reads_no_index_entries_and_a_lookup_reads_one_index_page() {
 
 #[tokio::test]
 async fn a_sorted_index_that_is_damaged_or_gone_is_replaced() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     fill(&open(&disk, &clock), 3000, 8).await;
-    let sorted = |disk: &SimulatedDisk| {
+    let sorted = |disk: &SimulatedFileSystem| {
         let names = disk.list(Path::new(crate::setup::DIRECTORY)).unwrap();
         let names: Vec<String> = names.into_iter().filter(|name| name.contains(".sorted-")).collect();
         assert_eq!(names.len(), 1, "{names:?}");
@@ -76,7 +76,7 @@ async fn a_sorted_index_that_is_damaged_or_gone_is_replaced() {
     for key in (0..3000).step_by(7) {
         set.delete(fid(1, key)).await.unwrap();
     }
-    let damages: [fn(&SimulatedDisk, &Path); 4] = [
+    let damages: [fn(&SimulatedFileSystem, &Path); 4] = [
         |disk, path| disk.corrupt(path, |bytes| (4200..bytes.len()).step_by(4096).for_each(|at| bytes[at] ^= 1)),
         |disk, path| disk.corrupt(path, |bytes| bytes[100] ^= 1),
         |disk, path| disk.remove(path).unwrap(),
@@ -114,7 +114,7 @@ async fn a_sorted_index_that_is_damaged_or_gone_is_replaced() {
 
 #[tokio::test]
 async fn a_full_disk_leaves_the_index_in_memory() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     let set = open(&disk, &clock);
     fill(&set, 3000, 8).await;
     disk.plan(Fault::NoSpace { bytes: 100 }, ".sorted-a", 0);
@@ -128,7 +128,7 @@ async fn a_full_disk_leaves_the_index_in_memory() {
 
 #[tokio::test]
 async fn an_open_volume_keeps_its_index_in_memory() {
-    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let (disk, clock) = (SimulatedFileSystem::new(), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     append(&set, 1, 1, 100).await.unwrap();
@@ -139,7 +139,7 @@ async fn an_open_volume_keeps_its_index_in_memory() {
 
 #[tokio::test]
 async fn a_mirror_with_a_sorted_index_keeps_deletes_of_unreceived_needles_across_a_restart() {
-    let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+    let (source_disk, disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
     let (source, mirror) = (open(&source_disk, &clock), open(&disk, &clock));
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{Random, RealDisk};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
+use meridian_env::{Random, RealFileSystem};
 use meridian_types::{Epoch, NeedleKey};
 use meridian_volume::{NEEDLE_SPAN_MAX, NewNeedle, VolumeError, VolumeHeader, VolumeSet};
 
@@ -51,7 +51,7 @@ async fn follow(from: &VolumeSet, to: &VolumeSet, piece: usize) {
 #[tokio::test]
 async fn a_sealed_volume_returns_the_space_of_deleted_needles() {
     let directory = tempfile::tempdir().unwrap();
-    let (disk, clock) = (RealDisk::new(), clock());
+    let (disk, clock) = (RealFileSystem::new(), clock());
     let open = || VolumeSet::open(directory.path(), disk.clone(), clock.clone()).unwrap();
     let set = open();
     set.create(header(1)).unwrap();
@@ -87,7 +87,7 @@ async fn a_sealed_volume_returns_the_space_of_deleted_needles() {
 
 #[tokio::test]
 async fn deletes_may_arrive_before_their_needles_and_more_than_once() {
-    let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+    let (source_disk, disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
     let (source, mirror) = (open(&source_disk, &clock), open(&disk, &clock));
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();
@@ -117,7 +117,7 @@ async fn deletes_may_arrive_before_their_needles_and_more_than_once() {
 /// A copy has a gap in place of a needle that was deleted while the copy was made. Mirrors read their deletes from it.
 #[tokio::test]
 async fn the_delete_of_a_needle_that_a_copy_never_had_is_passed_on() {
-    let set = open(&SimulatedDisk::new(), &clock());
+    let set = open(&SimulatedFileSystem::new(), &clock());
     set.create(header(1)).unwrap();
     let first_end = append(&set, 1, 1, 100).await.unwrap().end_offset;
     append(&set, 1, 3, 100).await.unwrap();
@@ -131,7 +131,7 @@ async fn the_delete_of_a_needle_that_a_copy_never_had_is_passed_on() {
 
 #[tokio::test]
 async fn a_deleted_needle_is_not_reported_as_damaged_after_its_space_is_freed() {
-    let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
     append(&set, 1, 1, 100_000).await.unwrap();
@@ -174,7 +174,7 @@ impl Expected {
 async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts() {
     for seed in 0..120 {
         let mut random = Random::new(seed);
-        let (disk, mirror_disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+        let (disk, mirror_disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
         let (mut set, mut mirror) = (open(&disk, &clock), open(&mirror_disk, &clock));
         set.create(header(1)).unwrap();
         mirror.create_mirror(header(1)).unwrap();
@@ -268,7 +268,7 @@ async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts()
 async fn small_live_needles_between_deleted_needles_are_packed() {
     const COUNT: u64 = 30_000;
     let directory = tempfile::tempdir().unwrap();
-    let (disk, clock) = (RealDisk::new(), clock());
+    let (disk, clock) = (RealFileSystem::new(), clock());
     let open = || VolumeSet::open(directory.path(), disk.clone(), clock.clone()).unwrap();
     let set = open();
     fill(&set, COUNT, 1000).await;
@@ -305,7 +305,7 @@ async fn small_live_needles_between_deleted_needles_are_packed() {
 
 #[tokio::test]
 async fn a_damaged_needle_of_a_packed_volume_is_repaired() {
-    let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+    let (source_disk, disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
     let (source, mirror) = (open(&source_disk, &clock), open(&disk, &clock));
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();
@@ -336,7 +336,7 @@ async fn a_damaged_needle_of_a_packed_volume_is_repaired() {
 
 #[tokio::test]
 async fn a_copy_of_a_volume_with_gaps_has_all_live_needles() {
-    let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+    let (source_disk, disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
     let source = open(&source_disk, &clock);
     source.create(header(1)).unwrap();
     for key in 0..100 {
@@ -367,7 +367,7 @@ async fn a_copy_of_a_volume_with_gaps_has_all_live_needles() {
 #[tokio::test]
 async fn a_mirror_continues_at_an_intact_needle_within_a_gap() {
     let clock = clock();
-    let (source, mirror) = (open(&SimulatedDisk::new(), &clock), open(&SimulatedDisk::new(), &clock));
+    let (source, mirror) = (open(&SimulatedFileSystem::new(), &clock), open(&SimulatedFileSystem::new(), &clock));
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();
     append(&source, 1, 1, 100).await.unwrap();
@@ -386,7 +386,7 @@ async fn a_mirror_continues_at_an_intact_needle_within_a_gap() {
 
 #[tokio::test]
 async fn repair_deletes_a_damaged_needle_if_the_source_has_deleted_it() {
-    let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
+    let (source_disk, disk, clock) = (SimulatedFileSystem::new(), SimulatedFileSystem::new(), clock());
     let source = open(&source_disk, &clock);
     source.create(header(1)).unwrap();
     for key in 1..=3 {
@@ -419,7 +419,7 @@ async fn repair_deletes_a_damaged_needle_if_the_source_has_deleted_it() {
 
 #[tokio::test]
 async fn a_replica_that_failed_on_a_full_disk_can_free_space_once_it_is_sealed() {
-    let disk = FaultDisk::new(SimulatedDisk::new());
+    let disk = FaultFileSystem::new(SimulatedFileSystem::new());
     let set = open(&disk, &clock());
     set.create(VolumeHeader { code: "001".parse().unwrap(), ..header(1) }).unwrap();
     let file = set.replica(volume(1)).unwrap();

@@ -1,7 +1,7 @@
 //! `unknown_needles` returns the live needles whose keys are not among the given keys. It works for both open and
 //! sealed volumes.
 
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_types::{Epoch, NeedleKey};
 use meridian_volume::{UnknownNeedle, VolumeSet};
 
@@ -25,7 +25,7 @@ fn keys(needles: &[UnknownNeedle]) -> Vec<u64> {
 
 #[tokio::test]
 async fn live_needles_that_are_not_known_are_listed_in_offset_order() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let set = open(&disk, &clock());
     set.create(header(1)).unwrap();
     let mut written = Vec::new();

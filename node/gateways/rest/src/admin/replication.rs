@@ -89,7 +89,7 @@ async fn restore(State(state): State<AdminState>, request: Sent<RestoreRequest>)
     let (Ok(bucket), Ok(key), Some(loser)) = (request.bucket.parse(), request.key.parse(), request.loser()) else {
         return Err(Refusal::bad_request("give the bucket, the key and the restore id of a listed conflict"));
     };
-    let outcome = state.objects.restore_loser(bucket, key, loser).await?;
+    let outcome = state.objects.reinstate_loser(bucket, key, loser).await?;
     Ok(Json(Restored { etag: outcome.etag, size: outcome.size }))
 }
 

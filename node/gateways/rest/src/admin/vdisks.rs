@@ -5,7 +5,7 @@
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use meridian_object::{BucketRow, BucketState, DiskBucket};
+use meridian_object::{BucketRow, BucketState, VdiskBucket};
 use meridian_types::{BucketId, BucketName, Stamp, Timestamp};
 use meridian_vdisk_api::{
     AttachVdisk, Attachment, CloneVdisk, DetachVdisk, FailedOver, NewVdisk, Vdisk, VdiskSnapshot,
@@ -91,7 +91,7 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
 }
 
 /// Lets `vdisks` check the recovery points of `disks` against the files of the datacenters.
-pub(super) async fn with_files(state: &AdminState, vdisks: Vdisks, disks: &[DiskBucket]) -> Vdisks {
+pub(super) async fn with_files(state: &AdminState, vdisks: Vdisks, disks: &[VdiskBucket]) -> Vdisks {
     match disks.iter().any(|disk| !disk.label.sites.is_empty()) {
         true => vdisks.with_missing(state.replication.nodes.missing_volumes(FILES_WAIT).await),
         false => vdisks,
@@ -112,7 +112,7 @@ async fn open(
     permit: &Permit,
     name: &str,
     actions: &[&'static str],
-) -> Result<(Vdisks, DiskBucket), Refusal> {
+) -> Result<(Vdisks, VdiskBucket), Refusal> {
     let vdisks = Vdisks::new(&state.objects, permit.is_admin());
     let disk = vdisks.find(name).await?;
     for &action in actions {
@@ -124,9 +124,9 @@ async fn open(
 async fn permitted(
     state: &AdminState,
     permit: &Permit,
-    disks: Vec<DiskBucket>,
+    disks: Vec<VdiskBucket>,
     action: &'static str,
-) -> Result<Vec<DiskBucket>, Refusal> {
+) -> Result<Vec<VdiskBucket>, Refusal> {
     let mut kept = Vec::new();
     for disk in disks {
         match permit.check(state, &disk.row, action).await {
@@ -160,7 +160,7 @@ async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal>
 }
 
 async fn list(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<Vdisk>> {
-    let all = meridian_vdisks::DiskBuckets::new(&state.objects, false).list().await?;
+    let all = meridian_vdisks::VdiskBuckets::new(&state.objects, false).list().await?;
     let disks = permitted(&state, &permit, all, SHOW).await?;
     let vdisks = Vdisks::new(&state.objects, permit.is_admin());
     Ok(Json(with_files(&state, vdisks, &disks).await.show_all(&disks).await?))

@@ -31,7 +31,7 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use meridian_http_listener::{Peer, RequestBody};
-use meridian_object::{RemoteError, WRITTEN_HEADER, WrittenPlaces};
+use meridian_object::{ForeignError, WRITTEN_HEADER, WrittenPositions};
 use meridian_types::{DatacenterId, UploadId};
 use s3s::{Body, S3Result, StdError};
 
@@ -57,17 +57,17 @@ pub trait Forward: Send + Sync + 'static {
     }
 
     /// # Errors
-    /// `RemoteError`; the request may or may not have been executed.
+    /// `ForeignError`; the request may or may not have been executed.
     async fn forward(
         &self,
         to: DatacenterId,
         request: Request<ForwardBody>,
         client: Option<Peer>,
-    ) -> Result<Response<ForwardBody>, RemoteError>;
+    ) -> Result<Response<ForwardBody>, ForeignError>;
 
     /// Waits, for a limited time, until this datacenter has applied a write that it forwarded to `origin`. `written`
     /// identifies the log entries of that write.
-    async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces);
+    async fn await_written(&self, origin: DatacenterId, written: WrittenPositions);
 }
 
 /// Why a request belongs to another datacenter.
@@ -179,8 +179,8 @@ pub(crate) async fn forwarded(
     let is_write = ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
     let response = forward.forward(to, request, context.client).await.map_err(|error| {
         let text = match error {
-            RemoteError::Unreachable { datacenter, reason } => why.text(&datacenter, &reason),
-            RemoteError::NotFound { reason } => reason,
+            ForeignError::Unreachable { datacenter, reason } => why.text(&datacenter, &reason),
+            ForeignError::NotFound { reason } => reason,
         };
         unavailable(text, RETRY_AFTER_S)
     })?;
@@ -202,7 +202,7 @@ pub(crate) async fn forwarded(
         // case, start sending the response, and delay the end of its body until the write is applied here.
         None => {
             let forward = Arc::clone(forward);
-            let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };
+            let applied = async move { forward.await_written(to, WrittenPositions::Many).await };
             LateEnd { body, is_over: false, applied: Box::pin(applied) }.boxed_unsync()
         }
     };
@@ -211,7 +211,7 @@ pub(crate) async fn forwarded(
 
 /// Removes and parses `WRITTEN_HEADER`. This response header lists the partitions that the other datacenter has written
 /// to.
-fn written_there(headers: &mut HeaderMap) -> Option<WrittenPlaces> {
+fn written_there(headers: &mut HeaderMap) -> Option<WrittenPositions> {
     headers.remove(WRITTEN_HEADER)?.to_str().ok()?.parse().ok()
 }
 
@@ -262,11 +262,11 @@ mod tests {
             _: DatacenterId,
             _: Request<ForwardBody>,
             _: Option<Peer>,
-        ) -> Result<Response<ForwardBody>, RemoteError> {
-            Err(RemoteError::NotFound { reason: "there is no other datacenter".to_owned() })
+        ) -> Result<Response<ForwardBody>, ForeignError> {
+            Err(ForeignError::NotFound { reason: "there is no other datacenter".to_owned() })
         }
 
-        async fn await_written(&self, _: DatacenterId, _: WrittenPlaces) {}
+        async fn await_written(&self, _: DatacenterId, _: WrittenPositions) {}
     }
 
     #[tokio::test]

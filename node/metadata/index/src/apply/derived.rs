@@ -27,8 +27,8 @@ use crate::reclaim::ReclaimRow;
 use crate::record::{Row, read};
 use crate::recovery::lost_renames::{Undoable, stranded, undoable};
 use crate::recovery::lost_versions::replacement;
-use crate::renames::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
-use crate::renames::operations::LoanOutcome;
+use crate::renames::moves::{MovedRow, PreparedCopy, PreparedRow, is_moved};
+use crate::renames::operations::MoveOutcome;
 
 /// Deletes the current object, which must have the stamp `read`.
 pub(super) fn delete_read(
@@ -137,7 +137,7 @@ pub(super) fn replace_read(
     })
 }
 
-/// Begins a rename whose bytes were copied. The loan excludes other renames of the version until it ends.
+/// Begins a rename whose bytes were copied. The prepared move excludes other renames of the version until it ends.
 pub(super) fn claim_name(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
@@ -153,11 +153,11 @@ pub(super) fn claim_name(
         Err(Outcome::Refused(Refusal::PreconditionFailed)) => return Ok(Outcome::Refused(Refusal::NoSuchVersion)),
         Err(refusal) => return Ok(refusal),
     };
-    let copy = Some(CopyLoan { to_bucket, after: directly_after(&current), mode });
-    let row = LoanRow { lent: stamp, to, origin: current.origin, chunks, copy };
-    apply.view.put(keys::loan(bucket, &key, read), row.to_record());
+    let copy = Some(PreparedCopy { to_bucket, after: directly_after(&current), mode });
+    let row = PreparedRow { reserved: stamp, to, origin: current.origin, chunks, copy };
+    apply.view.put(keys::prepared(bucket, &key, read), row.to_record());
     apply.stamped(stamp);
-    Ok(Outcome::Loan(LoanOutcome::Lent { at: stamp }))
+    Ok(Outcome::Move(MoveOutcome::Prepared { at: stamp }))
 }
 
 /// Removes the old name of an object that was copied to `chunks`. Like `remove_old_name`, this is never refused.
@@ -174,7 +174,7 @@ pub(super) fn remove_copied_name(
     }
     let row = removal(apply, stamp, after, mode);
     Ok(if write_derived(apply, stamp, name, row, Some(chunks))? {
-        Outcome::Loan(LoanOutcome::Ended)
+        Outcome::Move(MoveOutcome::Ended)
     } else {
         Outcome::Refused(Refusal::TooLarge)
     })
@@ -191,7 +191,7 @@ pub(super) fn complete_copied_name(
     chunks: Vec<ChunkRef>,
 ) -> Result<Outcome, MachineError> {
     if is_moved(apply.view, bucket, &key, after)? {
-        return Ok(Outcome::Loan(LoanOutcome::Ended));
+        return Ok(Outcome::Move(MoveOutcome::Ended));
     }
     let renamed = versions::object_row(apply.view, bucket, &key)?.filter(|row| directly_after(row) == after);
     let mode = renamed.map_or(mode, |renamed| mode_after(&renamed, mode));
@@ -363,7 +363,7 @@ fn refusal_to_follow(
     version: &ObjectVersion,
     mode: VersionMode,
 ) -> Result<Option<Outcome>, MachineError> {
-    if moves::is_lent(apply, bucket, key, version.stamp)? {
+    if moves::is_prepared(apply, bucket, key, version.stamp)? {
         return Ok(Some(Outcome::Refused(Refusal::BeingRenamed)));
     }
     if mode != VersionMode::Versioned && apply.is_locked(version, stamp, Bypass::Nothing) {

@@ -106,7 +106,7 @@ mod tests {
             |group| drop(group.apply(&Command::RaiseIncarnation { to: Incarnation(7) })),
             |group| {
                 let version = group.object("k").unwrap().stamp;
-                group.propose(RenameOperation::LendChunks { bucket: BUCKET, key: key("k"), version, to: key("l") });
+                group.propose(RenameOperation::PrepareMove { bucket: BUCKET, key: key("k"), version, to: key("l") });
             },
             |group| {
                 let first = std::mem::replace(group, Group::new(2));

@@ -11,7 +11,7 @@ use meridian_replicator::{RequestKind, Requester};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 
 use crate::apply::machine::MachineError;
-use crate::apply::moves::{end_of_loan, is_end_of_loan};
+use crate::apply::moves::{end_of_move, is_end_of_move};
 use crate::apply::{Apply, derived, write_freezes};
 use crate::command::{Draft, Operation, Outcome, Refusal};
 use crate::ids::VersionId;
@@ -75,7 +75,7 @@ impl Operation {
         if is_derived(version) {
             return Self::Rename(RenameOperation::RestoreCopiedName { bucket, key, after: version });
         }
-        let lost = end_of_loan(version);
+        let lost = end_of_move(version);
         let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };
         Self::Recovery(RecoveryOperation::FallBack {
             bucket,
@@ -105,13 +105,13 @@ pub(super) fn fall_back(
     }
     let existing = versions::version_row(apply.view, bucket, &key, version)?;
     let is_old_name = |row: &ObjectVersion| match to.as_ref().map(|to| to.superseded) {
-        Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !Planted::OldNameNotRestored.is_enabled(),
+        Some(Superseded::Version(old)) => is_end_of_move(row, old) && !Planted::OldNameNotRestored.is_enabled(),
         Some(Superseded::Part { .. }) | None => false,
     };
     let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row))) else {
         // An old name that was written again.
         let is_rename =
-            to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
+            to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_move(old) == lost));
         return match is_rename {
             true => derived::keep_stranded(apply, stamp, bucket, key, lost),
             false => Ok(Outcome::Refused(Refusal::NoSuchVersion)),

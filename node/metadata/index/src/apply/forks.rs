@@ -47,8 +47,8 @@ pub(super) fn change_fork(
 
 /// Call this for each stored bucket row. The result does not depend on the order of the rows.
 pub(super) fn claim_name_of(apply: &mut Apply<'_, '_>, row: &BucketRow) -> Result<(), MachineError> {
-    let (place, turn) = match (crate::DiskLabel::of(row), Fork::of(row)) {
-        (Some(disk), _) => (keys::disk_claim(&disk.name), NameTurn { buckets: 0, forks: disk.turn }),
+    let (place, turn) = match (crate::VdiskLabel::of(row), Fork::of(row)) {
+        (Some(disk), _) => (keys::vdisk_claim(&disk.name), NameTurn { buckets: 0, forks: disk.turn }),
         (None, Some(fork)) => (keys::name_claim(&fork.name), fork.turn),
         (None, None) => return Ok(()),
     };

@@ -12,7 +12,7 @@ use meridian_types::{Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
-use crate::apply::{Apply, buckets, disks, operations};
+use crate::apply::{Apply, buckets, operations, vdisks};
 use crate::command::{Outcome, Proposal, Refusal};
 use crate::keys;
 use crate::objects::operations::ObjectOutcome;
@@ -68,9 +68,9 @@ fn propose(apply: &mut Apply<'_, '_>, proposal: Proposal) -> Result<Outcome, Mac
         return Ok(Outcome::Refused(Refusal::Restamp { above: apply.state.greatest }));
     }
     let outcome = match write_freeze.map(|write_freeze| *write_freeze) {
-        Some((bucket, _)) if !disks::can_freeze(bucket) => Outcome::Refused(Refusal::NotForDisks),
+        Some((bucket, _)) if !vdisks::can_freeze(bucket) => Outcome::Refused(Refusal::NotForVdisks),
         Some((bucket, attempt)) => buckets::under_write_freeze(apply, stamp, bucket, attempt, operation)?,
-        None => match disks::disk_refusal(apply, &operation, pass)? {
+        None => match vdisks::vdisk_refusal(apply, &operation, pass)? {
             Some(refusal) => refusal,
             None => operations::operation(apply, stamp, operation)?,
         },
@@ -100,7 +100,7 @@ fn remembers_all_above(apply: &Apply<'_, '_>, above: Timestamp) -> Result<bool, 
         if let Some(Remembered::Request(request)) = read(apply.view, &slot)?
             && let Some(
                 Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
-                | Outcome::DiskFenced { stamp },
+                | Outcome::VdiskFenced { stamp },
             ) = remembered(apply, &keys::request(request))?
         {
             return Ok(stamp.timestamp <= above);

@@ -12,7 +12,7 @@
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 
 use crate::apply::machine::MachineError;
-use crate::apply::moves::is_end_of_loan;
+use crate::apply::moves::is_end_of_move;
 use crate::apply::{Apply, log_cut};
 use crate::command::Operation;
 use crate::history::row::ChangeRow;
@@ -74,7 +74,7 @@ impl Operation {
                 let write = step.write().filter(|write| write.mode != VersionMode::Versioned)?;
                 Some((write.bucket, &write.key, Some(VersionId::Null)))
             }
-            Self::Rename(RenameOperation::LendChunks { bucket, key, .. }) => Some((*bucket, key, None)),
+            Self::Rename(RenameOperation::PrepareMove { bucket, key, .. }) => Some((*bucket, key, None)),
             _ => None,
         }
     }
@@ -142,7 +142,7 @@ impl Apply<'_, '_> {
             rivals.add_beaten(self.locks_after(place, partition::stable(self.view)?.settled)?);
         }
         let winner = rivals.winner();
-        if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_loan(row, winner.stamp)) {
+        if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_move(row, winner.stamp)) {
             self.mark_shared_chunks(bucket);
         }
         if is_same(winner, existing) {

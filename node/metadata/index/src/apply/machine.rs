@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use meridian_types::RecordError;
 
-use crate::apply;
 use crate::command::Command;
 use crate::error::IndexError;
 use crate::kv::{KvError, KvRead, Overlay};
@@ -56,6 +55,17 @@ pub enum MachineError {
     Invariant(String),
 }
 
+impl Machine for IndexMachine {
+    fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
+        let command = Command::decode(command).map_err(MachineError::Command)?;
+        Ok(super::apply(self, view, command)?.encode())
+    }
+
+    fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {
+        crate::query::respond(view, query)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,16 +74,5 @@ mod tests {
     fn the_error_for_an_unknown_command_names_the_feature_level() {
         let error = MachineError::Command(RecordError::Short { length: 0 }).to_string();
         assert!(error.contains(&format!("feature level {}", meridian_types::FeatureLevel::NEWEST)), "{error}");
-    }
-}
-
-impl Machine for IndexMachine {
-    fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
-        let command = Command::decode(command).map_err(MachineError::Command)?;
-        Ok(apply::apply(self, view, command)?.encode())
-    }
-
-    fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {
-        crate::query::respond(view, query)
     }
 }

@@ -1,6 +1,6 @@
 //! Applies the steps of a rename that moves no bytes. The module `crate::queries::moves` describes the protocol. The
-//! partition of the old key lends the object's chunks (the stored pieces of its bytes) to the partition of the new key.
-//! That partition takes them. The loan then ends with the removal of the old name.
+//! partition of the old key prepares the move of the object's chunks (the stored pieces of its bytes) to the partition
+//! of the new key. That partition takes them. The prepared move then ends with the removal of the old name.
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
 //! tombstone whose stamp sorts directly after the stamp of the moved version. So in each datacenter, every later write
@@ -26,12 +26,13 @@ use crate::objects::row::{FALL_BACK_DATACENTER, ObjectBody, ObjectVersion, Versi
 use crate::objects::versions;
 use crate::record::{Row, collect, read};
 use crate::renames::moves::{
-    CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten, is_moved, loan,
+    DecisionRow, MoveDecision, MoveName, MovedRow, OldMoves, PreparedCopy, PreparedRow, decisions_forgotten, is_moved,
+    prepared,
 };
 use crate::renames::old_names::{OldName, RenameRow, old_names};
-use crate::renames::operations::LoanOutcome;
+use crate::renames::operations::MoveOutcome;
 
-pub(super) fn lend_chunks(
+pub(super) fn prepare_move(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
     bucket: BucketId,
@@ -42,7 +43,7 @@ pub(super) fn lend_chunks(
     if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
         return Ok(refusal);
     }
-    if loan(apply.view, bucket, key, version)?.is_some() {
+    if prepared(apply.view, bucket, key, version)?.is_some() {
         return Ok(Outcome::Refused(Refusal::BeingRenamed));
     }
     let existing = versions::object_row(apply.view, bucket, key)?;
@@ -59,10 +60,10 @@ pub(super) fn lend_chunks(
     if !is_movable || is_moved(apply.view, bucket, key, version)? {
         return Ok(Outcome::Refused(Refusal::NoSuchVersion));
     }
-    let row = LoanRow { lent: stamp, to, origin, chunks: body.chunks, copy: None };
-    apply.view.put(keys::loan(bucket, key, version), row.to_record());
+    let row = PreparedRow { reserved: stamp, to, origin, chunks: body.chunks, copy: None };
+    apply.view.put(keys::prepared(bucket, key, version), row.to_record());
     apply.stamped(stamp);
-    Ok(Outcome::Loan(LoanOutcome::Lent { at: stamp }))
+    Ok(Outcome::Move(MoveOutcome::Prepared { at: stamp }))
 }
 
 pub(super) fn take_chunks(
@@ -73,16 +74,16 @@ pub(super) fn take_chunks(
     mode: VersionMode,
     body: ObjectBody,
     condition: &Condition,
-    (name, from): (LoanName, Source),
+    (name, from): (MoveName, Source),
 ) -> Result<Outcome, MachineError> {
-    let decision = keys::decision(name.lent, name.from);
+    let decision = keys::decision(name.reserved, name.from);
     if let Some(decided) = read::<DecisionRow>(apply.view, &decision)? {
-        return Ok(Outcome::Loan(LoanOutcome::Decided(decided.into())));
+        return Ok(Outcome::Move(MoveOutcome::Decided(decided.into())));
     }
     // The partition refuses writes whose bytes are not newer than a timestamp, its *horizon*
-    // (horizon-before-sweep). An undecided loan that is stamped at or below the horizon counts as not taken. So its
-    // chunks must not be taken now.
-    if name.lent.timestamp <= apply.horizon {
+    // (horizon-before-sweep). An undecided prepared move that is stamped at or below the horizon counts as not taken.
+    // So its chunks must not be taken now.
+    if name.reserved.timestamp <= apply.horizon {
         return Ok(Outcome::Refused(Refusal::TookTooLong));
     }
     if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
@@ -122,43 +123,43 @@ pub(super) fn note_rename(
     }
 }
 
-pub(super) fn decide_loan(apply: &mut Apply<'_, '_>, stamp: Stamp, name: LoanName) -> Result<Outcome, MachineError> {
-    let decision = keys::decision(name.lent, name.from);
+pub(super) fn decide_move(apply: &mut Apply<'_, '_>, stamp: Stamp, name: MoveName) -> Result<Outcome, MachineError> {
+    let decision = keys::decision(name.reserved, name.from);
     if let Some(decided) = read::<DecisionRow>(apply.view, &decision)? {
-        return Ok(Outcome::Loan(LoanOutcome::Decided(decided.into())));
+        return Ok(Outcome::Move(MoveOutcome::Decided(decided.into())));
     }
-    if name.lent.timestamp <= decisions_forgotten(apply.horizon) {
-        return Ok(Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)));
+    if name.reserved.timestamp <= decisions_forgotten(apply.horizon) {
+        return Ok(Outcome::Move(MoveOutcome::Decided(MoveDecision::Forgotten)));
     }
     if !Planted::LateMoveAccepted.is_enabled() {
         apply.view.put(decision, DecisionRow { taken: None }.to_record());
     }
     apply.stamped(stamp);
-    Ok(Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)))
+    Ok(Outcome::Move(MoveOutcome::Decided(MoveDecision::NotTaken)))
 }
 
-pub(super) fn end_loan(
+pub(super) fn end_move(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
     bucket: BucketId,
     key: ObjectKey,
     version: Stamp,
-    lent: Stamp,
+    reserved: Stamp,
     is_taken: bool,
 ) -> Result<Outcome, MachineError> {
-    let Some(row) = loan(apply.view, bucket, &key, version)?.filter(|row| row.lent == lent) else {
-        return Ok(Outcome::Loan(LoanOutcome::Ended)); // another node ended the loan first
+    let Some(row) = prepared(apply.view, bucket, &key, version)?.filter(|row| row.reserved == reserved) else {
+        return Ok(Outcome::Move(MoveOutcome::Ended)); // another node ended the prepared move first
     };
-    if is_taken && let Some(CopyLoan { after, mode, .. }) = row.copy {
-        apply.view.delete(keys::loan(bucket, &key, version));
+    if is_taken && let Some(PreparedCopy { after, mode, .. }) = row.copy {
+        apply.view.delete(keys::prepared(bucket, &key, version));
         return derived::remove_copied_name(apply, stamp, (bucket, key), after, mode, row.chunks);
     }
     if is_taken {
         return remove_old_name(apply, stamp, bucket, OldName { key, version, origin: row.origin }, row.chunks);
     }
-    apply.view.delete(keys::loan(bucket, &key, version));
+    apply.view.delete(keys::prepared(bucket, &key, version));
     apply.stamped(stamp);
-    Ok(Outcome::Loan(LoanOutcome::Ended))
+    Ok(Outcome::Move(MoveOutcome::Ended))
 }
 
 /// Removes the old name of a renamed object. This is allowed even if the bucket is frozen or its home is another
@@ -174,20 +175,20 @@ pub(super) fn remove_old_name(
         // The log entry must be newer than the moved version. Otherwise other datacenters would refuse the entry.
         return Ok(Outcome::Refused(Refusal::NoSuchVersion));
     }
-    if !is_lent(apply, bucket, &key, version)? {
+    if !is_prepared(apply, bucket, &key, version)? {
         apply.give_away((bucket, &key), &chunks)?;
     }
-    apply.view.delete(keys::loan(bucket, &key, version));
+    apply.view.delete(keys::prepared(bucket, &key, version));
     if is_moved(apply.view, bucket, &key, version)? {
         apply.stamped(stamp);
-        return Ok(Outcome::Loan(LoanOutcome::Ended));
+        return Ok(Outcome::Move(MoveOutcome::Ended));
     }
     // A row's `cursors` record which writes were known when the row was written. Add the moved version to the
     // tombstone's cursors, so that the removal does not count as a conflict with that version.
     let mut cursors = apply.state.cursors.clone();
     cursors.advance(version.datacenter, origin);
     let tombstone = ObjectVersion {
-        stamp: end_of_loan(version),
+        stamp: end_of_move(version),
         version: VersionId::Null,
         original: None,
         kind: VersionKind::Tombstone,
@@ -198,7 +199,7 @@ pub(super) fn remove_old_name(
         Mutation::Moved { bucket, key: key.clone(), version, row: Box::new(tombstone.clone()), chunks: chunks.clone() };
     apply.append_log(stamp, mutation.encode());
     place_moved(apply, stamp, bucket, &key, version, tombstone, chunks)?;
-    Ok(Outcome::Loan(LoanOutcome::Ended))
+    Ok(Outcome::Move(MoveOutcome::Ended))
 }
 
 /// Records that the chunks of a version belong to another key, and removes the version from this key.
@@ -225,7 +226,7 @@ pub(super) fn put_moved(apply: &mut Apply<'_, '_>, bucket: BucketId, key: &Objec
     apply.view.put(place, row.to_record());
 }
 
-/// Removes up to `limit` rows of old moves: loan decisions, and the marks that `put_moved` wrote. Returns the
+/// Removes up to `limit` rows of old moves: move decisions, and the marks that `put_moved` wrote. Returns the
 /// number of rows.
 ///
 /// A mark (`MovedRow`) records that the chunks of a version have moved to another key. A background search deletes
@@ -247,7 +248,7 @@ pub(super) fn forget_moves(apply: &mut Apply<'_, '_>, settled: Timestamp, limit:
         let (at, place) = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
         let (bucket, key, version) = keys::parse_moved(place).ok_or_else(|| IndexError::key(row))?;
         let is_second = at.datacenter.get() == FALL_BACK_DATACENTER;
-        Ok(Some((row.to_vec(), is_second, place.to_vec(), keys::object_null(bucket, &key), end_of_loan(version))))
+        Ok(Some((row.to_vec(), is_second, place.to_vec(), keys::object_null(bucket, &key), end_of_move(version))))
     })?;
     let decisions =
         collect(apply.view, keys::DECISIONS, &decisions_end, limit - marks.len(), |row, _| Ok(Some(row.to_vec())))?;
@@ -271,22 +272,22 @@ pub(super) fn forget_moves(apply: &mut Apply<'_, '_>, settled: Timestamp, limit:
     Ok(count)
 }
 
-/// Whether a version is lent. If so, its row stays in the reclaim queue until the loan has ended.
-pub(super) fn is_lent(
+/// Whether a version is prepared. If so, its row stays in the reclaim queue until the prepared move has ended.
+pub(super) fn is_prepared(
     apply: &Apply<'_, '_>,
     bucket: BucketId,
     key: &ObjectKey,
     version: Stamp,
 ) -> Result<bool, MachineError> {
-    Ok(apply.view.get(&keys::loan(bucket, key, version))?.is_some())
+    Ok(apply.view.get(&keys::prepared(bucket, key, version))?.is_some())
 }
 
 /// The stamp of the tombstone that removes a version from its old key.
-pub(super) fn end_of_loan(version: Stamp) -> Stamp {
+pub(super) fn end_of_move(version: Stamp) -> Stamp {
     Stamp::new(version.timestamp, DatacenterId::new(FALL_BACK_DATACENTER).expect("it is in range"))
 }
 
-/// Whether `row` is the tombstone that ends a loan of `version`.
-pub(super) fn is_end_of_loan(row: &ObjectVersion, version: Stamp) -> bool {
-    row.kind == VersionKind::Tombstone && row.version == VersionId::Null && row.stamp == end_of_loan(version)
+/// Whether `row` is the tombstone that ends a prepared move of `version`.
+pub(super) fn is_end_of_move(row: &ObjectVersion, version: Stamp) -> bool {
+    row.kind == VersionKind::Tombstone && row.version == VersionId::Null && row.stamp == end_of_move(version)
 }

@@ -261,7 +261,7 @@ pub(super) fn annotate(
     if read.is_some_and(|read| read != existing.stamp) {
         return Ok(Outcome::Refused(Refusal::PreconditionFailed));
     }
-    if moves::is_lent(apply, bucket, &key, existing.stamp)? {
+    if moves::is_prepared(apply, bucket, &key, existing.stamp)? {
         // The version is being renamed. A change made now would not reach its new name, so refuse it.
         return Ok(Outcome::Refused(Refusal::BeingRenamed));
     }

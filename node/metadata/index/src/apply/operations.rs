@@ -6,7 +6,7 @@ use crate::apply::machine::MachineError;
 use crate::apply::objects::{self, New, Source};
 use crate::apply::uploads::{self, Choice};
 use crate::apply::{
-    Apply, buckets, derived, disks, drives, edits, fall_backs, forks, holds, imports, moves, restores, users,
+    Apply, buckets, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, users, vdisks,
 };
 use crate::log::mutations::Mutation;
 use crate::tables::classes::ClassRow;
@@ -33,7 +33,7 @@ pub(super) fn operation(
         Operation::Recovery(operation) => recovery_operation(apply, stamp, operation),
         Operation::Restore(operation) => restores::restore_step(apply, stamp, *operation),
         Operation::Fork(operation) => forks::change_fork(apply, stamp, *operation),
-        Operation::Disk(operation) => disks::change_disk(apply, stamp, *operation),
+        Operation::Vdisk(operation) => vdisks::change_vdisk(apply, stamp, *operation),
         Operation::Bucket(operation) => bucket_operation(apply, stamp, operation),
         Operation::Hold(operation) => holds::hold(apply, stamp, *operation),
         Operation::Catalog(operation) => catalog_operation(apply, stamp, operation),
@@ -99,8 +99,8 @@ fn rename_operation(
     operation: RenameOperation,
 ) -> Result<Outcome, MachineError> {
     match operation {
-        RenameOperation::LendChunks { bucket, key, version, to } => {
-            moves::lend_chunks(apply, stamp, bucket, &key, version, to)
+        RenameOperation::PrepareMove { bucket, key, version, to } => {
+            moves::prepare_move(apply, stamp, bucket, &key, version, to)
         }
         RenameOperation::TakeChunks { bucket, key, body, condition, name, old_names } => {
             let from = (name, Source::Renamed(old_names));
@@ -112,9 +112,9 @@ fn rename_operation(
         RenameOperation::TakeCopy { bucket, key, mode, body, condition, name, from } => {
             moves::take_chunks(apply, stamp, bucket, key, mode, *body, &condition, (name, Source::Copied(from)))
         }
-        RenameOperation::DecideLoan { name } => moves::decide_loan(apply, stamp, name),
-        RenameOperation::EndLoan { bucket, key, version, lent, is_taken } => {
-            moves::end_loan(apply, stamp, bucket, key, version, lent, is_taken)
+        RenameOperation::DecideMove { name } => moves::decide_move(apply, stamp, name),
+        RenameOperation::EndMove { bucket, key, version, reserved, is_taken } => {
+            moves::end_move(apply, stamp, bucket, key, version, reserved, is_taken)
         }
         RenameOperation::RemoveOldName { bucket, name, chunks } => {
             moves::remove_old_name(apply, stamp, bucket, name, chunks)

@@ -13,7 +13,7 @@ use meridian_types::{DatacenterId, EntryHash, LogPosition, Planted, Sequence, Ti
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::apply::moves::is_lent;
+use crate::apply::moves::is_prepared;
 use crate::error::IndexError;
 use crate::events::progress::EventHold;
 use crate::keys;
@@ -26,11 +26,11 @@ use crate::renames::moves;
 
 pub(super) fn reclaimed(apply: &mut Apply<'_, '_>, rows: &[ReclaimName]) -> Result<(), MachineError> {
     let through = partition::stable(apply.view)?.data;
-    let has_loans = !moves::open_loans(apply.view, 1)?.is_empty();
+    let has_prepared_moves = !moves::prepared_moves(apply.view, 1)?.is_empty();
     for row in rows.iter().filter(|row| row.superseding.timestamp <= through) {
-        if has_loans
+        if has_prepared_moves
             && let Superseded::Version(version) = row.superseded
-            && is_lent(apply, row.bucket, &row.key, version)?
+            && is_prepared(apply, row.bucket, &row.key, version)?
         {
             // Keep the row. A rename has borrowed the chunks of this version, so they may be used again.
             continue;

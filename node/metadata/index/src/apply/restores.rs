@@ -80,7 +80,7 @@ fn restore_key(apply: &mut Apply<'_, '_>, stamp: Stamp, write: RestoreWrite) -> 
     let current = versions::object_row(apply.view, bucket, &key)?;
     let mode = current.as_ref().map_or(mode, |current| mode_after(current, mode));
     if let Some(current) = &current {
-        if moves::is_lent(apply, bucket, &key, current.stamp)? {
+        if moves::is_prepared(apply, bucket, &key, current.stamp)? {
             return Ok(Outcome::Refused(Refusal::BeingRenamed));
         }
         if mode != VersionMode::Versioned && apply.is_locked(current, stamp, Bypass::Nothing) {

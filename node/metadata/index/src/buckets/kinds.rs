@@ -190,7 +190,7 @@ impl Capability {
                 Document::Import | Document::ImportProgress => Self::Import,
                 Document::StorageClass => Self::DefaultClass,
                 Document::OwnerLimits => Self::OwnerLimits,
-                Document::Drive | Document::Fork | Document::Disk => return None,
+                Document::Drive | Document::Fork | Document::Vdisk => return None,
             },
         })
     }
@@ -201,7 +201,7 @@ impl BucketSettings {
     pub fn kind(&self) -> BucketKind {
         let has = |document| self.documents.contains_key(&document);
         match () {
-            () if has(DocumentKind::Disk) => BucketKind::Vdisk,
+            () if has(DocumentKind::Vdisk) => BucketKind::Vdisk,
             () if has(DocumentKind::Drive) => BucketKind::Drive,
             () if self.may_inherit() => BucketKind::Fork,
             () if has(DocumentKind::Fork) => BucketKind::FormerFork,
@@ -241,7 +241,7 @@ impl BucketSettings {
     /// The id of a bucket with these settings. `None` for a disk whose name is not that of a new disk.
     pub(crate) fn bucket_id(&self, name: &BucketName, deletions: u32) -> Option<BucketId> {
         match self.kind() {
-            BucketKind::Vdisk => BucketId::of_disk(name).filter(|_| deletions == 0),
+            BucketKind::Vdisk => BucketId::of_vdisk(name).filter(|_| deletions == 0),
             _ => Some(BucketId::derive(name, deletions)),
         }
     }
@@ -251,7 +251,7 @@ impl BucketRow {
     pub fn kind(&self) -> BucketKind {
         match () {
             () if self.past_name().is_some() => BucketKind::Past,
-            () if self.id.is_disk() => BucketKind::Vdisk,
+            () if self.id.is_vdisk() => BucketKind::Vdisk,
             () => self.settings.kind(),
         }
     }

@@ -65,7 +65,7 @@ pub enum DocumentKind {
     /// The parent of a fork. It is set when the bucket is created.
     Fork,
     /// The label of a virtual disk. It is set when the bucket is created.
-    Disk,
+    Vdisk,
     /// The floors and ceilings that an administrator has set for the owner.
     OwnerLimits,
 }
@@ -114,7 +114,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::Owner => "owner",
                 DocumentKind::Drive => "drive",
                 DocumentKind::Fork => "fork",
-                DocumentKind::Disk => "disk",
+                DocumentKind::Vdisk => "disk",
                 DocumentKind::OwnerLimits => "owner-limits",
             },
         })

@@ -4,9 +4,9 @@ use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::DriveStep;
-use crate::buckets::disks::operations::DiskOperation;
 use crate::buckets::forks::operations::ForkOperation;
 use crate::buckets::operations::BucketOperation;
+use crate::buckets::vdisks::operations::VdiskOperation;
 use crate::holds::operations::HoldOperation;
 use crate::objects::imports::ImportOperation;
 use crate::objects::operations::ObjectOperation;
@@ -33,7 +33,7 @@ pub enum Operation {
     Recovery(RecoveryOperation),
     Restore(Box<RestoreOperation>),
     Fork(Box<ForkOperation>),
-    Disk(Box<DiskOperation>),
+    Vdisk(Box<VdiskOperation>),
     Bucket(BucketOperation),
     Hold(Box<HoldOperation>),
     Catalog(CatalogOperation),
@@ -57,7 +57,7 @@ subjects!(
     Recovery(RecoveryOperation),
     Restore(RestoreOperation),
     Fork(ForkOperation),
-    Disk(DiskOperation),
+    Vdisk(VdiskOperation),
     Bucket(BucketOperation),
     Hold(HoldOperation),
     Catalog(CatalogOperation)
@@ -89,7 +89,7 @@ impl Operation {
             | Self::Recovery(_) => false,
             Self::Restore(operation) => matches!(**operation, RestoreOperation::Job(_)),
             Self::Fork(operation) => matches!(**operation, ForkOperation::Create { .. }),
-            Self::Disk(operation) => matches!(**operation, DiskOperation::Create { .. }),
+            Self::Vdisk(operation) => matches!(**operation, VdiskOperation::Create { .. }),
             Self::Bucket(_) | Self::Hold(_) | Self::Catalog(_) => true,
         }
     }

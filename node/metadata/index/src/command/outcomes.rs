@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::buckets::operations::BucketOutcome;
 use crate::objects::operations::ObjectOutcome;
-use crate::renames::operations::LoanOutcome;
+use crate::renames::operations::MoveOutcome;
 use crate::restores::operations::RestoreOutcome;
 use crate::uploads::operations::UploadOutcome;
 use crate::{CopyRow, DatacenterRefusal, HoldRefusal, KmsKeyRefusal, RowRefusal, UserRefusal};
@@ -16,7 +16,7 @@ use crate::{CopyRow, DatacenterRefusal, HoldRefusal, KmsKeyRefusal, RowRefusal, 
 pub enum Response {
     /// One outcome for each proposal, in their order.
     Local(Vec<Outcome>),
-    Remote(RemoteOutcome),
+    Foreign(ForeignOutcome),
     /// The partition's closed timestamp, at or above the requested one.
     Closed(Timestamp),
     /// The write freeze was not set, because too many attempts already hold a freeze of this bucket.
@@ -39,12 +39,12 @@ pub enum Outcome {
     Refused(Refusal),
     Object(ObjectOutcome),
     Upload(UploadOutcome),
-    Loan(LoanOutcome),
+    Move(MoveOutcome),
     DriveChanged,
     LateWritesExpected,
     Restore(RestoreOutcome),
     /// `stamp` is above the stamps of all earlier writes.
-    DiskFenced {
+    VdiskFenced {
         stamp: Stamp,
     },
     Bucket(BucketOutcome),
@@ -86,7 +86,7 @@ pub enum Refusal {
         home: DatacenterId,
     },
     /// The bucket is a virtual disk, which does not allow this operation.
-    NotForDisks,
+    NotForVdisks,
     /// The fence of the disk does not admit this generation.
     GenerationEnded,
     /// There is no object to change.
@@ -94,13 +94,13 @@ pub enum Refusal {
     PreconditionFailed,
     /// A legal hold or a retention forbids the operation.
     Locked,
-    /// The chunks of the version are lent to another key.
+    /// The chunks of the version are being moved to another key.
     BeingRenamed,
 }
 
 /// The outcome of a batch of another datacenter's log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum RemoteOutcome {
+pub enum ForeignOutcome {
     Applied(Cursor),
     /// The batch does not begin at the cursor: it is a duplicate, or entries before it are missing
     /// (entry-never-skipped).

@@ -5,7 +5,7 @@ use meridian_types::{BucketId, RequestId, Stamp, Timestamp, TraceContext};
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
-use crate::{DiskPass, WriteFreezeAttempt};
+use crate::{VdiskPass, WriteFreezeAttempt};
 
 /// An operation that a leader has stamped.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Proposal<Id = RequestId, At = Stamp> {
     /// if the partition may have forgotten that attempt (retry-under-request-id).
     pub retry_above: Option<Timestamp>,
     /// The right to change an object of a virtual disk (`generations-fence-writes`).
-    pub pass: Option<DiskPass>,
+    pub pass: Option<VdiskPass>,
     /// Catalog only: set for a change of a bucket that all members have agreed on. It is refused unless the attempt
     /// holds the bucket's write freeze in the catalog. The same raft entry lifts that freeze. So any freeze that
     /// remains in the catalog belongs to an undecided attempt (freeze-bucket-everywhere).
@@ -54,7 +54,7 @@ impl<Id, At> Proposal<Id, At> {
 }
 
 impl Draft {
-    pub fn with_pass(operation: impl Into<Operation>, pass: Option<DiskPass>) -> Self {
+    pub fn with_pass(operation: impl Into<Operation>, pass: Option<VdiskPass>) -> Self {
         Self { pass, ..Self::from(operation) }
     }
 

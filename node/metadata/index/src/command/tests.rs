@@ -5,7 +5,7 @@ use meridian_replicator::{Batch, Cursor, DeliveryProgress, StableTimes};
 use meridian_types::{Incarnation, LogPosition, PartitionId, TraceContext};
 use proptest::prelude::{prop_assert_eq, proptest};
 
-use super::{Command, Draft, Operation, Outcome, Proposal, Refusal, RemoteOutcome, Response};
+use super::{Command, Draft, ForeignOutcome, Operation, Outcome, Proposal, Refusal, Response};
 use crate::comparison::compared_rows::{ComparedRow, Correction};
 use crate::events::progress::{EventMove, EventTarget};
 use crate::ids::VersionId;
@@ -17,8 +17,8 @@ use crate::objects::row::{Checksum, ChecksumAlgorithm, Original, VersionKind, Ve
 use crate::partition::copy::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
 use crate::reclaim::{ReclaimName, Superseded};
 use crate::recovery::operations::RecoveryOperation;
-use crate::renames::moves::{LoanDecision, LoanName};
-use crate::renames::operations::{LoanOutcome, RenameOperation};
+use crate::renames::moves::{MoveDecision, MoveName};
+use crate::renames::operations::{MoveOutcome, RenameOperation};
 use crate::testing::{
     self, BUCKET, annotate, attempt, body, create_upload, dc, delete, home, key, place, put, put_if, remove, request,
     stamp, time, upload_id, version,
@@ -52,7 +52,7 @@ fn commands() -> Vec<Command> {
     let (after, entries) = (LogPosition::start(dc(2)), vec![Bytes::from_static(b"entry")]);
     vec![
         Command::Local(proposals()),
-        Command::Remote(Batch { source: dc(2), after, entries, closed: time(8) }),
+        Command::Foreign(Batch { source: dc(2), after, entries, closed: time(8) }),
         Command::Close(time(300)),
         Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 9), raised: true },
         Command::RaiseIncarnation { to: Incarnation(2) },
@@ -216,10 +216,10 @@ const GOLDEN_RENAMES: [&str; 4] = [
 
 #[test]
 fn renames_have_fixed_bytes() {
-    let (bucket, name) = (BUCKET, LoanName { from: PartitionId(3), lent: stamp(300, 1) });
-    let (version, lent, condition) = (stamp(200, 1), name.lent, Condition::Absent);
+    let (bucket, name) = (BUCKET, MoveName { from: PartitionId(3), reserved: stamp(300, 1) });
+    let (version, reserved, condition) = (stamp(200, 1), name.reserved, Condition::Absent);
     let operations = [
-        Operation::Rename(RenameOperation::LendChunks { bucket, key: key("a"), version, to: key("b") }),
+        Operation::Rename(RenameOperation::PrepareMove { bucket, key: key("a"), version, to: key("b") }),
         Operation::Rename(RenameOperation::TakeChunks {
             bucket,
             key: key("b"),
@@ -228,8 +228,8 @@ fn renames_have_fixed_bytes() {
             name,
             old_names: Vec::new(),
         }),
-        Operation::Rename(RenameOperation::DecideLoan { name }),
-        Operation::Rename(RenameOperation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true }),
+        Operation::Rename(RenameOperation::DecideMove { name }),
+        Operation::Rename(RenameOperation::EndMove { bucket, key: key("a"), version, reserved, is_taken: true }),
     ];
     let found = operations.map(|operation| {
         let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
@@ -246,11 +246,11 @@ fn renames_have_fixed_bytes() {
          0800e90700818080804480808080e0f39f8005"
     );
     let outcomes = [
-        Outcome::Loan(LoanOutcome::Lent { at: lent }),
-        Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(lent))),
-        Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)),
-        Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)),
-        Outcome::Loan(LoanOutcome::Ended),
+        Outcome::Move(MoveOutcome::Prepared { at: reserved }),
+        Outcome::Move(MoveOutcome::Decided(MoveDecision::Taken(reserved))),
+        Outcome::Move(MoveOutcome::Decided(MoveDecision::NotTaken)),
+        Outcome::Move(MoveOutcome::Decided(MoveDecision::Forgotten)),
+        Outcome::Move(MoveOutcome::Ended),
     ];
     let response = Response::Local(outcomes.to_vec()).encode();
     assert_eq!(hex::encode(&response[..response.len() - 4]), "0c0100050300ac0201030100ac02010301010301020302");
@@ -265,7 +265,7 @@ const GOLDEN_OLD_NAMES: [&str; 3] = [
 
 #[test]
 fn old_names_have_fixed_bytes() {
-    let (bucket, loan) = (BUCKET, LoanName { from: PartitionId(3), lent: stamp(300, 1) });
+    let (bucket, prepared) = (BUCKET, MoveName { from: PartitionId(3), reserved: stamp(300, 1) });
     let name = crate::OldName { key: key("a"), version: stamp(200, 1), origin: crate::testing::place(7) };
     let (empty, old_names, condition) = (Box::<crate::ObjectBody>::default(), vec![name.clone()], Condition::Absent);
     let renamed = Mutation::Renamed { bucket, key: key("b"), body: empty.clone(), old_names: old_names.clone() };
@@ -276,7 +276,7 @@ fn old_names_have_fixed_bytes() {
             key: key("b"),
             body: empty,
             condition,
-            name: loan,
+            name: prepared,
             old_names,
         }),
         Operation::Rename(RenameOperation::RemoveOldName { bucket, name, chunks: Vec::new() }),
@@ -291,8 +291,9 @@ fn old_names_have_fixed_bytes() {
 
 #[test]
 fn derived_changes_have_fixed_bytes() {
-    let (bucket, mode, read, loan) = (BUCKET, VersionMode::Suspended, stamp(7, 1), stamp(9, 1));
-    let (name, condition, body) = (LoanName { from: PartitionId(3), lent: loan }, Condition::Absent, Box::default);
+    let (bucket, mode, read, prepared) = (BUCKET, VersionMode::Suspended, stamp(7, 1), stamp(9, 1));
+    let (name, condition, body) =
+        (MoveName { from: PartitionId(3), reserved: prepared }, Condition::Absent, Box::default);
     let from = || Box::new((bucket, crate::OldName { key: key("b"), version: read, origin: crate::testing::place(7) }));
     let operations = [
         Operation::Object(ObjectOperation::DeleteRead { bucket, key: key("a"), mode, read }),
@@ -365,7 +366,7 @@ fn the_fields_of_a_proposal_have_fixed_bytes() {
         trace: Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] }),
         requester: Some(Box::new(meridian_replicator::Requester { kind, principal: None, address: None, request_id })),
         retry_above: Some(time(7)),
-        pass: Some(crate::DiskPass::Generation(5, crate::DiskWriter::Node)),
+        pass: Some(crate::VdiskPass::Generation(5, crate::VdiskWriter::Node)),
         ..Draft::under_write_freeze(delete("a"), BUCKET, attempt(1, 9))
     };
     let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), draft)]);
@@ -436,7 +437,7 @@ fn responses_round_trip() {
                 checksums: Vec::new(),
             }),
         ]),
-        Response::Remote(RemoteOutcome::Rejected { cursor, reason: "no".to_owned() }),
+        Response::Foreign(ForeignOutcome::Rejected { cursor, reason: "no".to_owned() }),
         Response::Closed(time(4)),
         Response::Done,
         Response::Progress { more: true },

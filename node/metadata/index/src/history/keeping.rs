@@ -18,7 +18,7 @@ use crate::objects::merge::{Merge, merge};
 use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::record::scan;
 
-/// The most changes of one row that are in memory. The newer ones wait for the next review.
+/// The most changes of one row that are in memory. The newer ones wait for the next garbage collection.
 const CHANGES_MAX: usize = 32_768;
 
 /// The changes of one object row up to the floor.

@@ -7,8 +7,8 @@ use meridian_types::{BucketId, ObjectKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::history::garbage::visit_live;
 use crate::history::keeping::Changes;
-use crate::history::review::visit_live;
 use crate::history::{PastView, change, row_keys, visit_changes};
 use crate::ids::HoldId;
 use crate::keys;

@@ -51,13 +51,13 @@ pub(crate) struct HistoryState {
 /// Exists while a key has changes or retired chunks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryHead {
-    /// Counts the additions, so that a review can't overlook one.
+    /// Counts the additions, so that a garbage collection can't overlook one.
     pub(crate) additions: u64,
     /// The key's `Trigger::Floor`.
     pub(crate) due: Option<Timestamp>,
-    /// An addition causes no review before the floor has reached this time.
+    /// An addition causes no garbage collection before the floor has reached this time.
     pub(crate) pause: Timestamp,
-    /// False if the key has no retired chunks. That saves most reviews a scan.
+    /// False if the key has no retired chunks. That saves most garbage collections a scan.
     pub(crate) has_retired: bool,
 }
 
@@ -66,7 +66,7 @@ row!(HistoryState, HistoryState, 1);
 row!(HistoryHead, HistoryHead, 1);
 row!(ChunkRef, RetiredChunks, 1);
 
-/// What a key waits for until its history is reviewed.
+/// What a key waits for until its history is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trigger {
     Floor(Timestamp),
@@ -96,7 +96,7 @@ pub enum HistoryEdit {
     Retire(ChunkRef),
     /// Undoes `Retire`.
     Forget(ChunkRef),
-    /// Requests a review when the floor has reached this time.
+    /// Requests a garbage collection when the floor has reached this time.
     Request(Timestamp),
     Drop {
         version: VersionId,
@@ -116,8 +116,8 @@ pub enum HistoryEdit {
     },
     Await(HoldId),
     StopAwaiting(HoldId),
-    /// Ends a review at `floor`, which has seen `head.additions`. `is_empty` if it has left no rows.
-    Reviewed {
+    /// Ends a garbage collection at `floor`, which has seen `head.additions`. `is_empty` if it has left no rows.
+    Collected {
         head: HistoryHead,
         floor: Timestamp,
         is_empty: bool,

@@ -5,7 +5,7 @@ use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use crate::history::row::Trigger;
 use crate::ids::HoldId;
 use crate::keys::{
-    BUCKET_PREFIX_LENGTH, CHANGES, HEADS, KEY_END, OBJECTS, OPEN_RENAMES, RETIRED, REVIEWS, join, parse_bucket,
+    BUCKET_PREFIX_LENGTH, CHANGES, COLLECTIONS, HEADS, KEY_END, OBJECTS, OPEN_RENAMES, RETIRED, join, parse_bucket,
     successor,
 };
 use crate::objects::chunks::ChunkRef;
@@ -66,18 +66,18 @@ pub(crate) fn open_rename(stamp: Stamp) -> Vec<u8> {
     join(OPEN_RENAMES, &[&stamp.to_bytes()])
 }
 
-pub(crate) fn reviews(bucket: BucketId) -> Vec<u8> {
-    join(REVIEWS, &[&bucket.0])
+pub(crate) fn collections(bucket: BucketId) -> Vec<u8> {
+    join(COLLECTIONS, &[&bucket.0])
 }
 
-pub(crate) fn review(bucket: BucketId, trigger: Trigger, key: &str) -> Vec<u8> {
+pub(crate) fn collection(bucket: BucketId, trigger: Trigger, key: &str) -> Vec<u8> {
     match trigger {
-        Trigger::Floor(time) => join(REVIEWS, &[&bucket.0, &[0], &time.raw().to_be_bytes(), key.as_bytes()]),
-        Trigger::Release(hold) => join(REVIEWS, &[&bucket.0, &[1], &hold.0, key.as_bytes()]),
+        Trigger::Floor(time) => join(COLLECTIONS, &[&bucket.0, &[0], &time.raw().to_be_bytes(), key.as_bytes()]),
+        Trigger::Release(hold) => join(COLLECTIONS, &[&bucket.0, &[1], &hold.0, key.as_bytes()]),
     }
 }
 
-pub(crate) fn parse_review(row: &[u8]) -> Option<(BucketId, Trigger, ObjectKey)> {
+pub(crate) fn parse_collection(row: &[u8]) -> Option<(BucketId, Trigger, ObjectKey)> {
     let (trigger, key) = match row.get(BUCKET_PREFIX_LENGTH..)?.split_first()? {
         (0, rest) => {
             let (time, key) = rest.split_first_chunk()?;

@@ -77,17 +77,17 @@ prefixes! {
     /// `bucket(16)`: the last restore that may no longer write.
     RESTORE_FENCES = b"[";
     /// `bucket(16)`: the fence of a virtual disk.
-    DISK_FENCES = b"]";
+    VDISK_FENCES = b"]";
 
     // Renames.
 
     /// `bucket(16) key 00 stamp(9)`: the chunks of a version that is being renamed.
-    LOANS = b"L";
+    PREPARED_MOVES = b"L";
     /// `bucket(16) key 00 stamp(9)`: the chunks of this version belong to another key.
     MOVED = b"M";
     /// `stamp(9) row`: the index of `MOVED` by the time of the move.
     MOVED_AT = b"N";
-    /// `stamp(9) partition(2)`: whether the chunks of a loan were taken.
+    /// `stamp(9) partition(2)`: whether the chunks of a prepared move were taken.
     DECISIONS = b"A";
     /// `datacenter(1) timestamp(8)`: the old names of the object that was written with this stamp.
     RENAMES = b"R";
@@ -97,9 +97,9 @@ prefixes! {
 
     /// The state of the partition's history.
     HISTORY_STATE = b"Y";
-    /// `bucket(16) 00 timestamp(8) key`: a key to review when the bucket's floor has reached this time.
-    /// `bucket(16) 01 hold(16) key`: a key to review when this hold is gone.
-    REVIEWS = b"Z";
+    /// `bucket(16) 00 timestamp(8) key`: a key to collect when the bucket's floor has reached this time.
+    /// `bucket(16) 01 hold(16) key`: a key to collect when this hold is gone.
+    COLLECTIONS = b"Z";
     /// As `OBJECTS`, followed by `inverted stamp(9)`.
     CHANGES = b"{";
     /// `bucket(16) key 00 volume(4) needle(8) n(1)`: retired chunks.
@@ -129,7 +129,7 @@ prefixes! {
     /// `name`: the fork that has the best claim to this name.
     FORK_CLAIMS = b"I";
     /// `name`: the same for virtual disks.
-    DISK_CLAIMS = b"V";
+    VDISK_CLAIMS = b"V";
     /// `bucket(16) hold(16)`: a hold, a window or a schedule.
     HOLDS = b"h";
     /// `bucket(16)`

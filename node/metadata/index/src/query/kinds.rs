@@ -169,7 +169,7 @@ queries! { kv;
         -> Option<(ObjectVersion, Option<Vec<OldName>>)> = {
         let Some(version) = versions::object(kv, *bucket, key)? else { return Ok(None) };
         // Through a lock, or the removal of a later version, it may have returned after that version took its chunks.
-        // A rename reads this again during its loan, so `apply` need not check it.
+        // A rename reads this again during its prepared move, so `apply` need not check it.
         if version.has_guards() || versions::has_versions(kv, *bucket)? {
             return Ok(Some((version, None)));
         }
@@ -178,9 +178,9 @@ queries! { kv;
     /// The current object of a key, if an `Edit` in the datacenter `own` may keep its chunks.
     160 Lookup Editable { bucket: BucketId, key: ObjectKey, own: DatacenterId } -> Option<ObjectVersion> =
         old_names::editable(kv, (*own, partition::state(kv)?.incarnation), *bucket, key);
-    /// Whether the current object of a key is lent to a rename.
-    21 Lookup IsLent { bucket: BucketId, key: ObjectKey } -> bool = match versions::object(kv, *bucket, key)? {
-        Some(version) => Ok(moves::loan(kv, *bucket, key, version.stamp)?.is_some()),
+    /// Whether the current object of a key is being moved to a rename.
+    21 Lookup IsPrepared { bucket: BucketId, key: ObjectKey } -> bool = match versions::object(kv, *bucket, key)? {
+        Some(version) => Ok(moves::prepared(kv, *bucket, key, version.stamp)?.is_some()),
         None => Ok(false),
     };
     22 Range OpenRenames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<OpenRename> =
@@ -283,8 +283,8 @@ queries! { kv;
     60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = names::bucket(kv, name);
     61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = names::bucket_by_id(kv, *id);
     62 Range Buckets {} -> Vec<BucketRow> = names::buckets(kv);
-    180 Lookup Disk { name: BucketName } -> Option<crate::DiskBucket> = crate::buckets::disks::names::disk(kv, name);
-    181 Range Disks {} -> Vec<crate::DiskBucket> = crate::buckets::disks::names::disks(kv);
+    180 Lookup Vdisk { name: BucketName } -> Option<crate::VdiskBucket> = crate::buckets::vdisks::names::disk(kv, name);
+    181 Range Vdisks {} -> Vec<crate::VdiskBucket> = crate::buckets::vdisks::names::disks(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
         write_freezes::write_freeze_outcome(kv, *bucket, *attempt);
     76 Lookup WriteFreeze { bucket: BucketId } -> crate::WriteFreezeRow =

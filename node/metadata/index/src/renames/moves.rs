@@ -2,36 +2,37 @@
 //!
 //! A chunk is a piece of an object's bytes, and belongs to one row. When that row is overwritten or deleted, it enters
 //! the reclaim queue, and its chunks are later deleted ("reclaimed", see reclaim-after-all-members). The old and the
-//! new key may be in different partitions, which commit separately. So the old partition lends the chunks. The new
-//! partition takes the chunks. Once that step is committed, the rename has succeeded. The old partition then ends the
-//! loan:
+//! new key may be in different partitions, which commit separately. So the old partition prepares the move of the
+//! chunks. The new partition takes the chunks. Once that step is committed, the rename has succeeded. The old partition
+//! then ends the prepared move:
 //!
 //! ```text
 //!   old partition                        new partition
-//!   LendChunks: a loan row
+//!   PrepareMove: a `PreparedRow`
 //!   the version stays visible            TakeChunks: the object, and the decision "taken"
-//!   EndLoan: a tombstone directly above
+//!   EndMove: a tombstone directly above
 //!   the version, and a mark that its
 //!   chunks are elsewhere
 //! ```
 //!
 //! At each moment at least one of the names shows the whole object; between the last two steps both do, as POSIX allows
 //! for rename. During that time the old name no longer owns the bytes: they are deleted when the new name is deleted.
-//! If the node that coordinates the rename fails, any other node can end the loan: `DecideLoan` returns the decision of
-//! the new partition. If there is no decision yet, the new partition decides "not taken", so that a late `TakeChunks`
-//! is refused (`one-owner-after-a-move`, docs/rules.md).
+//! If the node that coordinates the rename fails, any other node can end the prepared move: `DecideMove` returns the
+//! decision of the new partition. If there is no decision yet, the new partition decides "not taken", so that a late
+//! `TakeChunks` is refused (`one-owner-after-a-move`, docs/rules.md).
 //!
 //! If the bytes can't stay in place, they are copied first, and the same three steps hand over the copy (`ClaimName`,
-//! `TakeCopy`, `EndLoan`). The old version then keeps its own chunks (see `derived`).
+//! `TakeCopy`, `EndMove`). The old version then keeps its own chunks (see `derived`).
 //!
-//! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the other datacenters
-//! complete its renames. For this purpose, the log entry of the new name lists the old names (see `old_names`).
+//! Prepared moves and decisions exist only in the datacenter that renames. If that datacenter is lost, the other
+//! datacenters complete its renames. For this purpose, the log entry of the new name lists the old names (see
+//! `old_names`).
 //!
 //! Invariants:
-//! - No chunk is reclaimed under the old key while it is lent, or after it was taken.
+//! - No chunk is reclaimed under the old key while it is prepared, or after it was taken.
 //! - At any time, each chunk is in a row of one of the partitions, so that the background search for unreferenced bytes
 //!   does not delete it.
-//! - `EndLoan` writes a mark (`MovedRow`). The mark stays as long as the old partition has a row of the renamed
+//! - `EndMove` writes a mark (`MovedRow`). The mark stays as long as the old partition has a row of the renamed
 //!   version, or can still receive such a row from another datacenter.
 
 use meridian_replicator::OriginCursor;
@@ -49,9 +50,9 @@ use crate::record::{collect, decode, read, scan};
 
 /// A version whose chunks another partition may take. This row exists only in the datacenter that performs the rename.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoanRow {
-    /// The stamp at which the version was lent. It identifies the loan.
-    pub lent: Stamp,
+pub struct PreparedRow {
+    /// The stamp at which the version was prepared. It identifies the prepared move.
+    pub reserved: Stamp,
     /// The new key. It is in the same bucket, unless `copy` names another one.
     pub to: ObjectKey,
     /// The position of the version in the replication log of the datacenter that wrote it.
@@ -59,12 +60,12 @@ pub struct LoanRow {
     /// The chunks that the new key gets.
     pub chunks: Vec<ChunkRef>,
     /// Set if `chunks` are a copy of the version's bytes.
-    pub copy: Option<CopyLoan>,
+    pub copy: Option<PreparedCopy>,
 }
 
-/// The part of a loan that only a rename with a copy has (see the module `derived`).
+/// The part of a prepared move that only a rename with a copy has (see the module `derived`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyLoan {
+pub struct PreparedCopy {
     /// The bucket of the new key.
     pub to_bucket: BucketId,
     /// The position and the mode of the delete that removes the old name.
@@ -75,12 +76,12 @@ pub struct CopyLoan {
 /// A mark that a version was renamed, so that its chunks now belong to another key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedRow {
-    /// The stamp of the log entry that ended the loan.
+    /// The stamp of the log entry that ended the prepared move.
     pub moved: Stamp,
     pub chunks: Vec<ChunkRef>,
 }
 
-/// Whether a partition has taken the chunks that were lent to it.
+/// Whether a partition has taken the chunks that were offered to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecisionRow {
     /// The stamp of the object under its new key. `None` means that the chunks were not taken, and can no longer be
@@ -88,70 +89,76 @@ pub struct DecisionRow {
     pub taken: Option<Stamp>,
 }
 
-/// How long a decision is kept. The period begins when the partition's horizon passes the stamp of the loan. The
-/// horizon is a time that keeps advancing; new rows may not refer to bytes that were written before it
-/// (`reclaim::horizon`). The old key's partition needs the decision to end the loan. That partition can therefore be
-/// unavailable for up to this period, and still end the loan afterwards.
+/// How long a decision is kept. The period begins when the partition's horizon passes the stamp of the prepared move.
+/// The horizon is a time that keeps advancing; new rows may not refer to bytes that were written before it
+/// (`reclaim::horizon`). The old key's partition needs the decision to end the prepared move. That partition can
+/// therefore be unavailable for up to this period, and still end the prepared move afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
-row!(LoanRow, LoanRow, 1);
+row!(PreparedRow, PreparedRow, 1);
 row!(MovedRow, MovedRow, 1);
 row!(DecisionRow, DecisionRow, 1);
 
-/// Identifies a loan for the partition that may take it.
+/// Identifies a prepared move for the partition that may take it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoanName {
+pub struct MoveName {
     pub from: PartitionId,
-    pub lent: Stamp,
+    pub reserved: Stamp,
 }
 
-/// The decision about a loan, made by the partition of the new key.
+/// The decision about a prepared move, made by the partition of the new key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LoanDecision {
+pub enum MoveDecision {
     /// The new key has taken the chunks. Contains the stamp of the write that took them.
     Taken(Stamp),
     /// The old key keeps the chunks. The new key can no longer take them.
     NotTaken,
-    /// The loan is so old that its decision is no longer kept. The loan stays open, and none of its bytes are deleted.
+    /// The prepared move is so old that its decision is no longer kept. The prepared move stays open, and none of its
+    /// bytes are deleted.
     Forgotten,
 }
 
-impl From<DecisionRow> for LoanDecision {
+impl From<DecisionRow> for MoveDecision {
     fn from(row: DecisionRow) -> Self {
         row.taken.map_or(Self::NotTaken, Self::Taken)
     }
 }
 
-/// A loan that has not ended.
+/// A prepared move that has not ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenLoan {
+pub struct PreparedMove {
     pub bucket: BucketId,
     pub key: ObjectKey,
     /// The stamp of the version.
     pub version: Stamp,
-    pub row: LoanRow,
+    pub row: PreparedRow,
 }
 
-/// Up to `limit` loans that have not ended, in the order of their keys.
+/// Up to `limit` prepared moves that have not ended, in the order of their keys.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
-pub fn open_loans(kv: &dyn KvRead, limit: usize) -> Result<Vec<OpenLoan>, IndexError> {
-    collect(kv, keys::LOANS, &keys::successor(keys::LOANS.to_vec()), limit, |row, value| {
+pub fn prepared_moves(kv: &dyn KvRead, limit: usize) -> Result<Vec<PreparedMove>, IndexError> {
+    collect(kv, keys::PREPARED_MOVES, &keys::successor(keys::PREPARED_MOVES.to_vec()), limit, |row, value| {
         let (bucket, key, version) = keys::parse_moved(row).ok_or_else(|| IndexError::key(row))?;
-        Ok(Some(OpenLoan { bucket, key, version, row: decode(row, value)? }))
+        Ok(Some(PreparedMove { bucket, key, version, row: decode(row, value)? }))
     })
 }
 
-/// The loan of a version, if there is one.
+/// The prepared move of a version, if there is one.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
-pub fn loan(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey, version: Stamp) -> Result<Option<LoanRow>, IndexError> {
-    read(kv, &keys::loan(bucket, key, version))
+pub fn prepared(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    key: &ObjectKey,
+    version: Stamp,
+) -> Result<Option<PreparedRow>, IndexError> {
+    read(kv, &keys::prepared(bucket, key, version))
 }
 
-/// Whether the chunks of a version are lent, or belong to another key.
+/// Whether the chunks of a version are prepared, or belong to another key.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -161,20 +168,20 @@ pub(crate) fn is_elsewhere(
     key: &ObjectKey,
     version: Stamp,
 ) -> Result<bool, IndexError> {
-    Ok(is_moved(kv, bucket, key, version)? || kv.get(&keys::loan(bucket, key, version))?.is_some())
+    Ok(is_moved(kv, bucket, key, version)? || kv.get(&keys::prepared(bucket, key, version))?.is_some())
 }
 
 pub(crate) fn is_moved(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey, version: Stamp) -> Result<bool, IndexError> {
     Ok(kv.get(&keys::moved(bucket, key, version))?.is_some())
 }
 
-/// Whether a partition has any loan or mark.
+/// Whether a partition has any prepared move or mark.
 pub(crate) fn has_moves(kv: &dyn KvRead) -> Result<bool, IndexError> {
-    // In key order, the marks (`M`) directly follow the loans (`L`), so one scan covers both.
-    Ok(!collect(kv, keys::LOANS, &keys::successor(keys::MOVED.to_vec()), 1, |_, _| Ok(Some(())))?.is_empty())
+    // In key order, the marks (`M`) directly follow the prepared moves (`L`), so one scan covers both.
+    Ok(!collect(kv, keys::PREPARED_MOVES, &keys::successor(keys::MOVED.to_vec()), 1, |_, _| Ok(Some(())))?.is_empty())
 }
 
-/// The lent or moved chunks of those versions of `key` that were written within `ms` milliseconds of `version`.
+/// The prepared or moved chunks of those versions of `key` that were written within `ms` milliseconds of `version`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -193,8 +200,8 @@ pub(crate) fn chunks_elsewhere(
         chunks.extend(decode::<MovedRow>(row, value)?.chunks);
         Ok(Step::Next)
     })?;
-    scan(kv, &keys::loan(bucket, key, first), &keys::loan(bucket, key, last), |row, value| {
-        chunks.extend(decode::<LoanRow>(row, value)?.chunks);
+    scan(kv, &keys::prepared(bucket, key, first), &keys::prepared(bucket, key, last), |row, value| {
+        chunks.extend(decode::<PreparedRow>(row, value)?.chunks);
         Ok(Step::Next)
     })?;
     Ok(chunks)
@@ -243,7 +250,7 @@ impl OldMoves {
     }
 }
 
-/// Decisions about loans up to this time are not kept.
+/// Decisions about prepared moves up to this time are not kept.
 pub(crate) fn decisions_forgotten(horizon: Timestamp) -> Timestamp {
     Timestamp::from_unix_ms(horizon.unix_ms().saturating_sub(DECISIONS_KEPT_MS))
 }
@@ -264,18 +271,20 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let chunks = vec![chunk(1, 1001)];
-        let loan = LoanRow { lent: stamp(300, 1), to: key("b"), origin: place(7), chunks: chunks.clone(), copy: None };
+        let prepared =
+            PreparedRow { reserved: stamp(300, 1), to: key("b"), origin: place(7), chunks: chunks.clone(), copy: None };
         let moved = MovedRow { moved: stamp(300, 1), chunks };
         let [taken, not_taken] = [Some(stamp(300, 1)), None].map(|taken| DecisionRow { taken });
-        assert_eq!(LoanRow::from_record(&loan.to_record()).unwrap(), loan);
+        assert_eq!(PreparedRow::from_record(&prepared.to_record()).unwrap(), prepared);
         assert_eq!(MovedRow::from_record(&moved.to_record()).unwrap(), moved);
         assert_eq!(DecisionRow::from_record(&taken.to_record()).unwrap(), taken);
-        let found = [loan.to_record(), moved.to_record(), taken.to_record(), not_taken.to_record()].map(hex::encode);
+        let found =
+            [prepared.to_record(), moved.to_record(), taken.to_record(), not_taken.to_record()].map(hex::encode);
         assert_eq!(found, GOLDEN);
-        let copy = CopyLoan { to_bucket: BucketId([1; 16]), after: stamp(200, 2), mode: VersionMode::Versioned };
-        let loan = LoanRow { chunks: Vec::new(), copy: Some(copy), ..loan };
-        let record = loan.to_record();
-        assert_eq!(LoanRow::from_record(&record).unwrap(), loan);
+        let copy = PreparedCopy { to_bucket: BucketId([1; 16]), after: stamp(200, 2), mode: VersionMode::Versioned };
+        let prepared = PreparedRow { chunks: Vec::new(), copy: Some(copy), ..prepared };
+        let record = prepared.to_record();
+        assert_eq!(PreparedRow::from_record(&record).unwrap(), prepared);
         assert_eq!(
             hex::encode(&record[..record.len() - 4]),
             format!("5b01ac0201016200070001{}c8010201", "01".repeat(16))

@@ -3,20 +3,20 @@
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{ChunkRef, Condition, LoanDecision, LoanName, ObjectBody, OldName, VersionMode};
+use crate::{ChunkRef, Condition, MoveDecision, MoveName, ObjectBody, OldName, VersionMode};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RenameOperation {
-    /// The first step of a rename: offers (lends) the chunks of the key's current version to the new key `to`. The loan
-    /// lasts until `EndLoan` (see the module `moves`).
-    LendChunks {
+    /// The first step of a rename: offers (prepares) the chunks of the key's current version to the new key `to`. The
+    /// prepared move lasts until `EndMove` (see the module `moves`).
+    PrepareMove {
         bucket: BucketId,
         key: ObjectKey,
         /// The stamp of the version.
         version: Stamp,
         to: ObjectKey,
     },
-    /// Like `LendChunks`, for an object whose bytes were copied to `chunks`.
+    /// Like `PrepareMove`, for an object whose bytes were copied to `chunks`.
     ClaimName {
         bucket: BucketId,
         key: ObjectKey,
@@ -25,30 +25,30 @@ pub enum RenameOperation {
         to: (BucketId, ObjectKey),
         chunks: Vec<ChunkRef>,
     },
-    /// Stores an object whose chunks are lent by another partition.
+    /// Stores an object whose chunks are offered by another partition.
     TakeChunks {
         bucket: BucketId,
         key: ObjectKey,
         body: Box<ObjectBody>,
         condition: Condition,
-        name: LoanName,
+        name: MoveName,
         old_names: Vec<OldName>,
     },
-    /// Like `TakeChunks`, for the loan of a `ClaimName`. `from` is the old name and its bucket.
+    /// Like `TakeChunks`, for the prepared move of a `ClaimName`. `from` is the old name and its bucket.
     TakeCopy {
         bucket: BucketId,
         key: ObjectKey,
         mode: VersionMode,
         body: Box<ObjectBody>,
         condition: Condition,
-        name: LoanName,
+        name: MoveName,
         from: Box<(BucketId, OldName)>,
     },
-    /// Returns whether the partition of the new key has taken the chunks of a loan. If the chunks have not been taken
-    /// yet, the partition refuses to take them from now on.
-    DecideLoan { name: LoanName },
-    /// Ends a loan as it was decided: removes the old key if the chunks were taken.
-    EndLoan { bucket: BucketId, key: ObjectKey, version: Stamp, lent: Stamp, is_taken: bool },
+    /// Returns whether the partition of the new key has taken the chunks of a prepared move. If the chunks have not
+    /// been taken yet, the partition refuses to take them from now on.
+    DecideMove { name: MoveName },
+    /// Ends a prepared move as it was decided: removes the old key if the chunks were taken.
+    EndMove { bucket: BucketId, key: ObjectKey, version: Stamp, reserved: Stamp, is_taken: bool },
     /// Removes the old name of a renamed object, after the new name has been replicated to this datacenter. Does
     /// nothing if the old name is already removed (`old_names`).
     RemoveOldName { bucket: BucketId, name: OldName, chunks: Vec<ChunkRef> },
@@ -59,12 +59,12 @@ pub enum RenameOperation {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LoanOutcome {
-    /// `at` is the stamp that identifies the new loan.
-    Lent {
+pub enum MoveOutcome {
+    /// `at` is the stamp that identifies the new prepared move.
+    Prepared {
         at: Stamp,
     },
-    Decided(LoanDecision),
-    /// The loan has ended, or the old name is removed.
+    Decided(MoveDecision),
+    /// The prepared move has ended, or the old name is removed.
     Ended,
 }

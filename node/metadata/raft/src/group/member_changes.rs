@@ -65,7 +65,7 @@ pub(crate) struct MemberPlan {
 pub(crate) struct Wanted {
     pub members: GroupMembers,
     /// Whether `members` is known to be up to date. This is true if `members` was set after the replica started, or if
-    /// this node founded the group with these members.
+    /// this node bootstrapped the group with these members.
     pub is_current: bool,
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_env::disk::read_file;
-use meridian_env::{Disk, DiskError, DiskFile};
+use meridian_env::{DiskError, DiskFile, FileSystem};
 use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,7 @@ pub(crate) struct InMemory {
 }
 
 impl InMemory {
-    pub(super) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, DiskError> {
+    pub(super) fn open(disk: &dyn FileSystem, directory: &Path) -> Result<Self, DiskError> {
         let path = directory.join(LOG_NAME);
         let log = match disk.open(&path) {
             Err(error) if error.is_not_found() => disk.create(&path)?,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_index::kv::{KvRead, Step};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
@@ -21,14 +21,14 @@ fn open(path: &Path) -> Store {
     Store::open(path, &memory()).unwrap()
 }
 
-fn open_in_memory(disk: &SimulatedDisk) -> Store {
+fn open_in_memory(disk: &SimulatedFileSystem) -> Store {
     let path = Path::new("meta");
     Store::on(Database::open_in_memory(disk, path).unwrap(), path, (None, None)).unwrap()
 }
 
 /// Runs `test` with RocksDB and with the database in memory. Each call of its argument opens the same store again.
 fn on_both_databases(test: impl Fn(&dyn Fn() -> Store)) {
-    let (directory, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let (directory, disk) = (tempfile::tempdir().unwrap(), SimulatedFileSystem::new());
     test(&|| open(directory.path()));
     test(&|| open_in_memory(&disk));
 }
@@ -318,7 +318,7 @@ fn a_power_cut_leaves_the_database_in_memory_a_prefix_with_all_synced_batches() 
     let value = "v".repeat(400);
     let all: Vec<String> = (0..8).map(|row| format!("{row}={value}")).collect();
     let kept = (0..40).map(|seed| {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let store = open_in_memory(&disk);
         for row in 0..8 {
             store.commit(ONE, &writes(&[(&row.to_string(), Some(&value))])).unwrap();

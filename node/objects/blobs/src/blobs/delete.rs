@@ -5,7 +5,7 @@
 //! journal, the file that lists deleted needles. A needle is a record in a volume; each blob is one needle.
 
 use meridian_boxed::boxed;
-use meridian_chunks::RemoteError;
+use meridian_chunks::ForeignError;
 
 use super::Blobs;
 use super::capability::BlobAddress;
@@ -43,8 +43,8 @@ impl Blobs {
         } else {
             self.remote.delete_at_owner(fid).await.map_err(|error| match error {
                 // The mirror here still has a blob that the owner has already deleted.
-                RemoteError::NotFound { .. } => BlobError::NotFound,
-                RemoteError::Unreachable { datacenter, .. } => BlobError::Unavailable(format!(
+                ForeignError::NotFound { .. } => BlobError::NotFound,
+                ForeignError::Unreachable { datacenter, .. } => BlobError::Unavailable(format!(
                     "the blob's volume belongs to datacenter {datacenter}, which is leaving the cluster or has a \
                      node that can't be reached; repeat the delete later"
                 )),

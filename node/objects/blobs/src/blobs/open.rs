@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_boxed::boxed;
-use meridian_chunks::{ByteStream, ChunkStore, RemoteError, SMALL_SIZE_MAX, Source, reserved, trim};
+use meridian_chunks::{ByteStream, ChunkStore, ForeignError, SMALL_SIZE_MAX, Source, reserved, trim};
 use meridian_index::ChunkRef;
 use meridian_rows::ObjectError;
 use meridian_types::{Fid, Timestamp};
@@ -109,18 +109,18 @@ impl Blobs {
         match self.remote.fetch_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => Ok(found),
             Err(failure)
-                if (may_exist || matches!(failure, RemoteError::Unreachable { .. }))
+                if (may_exist || matches!(failure, ForeignError::Unreachable { .. }))
                     && let Some(remote) = self.replicas.layouts().remote_of(fid.volume) =>
             {
                 tracing::warn!(?fid, %error, "a blob can't be read");
                 Err(BlobError::Unavailable(format!("the blob can't be read from the remote {remote}")))
             }
-            Err(RemoteError::NotFound { .. }) if may_exist => {
+            Err(ForeignError::NotFound { .. }) if may_exist => {
                 tracing::warn!(?fid, %error, "a blob can't be read");
                 Err(BlobError::Unavailable("the blob's bytes are missing or damaged; see `meridian status`".to_owned()))
             }
-            Err(RemoteError::NotFound { .. }) => Err(BlobError::NotFound),
-            Err(RemoteError::Unreachable { datacenter, reason }) => {
+            Err(ForeignError::NotFound { .. }) => Err(BlobError::NotFound),
+            Err(ForeignError::Unreachable { datacenter, reason }) => {
                 tracing::debug!(?fid, %error, reason, "a blob can't be read");
                 Err(BlobError::Unavailable(format!("the blob is not here, and datacenter {datacenter} is unreachable")))
             }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
 use meridian_index::{
-    BucketOutcome, BucketRow, BucketSettings, Capability, DiskLabel, DiskOperation, DocumentKind, Fork, ForkOperation,
-    ForkState, HoldKind, HoldRow, NameTurn, Operation, Outcome, SettingChange, query,
+    BucketOutcome, BucketRow, BucketSettings, Capability, DocumentKind, Fork, ForkOperation, ForkState, HoldKind,
+    HoldRow, NameTurn, Operation, Outcome, SettingChange, VdiskLabel, VdiskOperation, query,
 };
 use meridian_object::check_new_name;
 use meridian_rows::{ObjectError, RefusalCode, refusal, require, unexpected};
@@ -45,7 +45,7 @@ pub struct NewFork {
     pub name: BucketName,
     pub own_name: BucketName,
     pub id: BucketId,
-    pub disk: Option<DiskLabel>,
+    pub disk: Option<VdiskLabel>,
 }
 
 impl History {
@@ -131,7 +131,7 @@ impl History {
         allow_incomplete: bool,
     ) -> Result<Arc<BucketRow>, ObjectError> {
         // Repeating the command for an existing clone accepts its loss.
-        if !(allow_incomplete && name.is_of_disk()) {
+        if !(allow_incomplete && name.is_of_vdisk()) {
             require(parent, Capability::Fork)?;
         }
         match self.buckets.bucket_row_linearizable(name).await {
@@ -231,8 +231,8 @@ impl History {
         let (owner, deadline) = (parent.owner.clone(), hold.created.timestamp.plus_ms(CREATION_MS_MAX));
         if let Some(label) = disk {
             settings.documents.insert(DocumentKind::Fork, fork.document());
-            let creation = DiskOperation::Create { own_name: fork.own_name, label, settings, owner, deadline };
-            return Ok(Operation::Disk(Box::new(creation)));
+            let creation = VdiskOperation::Create { own_name: fork.own_name, label, settings, owner, deadline };
+            return Ok(Operation::Vdisk(Box::new(creation)));
         }
         Ok(Operation::Fork(Box::new(ForkOperation::Create { fork, settings, owner, deadline })))
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use meridian_chunks::CopyError;
 use meridian_index::{
-    Attributes, BucketRow, DiskPass, DiskWriter, DocumentKind, Draft, ObjectBody, ObjectOutcome, Operation, Outcome,
-    Refusal, RestoreContent, RestoreJob, RestoreOperation, RestoreOutcome, RestoreWrite, query,
+    Attributes, BucketRow, DocumentKind, Draft, ObjectBody, ObjectOutcome, Operation, Outcome, Refusal, RestoreContent,
+    RestoreJob, RestoreOperation, RestoreOutcome, RestoreWrite, VdiskPass, VdiskWriter, query,
 };
 use meridian_object::{Objects, invalid_request, with_default_lock};
 use meridian_policy::Acl;
@@ -161,7 +161,7 @@ impl<'w> KeyWriter<'w> {
         };
         let seen = write.began.of(rows.datacenter());
         let operation = Operation::Restore(Box::new(RestoreOperation::Write(Box::new(write))));
-        let pass = self.job.generation().map(|generation| DiskPass::Generation(generation, DiskWriter::Node));
+        let pass = self.job.generation().map(|generation| VdiskPass::Generation(generation, VdiskWriter::Node));
         match self.objects.commit(rows.partition(bucket.id, key), Draft::with_pass(operation, pass), chunks, seen).await
         {
             Err(ObjectError::MetadataTooLarge) => Ok(Outcome::Refused(Refusal::TooLarge)),

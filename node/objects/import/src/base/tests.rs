@@ -1,4 +1,5 @@
-//! Tests how a local listing page is merged with a page of the old store. The old store is the source of an import.
+//! Tests how a local listing page is merged with a page of the source store. The source store is the source of an
+//! import.
 
 use meridian_index::imported_place;
 use meridian_types::{DatacenterId, Timestamp};
@@ -8,7 +9,7 @@ use meridian_index::ListedObject;
 
 const WRITTEN_MS: u64 = 1_790_000_000_000;
 
-/// A listing entry. With `modified_ms`, it is an object from the old store that was last modified at that time. With
+/// A listing entry. With `modified_ms`, it is an object from the source store that was last modified at that time. With
 /// `None`, it is an object that was written here.
 fn entry(key: &str, modified_ms: Option<u64>) -> Box<ListedObject> {
     let stamp = Stamp::new(Timestamp::from_unix_ms(WRITTEN_MS), DatacenterId::new(1).unwrap());
@@ -53,7 +54,7 @@ fn a_merged_page_shows_client_writes_and_objects_that_are_not_imported_yet() {
     let here = page([entry("a", None), entry("b", Some(5)), entry("c", Some(5))], &["x/"], None);
     let there = page([entry("a", Some(9)), entry("b", Some(9)), entry("c", Some(5))], &["x/", "y/"], None);
     let merged = merge_pages(here, there, 10);
-    assert_eq!(keys(&merged), [("a", 0), ("b", 9), ("c", 5)], "the old store's newer b must win");
+    assert_eq!(keys(&merged), [("a", 0), ("b", 9), ("c", 5)], "the source store's newer b must win");
     assert_eq!((merged.common_prefixes.len(), merged.truncated, merged.next), (2, false, None));
 }
 
@@ -92,8 +93,8 @@ fn versions_of_both_stores_are_merged_in_order() {
     let expected = [("a", 9, true), ("a", 7, false), ("a", 5, false), ("b", 1, true), ("c", 1, true)];
     assert_eq!(seen(&merged), expected.map(|(key, at, is_latest)| (key.to_owned(), at, is_latest)));
     assert!(merged.truncated && merged.next_key.as_deref() == Some("c"));
-    // The old store's page is empty, because all its versions are already stored here. That page still covers the keys
-    // up to `b`, so the next merged page begins after all versions of `b`.
+    // The source store's page is empty, because all its versions are already stored here. That page still covers the
+    // keys up to `b`, so the next merged page begins after all versions of `b`.
     let here = versions(vec![version("a", 5), version("b", 7), version("b", 6), version("c", 1)], true);
     let there = VersionsPage { next_key: Some("b".to_owned()), ..versions(Vec::new(), true) };
     let merged = merge_version_pages(here, there, 10, None);

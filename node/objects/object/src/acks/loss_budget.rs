@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_chunks::RemoteError;
+use meridian_chunks::ForeignError;
 use meridian_index::BucketRow;
 use meridian_replicator::{Acknowledgement, LossBudget, WhenUnreachable};
 use meridian_rows::{BudgetEvent, BudgetOf, ObjectError, RequestTrace, Written};
@@ -96,7 +96,7 @@ impl Acks {
 
     /// Waits until one other datacenter has a write with all of its bytes. If no datacenter stores all of the bytes,
     /// waits for every datacenter that stores some.
-    async fn await_one_copy(&self, through: Timestamp, written: &Written) -> Result<(), RemoteError> {
+    async fn await_one_copy(&self, through: Timestamp, written: &Written) -> Result<(), ForeignError> {
         if written.unstamped {
             return Err(unreachable("the write's log position could not be read"));
         }
@@ -125,6 +125,6 @@ impl Acks {
     }
 }
 
-fn unreachable(reason: &str) -> RemoteError {
-    RemoteError::Unreachable { datacenter: "any other datacenter".to_owned(), reason: reason.to_owned() }
+fn unreachable(reason: &str) -> ForeignError {
+    ForeignError::Unreachable { datacenter: "any other datacenter".to_owned(), reason: reason.to_owned() }
 }

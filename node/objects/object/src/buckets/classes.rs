@@ -88,7 +88,7 @@ impl Buckets {
         }
         if !settings.layouts.is_empty() {
             self.check_layouts(&settings)?;
-            self.check_class_of_disks(name, &settings).await?;
+            self.check_class_of_vdisks(name, &settings).await?;
         }
         for rule in &settings.layouts {
             if let Some(remote) = &rule.remote

@@ -22,7 +22,7 @@ use super::read_row::ReadRow;
 use super::version::{ListVersionsRequest, VersionInfo, VersionsPage};
 
 /// A key of a bucket, and one of its versions. `None` is the current one.
-pub type Place<'p> = (&'p BucketRow, &'p ObjectKey, Option<&'p VersionName>);
+pub type VersionRef<'p> = (&'p BucketRow, &'p ObjectKey, Option<&'p VersionName>);
 
 /// `objects` is the handle of the request. Every method returns `Unavailable` if the base can't be read.
 #[async_trait]
@@ -31,7 +31,7 @@ pub trait Base: Send + Sync {
     ///
     /// # Errors
     /// `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`.
-    async fn look_up(&self, objects: &Objects, place: Place<'_>) -> Result<ReadRow, ObjectError>;
+    async fn look_up(&self, objects: &Objects, place: VersionRef<'_>) -> Result<ReadRow, ObjectError>;
 
     /// Combines both sides with a `LayeredListing`. The limit is at least 1.
     async fn list(&self, objects: &Objects, bucket: &BucketRow, request: ListRequest) -> Result<ListPage, ObjectError>;
@@ -46,11 +46,15 @@ pub trait Base: Send + Sync {
     }
 
     /// Gives the object that the bucket shows a row of its own, so that a partition can change it.
-    async fn copy_up(&self, objects: &Objects, place: Place<'_>) -> Result<(), ObjectError>;
+    async fn copy_up(&self, objects: &Objects, place: VersionRef<'_>) -> Result<(), ObjectError>;
 
     /// Prepares a write that depends on the object that the bucket shows. Returns that object if it still has no row.
     /// `condition` must then account for it.
-    async fn prepare_write(&self, objects: &Objects, place: Place<'_>) -> Result<Option<ObjectVersion>, ObjectError> {
+    async fn prepare_write(
+        &self,
+        objects: &Objects,
+        place: VersionRef<'_>,
+    ) -> Result<Option<ObjectVersion>, ObjectError> {
         self.copy_up(objects, place).await.map(|()| None)
     }
 
@@ -58,14 +62,14 @@ pub trait Base: Send + Sync {
     async fn condition(
         &self,
         _objects: &Objects,
-        _place: Place<'_>,
+        _place: VersionRef<'_>,
         condition: Condition,
     ) -> Result<Condition, ObjectError> {
         Ok(condition)
     }
 
     /// How a key is deleted, so that the base does not show through.
-    async fn removal_mode(&self, _objects: &Objects, (bucket, ..): Place<'_>) -> Result<VersionMode, ObjectError> {
+    async fn removal_mode(&self, _objects: &Objects, (bucket, ..): VersionRef<'_>) -> Result<VersionMode, ObjectError> {
         Ok(bucket.settings.version_mode())
     }
 
@@ -106,7 +110,7 @@ impl Objects {
     }
 
     /// See `Base::prepare_write`.
-    pub(super) async fn prepare_write(&self, place: Place<'_>) -> Result<Option<ObjectVersion>, ObjectError> {
+    pub(super) async fn prepare_write(&self, place: VersionRef<'_>) -> Result<Option<ObjectVersion>, ObjectError> {
         let Some(base) = self.base_of(place.0) else { return Ok(None) };
         base.prepare_write(self, place).await
     }

@@ -3,7 +3,7 @@
 //! Invariant (retry-under-request-id): chunks are deleted only if no attempt has committed or can still commit.
 
 use meridian_chunks::{ProposedChunks, UncommittedChunks, greatest_stamp};
-use meridian_index::{Draft, LoanDecision, LoanOutcome, ObjectOutcome, Outcome, RestoreOutcome, UploadOutcome};
+use meridian_index::{Draft, MoveDecision, MoveOutcome, ObjectOutcome, Outcome, RestoreOutcome, UploadOutcome};
 use meridian_rows::{ObjectError, Proposed};
 use meridian_types::{PartitionId, Timestamp};
 
@@ -15,7 +15,7 @@ fn is_adopted(proposed: &Proposed) -> Option<bool> {
         Ok(
             Outcome::Object(ObjectOutcome::Stored { .. })
             | Outcome::Upload(UploadOutcome::PartStored)
-            | Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(_)))
+            | Outcome::Move(MoveOutcome::Decided(MoveDecision::Taken(_)))
             | Outcome::DriveChanged,
         ) => Some(true),
         Ok(

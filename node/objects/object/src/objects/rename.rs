@@ -1,16 +1,16 @@
 //! Renames an object, if possible without moving its bytes. `moves` in `meridian_index` describes the protocol.
 //!
-//! A rename has three steps: the partition of the old key lends the object's chunks (the stored pieces of its bytes),
-//! the partition of the new key takes them, and the loan ends. The node that runs these steps is the coordinator. The
-//! bytes can stay in place only in buckets without versioning, and only for objects that were written in this
-//! datacenter. All other objects are copied first, and the same steps then hand over the copy.
+//! A rename has three steps: the partition of the old key prepares the move of the object's chunks (the stored pieces
+//! of its bytes), the partition of the new key takes them, and the prepared move ends. The node that runs these steps
+//! is the coordinator. The bytes can stay in place only in buckets without versioning, and only for objects that were
+//! written in this datacenter. All other objects are copied first, and the same steps then hand over the copy.
 //!
-//! Invariants: at any time, the complete object exists under at least one of its names. A version has at most one loan,
-//! so only one of several renames succeeds. The partition of the new key decides whether the rename succeeded. If the
-//! coordinator fails, another node ends the rename according to that decision (`finish_left_renames`). The response
-//! reports that decision, even if a step has failed.
+//! Invariants: at any time, the complete object exists under at least one of its names. A version has at most one
+//! prepared move, so only one of several renames succeeds. The partition of the new key decides whether the rename
+//! succeeded. If the coordinator fails, another node ends the rename according to that decision
+//! (`finish_left_renames`). The response reports that decision, even if a step has failed.
 
-pub(super) mod loans;
+pub(crate) mod prepared_moves;
 
 use std::time::Duration;
 
@@ -20,15 +20,15 @@ use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::Capability;
 use meridian_index::{
-    Attributes, BucketRow, Condition, LoanDecision, LoanOutcome, ObjectBody, ObjectOperation, ObjectOutcome,
+    Attributes, BucketRow, Condition, MoveDecision, MoveOutcome, ObjectBody, ObjectOperation, ObjectOutcome,
     ObjectVersion, OldName, Operation, Outcome, Refusal, RenameOperation, VersionMode, directly_after, query,
 };
 use meridian_rows::{ObjectError, expires_unix_ms, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
 
-use self::loans::Loan;
 use super::Objects;
 use super::delete::DeleteItem;
+use crate::objects::rename::prepared_moves::Move;
 use crate::precondition::Preconditions;
 
 /// The maximum number of attempts. A rename is retried if another request has replaced the object or is renaming it.
@@ -151,9 +151,9 @@ impl Renames<'_> {
                 tokio::time::sleep(Duration::from_millis(entropy::below(RENAMED_PAUSE_MS << (attempt - 1)))).await;
             }
             let (key, to) = (request.from.clone(), request.to.clone());
-            let (version, operation) = if let Some(version) = self.version_to_lend(rename).await? {
+            let (version, operation) = if let Some(version) = self.version_to_move(rename).await? {
                 *copy = None;
-                (version, RenameOperation::LendChunks { bucket, key, version, to })
+                (version, RenameOperation::PrepareMove { bucket, key, version, to })
             } else {
                 let current = self.copy_current(rename, copy).await?;
                 if Planted::RenameIsCopyAndDelete.is_enabled() {
@@ -164,17 +164,19 @@ impl Renames<'_> {
                 (read, RenameOperation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
             };
             match self.objects.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-                Outcome::Loan(LoanOutcome::Lent { at: lent }) => {
-                    let loan = Loan { partition, bucket, key: request.from.clone(), version, lent };
-                    if let Some(renamed) = self.take(rename, &loan, copy).await? {
+                Outcome::Move(MoveOutcome::Prepared { at: reserved }) => {
+                    let prepared = Move { partition, bucket, key: request.from.clone(), version, reserved };
+                    if let Some(renamed) = self.take(rename, &prepared, copy).await? {
                         return Ok(renamed);
                     }
                 }
-                // The object was replaced meanwhile, or it is lent to another rename. That rename ends soon unless its
-                // coordinator has failed.
+                // The object was replaced meanwhile, or it is being moved to another rename. That rename ends soon
+                // unless its coordinator has failed.
                 Outcome::Refused(Refusal::NoSuchVersion | Refusal::BeingRenamed) => {}
                 outcome => {
-                    return Err(refusal(&outcome, &from_bucket.name).unwrap_or_else(|| unexpected("a loan", &outcome)));
+                    return Err(
+                        refusal(&outcome, &from_bucket.name).unwrap_or_else(|| unexpected("a prepared move", &outcome))
+                    );
                 }
             }
         }
@@ -207,7 +209,7 @@ impl Renames<'_> {
     ) -> Result<&'c mut StoredCopy, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
 
-        // A loan needs a row, so that only one of several renames succeeds.
+        // A prepared move needs a row, so that only one of several renames succeeds.
         self.objects.copy_up(from_bucket, &request.from).await?;
         let row = self.objects.here_only().row_in(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
@@ -237,7 +239,7 @@ impl Renames<'_> {
     }
 
     /// The stamp of the object under the old key, if it can be renamed without a copy.
-    async fn version_to_lend(&self, rename: &Rename<'_>) -> Result<Option<Stamp>, ObjectError> {
+    async fn version_to_move(&self, rename: &Rename<'_>) -> Result<Option<Stamp>, ObjectError> {
         let Rename { request, from_bucket: bucket, to_bucket } = rename;
         // In a bucket that is being imported, the object may not be here yet.
         let is_plain = self.objects.removal_mode(bucket, &request.from).await? == VersionMode::Null
@@ -253,49 +255,51 @@ impl Renames<'_> {
         let attributes = body.attributes_now();
         self.objects.rows.trace().check_authorized((&bucket.name, &request.from, None), &attributes)?;
         let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.objects.now_unix_ms());
-        // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
+        // Check this before preparing the move. An SSE-C object's data key can't be encrypted again for the new name
         // without the customer's key.
         let is_lendable =
             !is_expired && self.sealed_for(bucket, &request.from, &request.to, &attributes).await?.is_some();
         Ok(is_lendable.then_some(version.stamp))
     }
 
-    /// Stores the object under its new key and ends the loan. Returns `None` if the rename must be tried again.
+    /// Stores the object under its new key and ends the prepared move. Returns `None` if the rename must be tried
+    /// again.
     async fn take(
         &self,
         rename: &Rename<'_>,
-        loan: &Loan,
+        prepared: &Move,
         copy: &mut Option<StoredCopy>,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
         let target = self.objects.rows.partition(rename.to_bucket.id, &rename.request.to);
-        let prepared = self.taking(rename, loan, copy.as_ref().map(|copy| &copy.body)).await;
-        let Ok(Some((operation, etag, seen))) = prepared else {
-            // Nothing was proposed to the new key, so the loan can end without its decision.
-            let ended = loan.end(&self.objects.rows, None).await;
-            return prepared.and(ended).map(|()| None);
+        let taking = self.taking(rename, prepared, copy.as_ref().map(|copy| &copy.body)).await;
+        let Ok(Some((operation, etag, seen))) = taking else {
+            // Nothing was proposed to the new key, so the prepared move can end without its decision.
+            let ended = prepared.end(&self.objects.rows, None).await;
+            return taking.and(ended).map(|()| None);
         };
         let is_copied = copy.is_some();
         let chunks = copy.take().map_or_else(|| self.objects.parts.chunks.uncommitted(Vec::new()), |copy| copy.chunks);
         let (outcome, chunks) = self.objects.try_commit(target, operation.into(), chunks, seen).await;
         let taken = outcome.and_then(|outcome| match outcome {
             Outcome::Object(ObjectOutcome::Stored { stamp, .. })
-            | Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(stamp))) => Ok(stamp),
-            Outcome::Loan(LoanOutcome::Decided(_)) => Err(ObjectError::Busy("the rename took too long")),
+            | Outcome::Move(MoveOutcome::Decided(MoveDecision::Taken(stamp))) => Ok(stamp),
+            Outcome::Move(MoveOutcome::Decided(_)) => Err(ObjectError::Busy("the rename took too long")),
             outcome => {
                 Err(refusal(&outcome, &rename.to_bucket.name).unwrap_or_else(|| unexpected("a rename", &outcome)))
             }
         });
         let stamp = match taken {
             Ok(stamp) => {
-                // The rename has already succeeded. If ending the loan fails, `finish_left_renames` ends it later.
-                if let Err(error) = loan.end(&self.objects.rows, Some(stamp)).await {
+                // The rename has already succeeded. If ending the prepared move fails, `finish_left_renames` ends it
+                // later.
+                if let Err(error) = prepared.end(&self.objects.rows, Some(stamp)).await {
                     tracing::info!(%error, "the old name of a renamed object will be removed later");
                 }
                 stamp
             }
             // The operation may have been committed despite the error, so ask the partition of the new key for its
             // decision.
-            Err(error) => match loan.settle(&self.objects.rows, target).await {
+            Err(error) => match prepared.settle(&self.objects.rows, target).await {
                 Ok(Some(stamp)) => stamp,
                 Ok(None) => {
                     if let Some(chunks) = chunks {
@@ -318,18 +322,20 @@ impl Renames<'_> {
     async fn taking(
         &self,
         rename: &Rename<'_>,
-        loan: &Loan,
+        prepared: &Move,
         copied: Option<&ObjectBody>,
     ) -> Result<Option<(Operation, String, Timestamp)>, ObjectError> {
         let Rename { request, from_bucket, to_bucket } = rename;
         // Do not replace an object that is itself being renamed. Two crossed renames would exchange their objects,
-        // which no order of the two renames does. Each looks after its own loan has begun, so one sees the other.
+        // which no order of the two renames does. Each looks after its own prepared move has begun, so one sees the
+        // other.
         if self.is_being_renamed(to_bucket.id, &request.to).await? {
             return Ok(None);
         }
-        // Read the version again, because its tags and locks may have changed before the loan began. They do not change
-        // while the object is lent, so the new name gets their latest state.
-        let found = self.stored_version(from_bucket, &loan.key).await?.filter(|(found, _)| found.stamp == loan.version);
+        // Read the version again, because its tags and locks may have changed before the prepared move began. They do
+        // not change while the object is prepared, so the new name gets their latest state.
+        let found =
+            self.stored_version(from_bucket, &prepared.key).await?.filter(|(found, _)| found.stamp == prepared.version);
         let Some((version, old_names)) = found else { return Ok(None) };
         let Some(source) = version.body() else { return Ok(None) };
         let attributes = match copied {
@@ -343,18 +349,20 @@ impl Renames<'_> {
                     ..rename.copied_attributes(source.attributes_now())
                 })
             }
-            None => self.sealed_for(from_bucket, &loan.key, &request.to, &source.attributes_now()).await?,
+            None => self.sealed_for(from_bucket, &prepared.key, &request.to, &source.attributes_now()).await?,
         };
         let Some(attributes) = attributes else { return Ok(None) };
         let body = Box::new(ObjectBody { attributes, annotations: None, ..copied.unwrap_or(source).clone() });
-        // This step must get a greater stamp than the loan, because the background search for unreferenced chunks
-        // relies on that order.
-        let (etag, seen) = (body.etag.clone(), greatest_stamp(&body.chunks).max(loan.lent.timestamp));
-        let (bucket, key, condition, name) = (to_bucket.id, request.to.clone(), request.condition.clone(), loan.name());
+        // This step must get a greater stamp than the prepared move, because the background search for unreferenced
+        // chunks relies on that order.
+        let (etag, seen) = (body.etag.clone(), greatest_stamp(&body.chunks).max(prepared.reserved.timestamp));
+        let (bucket, key, condition, name) =
+            (to_bucket.id, request.to.clone(), request.condition.clone(), prepared.name());
         let condition = self.objects.condition(to_bucket, &key, condition).await?;
         let operation = match (copied, old_names) {
             (Some(_), _) => {
-                let old = OldName { key: loan.key.clone(), version: directly_after(&version), origin: version.origin };
+                let old =
+                    OldName { key: prepared.key.clone(), version: directly_after(&version), origin: version.origin };
                 let (mode, from) = (to_bucket.settings.version_mode(), Box::new((from_bucket.id, old)));
                 Operation::Rename(RenameOperation::TakeCopy { bucket, key, mode, body, condition, name, from })
             }
@@ -369,7 +377,7 @@ impl Renames<'_> {
     async fn is_being_renamed(&self, bucket: BucketId, key: &ObjectKey) -> Result<bool, ObjectError> {
         self.objects
             .rows
-            .query(self.objects.rows.partition(bucket, key), query::IsLent { bucket, key: key.clone() })
+            .query(self.objects.rows.partition(bucket, key), query::IsPrepared { bucket, key: key.clone() })
             .await
     }
 

@@ -27,7 +27,7 @@ impl Objects {
     /// `InvalidArgument` if that write is no longer stored; `Refused` if it is encrypted with a customer's key (SSE-C);
     /// `PreconditionFailed` if the key is written meanwhile; those of `get` and `put`.
     #[boxed]
-    pub async fn restore_loser(
+    pub async fn reinstate_loser(
         &self,
         bucket: BucketName,
         key: ObjectKey,

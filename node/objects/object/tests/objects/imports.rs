@@ -1,5 +1,5 @@
 //! Buckets that are being imported: imported objects, concurrent changes by clients, and reads of objects that are
-//! still in the old store (the S3 store that is the source of the import).
+//! still in the source store (the S3 store that is the source of the import).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use meridian_import::base;
-use meridian_import::base::{Here, OldObject, OldStore, There};
+use meridian_import::base::{Here, OldObject, SourceStore, There};
 use meridian_import::document;
 use meridian_import::versions;
 use meridian_import::versions::{ImportOutcome, ImportedSlot, ImportedVersion};
@@ -176,7 +176,7 @@ async fn versions_with_the_same_time_and_rank_are_stored_separately() {
     stack.stop().await;
 }
 
-/// An old store with one small and one large object.
+/// An source store with one small and one large object.
 struct Fake {
     objects: Objects,
     is_down: AtomicBool,
@@ -196,7 +196,7 @@ impl BaseBytes for LargeBytes {
 }
 
 #[async_trait]
-impl OldStore for Fake {
+impl SourceStore for Fake {
     async fn look(
         &self,
         bucket: &BucketRow,
@@ -248,11 +248,11 @@ impl OldStore for Fake {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_not_yet_imported_are_read_from_the_old_store() {
+async fn objects_not_yet_imported_are_read_from_the_source() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let fake = Arc::new(Fake { objects: stack.objects.here_only(), is_down: AtomicBool::new(false) });
-    base::set_old_store(&stack.objects, Arc::clone(&fake) as Arc<dyn OldStore>);
+    base::set_source_store(&stack.objects, Arc::clone(&fake) as Arc<dyn SourceStore>);
     let (bucket, _) = importing(&stack, "reads").await;
     let read = async |name: &str| {
         let found = stack.objects.get(get_request(&bucket, name)).await?;
@@ -268,7 +268,7 @@ async fn objects_not_yet_imported_are_read_from_the_old_store() {
     assert!(matches!(stack.objects.put(exclusive).await, Err(ObjectError::PreconditionFailed(_))));
 
     fake.is_down.store(true, Ordering::Relaxed);
-    assert_eq!(read("small").await.unwrap(), b"small", "an imported object must not need the old store");
+    assert_eq!(read("small").await.unwrap(), b"small", "an imported object must not need the source store");
     assert!(matches!(read("missing").await, Err(ObjectError::Unavailable { .. })), "a miss must be Unavailable");
     stack.put(&bucket, "large", b"client").await.unwrap();
     stack.objects.delete(&bucket, delete_item("small")).await.unwrap();

@@ -82,7 +82,8 @@ async fn parts_are_assembled_to_one_object() {
     let swapped = [parts[1], parts[0]];
     let wrong = [(1, etags[1].as_str())];
     let small = [parts[0], parts[2], (9, "none")];
-    let refused = |parts: &[(u16, &str)]| stack.objects.uploads().complete_upload(complete(&bucket, upload, parts));
+    let uploads = stack.objects.uploads();
+    let refused = |parts: &[(u16, &str)]| uploads.complete_upload(complete(&bucket, upload, parts));
     assert!(matches!(refused(&swapped).await, Err(ObjectError::InvalidPartOrder)));
     assert!(matches!(refused(&wrong).await, Err(ObjectError::InvalidPart(1))));
     assert!(matches!(refused(&small).await, Err(ObjectError::InvalidPart(9) | ObjectError::EntityTooSmall(7))));

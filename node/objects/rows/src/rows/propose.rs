@@ -155,7 +155,7 @@ impl Rows {
         match outcome {
             Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
             | Outcome::Upload(UploadOutcome::Completed { stamp, .. })
-            | Outcome::DiskFenced { stamp } => {
+            | Outcome::VdiskFenced { stamp } => {
                 self.trace.note_entry(partition, *stamp, self.node.datacenter);
             }
             // Uploads are not replicated (upload-has-one-datacenter), so there is no stamp to record.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use meridian_boxed::boxed;
 use meridian_history::{RestoreState, Restores};
-use meridian_object::{Buckets, DiskBucket, DiskWriter, ObjectError, RefusalCode};
+use meridian_object::{Buckets, ObjectError, RefusalCode, VdiskBucket, VdiskWriter};
 use meridian_types::{CausalToken, DatacenterId, Timestamp};
 use meridian_vdisk_api::{AttachVdisk, Attachment, DetachVdisk, Vdisk};
 use tokio::time::Instant;
@@ -25,10 +25,10 @@ const RESTORE_PAUSE: Duration = Duration::from_millis(100);
 impl Vdisks {
     /// Begins a generation, and ends all earlier ones.
     #[boxed]
-    pub async fn attach(&self, disk: &DiskBucket, request: &AttachVdisk) -> Result<Attachment, ObjectError> {
+    pub async fn attach(&self, disk: &VdiskBucket, request: &AttachVdisk) -> Result<Attachment, ObjectError> {
         let won = until_decided(|| self.win_generation(disk, request)).await?.descriptor;
         let mut token = CausalToken::default();
-        token.note(match self.disks.fence(&disk.row, won.generation, DiskWriter::Host).await {
+        token.note(match self.disks.fence(&disk.row, won.generation, VdiskWriter::Host).await {
             Err(ObjectError::Refused { code: RefusalCode::GenerationEnded, .. }) => {
                 return Err(conflict("another request has attached or detached the disk at the same time"));
             }
@@ -38,7 +38,7 @@ impl Vdisks {
     }
 
     #[boxed]
-    async fn win_generation(&self, disk: &DiskBucket, request: &AttachVdisk) -> Result<Reading, ObjectError> {
+    async fn win_generation(&self, disk: &VdiskBucket, request: &AttachVdisk) -> Result<Reading, ObjectError> {
         let read = self.read_own(disk).await?;
         self.check_intact(disk).await?;
         check_generation(disk, &read, request.if_generation)?;
@@ -48,13 +48,13 @@ impl Vdisks {
 
     /// When this returns, the named attachment can't write, even if an interrupted request had replaced it.
     #[boxed]
-    pub async fn detach(&self, disk: &DiskBucket, request: &DetachVdisk) -> Result<Vdisk, ObjectError> {
+    pub async fn detach(&self, disk: &VdiskBucket, request: &DetachVdisk) -> Result<Vdisk, ObjectError> {
         until_decided(|| {
             Box::pin(async {
                 let read = self.read_own(disk).await?;
                 let next = read.descriptor.detached(request);
                 let now = self.write(disk, read, next, Timestamp::ZERO).await?.descriptor;
-                match self.disks.fence(&disk.row, now.ended_generation(), DiskWriter::Nobody).await {
+                match self.disks.fence(&disk.row, now.ended_generation(), VdiskWriter::Nobody).await {
                     Ok(_) | Err(ObjectError::Refused { code: RefusalCode::GenerationEnded, .. }) => {
                         self.shown(disk, now).await
                     }
@@ -70,7 +70,7 @@ impl Vdisks {
     /// # Errors
     /// `InvalidArgument` for a smaller size; `QuotaExceeded` for a thick disk.
     #[boxed]
-    pub async fn resize(&self, disk: &DiskBucket, size: u64) -> Result<Vdisk, ObjectError> {
+    pub async fn resize(&self, disk: &VdiskBucket, size: u64) -> Result<Vdisk, ObjectError> {
         until_decided(|| {
             Box::pin(async {
                 let read = self.read_own(disk).await?;
@@ -89,7 +89,7 @@ impl Vdisks {
     #[boxed]
     pub async fn restore(
         &self,
-        disk: &DiskBucket,
+        disk: &VdiskBucket,
         snapshot: &str,
         if_generation: Option<u64>,
     ) -> Result<Vdisk, ObjectError> {
@@ -104,7 +104,7 @@ impl Vdisks {
     }
 
     #[boxed]
-    async fn begin_restore(&self, disk: &DiskBucket, name: &str, seen: Option<u64>) -> Result<Reading, ObjectError> {
+    async fn begin_restore(&self, disk: &VdiskBucket, name: &str, seen: Option<u64>) -> Result<Reading, ObjectError> {
         let (read, mut is_stuck) = (self.read_own(disk).await?, false);
         if let State::Restoring { snapshot, hold } = &read.descriptor.state {
             let holds = self.history.holds_of(disk.row.id).await?;
@@ -125,9 +125,9 @@ impl Vdisks {
     }
 
     #[boxed]
-    async fn continue_restore(&self, disk: &DiskBucket, read: Reading, snapshot: &str) -> Result<(), ObjectError> {
+    async fn continue_restore(&self, disk: &VdiskBucket, read: Reading, snapshot: &str) -> Result<(), ObjectError> {
         let (row, generation, began) = (&disk.row, read.descriptor.generation, Instant::now());
-        let mut is_done = match self.disks.fence(row, generation, DiskWriter::Node).await {
+        let mut is_done = match self.disks.fence(row, generation, VdiskWriter::Node).await {
             // Only the end of the restore closes this generation. After a greater one, the write below fails.
             Err(ObjectError::Refused { code: RefusalCode::GenerationEnded, .. }) => true,
             fenced => fenced.map(|_| false)?,
@@ -148,7 +148,7 @@ impl Vdisks {
             }
         }
         let (end, next) =
-            (self.disks.fence(row, generation, DiskWriter::Nobody).await?, read.descriptor.with(State::Detached));
+            (self.disks.fence(row, generation, VdiskWriter::Nobody).await?, read.descriptor.with(State::Detached));
         self.write(disk, read, next, end.timestamp).await.map(drop)
     }
 
@@ -157,7 +157,7 @@ impl Vdisks {
     /// # Errors
     /// `InvalidArgument` unless the datacenter is a member that the class of the disk allows.
     #[boxed]
-    pub async fn move_to(&self, disk: &DiskBucket, datacenter: &str) -> Result<Vdisk, ObjectError> {
+    pub async fn move_to(&self, disk: &VdiskBucket, datacenter: &str) -> Result<Vdisk, ObjectError> {
         let target = self.member_named(datacenter).await?;
         self.check_stored_in(disk, target).await?;
         until_decided(|| {
@@ -166,7 +166,7 @@ impl Vdisks {
                     let read = self.read_own(disk).await?;
                     self.check_intact(disk).await?;
                     read.descriptor.check_detached()?;
-                    let end = self.disks.fence(&disk.row, read.descriptor.generation, DiskWriter::Nobody).await?;
+                    let end = self.disks.fence(&disk.row, read.descriptor.generation, VdiskWriter::Nobody).await?;
                     let next = read.descriptor.moved(target, end.timestamp)?;
                     self.write(disk, read, next, end.timestamp).await?;
                 }
@@ -178,7 +178,7 @@ impl Vdisks {
 
     /// Deletes a limited number of objects. Returns true when the disk is gone. Its snapshots and clones stay.
     #[boxed]
-    pub async fn delete(&self, disk: &DiskBucket) -> Result<bool, ObjectError> {
+    pub async fn delete(&self, disk: &VdiskBucket) -> Result<bool, ObjectError> {
         if !disk.row.is_active() {
             return Ok(true);
         }
@@ -192,7 +192,7 @@ impl Vdisks {
                 let generation = self.disks.next_generation(read.descriptor.generation).await?;
                 let next = read.descriptor.deleting(self.objects.datacenter(), generation)?;
                 let generation = self.write(disk, read, next, Timestamp::ZERO).await?.descriptor.generation;
-                self.disks.fence(&disk.row, generation, DiskWriter::Node).await?;
+                self.disks.fence(&disk.row, generation, VdiskWriter::Node).await?;
                 self.disks.purge(&disk.row, generation).await
             })
         });
@@ -203,7 +203,7 @@ impl Vdisks {
     }
 
     /// Refuses a disk whose present objects may be no prefix of its writes.
-    pub(super) async fn check_intact(&self, disk: &DiskBucket) -> Result<(), ObjectError> {
+    pub(super) async fn check_intact(&self, disk: &VdiskBucket) -> Result<(), ObjectError> {
         let Some(rescue) = self.disks.rescue(&disk.row).await? else { return Ok(()) };
         Err(conflict(format!(
             "the last writes of {} were lost with a datacenter: detach it, and restore or clone its snapshot {}",
@@ -212,7 +212,7 @@ impl Vdisks {
         )))
     }
 
-    pub(super) async fn check_stored_in(&self, disk: &DiskBucket, place: DatacenterId) -> Result<(), ObjectError> {
+    pub(super) async fn check_stored_in(&self, disk: &VdiskBucket, place: DatacenterId) -> Result<(), ObjectError> {
         let Some(class) = Buckets::default_class(&disk.row) else { return Ok(()) };
         if self.buckets.classes().await?.named(class).is_some_and(|row| row.settings.allows(place)) {
             return Ok(());
@@ -224,7 +224,7 @@ impl Vdisks {
 }
 
 /// Refuses a request that was sent before the present generation began. A clone shows its inherited one as zero.
-fn check_generation(disk: &DiskBucket, read: &Reading, seen: Option<u64>) -> Result<(), ObjectError> {
+fn check_generation(disk: &VdiskBucket, read: &Reading, seen: Option<u64>) -> Result<(), ObjectError> {
     let inherited = origin_of(disk)?.first.generation;
     if seen.is_some_and(|seen| seen.max(inherited) < read.descriptor.generation) {
         return Err(ObjectError::Busy("the disk has a later generation than this request names"));

@@ -5,7 +5,7 @@
 use meridian_boxed::boxed;
 use meridian_history::Past;
 use meridian_index::query;
-use meridian_object::{DiskBucket, HoldKind, HoldRow, Moment, ObjectError, RefusalCode};
+use meridian_object::{HoldKind, HoldRow, Moment, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::{BucketName, DatacenterId, Timestamp};
 use meridian_vdisk_api::{CloneVdisk, FailedOver, Vdisk};
 
@@ -22,7 +22,7 @@ impl Vdisks {
     /// # Errors
     /// `InvalidArgument` for the name or the size; `QuotaExceeded` for a thick disk.
     #[boxed]
-    pub async fn clone_disk(&self, parent: &DiskBucket, request: &CloneVdisk) -> Result<Vdisk, ObjectError> {
+    pub async fn clone_disk(&self, parent: &VdiskBucket, request: &CloneVdisk) -> Result<Vdisk, ObjectError> {
         let (name, id, size) = (parse_name(&request.name)?, &parent.row.name, request.size);
         let source = Source::Clone { of: request.snapshot.as_ref().map_or(id.to_string(), |at| format!("{id}@{at}")) };
         let created = match (self.existing(&name).await?, &request.snapshot) {
@@ -48,7 +48,7 @@ impl Vdisks {
 
     /// Makes the disk `name` from what this datacenter has of another's disk. No other datacenter needs to respond.
     #[boxed]
-    pub async fn failover(&self, parent: &DiskBucket, name: &str) -> Result<FailedOver, ObjectError> {
+    pub async fn failover(&self, parent: &VdiskBucket, name: &str) -> Result<FailedOver, ObjectError> {
         let name = parse_name(name)?;
         let created = match self.existing(&name).await? {
             Some(disk) => Ok(disk),
@@ -66,7 +66,7 @@ impl Vdisks {
     }
 
     #[boxed]
-    async fn fork_remains(&self, parent: &DiskBucket, name: &BucketName) -> Result<DiskBucket, ObjectError> {
+    async fn fork_remains(&self, parent: &VdiskBucket, name: &BucketName) -> Result<VdiskBucket, ObjectError> {
         // Read before the descriptor, which then knows every owner that has written below them.
         let mut watermarks = self.history.data_watermarks().await?;
         let (now, own) = (self.read(parent).await?.descriptor, self.objects.datacenter());
@@ -96,7 +96,7 @@ impl Vdisks {
         forked
     }
 
-    async fn check_failover(&self, disk: &DiskBucket, now: &Descriptor) -> Result<(), ObjectError> {
+    async fn check_failover(&self, disk: &VdiskBucket, now: &Descriptor) -> Result<(), ObjectError> {
         let (own, here) = (self.objects.datacenter(), self.objects.region());
         let has_bytes = origin_of(disk)?.settings.sites.contains(&own)
             || self.sites_of(disk, now.owner).await?.contains(&own)
@@ -117,7 +117,7 @@ impl Vdisks {
     #[boxed]
     pub(super) async fn recovery_point(
         &self,
-        disk: &DiskBucket,
+        disk: &VdiskBucket,
         now: &Descriptor,
         site: DatacenterId,
     ) -> Result<Option<Timestamp>, ObjectError> {
@@ -142,12 +142,12 @@ impl Vdisks {
     #[boxed]
     async fn fork(
         &self,
-        parent: &DiskBucket,
+        parent: &VdiskBucket,
         hold: &HoldRow,
         name: &BucketName,
         source: &Source,
         size: Option<u64>,
-    ) -> Result<DiskBucket, ObjectError> {
+    ) -> Result<VdiskBucket, ObjectError> {
         let (own, mut settings) = (self.objects.datacenter(), origin_of(parent)?.settings);
         self.check_stored_in(parent, own).await?;
         let (then, past) = if matches!(source, Source::Failover { .. }) {
@@ -168,7 +168,7 @@ impl Vdisks {
     }
 
     /// Nobody can choose another moment for a failover. So one within a restore gives the result of that restore.
-    async fn read_for_failover(&self, disk: &DiskBucket, held: &HoldRow) -> Result<(Descriptor, Past), ObjectError> {
+    async fn read_for_failover(&self, disk: &VdiskBucket, held: &HoldRow) -> Result<(Descriptor, Past), ObjectError> {
         let past = self.history.held_past(disk.row.id, held.id).await?;
         let then = self.read_at(disk, &past).await?;
         match &then.state {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use meridian_boxed::boxed;
 use meridian_index::{DatacenterState, query};
 use meridian_object::{
-    BucketSettings, ClassSettings, DefaultEncryption, DefaultMethod, DiskBucket, DiskLabel, DocumentKind, ObjectError,
-    STANDARD_CLASS, key_name,
+    BucketSettings, ClassSettings, DefaultEncryption, DefaultMethod, DocumentKind, ObjectError, STANDARD_CLASS,
+    VdiskBucket, VdiskLabel, key_name,
 };
 use meridian_types::{BucketName, DatacenterId, PartitionId, ReplicaCode, Timestamp};
 use meridian_vdisk_api::{NewVdisk, Vdisk};
@@ -49,17 +49,17 @@ impl Vdisks {
         self.finish_creation(&disk).await
     }
 
-    pub(super) async fn existing(&self, name: &BucketName) -> Result<Option<DiskBucket>, ObjectError> {
+    pub(super) async fn existing(&self, name: &BucketName) -> Result<Option<VdiskBucket>, ObjectError> {
         Ok(self.disks.find(name).await?.filter(|disk| disk.row.is_active()))
     }
 
     /// The disk that was `created`, or that of a concurrent request of the same account.
     pub(super) async fn or_winner(
         &self,
-        created: Result<DiskBucket, ObjectError>,
+        created: Result<VdiskBucket, ObjectError>,
         name: &BucketName,
         account: &str,
-    ) -> Result<DiskBucket, ObjectError> {
+    ) -> Result<VdiskBucket, ObjectError> {
         let found = match created {
             Err(ObjectError::BucketAlreadyExists(_)) => self.existing(name).await?,
             created => Some(created?),
@@ -69,7 +69,7 @@ impl Vdisks {
 
     /// Writes the first descriptor, unless there is one.
     #[boxed]
-    pub(super) async fn finish_creation(&self, disk: &DiskBucket) -> Result<Vdisk, ObjectError> {
+    pub(super) async fn finish_creation(&self, disk: &VdiskBucket) -> Result<Vdisk, ObjectError> {
         until_decided(|| {
             Box::pin(async {
                 let (mut read, origin) = (self.read(disk).await?, origin_of(disk)?);
@@ -184,12 +184,12 @@ impl Vdisks {
 
 pub(super) fn parse_name(text: &str) -> Result<BucketName, ObjectError> {
     let name: BucketName = text.parse().map_err(|error| invalid("name", error))?;
-    if name.is_of_disk() { Err(invalid("name", "it could be mistaken for the id of a disk")) } else { Ok(name) }
+    if name.is_of_vdisk() { Err(invalid("name", "it could be mistaken for the id of a disk")) } else { Ok(name) }
 }
 
-pub(super) fn label(name: &BucketName, origin: &Origin) -> DiskLabel {
+pub(super) fn label(name: &BucketName, origin: &Origin) -> VdiskLabel {
     let reserved_bytes = if origin.settings.thick { origin.first.size } else { 0 };
-    DiskLabel {
+    VdiskLabel {
         name: name.clone(),
         reserved_bytes,
         request: encode(origin),

@@ -5,7 +5,7 @@
 use meridian_boxed::boxed;
 use meridian_history::Past;
 use meridian_index::{RESCUE_PREFIX, query};
-use meridian_object::{DiskBucket, HoldRow, ObjectError, RefusalCode};
+use meridian_object::{HoldRow, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::PartitionId;
 use meridian_vdisk_api::VdiskSnapshot;
 
@@ -18,7 +18,7 @@ impl Vdisks {
     /// # Errors
     /// Also those of `Buckets::create_snapshot`.
     #[boxed]
-    pub async fn create_snapshot(&self, disk: &DiskBucket, name: &str) -> Result<VdiskSnapshot, ObjectError> {
+    pub async fn create_snapshot(&self, disk: &VdiskBucket, name: &str) -> Result<VdiskSnapshot, ObjectError> {
         if name.starts_with(RESCUE_PREFIX) {
             return Err(invalid("name", format!("names that begin with {RESCUE_PREFIX} are reserved")));
         }
@@ -33,7 +33,7 @@ impl Vdisks {
 
     /// All snapshots, also the unusable ones, the oldest first. The disk may be deleted.
     #[boxed]
-    pub async fn snapshots(&self, disk: &DiskBucket) -> Result<Vec<VdiskSnapshot>, ObjectError> {
+    pub async fn snapshots(&self, disk: &VdiskBucket) -> Result<Vec<VdiskSnapshot>, ObjectError> {
         let (holds, mut found) = (self.history.holds_of(disk.row.id).await?, Vec::new());
         let named: Vec<&HoldRow> = holds.moments().filter(|hold| hold.name().is_some()).collect();
         for hold in named {
@@ -54,10 +54,10 @@ impl Vdisks {
 
     /// The disks that may have snapshots, also the deleted ones.
     #[boxed]
-    pub async fn with_snapshots(&self) -> Result<Vec<DiskBucket>, ObjectError> {
+    pub async fn with_snapshots(&self) -> Result<Vec<VdiskBucket>, ObjectError> {
         let mut found = Vec::new();
         for (name, id) in self.objects.rows().query(PartitionId::CATALOG, query::HeldBuckets {}).await? {
-            if id.is_disk() {
+            if id.is_vdisk() {
                 found.extend(self.disks.find(&name).await?);
             }
         }
@@ -66,7 +66,7 @@ impl Vdisks {
 
     /// Clones of the snapshot stay. It is refused while a restore needs the snapshot.
     #[boxed]
-    pub async fn delete_snapshot(&self, disk: &DiskBucket, name: &str) -> Result<(), ObjectError> {
+    pub async fn delete_snapshot(&self, disk: &VdiskBucket, name: &str) -> Result<(), ObjectError> {
         let id = self.snapshot_named(disk, name).await?.id;
         if disk.row.is_active() {
             let now = self.read(disk).await?.descriptor;
@@ -83,7 +83,7 @@ impl Vdisks {
         }
     }
 
-    pub(super) async fn snapshot_named(&self, disk: &DiskBucket, name: &str) -> Result<HoldRow, ObjectError> {
+    pub(super) async fn snapshot_named(&self, disk: &VdiskBucket, name: &str) -> Result<HoldRow, ObjectError> {
         let message = format!("the disk {} has no snapshot {name:?}", disk.name);
         let found = self.history.holds_of(disk.row.id).await?.snapshot(name).cloned();
         found.ok_or(ObjectError::Refused { code: RefusalCode::NoSuchBucket, message })
@@ -91,7 +91,7 @@ impl Vdisks {
 
     /// Checks that the present of this datacenter has every acknowledged write.
     #[boxed]
-    pub(super) async fn check_copyable(&self, disk: &DiskBucket) -> Result<(), ObjectError> {
+    pub(super) async fn check_copyable(&self, disk: &VdiskBucket) -> Result<(), ObjectError> {
         let now = self.read_own(disk).await?.descriptor;
         match now.state {
             State::Detached | State::Attached { .. } if !now.is_importing() => self.check_intact(disk).await,
@@ -103,7 +103,7 @@ impl Vdisks {
     #[boxed]
     pub(super) async fn read_whole(
         &self,
-        disk: &DiskBucket,
+        disk: &VdiskBucket,
         hold: &HoldRow,
     ) -> Result<(Descriptor, Past), ObjectError> {
         let past = self.history.held_past(disk.row.id, hold.id).await?;
@@ -120,7 +120,7 @@ impl Vdisks {
     }
 }
 
-fn shown(disk: &DiskBucket, hold: &HoldRow, size: u64) -> VdiskSnapshot {
+fn shown(disk: &VdiskBucket, hold: &HoldRow, size: u64) -> VdiskSnapshot {
     let (name, created_unix_ms) = (hold.name().unwrap_or_default(), hold.moment.time.unix_ms());
     VdiskSnapshot { name, disk: disk.row.name.to_string(), size, created_unix_ms, unusable: None }
 }

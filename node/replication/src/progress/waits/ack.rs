@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use meridian_index::DatacenterState;
-use meridian_object::RemoteError;
+use meridian_object::ForeignError;
 use meridian_replicator::KnownCopy;
 use meridian_types::{DatacenterId, Timestamp};
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ impl Waits {
         among: Option<&BTreeSet<DatacenterId>>,
         missing: BTreeSet<DatacenterId>,
         needed: usize,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<(), ForeignError> {
         let wait = self.local.config.limits.remote_ack_wait;
         let until = Instant::now() + wait;
         let own = (self.local.own(), self.local.config.datacenter_name.as_str());
@@ -54,7 +54,7 @@ async fn counted(
     mut waits: FuturesUnordered<impl Future<Output = (DatacenterId, Option<WaitFailure>)>>,
     mut missing: BTreeSet<DatacenterId>,
     mut needed: usize,
-) -> Result<(), RemoteError> {
+) -> Result<(), ForeignError> {
     let mut failures = Vec::new();
     while !(missing.is_empty() && needed == 0) {
         match waits.next().await {
@@ -67,7 +67,7 @@ async fn counted(
                 let names: Vec<&str> = failures.iter().map(|failure| failure.to.as_str()).collect();
                 let reasons: Vec<String> =
                     failures.iter().map(|failure| format!("{}: {}", failure.to, failure.reason)).collect();
-                return Err(RemoteError::Unreachable { datacenter: names.join(", "), reason: reasons.join("; ") });
+                return Err(ForeignError::Unreachable { datacenter: names.join(", "), reason: reasons.join("; ") });
             }
         }
     }
@@ -75,7 +75,7 @@ async fn counted(
 }
 
 impl Waits {
-    /// See `RemoteBytes::known_copies`.
+    /// See `ForeignBytes::known_copies`.
     pub(crate) fn copies_known(&self) -> Vec<KnownCopy> {
         // Skip datacenters that are joining or leaving, because only members mirror new bytes.
         let members = self.peers.sources().all().into_iter();
@@ -83,12 +83,12 @@ impl Waits {
         members.map(|source| self.peers.known_copies().of(&source)).collect()
     }
 
-    /// See `RemoteBytes::await_any_copy`.
+    /// See `ForeignBytes::await_any_copy`.
     pub(crate) async fn any_copy(
         &self,
         through: Timestamp,
         among: Option<&BTreeSet<DatacenterId>>,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<(), ForeignError> {
         let waited = self.copies_among(through, among, BTreeSet::new(), 1).await;
         if waited.is_err() {
             self.peers.known_copies().stalled();
@@ -105,7 +105,7 @@ mod tests {
         DatacenterId::new(id).unwrap()
     }
 
-    async fn count(have: &[u8], missing: &[u8], holders: &[u8], needed: usize) -> Result<(), RemoteError> {
+    async fn count(have: &[u8], missing: &[u8], holders: &[u8], needed: usize) -> Result<(), ForeignError> {
         let failure = |id: u8| WaitFailure { from: "a".into(), to: format!("dc-{id}"), reason: "cut".into() };
         let waits = have.iter().map(|id| (*id, None)).chain(missing.iter().map(|id| (*id, Some(failure(*id)))));
         let waits = waits.map(|(id, failure)| std::future::ready((datacenter(id), failure))).collect();
@@ -119,7 +119,7 @@ mod tests {
         assert!(count(&[2], &[3], &[3], 1).await.is_err(), "dc-2 has no copy of the bytes");
         assert!(count(&[2], &[3], &[2], 2).await.is_err());
         assert!(count(&[2, 3], &[], &[2, 3], 2).await.is_ok());
-        let Err(RemoteError::Unreachable { datacenter, reason }) = count(&[2], &[3, 4], &[], 3).await else {
+        let Err(ForeignError::Unreachable { datacenter, reason }) = count(&[2], &[3, 4], &[], 3).await else {
             panic!("expected an error: two of three datacenters are missing");
         };
         assert!(datacenter.contains("dc-3") && datacenter.contains("dc-4") && reason.contains("cut"), "{reason}");

@@ -6,7 +6,7 @@
 
 use futures::future::try_join_all;
 use meridian_index::FALL_BACK_DATACENTER;
-use meridian_object::RemoteError;
+use meridian_object::ForeignError;
 use meridian_types::CausalToken;
 
 use crate::error::reason_of;
@@ -16,7 +16,7 @@ impl Waits {
     /// # Errors
     /// `NotFound` for a datacenter that is not a member, `Unreachable` for a datacenter whose writes do not arrive in
     /// time.
-    pub(crate) async fn await_seen(&self, wanted: &CausalToken) -> Result<(), RemoteError> {
+    pub(crate) async fn await_seen(&self, wanted: &CausalToken) -> Result<(), ForeignError> {
         let bound = self.local.config.limits.session_wait;
         // Skip the token's entry for this datacenter, because every local read already sees all locally acknowledged
         // writes.
@@ -29,9 +29,9 @@ impl Waits {
                 return Ok(());
             }
             let Some(source) = self.peers.sources().get(origin) else {
-                return Err(RemoteError::NotFound { reason: format!("datacenter {origin} is not in this cluster") });
+                return Err(ForeignError::NotFound { reason: format!("datacenter {origin} is not in this cluster") });
             };
-            let unreachable = |reason| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
+            let unreachable = |reason| ForeignError::Unreachable { datacenter: source.peer.name.to_string(), reason };
             match self.watermarks.await_for_client(origin, through, bound, true).await {
                 Ok(reply) if reply.met => Ok(()),
                 Ok(reply) => Err(unreachable(reply.reason)),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_env::Backoff;
 use meridian_index::query;
-use meridian_object::WrittenPlaces;
+use meridian_object::WrittenPositions;
 use meridian_replicator::{HoldReason, StreamState};
 use meridian_types::{DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
@@ -32,16 +32,16 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 impl Waits {
     /// Waits until this datacenter has applied the log entries that `written` names. `origin` is the datacenter that
     /// accepted the write.
-    pub async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces) {
+    pub async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) {
         let wait = self.local.config.limits.session_wait;
         let until = Instant::now() + wait;
         let is_here = async {
             match written {
-                WrittenPlaces::Named(places) => {
+                WrittenPositions::Named(places) => {
                     let waits = places.into_iter().map(|(partition, stamp)| is_applied(self, origin, partition, stamp));
                     join_all(waits).await.into_iter().all(|applied| applied)
                 }
-                WrittenPlaces::Many => self.is_everything_applied(origin, until).await,
+                WrittenPositions::Many => self.is_everything_applied(origin, until).await,
             }
         };
         if !tokio::time::timeout_at(until, is_here).await.unwrap_or(false) {

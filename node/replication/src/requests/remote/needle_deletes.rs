@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all};
 use http::StatusCode;
-use meridian_object::RemoteError;
+use meridian_object::ForeignError;
 use meridian_replicas::{PeerClient, PeerError};
 use meridian_types::{Fid, NodeId};
 use meridian_volume::VolumeError;
@@ -32,25 +32,25 @@ struct DeleteOutcome {
 }
 
 impl Remote {
-    pub(crate) async fn delete_needle_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
+    pub(crate) async fn delete_needle_at_owner(&self, fid: Fid) -> Result<(), ForeignError> {
         let owner = fid.volume.datacenter();
         if self.peers.is_forgotten(owner) {
             return self.delete_at_survivors(fid).await;
         }
         let source = self.peers.sources().get(owner);
-        let source = source.ok_or_else(|| RemoteError::NotFound { reason: format!("no datacenter {owner}") })?;
+        let source = source.ok_or_else(|| ForeignError::NotFound { reason: format!("no datacenter {owner}") })?;
         match delete_in(&source, fid).await {
             DeleteOutcome { failed: Some(reason), .. } => {
-                Err(RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason })
+                Err(ForeignError::Unreachable { datacenter: source.peer.name.to_string(), reason })
             }
             DeleteOutcome { deleted: true, .. } => Ok(()),
-            DeleteOutcome { .. } => Err(RemoteError::NotFound { reason: "its owner has no such needle".to_owned() }),
+            DeleteOutcome { .. } => Err(ForeignError::NotFound { reason: "its owner has no such needle".to_owned() }),
         }
     }
 
     /// Deletes a needle in every mirror of a volume whose datacenter was forgotten.
-    async fn delete_at_survivors(&self, fid: Fid) -> Result<(), RemoteError> {
-        let unreachable = |datacenter, reason| RemoteError::Unreachable { datacenter, reason };
+    async fn delete_at_survivors(&self, fid: Fid) -> Result<(), ForeignError> {
+        let unreachable = |datacenter, reason| ForeignError::Unreachable { datacenter, reason };
         let own = self.delete_in_own_files(fid).await;
         own.map_err(|reason| unreachable(self.local.config.datacenter_name.to_string(), reason))?;
         let others = self.peers.sources().all();

@@ -14,7 +14,7 @@ use meridian_control::{
     ControlMachine, DatacenterMap, GroupRestart, SurvivingFile, cluster_maps, renewed_incarnation, take_restarted_map,
 };
 use meridian_index::kv::Overlay;
-use meridian_index::{Command, DatacenterRow, IndexMachine, Machine, RemoteOutcome, Response, queries};
+use meridian_index::{Command, DatacenterRow, ForeignOutcome, IndexMachine, Machine, Response, queries};
 use meridian_raft::StoppedReplica;
 use meridian_replication::query_peers;
 use meridian_replicator::LogHead;
@@ -226,10 +226,10 @@ impl Survivor {
                 let state = store.view(GroupId::partition(partition));
                 let mut view = Overlay::new(&state);
                 let taken = match Response::decode(&self.machine(Some(partition)).apply(&mut view, &command)?)? {
-                    Response::Remote(RemoteOutcome::Applied(cursor) | RemoteOutcome::Ignored(cursor)) => {
+                    Response::Foreign(ForeignOutcome::Applied(cursor) | ForeignOutcome::Ignored(cursor)) => {
                         Ok(LogHead { position: cursor.position, closed: cursor.applied_through })
                     }
-                    Response::Remote(RemoteOutcome::Rejected { reason, .. }) => Err(reason),
+                    Response::Foreign(ForeignOutcome::Rejected { reason, .. }) => Err(reason),
                     other => bail!("the partition has responded with {other:?}"),
                 };
                 batch.extend(GroupId::partition(partition), &view.into_writes());

@@ -1,6 +1,6 @@
 //! The index journal: round trip, golden bytes, torn and damaged blocks.
 
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
 use meridian_types::{DatacenterId, FileGeneration, VolumeId};
 
 use super::*;
@@ -18,7 +18,7 @@ fn entry(n: u64) -> Entry {
 }
 
 /// A journal of `count` one-needle blocks.
-fn journal(disk: &dyn Disk, count: u64) -> IndexJournal {
+fn journal(disk: &dyn FileSystem, count: u64) -> IndexJournal {
     let mut journal = IndexJournal::create(disk, Path::new(PATH), &header()).unwrap();
     for n in 0..count {
         journal.append(&[entry(n)], 64 + (n + 1) * 48, Timestamp::from_raw(n + 1)).unwrap();
@@ -26,7 +26,7 @@ fn journal(disk: &dyn Disk, count: u64) -> IndexJournal {
     journal
 }
 
-fn load(disk: &dyn Disk) -> (Loaded, Vec<Entry>) {
+fn load(disk: &dyn FileSystem) -> (Loaded, Vec<Entry>) {
     let mut entries = Vec::new();
     let mut visit = |entry| entries.push(entry);
     let loaded = IndexJournal::load(disk, Path::new(PATH), &header(), JournalPoint::START, &mut visit).unwrap();
@@ -35,7 +35,7 @@ fn load(disk: &dyn Disk) -> (Loaded, Vec<Entry>) {
 
 #[test]
 fn golden_bytes_of_a_block() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     journal(&*disk, 1);
     let content = disk.content(Path::new(PATH)).unwrap();
     let block: String = content[64..].iter().map(|byte| format!("{byte:02x}")).collect();
@@ -49,7 +49,7 @@ fn golden_bytes_of_a_block() {
 
 #[test]
 fn journal_entries_and_damaged_ranges_round_trip() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     let mut journal = journal(&*disk, 20);
     let range = DamagedRange { offset: 64, length: 48, key: Some(NeedleKey(0)) };
     let unknown = DamagedRange { offset: 112, length: 96, key: None };
@@ -66,7 +66,7 @@ fn journal_entries_and_damaged_ranges_round_trip() {
 
 #[test]
 fn entries_stop_at_a_damaged_block_but_the_recorded_length_includes_later_blocks() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     journal(&*disk, 10);
     disk.corrupt(Path::new(PATH), |bytes| bytes[64 + 4 * 56 + 44] ^= 1);
     let (loaded, entries) = load(&*disk);
@@ -80,13 +80,13 @@ fn entries_stop_at_a_damaged_block_but_the_recorded_length_includes_later_blocks
 #[test]
 fn truncation_and_bit_flips_leave_a_valid_prefix() {
     for cut in 64..64 + 3 * 56 {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         journal(&*disk, 3);
         disk.corrupt(Path::new(PATH), |bytes| bytes.truncate(cut));
         assert_eq!(load(&*disk).1.len(), (cut - 64) / 56);
     }
     for bit in 0..56 * 8 {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         journal(&*disk, 3);
         disk.corrupt(Path::new(PATH), |bytes| bytes[64 + 56 + bit / 8] ^= 1 << (bit % 8));
         assert_eq!(load(&*disk).1, [entry(0)], "flipped bit {bit} was not detected");
@@ -95,7 +95,7 @@ fn truncation_and_bit_flips_leave_a_valid_prefix() {
 
 #[test]
 fn the_journal_of_another_volume_is_replaced() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     journal(&*disk, 3);
     disk.corrupt(Path::new(PATH), |bytes| bytes[12] ^= 1);
     let (loaded, entries) = load(&*disk);
@@ -106,7 +106,7 @@ fn the_journal_of_another_volume_is_replaced() {
 
 #[test]
 fn a_full_disk_delays_the_journal_without_failing_it() {
-    let disk = FaultDisk::new(SimulatedDisk::new());
+    let disk = FaultFileSystem::new(SimulatedFileSystem::new());
     let mut journal = journal(&*disk, 2);
     disk.plan(Fault::NoSpace { bytes: 20 }, ".index", 0);
     assert!(!journal.append(&[entry(2)], 64 + 3 * 48, Timestamp::from_raw(3)).unwrap());

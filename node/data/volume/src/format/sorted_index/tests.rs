@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_env::disk::SimulatedDisk;
+use meridian_env::disk::SimulatedFileSystem;
 use meridian_types::{DatacenterId, FileGeneration, VolumeId};
 use proptest::prelude::*;
 
@@ -20,12 +20,12 @@ fn covered() -> Covered {
     Covered { journal, deletes: DeletesPoint { position: 96, count: 1, damaged: 0 } }
 }
 
-fn write(disk: &SimulatedDisk, path: &str, before: Option<&SortedIndex>, more: Vec<Entry>) -> SortedIndex {
+fn write(disk: &SimulatedFileSystem, path: &str, before: Option<&SortedIndex>, more: Vec<Entry>) -> SortedIndex {
     SortedIndex::write(disk, Path::new(path), &header(), covered(), (before, more)).unwrap();
     open(disk, path).unwrap()
 }
 
-fn open(disk: &SimulatedDisk, path: &str) -> Option<SortedIndex> {
+fn open(disk: &SimulatedFileSystem, path: &str) -> Option<SortedIndex> {
     SortedIndex::open(disk, Path::new(path), &header()).unwrap()
 }
 
@@ -35,7 +35,7 @@ fn entry(key: u64) -> Entry {
 
 #[test]
 fn golden_bytes() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     write(&disk, PATHS[0], None, vec![entry(258)]);
     let bytes = disk.content(Path::new(PATHS[0])).unwrap();
     let hex = |from: usize, to: usize| bytes[from..to].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -53,7 +53,7 @@ fn golden_bytes() {
 
 #[test]
 fn a_flipped_bit_or_a_truncated_file_is_detected() {
-    let disk = SimulatedDisk::new();
+    let disk = SimulatedFileSystem::new();
     write(&disk, PATHS[0], None, (0..300).map(entry).collect());
     let whole = disk.content(Path::new(PATHS[0])).unwrap();
     for at in (0..whole.len()).step_by(5).chain(0..150) {
@@ -77,7 +77,7 @@ fn a_flipped_bit_or_a_truncated_file_is_detected() {
 fn an_unfinished_file_is_never_used() {
     for cut in 0..5 {
         for seed in 0..20 {
-            let disk = SimulatedDisk::new();
+            let disk = SimulatedFileSystem::new();
             disk.cut_power_after(cut);
             let more = (0..700).map(entry).collect();
             let written = SortedIndex::write(&*disk, Path::new(PATHS[0]), &header(), covered(), (None, more));
@@ -102,7 +102,7 @@ proptest! {
             1..4,
         )
     ) {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let (mut index, mut expected): (Option<SortedIndex>, BTreeMap<u64, NeedleLocation>) = (None, BTreeMap::new());
         for (round, (added, deleted)) in rounds.into_iter().enumerate() {
             let place = |key: u64| NeedleLocation::new((key + 8 + 10_000 * round as u64) * 40, key as u32);

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{ClockConfig, Disk, HybridClock, SystemClock};
+use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
+use meridian_env::{ClockConfig, FileSystem, HybridClock, SystemClock};
 use meridian_types::{Cookie, DatacenterId, Epoch, Fid, FileGeneration};
 
 use super::*;
@@ -29,15 +29,19 @@ fn fid(key: u64) -> Fid {
     Fid { volume: id(), key: NeedleKey(key), cookie: Cookie(7) }
 }
 
-fn open(disk: Arc<dyn Disk>) -> Arc<VolumeSet> {
+fn open(disk: Arc<dyn FileSystem>) -> Arc<VolumeSet> {
     let config = ClockConfig { skew_ms_max: 500 };
-    let clock =
-        HybridClock::open_on(&*SimulatedDisk::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config);
+    let clock = HybridClock::open_on(
+        &*SimulatedFileSystem::new(),
+        Path::new("/clock.bound"),
+        Arc::new(SystemClock::new()),
+        config,
+    );
     VolumeSet::open(Path::new("/volumes"), disk, clock.unwrap()).unwrap()
 }
 
 /// Creates a volume with `NEEDLES` needles of 100 bytes each, and deletes one needle.
-async fn filled(disk: Arc<dyn Disk>, is_sealed: bool) -> Arc<VolumeSet> {
+async fn filled(disk: Arc<dyn FileSystem>, is_sealed: bool) -> Arc<VolumeSet> {
     let set = open(disk);
     let code = "100".parse().unwrap();
     set.create(VolumeHeader { volume: id(), generation: GENERATION, epoch: Epoch(1), code }).unwrap();
@@ -83,7 +87,7 @@ async fn assert_reads(set: &VolumeSet) {
 #[tokio::test]
 async fn a_check_finds_damage_in_live_needles_and_ignores_deleted_needles() {
     for is_sealed in [true, false] {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let set = filled(disk.clone(), is_sealed).await;
         assert_eq!(check(&set).await, (0, 0));
         let original = disk.content(&path("data")).unwrap();
@@ -115,7 +119,7 @@ async fn a_check_finds_damage_in_live_needles_and_ignores_deleted_needles() {
 #[tokio::test]
 async fn a_truncated_file_is_repaired_whether_or_not_the_node_was_running() {
     for restarts in [true, false] {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let mut set = filled(disk.clone(), true).await;
         let original = disk.content(&path("data")).unwrap();
         if restarts {
@@ -143,7 +147,7 @@ async fn a_truncated_file_is_repaired_whether_or_not_the_node_was_running() {
 #[tokio::test]
 async fn damaged_and_missing_journals_headers_and_states_are_written_again() {
     for is_sealed in [true, false] {
-        let disk = SimulatedDisk::new();
+        let disk = SimulatedFileSystem::new();
         let set = filled(disk.clone(), is_sealed).await;
         for ending in ["index", "deletes", "state", "data"] {
             for is_missing in [false, true] {
@@ -175,7 +179,7 @@ async fn damaged_and_missing_journals_headers_and_states_are_written_again() {
 
 #[tokio::test]
 async fn a_bad_sector_damages_only_its_own_needle() {
-    let disk = FaultDisk::new(SimulatedDisk::new());
+    let disk = FaultFileSystem::new(SimulatedFileSystem::new());
     let set = filled(disk.clone(), true).await;
     let mut check = set.check(id(), 0).await.unwrap();
     // Fail two reads: the large read-ahead, and the retry that reads only the needle.
@@ -191,9 +195,9 @@ async fn a_bad_sector_damages_only_its_own_needle() {
 #[tokio::test]
 async fn a_data_file_that_is_deleted_while_open_is_restored() {
     let directory = tempfile::tempdir().unwrap();
-    let disk = meridian_env::RealDisk::new();
+    let disk = meridian_env::RealFileSystem::new();
     let clock = HybridClock::open_on(
-        &*SimulatedDisk::new(),
+        &*SimulatedFileSystem::new(),
         Path::new("/clock.bound"),
         Arc::new(SystemClock::new()),
         ClockConfig { skew_ms_max: 500 },
@@ -205,9 +209,9 @@ async fn a_data_file_that_is_deleted_while_open_is_restored() {
     let data = directory.path().join(format!("{}-{GENERATION}.data", id()));
     std::fs::remove_file(&data).unwrap();
     assert!(matches!(set.check(id(), 0).await, Err(VolumeError::FileMissing(_))));
-    assert!(matches!(set.restore_file(id()).await, Err(VolumeError::Unsealed(_))));
+    assert!(matches!(set.rewrite_file(id()).await, Err(VolumeError::Unsealed(_))));
     set.seal(id(), Epoch(2)).await.unwrap();
-    assert!(set.restore_file(id()).await.unwrap());
+    assert!(set.rewrite_file(id()).await.unwrap());
     assert!(data.exists());
     assert_eq!(check(&set).await, (0, 0));
     assert_eq!(set.read(fid(1), 0..4).await.unwrap(), "kept");

@@ -12,7 +12,7 @@ use crate::testing::{
     BUCKET, Group, annotate, body, chunk, dc, delete, delete_in, key, put, put_in, stamp, time, version,
 };
 use crate::{
-    Change, ChunkList, Command, HoldId, LoanOutcome, Moment, ObjectOperation, ObjectOutcome, ObjectVersion, Operation,
+    Change, ChunkList, Command, HoldId, Moment, MoveOutcome, ObjectOperation, ObjectOutcome, ObjectVersion, Operation,
     Original, Outcome, Refusal, RenameOperation, RestoreContent, RestoreJob, RestoreOperation, RestoreOutcome,
     RestorePhase, RestoreProgress, RestoreWrite, VersionKind, VersionMode, earlier_list, lost_versions,
 };
@@ -167,9 +167,13 @@ fn chunks_are_not_taken_elsewhere_or_after_a_rename_or_the_fence() {
     rebuilt.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
     assert_eq!(at(&mut rebuilt, 5, again.clone()), Outcome::Refused(Refusal::NoSuchVersion));
     let (bucket, version) = (BUCKET, a.object("k").unwrap().stamp);
-    let lend = Operation::Rename(RenameOperation::LendChunks { bucket, key: key("k"), version, to: key("new") });
-    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = at(&mut a, 3, lend) else { panic!("not lent") };
-    at(&mut a, 4, Operation::Rename(RenameOperation::EndLoan { bucket, key: key("k"), version, lent, is_taken: true }));
+    let prepare = Operation::Rename(RenameOperation::PrepareMove { bucket, key: key("k"), version, to: key("new") });
+    let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = at(&mut a, 3, prepare) else { panic!("not prepared") };
+    at(
+        &mut a,
+        4,
+        Operation::Rename(RenameOperation::EndMove { bucket, key: key("k"), version, reserved, is_taken: true }),
+    );
     assert_eq!(at(&mut a, 5, restore(VersionMode::Null, 5, held(3))), Outcome::Refused(Refusal::NoSuchVersion));
     for started in [second(5), second(1)] {
         at(&mut a, 6, Operation::Restore(Box::new(RestoreOperation::Fence { bucket, started })));

@@ -1,7 +1,7 @@
-//! Records the changes of object rows, and applies the results of reviews (docs/design/history.md).
+//! Records the changes of object rows, and applies the results of garbage collections (docs/design/history.md).
 //!
 //! Invariants: if an object row has changes, they include the one that the row shows. A key that has changes or retired
-//! chunks has a head, and every addition requests a review.
+//! chunks has a head, and every addition requests a garbage collection.
 
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
@@ -110,7 +110,7 @@ impl Apply<'_, '_> {
         self.logged = self.logged.map(|(stamp, _)| (stamp, role));
     }
 
-    /// A partition without the loan of a rename may have retired the chunks under the old name.
+    /// A partition without the prepared move of a rename may have retired the chunks under the old name.
     pub(in crate::apply) fn give_away(&mut self, name: Name<'_>, chunks: &[ChunkRef]) -> Result<(), MachineError> {
         if self.view.get(&row_keys::head(name.0, name.1.as_str()))?.is_some() {
             chunks.iter().for_each(|chunk| self.view.delete(row_keys::retired(name.0, name.1, chunk)));
@@ -153,11 +153,11 @@ impl Apply<'_, '_> {
     }
 
     fn put_head(&mut self, (bucket, key): Name<'_>, was_due: Option<Timestamp>, head: Option<HistoryHead>) {
-        let (due, review) =
-            (head.and_then(|it| it.due), |at| row_keys::review(bucket, Trigger::Floor(at), key.as_str()));
+        let (due, collection) =
+            (head.and_then(|it| it.due), |at| row_keys::collection(bucket, Trigger::Floor(at), key.as_str()));
         if due != was_due {
-            was_due.into_iter().for_each(|at| self.view.delete(review(at)));
-            due.into_iter().for_each(|at| self.view.put(review(at), Vec::new()));
+            was_due.into_iter().for_each(|at| self.view.delete(collection(at)));
+            due.into_iter().for_each(|at| self.view.put(collection(at), Vec::new()));
         }
         match head {
             Some(head) => self.view.put(row_keys::head(bucket, key.as_str()), head.to_record()),
@@ -165,7 +165,7 @@ impl Apply<'_, '_> {
         }
     }
 
-    /// Also invalidates the running reviews.
+    /// Also invalidates the running garbage collections.
     pub(in crate::apply) fn change_history(
         &mut self,
         change: impl FnOnce(&mut HistoryState),
@@ -212,7 +212,7 @@ impl Apply<'_, '_> {
 
     fn edit_history(&mut self, name: Name<'_>, edit: HistoryEdit) -> Result<(), MachineError> {
         let (bucket, key) = name;
-        let release = |hold| row_keys::review(bucket, Trigger::Release(hold), key.as_str());
+        let release = |hold| row_keys::collection(bucket, Trigger::Release(hold), key.as_str());
         match edit {
             HistoryEdit::Retire(chunk) => {
                 self.view.put(row_keys::retired(bucket, key, &chunk), chunk.to_record());
@@ -243,7 +243,7 @@ impl Apply<'_, '_> {
             HistoryEdit::EndRename { stamp, ended } => self.end_rename(stamp, ended)?,
             HistoryEdit::Await(hold) => self.view.put(release(hold), Vec::new()),
             HistoryEdit::StopAwaiting(hold) => self.view.delete(release(hold)),
-            HistoryEdit::Reviewed { head, floor, is_empty } => {
+            HistoryEdit::Collected { head, floor, is_empty } => {
                 let stored = self.head_of(name)?;
                 let next = if stored.additions == head.additions {
                     (!is_empty).then_some(head)

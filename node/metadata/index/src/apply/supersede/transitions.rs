@@ -53,7 +53,7 @@ impl Apply<'_, '_> {
         };
         let mut row = existing.clone();
         match to {
-            NewList::Copy { .. } if moves::is_lent(self, bucket, &key, row.stamp)? => {
+            NewList::Copy { .. } if moves::is_prepared(self, bucket, &key, row.stamp)? => {
                 return Ok(Outcome::Refused(Refusal::BeingRenamed));
             }
             NewList::Copy { list, .. } if reclaim::is_behind_horizon(self, &list.chunks) => {

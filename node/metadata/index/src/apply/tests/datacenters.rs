@@ -5,8 +5,8 @@ use meridian_types::{Incarnation, Stamp};
 use crate::tables::datacenters;
 use crate::testing::{Group, dc, put, stamp};
 use crate::{
-    CatalogOperation, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Operation, Outcome, Refusal,
-    RemoteOutcome,
+    CatalogOperation, DatacenterRefusal, DatacenterRow, DatacenterState, ForeignOutcome, ForgottenAt, Operation,
+    Outcome, Refusal,
 };
 
 fn row(id: u8, name: &str, state: DatacenterState) -> DatacenterRow {
@@ -78,5 +78,5 @@ fn only_the_catalog_stores_datacenter_rows() {
     assert_eq!(catalog.propose(change(malformed, None)), refused(DatacenterRefusal::Malformed));
     assert_eq!(catalog.propose(put("x", 1)), Outcome::Refused(Refusal::Misdirected));
     let mut other = Group::catalog(2);
-    assert!(matches!(other.deliver(catalog.batch(&other.cursor(1), 9)), RemoteOutcome::Applied(_)));
+    assert!(matches!(other.deliver(catalog.batch(&other.cursor(1), 9)), ForeignOutcome::Applied(_)));
 }

@@ -7,7 +7,7 @@ use crate::objects::versions;
 use crate::renames::old_names;
 use crate::testing::{BUCKET, Group, annotate, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
-    Change, ChunkRef, Command, Condition, Draft, EventKind, ImportOperation, LoanName, LoanOutcome, ObjectOperation,
+    Change, ChunkRef, Command, Condition, Draft, EventKind, ImportOperation, MoveName, MoveOutcome, ObjectOperation,
     ObjectOutcome, OldName, Operation, Original, Outcome, Proposal, REQUESTS_REMEMBERED_MAX, Refusal, RenameOperation,
     UploadOperation, VersionId, VersionKind, VersionMode, conflicts, directly_after, lost_versions, partition, reclaim,
 };
@@ -264,13 +264,21 @@ fn claim(group: &mut Group, mode: VersionMode) -> Outcome {
 fn rename(old: &mut Group, mode: VersionMode) -> Group {
     wait(old);
     let (mut new, row) = (group(old.machine.datacenter.get(), 1), old.row("k").unwrap());
-    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = claim(old, mode) else { panic!("the claim was refused") };
+    let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = claim(old, mode) else {
+        panic!("the claim was refused")
+    };
     assert_eq!(claim(old, mode), Outcome::Refused(Refusal::BeingRenamed), "a version was claimed twice");
-    new.apply(&Command::Close(lent.timestamp));
+    new.apply(&Command::Close(reserved.timestamp));
     let from = Box::new((BUCKET, OldName { key: key("k"), version: directly_after(&row), origin: row.origin }));
-    let (body, condition, name) = (Box::new(body(5)), Condition::None, LoanName { from: PartitionId(0), lent });
+    let (body, condition, name) = (Box::new(body(5)), Condition::None, MoveName { from: PartitionId(0), reserved });
     new.propose(RenameOperation::TakeCopy { bucket: BUCKET, key: key("new"), mode, body, condition, name, from });
-    old.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key("k"), version: row.stamp, lent, is_taken: true });
+    old.propose(RenameOperation::EndMove {
+        bucket: BUCKET,
+        key: key("k"),
+        version: row.stamp,
+        reserved,
+        is_taken: true,
+    });
     assert_eq!((shown(old, "k"), shown(&new, "new")), (None, Some(5)));
     new
 }
@@ -402,12 +410,14 @@ fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
 fn a_copy_does_not_disturb_a_concurrent_rename_without_a_copy() {
     let (mut a, mut b) = pair(VersionMode::Null);
     let version = a.row("k").unwrap().stamp;
-    let lend =
-        Operation::Rename(RenameOperation::LendChunks { bucket: BUCKET, key: key("k"), version, to: key("other") });
-    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = a.propose(lend) else { panic!("the loan was refused") };
+    let prepare =
+        Operation::Rename(RenameOperation::PrepareMove { bucket: BUCKET, key: key("k"), version, to: key("other") });
+    let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = a.propose(prepare) else {
+        panic!("the prepared move was refused")
+    };
     rename(&mut b, VersionMode::Null);
     a.pull(&b);
-    a.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key("k"), version, lent, is_taken: true });
+    a.propose(RenameOperation::EndMove { bucket: BUCKET, key: key("k"), version, reserved, is_taken: true });
     lose(&mut a, &[5]);
     assert_eq!(shown(&a, "k"), None, "two names have the same bytes");
     let row = &reclaim::superseded_after(&a.kv, None, Timestamp::MAX, 1).unwrap()[0];

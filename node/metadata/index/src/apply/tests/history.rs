@@ -1,4 +1,4 @@
-//! Tests of history: its rows, reads at a moment, reviews and reports.
+//! Tests of history: its rows, reads at a moment, collects and reports.
 
 mod random;
 
@@ -11,7 +11,7 @@ use meridian_types::{NeedleKey, ObjectKey, Stamp, Timestamp, VolumeId};
 
 use super::adopt::{copy, end, merge_part, settle, start};
 use crate::apply::stable;
-use crate::history::review::{Reviewer, Reviews, retirement};
+use crate::history::garbage::{Collections, GarbageCollector, retirement};
 use crate::history::row::{ChangeRow, HistoryState, Role};
 use crate::history::{self, PastView, Which, row_keys};
 use crate::kv::{KvError, KvRead, Visit};
@@ -67,31 +67,31 @@ fn protection(floor: u64, holds: &[u8]) -> Protection {
     Protection { floor: ms(floor), window_ms: 0, holds }
 }
 
-fn reviews(group: &Group, protection: &Protection, unread: Timestamp) -> Reviews {
+fn collections(group: &Group, protection: &Protection, unread: Timestamp) -> Collections {
     let (protections, now) = ([(BUCKET, protection.clone())].into(), group.greatest().max(unread));
-    let reviewer = Reviewer { protections: &protections, unread, now, retry_ms: 5, is_missing: &|_, _| false };
-    reviewer.review(&group.kv, 8).unwrap()
+    let collector = GarbageCollector { protections: &protections, unread, now, retry_ms: 5, is_missing: &|_, _| false };
+    collector.run(&group.kv, 8).unwrap()
 }
 
-/// Reviews all keys that are due. Returns the freed needles, and the number of rows that were read.
-fn review(group: &mut Group, protection: &Protection, unread: Timestamp) -> (Needles, usize) {
+/// Collects the garbage of all keys that are due. Returns the freed needles, and the number of rows that were read.
+fn collection(group: &mut Group, protection: &Protection, unread: Timestamp) -> (Needles, usize) {
     let (mut freed, mut rows) = (Needles::new(), 0);
     for _ in 0..100 {
-        let reviews = reviews(group, protection, unread);
-        if reviews.keys.is_empty() {
+        let collections = collections(group, protection, unread);
+        if collections.keys.is_empty() {
             return (freed, rows);
         }
-        rows += reviews.rows;
-        freed.extend(reviews.keys.iter().flat_map(|review| &review.freed).flat_map(ChunkRef::needles));
-        commit(group, reviews.into_steps());
+        rows += collections.rows;
+        freed.extend(collections.keys.iter().flat_map(|collection| &collection.freed).flat_map(ChunkRef::needles));
+        commit(group, collections.into_steps());
     }
-    panic!("the reviews do not end");
+    panic!("the garbage collections do not end");
 }
 
 /// One round of a leader. Returns the deleted needles.
 fn reclaim(group: &mut Group, protection: &Protection, unread: Timestamp) -> Needles {
     settle(group, unread);
-    let (mut deleted, mut retirements) = (review(group, protection, unread).0, Vec::new());
+    let (mut deleted, mut retirements) = (collection(group, protection, unread).0, Vec::new());
     let due = reclaim::reclaimable_after(&group.kv, None, unread, usize::MAX).unwrap();
     let live = LiveChunks::new(&group.kv).unwrap();
     for row in &due {
@@ -105,7 +105,7 @@ fn reclaim(group: &mut Group, protection: &Protection, unread: Timestamp) -> Nee
     }
     commit(group, HistoryStep::edits(None, retirements));
     group.apply(&Command::Reclaimed { rows: due.iter().map(|row| row.name()).collect() });
-    deleted.extend(review(group, protection, unread).0);
+    deleted.extend(collection(group, protection, unread).0);
     deleted
 }
 
@@ -137,11 +137,11 @@ fn a_first_write_costs_no_history_row() {
 }
 
 #[test]
-fn a_hold_keeps_only_its_own_state_and_is_not_reviewed_again() {
+fn a_hold_keeps_only_its_own_state_and_is_not_collected_again() {
     let mut group = after([put("a", 1), put("a", 2), put("a", 3), delete("a")]);
     assert_eq!(reclaim(&mut group, &protection(9, &[2]), ms(9)), needles(&[1, 3]));
     assert_eq!((shown(&group.kv, "a", 2), shown(&group.kv, "a", 9), group.rows_of(b'q').len()), (Some(2), None, 0));
-    assert_eq!(review(&mut group, &protection(999, &[2]), ms(999)).1, 0);
+    assert_eq!(collection(&mut group, &protection(999, &[2]), ms(999)).1, 0);
     let mut swept = Needles::new();
     scans::visit_chunks(&group.kv, &mut |chunk| swept.extend(chunk.needles())).unwrap();
     assert_eq!(swept, needles(&[2]));
@@ -149,9 +149,9 @@ fn a_hold_keeps_only_its_own_state_and_is_not_reviewed_again() {
 }
 
 #[test]
-fn a_review_neither_overlooks_a_concurrent_write_nor_applies_twice() {
+fn a_collection_neither_overlooks_a_concurrent_write_nor_applies_twice() {
     let mut group = after([put("a", 1), put("a", 2)]);
-    let steps = reviews(&group, &protection(5, &[]), ms(5)).into_steps();
+    let steps = collections(&group, &protection(5, &[]), ms(5)).into_steps();
     write(&mut group, 7, put("a", 3));
     commit(&mut group, steps.clone());
     assert!(!step(&mut group, steps[0].clone()));
@@ -163,9 +163,9 @@ fn a_review_neither_overlooks_a_concurrent_write_nor_applies_twice() {
 fn needles_that_could_not_be_deleted_are_freed_again() {
     let (mut group, free) = (after([put("a", 1), put("a", 2)]), protection(9, &[]));
     reclaim(&mut group, &protection(9, &[1]), ms(9));
-    let steps = reviews(&group, &free, ms(9)).into_steps();
+    let steps = collections(&group, &free, ms(9)).into_steps();
     commit(&mut group, steps);
-    let mut failed = reviews(&group, &free, ms(9));
+    let mut failed = collections(&group, &free, ms(9));
     assert_eq!(failed.keys[0].freed.len(), 1);
     failed.keys[0].postpone(5);
     commit(&mut group, failed.into_steps());
@@ -186,13 +186,13 @@ fn a_kept_loser_keeps_the_needles_that_it_shares() {
     write(&mut other, 3, put("a", 3));
     group.pull(&other);
     assert_eq!(reclaim(&mut group, &protection(2, &[]), ms(2)), needles(&[]));
-    assert_eq!(review(&mut group, &protection(9, &[]), ms(9)).0, needles(&[]));
+    assert_eq!(collection(&mut group, &protection(9, &[]), ms(9)).0, needles(&[]));
     assert_eq!(reclaim(&mut group, &protection(9, &[]), ms(9)), needles(&[1, 2]));
 }
 
 #[test]
-fn a_review_reports_that_it_waits_for_the_reclaim_queue() {
-    let awaits_queue = |group: &Group| reviews(group, &protection(9, &[]), ms(9)).keys[0].awaits_queue;
+fn a_collection_reports_that_it_waits_for_the_reclaim_queue() {
+    let awaits_queue = |group: &Group| collections(group, &protection(9, &[]), ms(9)).keys[0].awaits_queue;
     let (mut group, mut other) = (after([put("a", 1), put("a", 2)]), Group::new(2));
     assert!(!awaits_queue(&group));
     write(&mut other, 3, put("a", 3));
@@ -243,7 +243,7 @@ fn a_copy_from_an_unfinished_copy_dates_no_change_back() {
         let mut is_done = (0..parts).any(|_| merge_part(&mut second, &writer, 1).has_all_rows());
         copy(&mut writer, &second, CopyReason::AwayTooLong);
         copy(&mut third, &second, CopyReason::AwayTooLong);
-        review(&mut third, &protection(4, &[3]), ms(4));
+        collection(&mut third, &protection(4, &[3]), ms(4));
         match PastView::new(&third.kv, BUCKET, &Moment::at(ms(3))) {
             Ok(past) => assert_eq!(versions(&past), expected[0], "before the log, after {parts} parts"),
             Err(error) => assert!(matches!(error, IndexError::NoHistory(_))),
@@ -333,11 +333,11 @@ fn reads_skip_other_states_and_the_keys_behind_a_delimiter() {
 }
 
 #[test]
-fn the_reviews_of_a_hot_key_read_each_change_a_few_times() {
+fn the_collections_of_a_hot_key_read_each_change_a_few_times() {
     let (mut group, mut rows) = (Group::new(1), 0);
     for at in 1..=3000 {
         write(&mut group, at, put("hot", at));
-        rows += review(&mut group, &protection(at.saturating_sub(1000), &[]), ms(at)).1;
+        rows += collection(&mut group, &protection(at.saturating_sub(1000), &[]), ms(at)).1;
     }
     assert!(rows < 10 * 3000 && history_rows(&group) < 1200, "{rows} {}", history_rows(&group));
 }

@@ -6,7 +6,7 @@ use meridian_types::Timestamp;
 use crate::objects::versions;
 use crate::testing::{BUCKET, Group, annotate, body, delete, key, put, put_in, remove};
 use crate::{
-    Change, Command, Condition, ConflictRow, ImportOperation, LoanOutcome, LostWrite, ObjectOperation, ObjectOutcome,
+    Change, Command, Condition, ConflictRow, ImportOperation, LostWrite, MoveOutcome, ObjectOperation, ObjectOutcome,
     Operation, Outcome, Refusal, RenameOperation, Retention, RetentionMode, VersionId, VersionMode, conflicts, reclaim,
 };
 
@@ -229,7 +229,7 @@ fn no_local_change_replaces_or_alters_a_locked_version() {
             crate::testing::delete_in(suspended, "a"),
             remove("a", VersionId::Null),
             annotate("a", None, Change::Metadata(Vec::new())),
-            Operation::Rename(RenameOperation::LendChunks {
+            Operation::Rename(RenameOperation::PrepareMove {
                 bucket: BUCKET,
                 key: key("a"),
                 version: locked.stamp,
@@ -268,9 +268,9 @@ fn a_version_that_outlives_its_rename_is_known_to_share_its_chunks() {
     b.propose(annotate("a", None, Change::LegalHold(true)));
     assert!(!versions::may_share_chunks(&b.kv, BUCKET).unwrap());
     let (bucket, version) = (BUCKET, a.row("a").unwrap().stamp);
-    let lent = a.propose(RenameOperation::LendChunks { bucket, key: key("a"), version, to: key("b") });
-    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = lent else { panic!("{lent:?}") };
-    a.propose(RenameOperation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true });
+    let reserved = a.propose(RenameOperation::PrepareMove { bucket, key: key("a"), version, to: key("b") });
+    let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = reserved else { panic!("{reserved:?}") };
+    a.propose(RenameOperation::EndMove { bucket, key: key("a"), version, reserved, is_taken: true });
     for group in after_every_order(&[a, b, c]) {
         check_kept(&group);
         assert!(versions::may_share_chunks(&group.kv, BUCKET).unwrap());
@@ -306,7 +306,7 @@ fn the_proposer_recognises_what_a_retention_forbids() {
         annotate("a", None, Change::Metadata(Vec::new())),
         Operation::Import(ImportOperation::Withdraw { bucket, key: key("a"), version, stamp: row.stamp }),
         Operation::Object(ObjectOperation::DeleteRead { bucket, key: key("a"), mode, read: row.stamp }),
-        Operation::Rename(RenameOperation::LendChunks { bucket, key: key("a"), version: row.stamp, to: key("b") }),
+        Operation::Rename(RenameOperation::PrepareMove { bucket, key: key("a"), version: row.stamp, to: key("b") }),
     ] {
         let end_ms = Timestamp::ZERO.unix_ms() + HOUR_MS;
         assert!(operation.endangered_version().is_some(), "{operation:?}");

@@ -1,7 +1,8 @@
 //! Tests renames between two partitions. The protocol is described in `crate::queries::moves`.
 //!
-//! The partition of the old key *lends* the object's chunks, and the partition of the new key *takes* them. The old
-//! partition then ends the loan and writes a *mark*: a row which records that the chunks now belong to another key.
+//! The partition of the old key *prepares* the object's chunks, and the partition of the new key *takes* them. The old
+//! partition then ends the prepared move and writes a *mark*: a row which records that the chunks now belong to another
+//! key.
 
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
@@ -10,31 +11,37 @@ use crate::apply::stable;
 use crate::command::{Command, Operation, Outcome, Refusal};
 use crate::objects::attributes::Change;
 use crate::objects::operations::{Condition, ObjectOutcome};
-use crate::renames::moves::{self, LoanDecision, LoanName};
+use crate::renames::moves::{self, MoveDecision, MoveName};
 use crate::renames::old_names;
-use crate::renames::operations::{LoanOutcome, RenameOperation};
+use crate::renames::operations::{MoveOutcome, RenameOperation};
 use crate::testing::{BUCKET, Group, annotate, attempt, dc, delete, key, put};
 use crate::{full_copy, partition, reclaim};
 
-fn lend(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {
+fn prepare(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {
     let version = group.row(from).unwrap().stamp;
-    (version, group.propose(RenameOperation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) }))
+    (version, group.propose(RenameOperation::PrepareMove { bucket: BUCKET, key: key(from), version, to: key(to) }))
 }
 
-fn lent(outcome: Outcome) -> LoanName {
-    let Outcome::Loan(LoanOutcome::Lent { at: lent }) = outcome else { panic!("{outcome:?}") };
-    LoanName { from: PartitionId(0), lent }
+fn reserved(outcome: Outcome) -> MoveName {
+    let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = outcome else { panic!("{outcome:?}") };
+    MoveName { from: PartitionId(0), reserved }
 }
 
-fn take(group: &mut Group, source: &Group, from: &str, to: &str, name: LoanName) -> Outcome {
+fn take(group: &mut Group, source: &Group, from: &str, to: &str, name: MoveName) -> Outcome {
     let version = source.row(from).unwrap();
     let old_names = old_names::old_names(&source.kv, dc(1), &key(from), &version).unwrap().unwrap();
     let (body, condition) = (Box::new(version.body().unwrap().clone()), Condition::None);
     group.propose(RenameOperation::TakeChunks { bucket: BUCKET, key: key(to), body, condition, name, old_names })
 }
 
-fn end(group: &mut Group, from: &str, version: Stamp, name: LoanName, is_taken: bool) -> Outcome {
-    group.propose(RenameOperation::EndLoan { bucket: BUCKET, key: key(from), version, lent: name.lent, is_taken })
+fn end(group: &mut Group, from: &str, version: Stamp, name: MoveName, is_taken: bool) -> Outcome {
+    group.propose(RenameOperation::EndMove {
+        bucket: BUCKET,
+        key: key(from),
+        version,
+        reserved: name.reserved,
+        is_taken,
+    })
 }
 
 /// Counts the chunks that would be deleted if the rows in the reclaim queue were reclaimed now.
@@ -54,21 +61,24 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     old.propose(put("a", 1));
     let etag = old.row("a").unwrap().body().unwrap().etag.clone();
-    let (version, outcome) = lend(&mut old, "a", "b");
-    let name = lent(outcome);
-    assert!(matches!(lend(&mut old, "a", "c").1, Outcome::Refused(Refusal::BeingRenamed)), "a version was lent twice");
+    let (version, outcome) = prepare(&mut old, "a", "b");
+    let name = reserved(outcome);
+    assert!(
+        matches!(prepare(&mut old, "a", "c").1, Outcome::Refused(Refusal::BeingRenamed)),
+        "a version was prepared twice"
+    );
     assert!(matches!(
         take(&mut new, &old, "a", "b", name),
         Outcome::Object(ObjectOutcome::Stored { replaced: false, .. })
     ));
     assert!(old.object("a").is_some() && new.object("b").is_some());
-    assert_eq!(end(&mut old, "a", version, name, true), Outcome::Loan(LoanOutcome::Ended));
+    assert_eq!(end(&mut old, "a", version, name, true), Outcome::Move(MoveOutcome::Ended));
     assert_eq!(
         end(&mut old, "a", version, name, true),
-        Outcome::Loan(LoanOutcome::Ended),
+        Outcome::Move(MoveOutcome::Ended),
         "a retry must change nothing"
     );
-    assert!(old.object("a").is_none() && moves::open_loans(&old.kv, 1).unwrap().is_empty());
+    assert!(old.object("a").is_none() && moves::prepared_moves(&old.kv, 1).unwrap().is_empty());
     assert_eq!(new.object("b").unwrap().body().unwrap().etag, etag);
     assert_eq!(dead_chunks(&mut old), 0);
 
@@ -90,8 +100,8 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     let (mut other_old, mut other_new) = (Group::new(2), Group::of(2, PartitionId(1)));
     old.propose(put("a", 1));
     other_old.pull(&old);
-    let (version, outcome) = lend(&mut old, "a", "b");
-    let name = lent(outcome);
+    let (version, outcome) = prepare(&mut old, "a", "b");
+    let name = reserved(outcome);
     new.apply(&Command::Close(old.greatest()));
     take(&mut new, &old, "a", "b", name);
     end(&mut old, "a", version, name, true);
@@ -101,10 +111,10 @@ fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     assert_eq!(old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap(), None);
 
     let remove = Operation::Rename(RenameOperation::RemoveOldName { bucket: BUCKET, name: name.clone(), chunks });
-    assert_eq!(other_old.propose(remove.clone()), Outcome::Loan(LoanOutcome::Ended));
+    assert_eq!(other_old.propose(remove.clone()), Outcome::Move(MoveOutcome::Ended));
     let removed_at = old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap();
     assert!(other_old.object("a").is_none() && removed_at.is_some());
-    assert_eq!(other_old.propose(remove), Outcome::Loan(LoanOutcome::Ended));
+    assert_eq!(other_old.propose(remove), Outcome::Move(MoveOutcome::Ended));
     assert_eq!(old_names::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
     assert_eq!((dead_chunks(&mut other_old), partition::state(&other_old.kv).unwrap().conflicts), (0, 0));
     // The first datacenter was only cut off, and now reconnects. Both datacenters have removed the old name, and the
@@ -129,11 +139,11 @@ fn only_the_incarnation_that_wrote_a_version_renames_it() {
     let (mut writer, mut other) = (Group::new(1), Group::new(2));
     writer.propose(put("a", 1));
     other.pull(&writer);
-    assert_eq!(lend(&mut other, "a", "b").1, Outcome::Refused(Refusal::NoSuchVersion));
+    assert_eq!(prepare(&mut other, "a", "b").1, Outcome::Refused(Refusal::NoSuchVersion));
     writer.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
-    assert_eq!(lend(&mut writer, "a", "b").1, Outcome::Refused(Refusal::NoSuchVersion));
+    assert_eq!(prepare(&mut writer, "a", "b").1, Outcome::Refused(Refusal::NoSuchVersion));
     writer.propose(put("a", 2));
-    lent(lend(&mut writer, "a", "b").1);
+    reserved(prepare(&mut writer, "a", "b").1);
 }
 
 #[test]
@@ -142,14 +152,14 @@ fn an_object_has_a_limited_number_of_old_names() {
     group.propose(put("0", 1));
     let rename = |group: &mut Group, number: usize| {
         let (from, to) = (number.to_string(), (number + 1).to_string());
-        let (version, Outcome::Loan(LoanOutcome::Lent { at: lent })) = lend(group, &from, &to) else {
+        let (version, Outcome::Move(MoveOutcome::Prepared { at: reserved })) = prepare(group, &from, &to) else {
             return false;
         };
-        let (row, name) = (group.row(&from).unwrap(), LoanName { from: PartitionId(0), lent });
+        let (row, name) = (group.row(&from).unwrap(), MoveName { from: PartitionId(0), reserved });
         let old_names = old_names::old_names(&group.kv, dc(1), &key(&from), &row).unwrap().unwrap();
         let (body, condition) = (Box::new(row.body().unwrap().clone()), Condition::None);
         group.propose(RenameOperation::TakeChunks { bucket: BUCKET, key: key(&to), body, condition, name, old_names });
-        end(group, &from, version, name, true) == Outcome::Loan(LoanOutcome::Ended)
+        end(group, &from, version, name, true) == Outcome::Move(MoveOutcome::Ended)
     };
     assert_eq!((0..20).take_while(|number| rename(&mut group, *number)).count(), 16);
     let stamps = open_renames(&group).iter().map(|rename| rename.stamp).collect();
@@ -164,8 +174,8 @@ fn an_object_has_a_limited_number_of_old_names() {
 fn a_write_to_the_old_key_during_a_rename_is_kept() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     old.propose(put("a", 1));
-    let (version, outcome) = lend(&mut old, "a", "b");
-    let name = lent(outcome);
+    let (version, outcome) = prepare(&mut old, "a", "b");
+    let name = reserved(outcome);
     take(&mut new, &old, "a", "b", name);
     old.propose(put("a", 2));
     end(&mut old, "a", version, name, true);
@@ -177,25 +187,25 @@ fn a_write_to_the_old_key_during_a_rename_is_kept() {
 fn a_rename_that_was_given_up_can_not_happen_later() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     old.propose(put("a", 1));
-    let (version, outcome) = lend(&mut old, "a", "b");
-    let name = lent(outcome);
-    let not_taken = Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken));
-    assert_eq!(new.propose(RenameOperation::DecideLoan { name }), not_taken);
+    let (version, outcome) = prepare(&mut old, "a", "b");
+    let name = reserved(outcome);
+    let not_taken = Outcome::Move(MoveOutcome::Decided(MoveDecision::NotTaken));
+    assert_eq!(new.propose(RenameOperation::DecideMove { name }), not_taken);
     assert_eq!(take(&mut new, &old, "a", "b", name), not_taken);
     old.propose(delete("a"));
-    assert_eq!(dead_chunks(&mut old), 0, "lent chunks must not be deleted");
-    assert_eq!(drop_reclaimed(&mut old), 0, "the row of a lent version must not be reclaimable");
+    assert_eq!(dead_chunks(&mut old), 0, "prepared chunks must not be deleted");
+    assert_eq!(drop_reclaimed(&mut old), 0, "the row of a prepared version must not be reclaimable");
     end(&mut old, "a", version, name, false);
     assert_eq!((dead_chunks(&mut old), new.object("b")), (1, None));
 }
 
 #[test]
-fn a_late_request_for_a_loan_decision_never_gets_a_wrong_outcome() {
+fn a_late_request_for_a_move_decision_never_gets_a_wrong_outcome() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     let mut names = Vec::new();
     for from in ["a", "b"] {
         old.propose(put(from, 1));
-        names.push(lent(lend(&mut old, from, "c").1));
+        names.push(reserved(prepare(&mut old, from, "c").1));
     }
     let Outcome::Object(ObjectOutcome::Stored { stamp: taken, .. }) = take(&mut new, &old, "a", "c", names[0]) else {
         panic!("refused")
@@ -203,31 +213,31 @@ fn a_late_request_for_a_loan_decision_never_gets_a_wrong_outcome() {
     let behind = old.greatest().max(new.greatest()).next();
     new.apply(&Command::RaiseHorizon { to: behind });
     forget(&mut new);
-    let decide = |new: &mut Group, name| new.propose(RenameOperation::DecideLoan { name });
-    assert_eq!(decide(&mut new, names[0]), Outcome::Loan(LoanOutcome::Decided(LoanDecision::Taken(taken))));
+    let decide = |new: &mut Group, name| new.propose(RenameOperation::DecideMove { name });
+    assert_eq!(decide(&mut new, names[0]), Outcome::Move(MoveOutcome::Decided(MoveDecision::Taken(taken))));
     assert_eq!(take(&mut new, &old, "b", "c", names[1]), Outcome::Refused(Refusal::TookTooLong));
-    assert_eq!(decide(&mut new, names[1]), Outcome::Loan(LoanOutcome::Decided(LoanDecision::NotTaken)));
-    // After a month the decision about the loan is no longer kept, so its outcome is unknown.
+    assert_eq!(decide(&mut new, names[1]), Outcome::Move(MoveOutcome::Decided(MoveDecision::NotTaken)));
+    // After a month the decision about the prepared move is no longer kept, so its outcome is unknown.
     new.apply(&Command::RaiseHorizon { to: behind.plus_ms(31 * 24 * 3_600_000) });
     forget(&mut new);
     assert!(new.rows_of(b'A').is_empty());
-    assert_eq!(decide(&mut new, names[0]), Outcome::Loan(LoanOutcome::Decided(LoanDecision::Forgotten)));
+    assert_eq!(decide(&mut new, names[0]), Outcome::Move(MoveOutcome::Decided(MoveDecision::Forgotten)));
 }
 
 #[test]
-fn a_loan_can_end_while_its_bucket_is_frozen() {
+fn a_move_can_end_while_its_bucket_is_frozen() {
     for is_taken in [true, false] {
         let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
         old.propose(put("a", 1));
-        let (version, outcome) = lend(&mut old, "a", "b");
-        let name = lent(outcome);
+        let (version, outcome) = prepare(&mut old, "a", "b");
+        let name = reserved(outcome);
         if is_taken {
             take(&mut new, &old, "a", "b", name);
         }
         old.propose(delete("a"));
         old.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 9), raised: true });
-        assert_eq!(end(&mut old, "a", version, name, is_taken), Outcome::Loan(LoanOutcome::Ended));
-        assert!(moves::open_loans(&old.kv, 1).unwrap().is_empty());
+        assert_eq!(end(&mut old, "a", version, name, is_taken), Outcome::Move(MoveOutcome::Ended));
+        assert!(moves::prepared_moves(&old.kv, 1).unwrap().is_empty());
         assert_eq!(dead_chunks(&mut old), usize::from(!is_taken));
     }
 }
@@ -242,8 +252,8 @@ fn reclaiming_a_repeated_write_keeps_the_chunks_of_a_renamed_object() {
         if !is_moved_first {
             old.propose(put("a", 1));
         }
-        let (version, outcome) = lend(&mut old, "a", "b");
-        let name = lent(outcome);
+        let (version, outcome) = prepare(&mut old, "a", "b");
+        let name = reserved(outcome);
         take(&mut new, &old, "a", "b", name);
         end(&mut old, "a", version, name, true);
         if is_moved_first {
@@ -312,8 +322,8 @@ fn rename(old: &mut Group) -> Stamp {
         old.propose(put("a", 1));
     }
     let mut new = Group::of(1, PartitionId(1));
-    let (version, outcome) = lend(old, "a", "b");
-    let name = lent(outcome);
+    let (version, outcome) = prepare(old, "a", "b");
+    let name = reserved(outcome);
     take(&mut new, old, "a", "b", name);
     end(old, "a", version, name, true);
     version

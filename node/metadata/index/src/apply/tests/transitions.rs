@@ -36,11 +36,11 @@ fn written() -> (Group, ObjectVersion) {
 #[test]
 fn a_transition_is_refused_after_another_one_during_a_rename_and_behind_the_horizon() {
     let (mut moved, row) = written();
-    let (mut lent, mut late) = (moved.clone(), moved.clone());
+    let (mut reserved, mut late) = (moved.clone(), moved.clone());
     moved.propose(transition(&row, 2));
     assert_eq!(moved.propose(transition(&row, 3)), Outcome::Refused(Refusal::NoSuchVersion));
-    lent.propose(RenameOperation::LendChunks { bucket: BUCKET, key: key("a"), version: row.stamp, to: key("b") });
-    assert_eq!(lent.propose(transition(&row, 2)), Outcome::Refused(Refusal::BeingRenamed));
+    reserved.propose(RenameOperation::PrepareMove { bucket: BUCKET, key: key("a"), version: row.stamp, to: key("b") });
+    assert_eq!(reserved.propose(transition(&row, 2)), Outcome::Refused(Refusal::BeingRenamed));
     late.apply(&Command::RaiseHorizon { to: Timestamp::MAX });
     assert_eq!(late.propose(transition(&row, 2)), Outcome::Refused(Refusal::TookTooLong));
 }

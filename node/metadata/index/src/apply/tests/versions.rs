@@ -5,8 +5,8 @@ use meridian_types::Stamp;
 use crate::objects::{list, version_list, versions};
 use crate::testing::{BUCKET, Group, annotate, body, delete, delete_in, key, put, put_in, remove, stamp, time};
 use crate::{
-    Change, Command, Condition, ImportOperation, ListQuery, Mutation, ObjectOperation, ObjectOutcome, ObjectVersion,
-    Operation, Original, Outcome, ReclaimRow, Refusal, RemoteOutcome, Retention, RetentionMode, VersionId, VersionKind,
+    Change, Command, Condition, ForeignOutcome, ImportOperation, ListQuery, Mutation, ObjectOperation, ObjectOutcome,
+    ObjectVersion, Operation, Original, Outcome, ReclaimRow, Refusal, Retention, RetentionMode, VersionId, VersionKind,
     VersionListQuery, VersionMode, Wanted, reclaim,
 };
 
@@ -346,7 +346,7 @@ fn a_replicated_annotation_or_deletion_must_refer_to_an_older_version() {
         (entry.stamp, entry.mutation) = (entry_stamp, mutation.encode());
         batch.entries[0] = entry.encode().into();
         match group.deliver(batch) {
-            RemoteOutcome::Rejected { reason, .. } => reason,
+            ForeignOutcome::Rejected { reason, .. } => reason,
             other => panic!("{other:?}"),
         }
     };

@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use md5::{Digest, Md5};
 use meridian_control::{Control, ControlConfig, NodeInfo};
-use meridian_env::{ClockConfig, HybridClock, RealDisk, SystemClock};
+use meridian_env::{ClockConfig, HybridClock, RealFileSystem, SystemClock};
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
-    Attributes, BucketSettings, BudgetEvent, ByteStream, Condition, DeleteItem, GetRequest, ObjectError, Objects,
-    ObjectsConfig, Preconditions, PutOutcome, PutRequest, RangeSpec, RemoteBuckets, RemoteBytes, RemoteChunks,
-    RemoteError, Spool, StreamError, WriteFreezeReport, WriteFreezeStep,
+    Attributes, BucketSettings, BudgetEvent, ByteStream, Condition, DeleteItem, ForeignBytes, ForeignChunks,
+    ForeignError, GetRequest, ObjectError, Objects, ObjectsConfig, OtherDatacenters, Preconditions, PutOutcome,
+    PutRequest, RangeSpec, Spool, StreamError, WriteFreezeReport, WriteFreezeStep,
 };
 use meridian_partitions::{Meta, MetaConfig};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
@@ -85,7 +85,7 @@ impl Stack {
         std::fs::create_dir_all(directory.join("volumes")).unwrap();
         let options = VolumeOptions { size_max: settings.volume_size_max };
         let volumes =
-            VolumeSet::open_with(&directory.join("volumes"), RealDisk::new(), clock.clone(), options).unwrap();
+            VolumeSet::open_with(&directory.join("volumes"), RealFileSystem::new(), clock.clone(), options).unwrap();
         let code = ReplicaCode::NONE;
         let control_config = ControlConfig {
             datacenter: here(),
@@ -135,7 +135,7 @@ impl Stack {
 
             chunk_budget_bytes: settings.chunk_budget_bytes,
             cache_bytes: 0,
-            spool: Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),
+            spool: Spool::open(RealFileSystem::new(), directory.join("spool")).unwrap(),
             read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),
             webhooks: Default::default(),
@@ -236,19 +236,19 @@ impl Elsewhere {
         }
     }
 
-    fn reachable(&self) -> Result<(), RemoteError> {
-        let gone = || RemoteError::Unreachable { datacenter: "dc-b".to_owned(), reason: "cut off".to_owned() };
+    fn reachable(&self) -> Result<(), ForeignError> {
+        let gone = || ForeignError::Unreachable { datacenter: "dc-b".to_owned(), reason: "cut off".to_owned() };
         if *self.unreachable.lock() { Err(gone()) } else { Ok(()) }
     }
 }
 
 #[async_trait]
-impl RemoteChunks for Elsewhere {
-    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
+impl ForeignChunks for Elsewhere {
+    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ForeignError> {
         self.reachable()?;
         self.fetches.lock().push((fid, range.clone()));
         let needles = self.needles.lock();
-        let needle = needles.get(&fid).ok_or(RemoteError::NotFound { reason: "nowhere".to_owned() })?;
+        let needle = needles.get(&fid).ok_or(ForeignError::NotFound { reason: "nowhere".to_owned() })?;
         Ok(needle.slice(range.start as usize..range.end as usize))
     }
 
@@ -259,12 +259,12 @@ impl RemoteChunks for Elsewhere {
 }
 
 #[async_trait]
-impl RemoteBytes for Elsewhere {
+impl ForeignBytes for Elsewhere {
     fn known_copies(&self) -> Vec<KnownCopy> {
         self.copies.lock().clone()
     }
 
-    async fn await_any_copy(&self, _: Timestamp, _: Option<&BTreeSet<DatacenterId>>) -> Result<(), RemoteError> {
+    async fn await_any_copy(&self, _: Timestamp, _: Option<&BTreeSet<DatacenterId>>) -> Result<(), ForeignError> {
         self.reachable()
     }
 
@@ -274,7 +274,7 @@ impl RemoteBytes for Elsewhere {
 }
 
 #[async_trait]
-impl RemoteBuckets for Elsewhere {
+impl OtherDatacenters for Elsewhere {
     fn holds_arrived(&self) -> meridian_types::Timestamp {
         meridian_types::Timestamp::ZERO
     }
@@ -289,7 +289,7 @@ impl RemoteBuckets for Elsewhere {
         _: WriteFreezeAttempt,
         step: WriteFreezeStep,
         _: Option<meridian_types::DatacenterId>,
-    ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
+    ) -> Result<Vec<WriteFreezeReport>, ForeignError> {
         self.write_freezes.lock().push((bucket, step == WriteFreezeStep::Raise));
         self.reachable()?;
         let reports = self.reports.lock().clone();
@@ -303,9 +303,9 @@ impl RemoteBuckets for Elsewhere {
         &self,
         _: BucketId,
         _: WriteFreezeAttempt,
-    ) -> Result<WriteFreezeOutcome, RemoteError> {
+    ) -> Result<WriteFreezeOutcome, ForeignError> {
         self.outcomes_queried.fetch_add(1, Ordering::SeqCst);
-        let gone = || RemoteError::Unreachable { datacenter: "dc-b".to_owned(), reason: "cut off".to_owned() };
+        let gone = || ForeignError::Unreachable { datacenter: "dc-b".to_owned(), reason: "cut off".to_owned() };
         self.outcome.lock().ok_or_else(gone)
     }
 

@@ -12,7 +12,7 @@ use crate::renames::old_names;
 use crate::restores::row::{RestoreContent, RestoreWrite};
 use crate::testing::remove;
 use crate::{
-    CopiedPart, CopyPhase, LoanName, LoanOutcome, Mutation, ObjectOperation, Operation, Outcome, RemoteOutcome,
+    CopiedPart, CopyPhase, ForeignOutcome, MoveName, MoveOutcome, Mutation, ObjectOperation, Operation, Outcome,
     RenameOperation, RestoreOperation, full_copy, is_derived,
 };
 
@@ -30,14 +30,14 @@ struct World {
     written: Needles,
     deleted: Needles,
     has_versions: bool,
-    loans: Vec<(usize, Operation)>,
+    open_moves: Vec<(usize, Operation)>,
 }
 
 impl World {
     fn new(has_versions: bool) -> Self {
-        let (logs, written, deleted, loans) = Default::default();
+        let (logs, written, deleted, open_moves) = Default::default();
         let (groups, protection) = ((1..=3).map(Group::new).collect(), protection(0, &[]));
-        Self { groups, logs, now: 0, settled: 0, protection, written, deleted, has_versions, loans }
+        Self { groups, logs, now: 0, settled: 0, protection, written, deleted, has_versions, open_moves }
     }
 
     fn propose(&mut self, at: usize, operation: Operation) -> Outcome {
@@ -119,27 +119,28 @@ impl World {
         self.propose(at, operation);
     }
 
-    /// Leaves the loan open.
+    /// Leaves the prepared move open.
     fn rename(&mut self, at: usize, from: ObjectKey, to: &str, row: ObjectVersion) {
         let old_names = old_names::old_names(&self.groups[at].kv, dc(at as u8 + 1), &from, &row).unwrap();
         let Some(old_names) = old_names.filter(|_| from != key(to)) else { return };
         let (bucket, version, condition) = (BUCKET, row.stamp, Condition::None);
-        let lend = Operation::Rename(RenameOperation::LendChunks { bucket, key: from.clone(), version, to: key(to) });
-        let Outcome::Loan(LoanOutcome::Lent { at: lent }) = self.propose(at, lend) else { return };
+        let prepare =
+            Operation::Rename(RenameOperation::PrepareMove { bucket, key: from.clone(), version, to: key(to) });
+        let Outcome::Move(MoveOutcome::Prepared { at: reserved }) = self.propose(at, prepare) else { return };
         let body = Box::new(ObjectBody { annotations: None, ..row.body().unwrap().clone() });
-        let name = LoanName { from: PartitionId(0), lent };
+        let name = MoveName { from: PartitionId(0), reserved };
         self.propose(
             at,
             Operation::Rename(RenameOperation::TakeChunks { bucket, key: key(to), body, condition, name, old_names }),
         );
-        self.loans.push((
+        self.open_moves.push((
             at,
-            Operation::Rename(RenameOperation::EndLoan { bucket, key: from, version, lent, is_taken: true }),
+            Operation::Rename(RenameOperation::EndMove { bucket, key: from, version, reserved, is_taken: true }),
         ));
     }
 
-    fn end_loans(&mut self) {
-        std::mem::take(&mut self.loans).into_iter().for_each(|(at, end)| drop(self.propose(at, end)));
+    fn end_moves(&mut self) {
+        std::mem::take(&mut self.open_moves).into_iter().for_each(|(at, end)| drop(self.propose(at, end)));
     }
 
     fn missing(&self, at: usize, origin: usize) -> &[LogEntry] {
@@ -180,7 +181,7 @@ impl World {
         self.settled = self.now;
         for group in &mut self.groups {
             settle(group, ms(self.now));
-            if self.loans.is_empty() {
+            if self.open_moves.is_empty() {
                 let stamps = group.rows_of(b'R').iter().filter_map(|(row, _)| keys::parse_rename(row)).collect();
                 step(group, HistoryStep::EndRenames { stamps, ended: ms(self.now) });
             }
@@ -236,7 +237,7 @@ impl World {
         match what {
             0..=15 => self.write(at, choices),
             16..=19 => self.deliver(at, usize::from(choices[0] % 3), usize::from(choices[1] % 6)),
-            20 => self.end_loans(),
+            20 => self.end_moves(),
             21 | 22 => self.settle(),
             23 | 24 if self.protection.holds.len() < 3 => {
                 self.now += TICK_MS;
@@ -250,7 +251,7 @@ impl World {
             28 | 29 if self.copy_part(usize::from(choices[0]) * 8) => {}
             28 => self.start_copy(at, CopyReason::AwayTooLong),
             29 if choices[0] < 64 => {
-                self.end_loans();
+                self.end_moves();
                 self.settle();
                 self.groups[at] = Group::new(at as u8 + 1);
                 self.start_copy(at, CopyReason::DisksLost);
@@ -273,7 +274,7 @@ fn deliver(group: &mut Group, entry: &LogEntry) {
     let batch =
         Batch { source, after: group.cursor(source.get()).position, entries: vec![entry.encode().into()], closed };
     let outcome = group.deliver(batch);
-    assert!(matches!(outcome, RemoteOutcome::Applied(_)), "{outcome:?}");
+    assert!(matches!(outcome, ForeignOutcome::Applied(_)), "{outcome:?}");
 }
 
 fn needles_of(kv: &dyn KvRead) -> Needles {
@@ -304,7 +305,7 @@ fn a_copied_version_is_recorded_although_its_tags_have_arrived_before() {
 fn run(has_versions: bool, actions: Vec<(u8, usize, [u8; 3])>) {
     let mut world = World::new(has_versions);
     actions.into_iter().for_each(|(what, at, choices)| world.act(what, at % 3, choices));
-    world.end_loans();
+    world.end_moves();
     world.settle();
     world.check_all([100, 150, 200]);
     for round in 0..6 {

@@ -1,10 +1,11 @@
-//! Reviews the history of keys: drops the changes that nothing protects, and finds the needles that no row has.
+//! Collects the garbage of the history of keys: drops the changes that nothing protects, and finds the needles that no
+//! row has.
 //!
 //! Changes own no bytes. When a row of the reclaim queue is due and other rows of its key may have its needles, these
 //! are *retired*: the key keeps them in a list of its own.
 //!
 //! Invariant: a needle is freed only if it is retired, and neither a change nor a live row of its key has it. So a
-//! change is dropped by one review, and its needles are freed by the next.
+//! change is dropped by one garbage collection, and its needles are freed by the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,32 +29,32 @@ use crate::partition::state;
 use crate::reclaim::{LiveChunks, ReclaimRow, Reclaimable};
 use crate::record::{collect, decode, read, scan};
 
-/// A key with more rows is reviewed only `REVIEWS_IN_WINDOW` times in a window, so that the work stays linear.
+/// A key with more rows is collected only `COLLECTIONS_IN_WINDOW` times in a window, so that the work stays linear.
 const ROWS_WITHOUT_PAUSE_MAX: usize = 64;
-const REVIEWS_IN_WINDOW: u64 = 8;
+const COLLECTIONS_IN_WINDOW: u64 = 8;
 /// The needles of a key with more changes are retired without a search.
 const CHANGES_SEARCHED_MAX: usize = 8;
 /// The time between two checks whether a rename has ended.
 const RENAME_CHECK_MS: u64 = 2_000;
 
-/// What reviews need to know beside the rows of the partition.
-pub struct Reviewer<'r> {
-    /// Other buckets are not reviewed.
+/// What garbage collections need to know beside the rows of the partition.
+pub struct GarbageCollector<'r> {
+    /// Other buckets are not collected.
     pub protections: &'r BTreeMap<BucketId, Protection>,
     /// The rows of the reclaim queue are due up to this time.
     pub unread: Timestamp,
     pub now: Timestamp,
-    /// A key that can't be reviewed now is tried again after this many milliseconds.
+    /// A key that can't be collected now is tried again after this many milliseconds.
     pub retry_ms: u64,
     /// As for `is_needed_for_fall_back`.
     pub is_missing: &'r dyn Fn(Stamp, &ChunkRef) -> bool,
 }
 
-/// The reviews that were made in one view.
+/// The garbage collections that were made in one view.
 #[derive(Default)]
-pub struct Reviews {
+pub struct Collections {
     epoch: u64,
-    pub keys: Vec<Review>,
+    pub keys: Vec<Collection>,
     /// The number of rows that were read.
     pub rows: usize,
     /// Why a key was postponed, if one of its rows is damaged.
@@ -61,7 +62,7 @@ pub struct Reviews {
 }
 
 /// The result for one key. Delete the needles of `freed`, or call `postpone`, before it is committed.
-pub struct Review {
+pub struct Collection {
     pub bucket: BucketId,
     pub freed: Vec<ChunkRef>,
     /// Whether a change stays until its version leaves the reclaim queue. Such a row is queued under an old stamp, so
@@ -76,11 +77,11 @@ pub struct Review {
     rows: usize,
 }
 
-impl Reviews {
-    /// The commands that commit the reviews.
+impl Collections {
+    /// The commands that commit the garbage collections.
     pub fn into_steps(self) -> Vec<HistoryStep> {
-        let edits = |Review { bucket, key, trigger, mut edits, head, floor, is_empty, .. }| {
-            edits.push(HistoryEdit::Reviewed { head, floor, is_empty });
+        let edits = |Collection { bucket, key, trigger, mut edits, head, floor, is_empty, .. }| {
+            edits.push(HistoryEdit::Collected { head, floor, is_empty });
             if let Trigger::Release(hold) = trigger {
                 edits.push(HistoryEdit::StopAwaiting(hold));
             }
@@ -90,8 +91,8 @@ impl Reviews {
     }
 }
 
-impl Review {
-    /// Keeps the needles retired, and repeats the review after `ms` milliseconds.
+impl Collection {
+    /// Keeps the needles retired, and repeats the garbage collection after `ms` milliseconds.
     pub fn postpone(&mut self, ms: u64) {
         self.freed.clear();
         self.edits.retain(|edit| !matches!(edit, HistoryEdit::Retire(_) | HistoryEdit::Forget(_)));
@@ -103,27 +104,27 @@ impl Review {
     }
 }
 
-impl Reviewer<'_> {
-    /// Reviews keys that are due, until about `rows_max` rows are read. None is due during a full copy.
+impl GarbageCollector<'_> {
+    /// Collects the garbage of keys that are due, until about `rows_max` rows are read. None is due during a full copy.
     ///
     /// # Errors
     /// `IndexError` when the store fails.
-    pub fn review(&self, kv: &dyn KvRead, rows_max: usize) -> Result<Reviews, IndexError> {
+    pub fn run(&self, kv: &dyn KvRead, rows_max: usize) -> Result<Collections, IndexError> {
         if copy_row(kv)?.is_some_and(|copy| !copy.is_done()) {
-            return Ok(Reviews::default());
+            return Ok(Collections::default());
         }
         // In an idle partition, `unread` stops at the last write.
         let limit = if self.unread >= state(kv)?.greatest { Timestamp::MAX } else { self.unread };
-        let (mut reviews, mut seen) =
-            (Reviews { epoch: history_state(kv)?.epoch, ..Reviews::default() }, BTreeSet::new());
+        let (mut collections, mut seen) =
+            (Collections { epoch: history_state(kv)?.epoch, ..Collections::default() }, BTreeSet::new());
         for (&bucket, protection) in self.protections {
             let protection = Protection { floor: protection.floor.min(limit), ..protection.clone() };
-            let behind = |trigger| Ok(Step::Seek(keys::successor(row_keys::review(bucket, trigger, ""))));
-            let (start, end) = row_keys::under(row_keys::reviews(bucket));
+            let behind = |trigger| Ok(Step::Seek(keys::successor(row_keys::collection(bucket, trigger, ""))));
+            let (start, end) = row_keys::under(row_keys::collections(bucket));
             scan(kv, &start, &end, |row, _| {
-                let (_, trigger, key) = row_keys::parse_review(row).ok_or_else(|| IndexError::key(row))?;
+                let (_, trigger, key) = row_keys::parse_collection(row).ok_or_else(|| IndexError::key(row))?;
                 match trigger {
-                    _ if reviews.rows >= rows_max => return Ok(Step::Stop),
+                    _ if collections.rows >= rows_max => return Ok(Step::Stop),
                     Trigger::Floor(time) if time > protection.floor => return behind(Trigger::Floor(Timestamp::MAX)),
                     Trigger::Release(hold) if protection.holds.contains_key(&hold) => return behind(trigger),
                     _ if !seen.insert((bucket, key.clone())) => return Ok(Step::Next),
@@ -132,27 +133,42 @@ impl Reviewer<'_> {
                 let stored: HistoryHead = read(kv, &row_keys::head(bucket, key.as_str()))?.unwrap_or_default();
                 let head = HistoryHead { due: None, pause: Timestamp::ZERO, ..stored };
                 let (freed, edits, floor, awaits_queue) = (Vec::new(), Vec::new(), protection.floor, false);
-                let mut review =
-                    Review { bucket, freed, awaits_queue, key, trigger, edits, head, floor, is_empty: true, rows: 0 };
-                match self.review_key(kv, &protection, &mut review) {
+                let mut collection = Collection {
+                    bucket,
+                    freed,
+                    awaits_queue,
+                    key,
+                    trigger,
+                    edits,
+                    head,
+                    floor,
+                    is_empty: true,
+                    rows: 0,
+                };
+                match self.collect_key(kv, &protection, &mut collection) {
                     Err(damage @ IndexError::Row { .. }) => {
-                        review.postpone(self.retry_ms);
-                        reviews.damage = Some(damage);
+                        collection.postpone(self.retry_ms);
+                        collections.damage = Some(damage);
                     }
                     other => other?,
                 }
-                reviews.rows += review.rows.max(1);
-                reviews.keys.push(review);
+                collections.rows += collection.rows.max(1);
+                collections.keys.push(collection);
                 Ok(Step::Next)
             })?;
         }
-        Ok(reviews)
+        Ok(collections)
     }
 
-    fn review_key(&self, kv: &dyn KvRead, protection: &Protection, review: &mut Review) -> Result<(), IndexError> {
-        let (bucket, key) = (review.bucket, review.key.clone());
+    fn collect_key(
+        &self,
+        kv: &dyn KvRead,
+        protection: &Protection,
+        collection: &mut Collection,
+    ) -> Result<(), IndexError> {
+        let (bucket, key) = (collection.bucket, collection.key.clone());
         let (start, end) = row_keys::under(row_keys::all_retired(bucket, &key));
-        let retired: Vec<ChunkRef> = match review.head.has_retired {
+        let retired: Vec<ChunkRef> = match collection.head.has_retired {
             true => collect(kv, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?,
             false => Vec::new(),
         };
@@ -166,44 +182,47 @@ impl Reviewer<'_> {
             rows += 1;
             remove_needles(&mut unused, version);
         };
-        Changes::visit(kv, (bucket, &key), review.floor, each, |row| self.review_row(kv, protection, &row, review))?;
+        Changes::visit(kv, (bucket, &key), collection.floor, each, |row| {
+            self.collect_row(kv, protection, &row, collection)
+        })?;
         let is_drop = |edit: &HistoryEdit| matches!(edit, HistoryEdit::Drop { .. } | HistoryEdit::Clear { .. });
-        let has_dropped = review.edits.iter().any(is_drop);
+        let has_dropped = collection.edits.iter().any(is_drop);
         for chunk in retired {
-            review.freed.extend(chunk.runs(|needle| unused.contains(needle)));
+            collection.freed.extend(chunk.runs(|needle| unused.contains(needle)));
             let left = chunk.runs(|needle| owed.contains(needle) && !unused.contains(needle));
             if left != [chunk] {
-                review.edits.extend(left.into_iter().map(HistoryEdit::Retire).chain([HistoryEdit::Forget(chunk)]));
+                collection.edits.extend(left.into_iter().map(HistoryEdit::Retire).chain([HistoryEdit::Forget(chunk)]));
             }
         }
         let is_owing = unused.len() < owed.len();
-        (review.rows, review.is_empty) = (rows, review.is_empty && !is_owing);
+        (collection.rows, collection.is_empty) = (rows, collection.is_empty && !is_owing);
         if rows > ROWS_WITHOUT_PAUSE_MAX {
-            review.head.pause = review.floor.plus_ms(self.now.ms_since(review.floor) / REVIEWS_IN_WINDOW).next();
+            collection.head.pause =
+                collection.floor.plus_ms(self.now.ms_since(collection.floor) / COLLECTIONS_IN_WINDOW).next();
         }
-        let has_more = is_owing || review.head.due.is_some_and(|due| due <= review.floor);
-        review.head.due = match has_dropped && has_more {
+        let has_more = is_owing || collection.head.due.is_some_and(|due| due <= collection.floor);
+        collection.head.due = match has_dropped && has_more {
             true => Some(Timestamp::ZERO),
-            false => review.head.due.map(|due| due.max(review.head.pause)),
+            false => collection.head.due.map(|due| due.max(collection.head.pause)),
         };
         Ok(())
     }
 
-    fn review_row(
+    fn collect_row(
         &self,
         kv: &dyn KvRead,
         protection: &Protection,
         changes: &Changes,
-        review: &mut Review,
+        collection: &mut Collection,
     ) -> Result<(), IndexError> {
-        let (version, floor) = (changes.version, review.floor);
-        let live = version_row(kv, review.bucket, &review.key, version)?;
+        let (version, floor) = (changes.version, collection.floor);
+        let live = version_row(kv, collection.bucket, &collection.key, version)?;
         // last-readable-stays: a queued version may return, and may share needles with one that is retired.
         if let Some(live) = &live
             && live.chunks().iter().any(|it| (self.is_missing)(live.transitioned().unwrap_or(live.stamp), it))
         {
-            review.is_empty = false;
-            review.repeat_at(floor.plus_ms(self.retry_ms).next());
+            collection.is_empty = false;
+            collection.repeat_at(floor.plus_ms(self.retry_ms).next());
             return Ok(());
         }
         // A provisional change may hide versions from holds until its log entry has arrived.
@@ -211,46 +230,51 @@ impl Reviewer<'_> {
             if let Role::Provisional { until } = change.role
                 && until > floor
             {
-                review.is_empty = false;
-                review.repeat_at(until);
+                collection.is_empty = false;
+                collection.repeat_at(until);
                 return Ok(());
             }
         }
-        changes.next.into_iter().for_each(|next| review.repeat_at(next));
+        changes.next.into_iter().for_each(|next| collection.repeat_at(next));
         let mut queued = Vec::new();
         for (logged, change) in &changes.old {
             if live.as_ref().is_none_or(|live| live.stamp != change.version.stamp)
-                && may_return(kv, review.bucket, &review.key, &change.version)?
+                && may_return(kv, collection.bucket, &collection.key, &change.version)?
             {
-                queued.push(*logged); // its retirement requests the next review
+                queued.push(*logged); // its retirement requests the next garbage collection
             }
             match change.role {
-                Role::NewName { ended: Some(ended) } if ended > floor => review.repeat_at(ended),
+                Role::NewName { ended: Some(ended) } if ended > floor => collection.repeat_at(ended),
                 Role::NewName { ended: None } => {
                     // The rename was forgotten before a full copy brought this change.
                     if kv.get(&keys::rename(*logged))?.is_none() {
-                        review.edits.push(HistoryEdit::EndRename { stamp: *logged, ended: self.now });
+                        collection.edits.push(HistoryEdit::EndRename { stamp: *logged, ended: self.now });
                     }
-                    review.repeat_at(floor.plus_ms(RENAME_CHECK_MS));
+                    collection.repeat_at(floor.plus_ms(RENAME_CHECK_MS));
                 }
                 _ => {}
             }
         }
-        review.awaits_queue |= !queued.is_empty();
+        collection.awaits_queue |= !queued.is_empty();
         let keeping = changes.keeping(protection, live, &queued);
         // The oldest first, so that a renamed version never stays without the removal of its name.
         let dropped = changes.old.iter().rev().filter(|(logged, _)| !keeping.kept.contains_key(logged));
-        review.edits.extend(dropped.map(|(logged, _)| HistoryEdit::Drop { version, logged: *logged }));
+        collection.edits.extend(dropped.map(|(logged, _)| HistoryEdit::Drop { version, logged: *logged }));
         if keeping.may_clear {
             let only = keeping.kept.keys().next().copied().filter(|_| keeping.kept.len() == 1);
-            review.edits.push(HistoryEdit::Clear { version, through: floor, only, additions: review.head.additions });
+            collection.edits.push(HistoryEdit::Clear {
+                version,
+                through: floor,
+                only,
+                additions: collection.head.additions,
+            });
             return Ok(());
         }
         // Of several holds, the newest usually stays longest.
         let newest = |holds: &[HoldId]| holds.iter().copied().max_by_key(|id| protection.holds[id].time);
         let holds = keeping.kept.values().filter_map(|keepers| newest(&keepers.holds)).chain(keeping.blocker);
-        review.edits.extend(holds.collect::<BTreeSet<_>>().into_iter().map(HistoryEdit::Await));
-        review.is_empty = false;
+        collection.edits.extend(holds.collect::<BTreeSet<_>>().into_iter().map(HistoryEdit::Await));
+        collection.is_empty = false;
         Ok(())
     }
 }
@@ -311,7 +335,7 @@ pub fn retirement(kv: &dyn KvRead, live: &LiveChunks<'_>, row: &Reclaimable) -> 
 }
 
 /// False if the key has only a few changes, and none has the queued null version or one of its needles. That
-/// is usual for a key that is overwritten regularly, and saves it a retirement and a second review.
+/// is usual for a key that is overwritten regularly, and saves it a retirement and a second garbage collection.
 fn may_be_in_changes(kv: &dyn KvRead, row: &Reclaimable) -> Result<bool, IndexError> {
     let ReclaimRow::Version(queued @ ObjectVersion { version: VersionId::Null, .. }) = &row.row else {
         return Ok(true);
@@ -320,7 +344,7 @@ fn may_be_in_changes(kv: &dyn KvRead, row: &Reclaimable) -> Result<bool, IndexEr
     let ((start, end), mut count) = (row_keys::changes(&row_keys::rows_of(row.bucket, &row.key)), 0);
     let found = collect(kv, &start, &end, 1, |place, value| {
         count += 1;
-        // A damaged change is reported by the review, and must not stop the queue.
+        // A damaged change is reported by the garbage collection, and must not stop the queue.
         let is_other = history::change(place, value).is_ok_and(|(_, change)| {
             change.version.stamp != queued.stamp
                 && !change.version.chunks().iter().flat_map(ChunkRef::needles).any(|it| needles.contains(&it))
@@ -330,13 +354,13 @@ fn may_be_in_changes(kv: &dyn KvRead, row: &Reclaimable) -> Result<bool, IndexEr
     Ok(!found.is_empty() || copy_row(kv)?.is_some_and(|copy| !copy.is_done()))
 }
 
-/// The buckets in which a key waits for a review.
+/// The buckets in which a key waits for a garbage collection.
 pub fn waiting_buckets(kv: &dyn KvRead) -> Result<Vec<BucketId>, IndexError> {
-    let ((start, end), mut buckets) = (row_keys::under(keys::REVIEWS.to_vec()), Vec::new());
+    let ((start, end), mut buckets) = (row_keys::under(keys::COLLECTIONS.to_vec()), Vec::new());
     scan(kv, &start, &end, |row, _| {
         let bucket = keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?;
         buckets.push(bucket);
-        Ok(Step::Seek(keys::successor(row_keys::reviews(bucket))))
+        Ok(Step::Seek(keys::successor(row_keys::collections(bucket))))
     })?;
     Ok(buckets)
 }

@@ -10,8 +10,8 @@ use crate::testing::{
     BUCKET, Group, attempt, body, chunk, create_upload, dc, delete, key, put, put_if, seen, stamp, time, upload_id,
 };
 use crate::{
-    BucketOperation, Command, Condition, ConflictRow, LostWrite, Mutation, ObjectOutcome, Operation, Outcome, Part,
-    PartChoice, ReclaimRow, Refusal, RemoteOutcome, UploadOperation, UploadOutcome, VersionKind, VersionMode,
+    BucketOperation, Command, Condition, ConflictRow, ForeignOutcome, LostWrite, Mutation, ObjectOutcome, Operation,
+    Outcome, Part, PartChoice, ReclaimRow, Refusal, UploadOperation, UploadOutcome, VersionKind, VersionMode,
     conflicts, partition, reclaim,
 };
 
@@ -23,7 +23,7 @@ fn applied_batches_advance_the_cursor_and_keep_their_entries() {
     a.apply(&Command::Close(time(70)));
     let outcome = b.deliver(a.batch(&b.cursor(1), 99));
     let position = partition::log_head(&a.kv, dc(1)).unwrap().position;
-    assert_eq!(outcome, RemoteOutcome::Applied(Cursor { position, applied_through: time(70) }));
+    assert_eq!(outcome, ForeignOutcome::Applied(Cursor { position, applied_through: time(70) }));
     assert_eq!((b.cursor(1).position, partition::cursors(&b.kv).unwrap().len()), (position, 1));
     assert_eq!((b.row("x"), b.row("y")), (a.row("x"), a.row("y")));
     assert_eq!(b.rows_of(b'l'), a.rows_of(b'l'), "entries must be stored unchanged, for relays");
@@ -49,13 +49,13 @@ fn batches_that_do_not_follow_the_cursor_are_ignored() {
     let first = a.batch(&start, 99);
     b.deliver(first.clone());
     let (after_first, before) = (b.cursor(1), b.kv.clone());
-    assert_eq!(b.deliver(first), RemoteOutcome::Ignored(after_first), "a duplicate");
+    assert_eq!(b.deliver(first), ForeignOutcome::Ignored(after_first), "a duplicate");
     a.propose(delete("x"));
     let second = a.batch(&after_first, 99);
-    assert_eq!(b.deliver(a.batch(&start, 99)), RemoteOutcome::Ignored(after_first), "an overlap");
+    assert_eq!(b.deliver(a.batch(&start, 99)), ForeignOutcome::Ignored(after_first), "an overlap");
     assert_eq!(b.kv, before);
     let mut late = Group::new(3);
-    assert_eq!(late.deliver(second), RemoteOutcome::Ignored(start), "a gap");
+    assert_eq!(late.deliver(second), ForeignOutcome::Ignored(start), "a gap");
     assert!(late.kv.rows().is_empty());
 }
 
@@ -145,7 +145,7 @@ fn logs_can_be_pulled_through_a_relay() {
     a.propose(put("x", 2));
     b.pull(&a);
     let outcome = c.deliver(b.batch(&c.cursor(1), 1));
-    assert!(matches!(outcome, RemoteOutcome::Applied(cursor) if cursor.applied_through == time(1)));
+    assert!(matches!(outcome, ForeignOutcome::Applied(cursor) if cursor.applied_through == time(1)));
     c.deliver(b.batch(&c.cursor(1), 99));
     assert_eq!((c.row("x"), c.cursor(1)), (a.row("x"), b.cursor(1)));
     c.pull(&a);
@@ -182,7 +182,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
         let after = LogPosition::start(dc(1));
         let batch = Batch { source: dc(1), after, entries: vec![bad], closed: time(5) };
         match group.deliver(batch) {
-            RemoteOutcome::Rejected { cursor, reason: found } => {
+            ForeignOutcome::Rejected { cursor, reason: found } => {
                 assert_eq!(cursor, Cursor::start(dc(1)));
                 assert!(found.contains(reason), "{found:?} does not say {reason:?}");
             }
@@ -205,8 +205,8 @@ fn lost_entries_of_the_local_log_are_recovered_from_another_datacenter() {
 
     let own = last.head_of(dc(1));
     let batch = b.batch(&Cursor { position: own.position, applied_through: own.closed }, 99);
-    assert!(matches!(last.deliver(batch.clone()), RemoteOutcome::Applied(_)));
-    assert!(matches!(last.deliver(batch), RemoteOutcome::Ignored(_)), "the batch was applied twice");
+    assert!(matches!(last.deliver(batch.clone()), ForeignOutcome::Applied(_)));
+    assert!(matches!(last.deliver(batch), ForeignOutcome::Ignored(_)), "the batch was applied twice");
     assert_eq!(last.head_of(dc(1)), a.head_of(dc(1)));
     assert_eq!((last.row("x"), last.row("y"), last.rows_of(b'l')), (a.row("x"), a.row("y"), a.rows_of(b'l')));
     assert!(conflicts::conflicts(&last.kv, None, 9).unwrap().is_empty());
@@ -229,7 +229,7 @@ fn a_batch_from_a_diverged_copy_of_the_local_log_is_rejected() {
     let (other, own) = (a.head_of(dc(1)), last.head_of(dc(1)));
     a.propose(put("y", 3));
     let batch = a.batch(&Cursor { position: other.position, applied_through: other.closed }, 99);
-    assert!(matches!(last.deliver(batch), RemoteOutcome::Rejected { .. }));
+    assert!(matches!(last.deliver(batch), ForeignOutcome::Rejected { .. }));
     assert_eq!(last.head_of(dc(1)), own);
 }
 

@@ -73,7 +73,7 @@ enum Job {
     Evict,
 }
 
-struct Upkeep {
+struct DriveWorker {
     all: Drives,
     job: Job,
     /// The number of applied catalog entries when `drives` was read.
@@ -90,11 +90,11 @@ struct Watched {
 pub(crate) fn start(all: &Drives, workers: &Workers) {
     all.state.workers.get_or_init(|| workers.clone());
     for job in [Job::Confirm, Job::Evict] {
-        workers.spawn(Upkeep { all: all.clone(), job, applied: None, drives: BTreeMap::new() });
+        workers.spawn(DriveWorker { all: all.clone(), job, applied: None, drives: BTreeMap::new() });
     }
 }
 
-impl Worker for Upkeep {
+impl Worker for DriveWorker {
     fn name(&self) -> String {
         format!("{} of cloud drives", if self.job == Job::Confirm { "confirmations" } else { "caches" })
     }
@@ -113,7 +113,7 @@ impl Worker for Upkeep {
     }
 }
 
-impl Upkeep {
+impl DriveWorker {
     fn read_catalog(&mut self) -> Result<(), ObjectError> {
         let applied = Some(self.all.objects.rows().meta().applied(PartitionId::CATALOG).map_err(meta_error)?);
         if applied == self.applied {

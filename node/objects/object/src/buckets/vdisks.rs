@@ -1,16 +1,16 @@
 //! Keeps the buckets of virtual disks out of classes that are coded across datacenters.
 
-use meridian_index::{BucketSettings, ClassSettings, DiskLabel, DocumentKind, STANDARD_CLASS};
+use meridian_index::{BucketSettings, ClassSettings, DocumentKind, STANDARD_CLASS, VdiskLabel};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::{BucketName, Scope};
 
-use super::Buckets;
-use super::past_names::check_new_name;
+use crate::buckets::Buckets;
+use crate::buckets::past_names::check_new_name;
 
 impl Buckets {
     /// # Errors
     /// `Refused` for a reserved name, or a class across datacenters; `Unavailable`.
-    pub async fn check_new_disk(&self, label: &DiskLabel, settings: &BucketSettings) -> Result<(), ObjectError> {
+    pub async fn check_new_vdisk(&self, label: &VdiskLabel, settings: &BucketSettings) -> Result<(), ObjectError> {
         check_new_name(&label.name)?;
         let class = class_of(settings);
         match self.classes().await?.named(class) {
@@ -20,9 +20,9 @@ impl Buckets {
     }
 
     /// Refuses settings that the disks of a class can't have.
-    pub(super) async fn check_class_of_disks(&self, class: &str, settings: &ClassSettings) -> Result<(), ObjectError> {
+    pub(crate) async fn check_class_of_vdisks(&self, class: &str, settings: &ClassSettings) -> Result<(), ObjectError> {
         let buckets = if is_across(settings) { self.list_buckets().await? } else { Vec::new() };
-        let disk = buckets.iter().find(|row| row.id.is_disk() && class_of(&row.settings) == class);
+        let disk = buckets.iter().find(|row| row.id.is_vdisk() && class_of(&row.settings) == class);
         disk.map_or(Ok(()), |disk| Err(coded_across(class, &disk.name)))
     }
 }

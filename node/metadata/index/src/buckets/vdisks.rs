@@ -20,16 +20,16 @@ pub const PARTIAL_RESCUE_SUFFIX: &str = "-partial";
 
 /// A disk in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskBucket {
+pub struct VdiskBucket {
     /// The name that was requested, or that of `row` if another disk has got it.
     pub name: BucketName,
     pub row: BucketRow,
-    pub label: DiskLabel,
+    pub label: VdiskLabel,
 }
 
-/// The content of `DocumentKind::Disk`. Only `reserved_bytes` changes.
+/// The content of `DocumentKind::Vdisk`. Only `reserved_bytes` changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskLabel {
+pub struct VdiskLabel {
     /// The name that was requested.
     pub name: BucketName,
     /// The disk counts at least this much in the quota of its account.
@@ -44,7 +44,7 @@ pub struct DiskLabel {
 
 /// Who may write in a generation. A generation can only pass to a later variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum DiskWriter {
+pub enum VdiskWriter {
     /// The attached process.
     Host,
     /// A restore or a purge.
@@ -54,30 +54,30 @@ pub enum DiskWriter {
 
 /// Admits the writes of one generation to a partition. It is neither replicated nor copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DiskFence {
+pub(crate) struct VdiskFence {
     pub(crate) generation: u64,
-    pub(crate) writer: DiskWriter,
+    pub(crate) writer: VdiskWriter,
     /// That of the partition's log when the fence was set.
     pub(crate) incarnation: Incarnation,
 }
 
 /// The right by which an operation changes a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DiskPass {
-    Generation(u64, DiskWriter),
+pub enum VdiskPass {
+    Generation(u64, VdiskWriter),
     /// Puts or deletes the descriptor.
     Descriptor,
     /// Copies an inherited object, which changes nothing that the disk shows.
     Inherited,
 }
 
-row!(DiskLabel, DiskLabel, 1);
-row!(DiskFence, DiskFenceRow, 1);
+row!(VdiskLabel, VdiskLabel, 1);
+row!(VdiskFence, VdiskFenceRow, 1);
 
-impl DiskLabel {
+impl VdiskLabel {
     /// `None` unless the bucket is a disk.
     pub fn of(bucket: &BucketRow) -> Option<Self> {
-        Self::from_record(&hex::decode(bucket.settings.document(DocumentKind::Disk)?).ok()?).ok()
+        Self::from_record(&hex::decode(bucket.settings.document(DocumentKind::Vdisk)?).ok()?).ok()
     }
 
     pub fn document(&self) -> String {
@@ -88,21 +88,21 @@ impl DiskLabel {
 impl BucketRow {
     /// The bytes that count in the quota of the account, even if the bucket has fewer. Only a disk has a reservation.
     pub fn reservation(&self) -> Option<u64> {
-        self.id.is_disk().then(|| DiskLabel::of(self).map_or(0, |label| label.reserved_bytes))
+        self.id.is_vdisk().then(|| VdiskLabel::of(self).map_or(0, |label| label.reserved_bytes))
     }
 
     /// The only datacenters that a remote acknowledgement waits for. Only a disk names them.
     pub fn acknowledging_sites(&self) -> Option<std::collections::BTreeSet<meridian_types::DatacenterId>> {
-        self.id.is_disk().then(|| DiskLabel::of(self).map(|label| label.sites).unwrap_or_default())
+        self.id.is_vdisk().then(|| VdiskLabel::of(self).map(|label| label.sites).unwrap_or_default())
     }
 
     /// Whether only nodes may give a snapshot of this bucket this name.
     pub fn reserves_snapshot(&self, name: &str) -> bool {
-        self.id.is_disk() && name.starts_with(RESCUE_PREFIX)
+        self.id.is_vdisk() && name.starts_with(RESCUE_PREFIX)
     }
 
     /// Whether only nodes write this key, so that a restore leaves it alone.
     pub fn reserves_key(&self, key: &str) -> bool {
-        self.id.is_disk() && key == DESCRIPTOR_KEY
+        self.id.is_vdisk() && key == DESCRIPTOR_KEY
     }
 }

@@ -9,20 +9,20 @@ use bytes::Bytes;
 use meridian_types::Fid;
 
 #[async_trait]
-pub trait RemoteChunks: Send + Sync {
+pub trait ForeignChunks: Send + Sync {
     /// Reads a needle from a datacenter that has it.
     /// `range` is relative to the needle's data. The result is exactly as long as the range.
     ///
     /// # Errors
-    /// `RemoteError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
-    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError>;
+    /// `ForeignError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
+    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ForeignError>;
 
     /// Returns up to `size_max` bytes from the start of a needle's data, and the total size of that data.
     ///
     /// # Errors
     /// As `fetch`; `NotFound` only when all datacenters that may have the needle have responded.
-    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
-        Err(RemoteError::NotFound { reason: format!("no other datacenter has the first {size_max} bytes of {fid:?}") })
+    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), ForeignError> {
+        Err(ForeignError::NotFound { reason: format!("no other datacenter has the first {size_max} bytes of {fid:?}") })
     }
 
     /// Called before a chunk of `size` bytes is appended. Delays the append if a reachable datacenter is falling behind
@@ -31,7 +31,7 @@ pub trait RemoteChunks: Send + Sync {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RemoteError {
+pub enum ForeignError {
     /// `datacenter` names the datacenter that does not respond, or all datacenters that were tried.
     #[error("datacenter {datacenter} is unreachable: {reason}")]
     Unreachable { datacenter: String, reason: String },

@@ -7,24 +7,24 @@ use meridian_types::{BucketId, Planted, Stamp};
 
 use crate::apply::machine::MachineError;
 use crate::apply::{Apply, buckets};
-use crate::buckets::disks::names::disk;
-use crate::buckets::disks::{DESCRIPTOR_KEY, DiskFence, DiskPass, DiskWriter};
+use crate::buckets::vdisks::names::disk;
+use crate::buckets::vdisks::{DESCRIPTOR_KEY, VdiskFence, VdiskPass, VdiskWriter};
 use crate::record::{Row, read};
 use crate::{
-    BucketOperation, BucketOutcome, DiskOperation, DocumentKind, ImportOperation, ObjectOperation, Operation, Outcome,
-    RecoveryOperation, Refusal, RenameOperation, UploadOperation, keys,
+    BucketOperation, BucketOutcome, DocumentKind, ImportOperation, ObjectOperation, Operation, Outcome,
+    RecoveryOperation, Refusal, RenameOperation, UploadOperation, VdiskOperation, keys,
 };
 
-pub(super) fn change_disk(
+pub(super) fn change_vdisk(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    change: DiskOperation,
+    change: VdiskOperation,
 ) -> Result<Outcome, MachineError> {
     match change {
-        DiskOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
+        VdiskOperation::Create { deadline, .. } if stamp.timestamp > deadline => {
             Ok(Outcome::Refused(Refusal::TookTooLong))
         }
-        DiskOperation::Create { own_name, mut label, mut settings, owner, .. } => {
+        VdiskOperation::Create { own_name, mut label, mut settings, owner, .. } => {
             label.turn = match disk(apply.view, &label.name)? {
                 Some(known) if known.row.is_active() => {
                     return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: known.row.id, existed: true }));
@@ -32,55 +32,55 @@ pub(super) fn change_disk(
                 Some(deleted) => deleted.label.turn + 1,
                 None => 0,
             };
-            settings.documents.insert(DocumentKind::Disk, label.document());
+            settings.documents.insert(DocumentKind::Vdisk, label.document());
             buckets::create_bucket(apply, stamp, own_name, settings.without_home(), owner)
         }
-        DiskOperation::Fence { bucket, generation, writer } => {
-            let (place, new) = (keys::disk_fence(bucket), fence_of(apply, generation, writer));
-            if let Some(old) = read::<DiskFence>(apply.view, &place)? {
+        VdiskOperation::Fence { bucket, generation, writer } => {
+            let (place, new) = (keys::vdisk_fence(bucket), fence_of(apply, generation, writer));
+            if let Some(old) = read::<VdiskFence>(apply.view, &place)? {
                 // Writes of the host may have been lost with the old incarnation. A node repeats its work.
                 let least =
-                    if old.incarnation == new.incarnation { old.writer } else { old.writer.max(DiskWriter::Node) };
+                    if old.incarnation == new.incarnation { old.writer } else { old.writer.max(VdiskWriter::Node) };
                 if (generation, writer) < (old.generation, least) {
                     return Ok(Outcome::Refused(Refusal::GenerationEnded));
                 }
             }
             apply.view.put(place, new.to_record());
             apply.stamped(stamp);
-            Ok(Outcome::DiskFenced { stamp })
+            Ok(Outcome::VdiskFenced { stamp })
         }
     }
 }
 
-fn fence_of(apply: &Apply<'_, '_>, generation: u64, writer: DiskWriter) -> DiskFence {
-    DiskFence { generation, writer, incarnation: apply.state.incarnation }
+fn fence_of(apply: &Apply<'_, '_>, generation: u64, writer: VdiskWriter) -> VdiskFence {
+    VdiskFence { generation, writer, incarnation: apply.state.incarnation }
 }
 
 /// Whether a bucket can have a write freeze. A disk has fences instead.
 pub(super) fn can_freeze(bucket: BucketId) -> bool {
-    !bucket.is_disk()
+    !bucket.is_vdisk()
 }
 
 /// The outcome with which a disk refuses an operation. `None` also if the operation changes no disk.
-pub(super) fn disk_refusal(
+pub(super) fn vdisk_refusal(
     apply: &Apply<'_, '_>,
     operation: &Operation,
-    pass: Option<DiskPass>,
+    pass: Option<VdiskPass>,
 ) -> Result<Option<Outcome>, MachineError> {
-    let Some(bucket) = operation.guarded_bucket().filter(|bucket| bucket.is_disk()) else { return Ok(None) };
+    let Some(bucket) = operation.guarded_bucket().filter(|bucket| bucket.is_vdisk()) else { return Ok(None) };
     let key = match operation {
         Operation::Object(ObjectOperation::Put { key, .. } | ObjectOperation::Delete { key, .. }) => Some(key),
         Operation::Restore(step) => step.write().map(|write| &write.key),
-        Operation::Import(ImportOperation::Put { .. }) if pass == Some(DiskPass::Inherited) => return Ok(None),
+        Operation::Import(ImportOperation::Put { .. }) if pass == Some(VdiskPass::Inherited) => return Ok(None),
         _ => None,
     };
     Ok(match (pass, key.map(|key| key.as_str() == DESCRIPTOR_KEY)) {
-        (Some(DiskPass::Descriptor), Some(true)) => None,
-        (Some(DiskPass::Generation(generation, writer @ (DiskWriter::Host | DiskWriter::Node))), Some(false)) => {
-            let is_current = read(apply.view, &keys::disk_fence(bucket))? == Some(fence_of(apply, generation, writer));
+        (Some(VdiskPass::Descriptor), Some(true)) => None,
+        (Some(VdiskPass::Generation(generation, writer @ (VdiskWriter::Host | VdiskWriter::Node))), Some(false)) => {
+            let is_current = read(apply.view, &keys::vdisk_fence(bucket))? == Some(fence_of(apply, generation, writer));
             (!is_current && !Planted::FenceIgnored.is_enabled()).then_some(Outcome::Refused(Refusal::GenerationEnded))
         }
-        _ => Some(Outcome::Refused(Refusal::NotForDisks)),
+        _ => Some(Outcome::Refused(Refusal::NotForVdisks)),
     })
 }
 
@@ -106,11 +106,11 @@ impl Operation {
                 | UploadOperation::Abort { bucket, .. },
             )
             | Self::Rename(
-                RenameOperation::LendChunks { bucket, .. }
+                RenameOperation::PrepareMove { bucket, .. }
                 | RenameOperation::ClaimName { bucket, .. }
                 | RenameOperation::TakeChunks { bucket, .. }
                 | RenameOperation::TakeCopy { bucket, .. }
-                | RenameOperation::EndLoan { bucket, .. }
+                | RenameOperation::EndMove { bucket, .. }
                 | RenameOperation::RemoveOldName { bucket, .. }
                 | RenameOperation::RemoveCopiedName { bucket, .. }
                 | RenameOperation::RestoreCopiedName { bucket, .. },
@@ -132,7 +132,9 @@ impl Operation {
             Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
             // A client's DeleteBucket has a write freeze, which no disk allows.
             Self::Bucket(BucketOperation::Create { .. } | BucketOperation::Delete { .. }) => None,
-            Self::Rename(RenameOperation::DecideLoan { .. }) | Self::Disk(_) | Self::Hold(_) | Self::Catalog(_) => None,
+            Self::Rename(RenameOperation::DecideMove { .. }) | Self::Vdisk(_) | Self::Hold(_) | Self::Catalog(_) => {
+                None
+            }
         }
     }
 }

@@ -2,26 +2,26 @@
 
 use meridian_types::{BucketId, BucketName, Incarnation, Timestamp};
 
-use crate::DiskWriter::{self, Host, Nobody, Node};
-use crate::buckets::disks::DiskFence;
-use crate::buckets::disks::names::{disk, disks};
+use crate::VdiskWriter::{self, Host, Nobody, Node};
+use crate::buckets::vdisks::VdiskFence;
+use crate::buckets::vdisks::names::{disk, disks};
 use crate::record::Row;
 use crate::testing::{Group, body, key};
 use crate::{
-    BucketOperation, BucketOutcome, BucketSettings, Command, Condition, DiskLabel, DiskOperation, DiskPass, Draft,
-    ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, SettingChange, VersionMode, Versioning,
+    BucketOperation, BucketOutcome, BucketSettings, Command, Condition, Draft, ObjectOperation, ObjectOutcome,
+    Operation, Outcome, Refusal, SettingChange, VdiskLabel, VdiskOperation, VdiskPass, VersionMode, Versioning,
 };
 
 fn own_name(number: u8) -> BucketName {
-    BucketName::of_disk([number; 6])
+    BucketName::of_vdisk([number; 6])
 }
 
 fn id() -> BucketId {
-    BucketId::of_disk(&own_name(1)).unwrap()
+    BucketId::of_vdisk(&own_name(1)).unwrap()
 }
 
-fn label() -> DiskLabel {
-    DiskLabel {
+fn label() -> VdiskLabel {
+    VdiskLabel {
         name: "vm1".parse().unwrap(),
         reserved_bytes: 2,
         request: "r".into(),
@@ -32,7 +32,7 @@ fn label() -> DiskLabel {
 
 fn create(number: u8) -> Operation {
     let (own_name, settings, deadline) = (own_name(number), BucketSettings::default(), Timestamp::MAX);
-    Operation::Disk(Box::new(DiskOperation::Create {
+    Operation::Vdisk(Box::new(VdiskOperation::Create {
         own_name,
         label: label(),
         settings,
@@ -53,18 +53,18 @@ fn put(name: &str) -> Operation {
 
 fn passes(group: &mut Group, operation: impl Into<Draft>) -> bool {
     match group.propose(operation) {
-        Outcome::Object(ObjectOutcome::Stored { .. }) | Outcome::DiskFenced { .. } => true,
+        Outcome::Object(ObjectOutcome::Stored { .. }) | Outcome::VdiskFenced { .. } => true,
         Outcome::Refused(Refusal::GenerationEnded) => false,
         other => panic!("{other:?}"),
     }
 }
 
-fn fences(group: &mut Group, generation: u64, writer: DiskWriter) -> bool {
-    passes(group, Operation::Disk(Box::new(DiskOperation::Fence { bucket: id(), generation, writer })))
+fn fences(group: &mut Group, generation: u64, writer: VdiskWriter) -> bool {
+    passes(group, Operation::Vdisk(Box::new(VdiskOperation::Fence { bucket: id(), generation, writer })))
 }
 
-fn writes(group: &mut Group, generation: u64, writer: DiskWriter) -> bool {
-    passes(group, Draft::with_pass(put("l/1"), Some(DiskPass::Generation(generation, writer))))
+fn writes(group: &mut Group, generation: u64, writer: VdiskWriter) -> bool {
+    passes(group, Draft::with_pass(put("l/1"), Some(VdiskPass::Generation(generation, writer))))
 }
 
 #[test]
@@ -92,15 +92,15 @@ fn a_generation_belongs_to_one_datacenter_and_incarnation() {
 #[test]
 fn a_pass_opens_only_its_own_keys() {
     let group = &mut Group::new(1);
-    assert!(fences(group, 5, Host) && passes(group, Draft::with_pass(put("disk"), Some(DiskPass::Descriptor))));
+    assert!(fences(group, 5, Host) && passes(group, Draft::with_pass(put("disk"), Some(VdiskPass::Descriptor))));
     for operation in [
         put("l/1").into(),
         put("disk").into(),
-        Draft::with_pass(put("disk"), Some(DiskPass::Generation(5, Host))),
-        Draft::with_pass(put("l/1"), Some(DiskPass::Descriptor)),
-        Draft::with_pass(put("l/1"), Some(DiskPass::Inherited)),
+        Draft::with_pass(put("disk"), Some(VdiskPass::Generation(5, Host))),
+        Draft::with_pass(put("l/1"), Some(VdiskPass::Descriptor)),
+        Draft::with_pass(put("l/1"), Some(VdiskPass::Inherited)),
     ] {
-        assert_eq!(group.propose(operation), Outcome::Refused(Refusal::NotForDisks));
+        assert_eq!(group.propose(operation), Outcome::Refused(Refusal::NotForVdisks));
     }
 }
 
@@ -116,7 +116,7 @@ fn concurrent_disks_never_merge_and_the_loser_never_gets_the_name() {
     assert_eq!(names(&a), [own_name(2), label().name]);
     assert_eq!(names(&b), names(&a));
     let change = SettingChange::Versioning(Versioning::Enabled);
-    assert_eq!(a.propose(BucketOperation::Change { bucket: id(), change }), Outcome::Refused(Refusal::NotForDisks));
+    assert_eq!(a.propose(BucketOperation::Change { bucket: id(), change }), Outcome::Refused(Refusal::NotForVdisks));
     a.propose(BucketOperation::Delete { name: own_name(1), bucket: id() });
     assert_eq!(names(&a), [own_name(2)]);
     a.propose(create(4));
@@ -128,10 +128,10 @@ fn concurrent_disks_never_merge_and_the_loser_never_gets_the_name() {
 fn ids_and_rows_have_these_bytes() {
     assert_eq!(own_name(255).as_str(), "d--7vvvvvvvvv");
     assert_eq!(id().to_string(), "ff766469736b00000000010101010101");
-    assert!(id().is_disk() && !BucketId::derive(&own_name(1), 0).is_disk());
+    assert!(id().is_vdisk() && !BucketId::derive(&own_name(1), 0).is_vdisk());
     assert!(label().document().starts_with("ba0103766d310201720003"));
-    let mut fence = DiskFence { generation: 5, writer: Node, incarnation: Incarnation(2) }.to_record();
+    let mut fence = VdiskFence { generation: 5, writer: Node, incarnation: Incarnation(2) }.to_record();
     assert!(hex::encode(&fence).starts_with("bb01050102"));
     fence[2] ^= 1;
-    DiskFence::from_record(&fence).unwrap_err();
+    VdiskFence::from_record(&fence).unwrap_err();
 }

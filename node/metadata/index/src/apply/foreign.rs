@@ -17,10 +17,10 @@ use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp};
 
 use crate::apply::derived::{place_derived, place_stranded};
 use crate::apply::machine::MachineError;
-use crate::apply::moves::{self, is_end_of_loan};
+use crate::apply::moves::{self, is_end_of_move};
 use crate::apply::{Apply, buckets, fall_backs, holds, uploads, write_freezes};
 use crate::buckets::row::StoredBucket;
-use crate::command::RemoteOutcome;
+use crate::command::ForeignOutcome;
 use crate::history::row::Role;
 use crate::ids::VersionId;
 use crate::keys;
@@ -32,15 +32,15 @@ use crate::partition::{self, LOG_HASH_LENGTH};
 use crate::record::Row;
 use crate::renames::old_names::are_valid;
 
-pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
+pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<ForeignOutcome, MachineError> {
     let origin = batch.after.origin;
     // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
     let is_own = origin == apply.datacenter();
     let cursor = if is_own { head(apply)? } else { partition::cursor(apply.view, origin)? };
     let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
         Ok(checked) => checked,
-        Err(error) if error.is_not_next() => return Ok(RemoteOutcome::Ignored(cursor)),
-        Err(error) => return Ok(RemoteOutcome::Rejected { cursor, reason: error.to_string() }),
+        Err(error) if error.is_not_next() => return Ok(ForeignOutcome::Ignored(cursor)),
+        Err(error) => return Ok(ForeignOutcome::Rejected { cursor, reason: error.to_string() }),
     };
     // All entries are decoded before the first is applied: an invalid entry is never skipped, and replication of
     // this log stops at that entry (entry-never-skipped).
@@ -50,7 +50,7 @@ pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<RemoteO
             Ok(mutation) => mutations.push(mutation),
             Err(reason) => {
                 let reason = format!("entry {} of datacenter {origin}: {reason}", entry.sequence);
-                return Ok(RemoteOutcome::Rejected { cursor, reason });
+                return Ok(ForeignOutcome::Rejected { cursor, reason });
             }
         }
     }
@@ -67,13 +67,13 @@ pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<RemoteO
     }
     if is_own {
         apply.close(reached.applied_through);
-        return Ok(RemoteOutcome::Applied(reached));
+        return Ok(ForeignOutcome::Applied(reached));
     }
     apply.state.cursors.advance(origin, OriginCursor::from(reached.position));
     if reached != cursor {
         apply.view.put(keys::cursor(origin), reached.to_record());
     }
-    Ok(RemoteOutcome::Applied(reached))
+    Ok(ForeignOutcome::Applied(reached))
 }
 
 /// Returns the end of the local log as a `Cursor`, the type in which other datacenters track this log.
@@ -132,7 +132,7 @@ fn remote_mutation(apply: &Apply<'_, '_>, entry: &LogEntry) -> Result<Mutation, 
         {
             Err("its version and its stamp differ".to_owned())
         }
-        Mutation::Moved { version, row, .. } if *version >= entry.stamp || !is_end_of_loan(row, *version) => {
+        Mutation::Moved { version, row, .. } if *version >= entry.stamp || !is_end_of_move(row, *version) => {
             Err("it is not a valid move of an older version".to_owned())
         }
         Mutation::Renamed { old_names, .. } if !are_valid(old_names, entry.stamp) => {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use meridian_chunks::{RemoteChunks, RemoteError};
+use meridian_chunks::{ForeignChunks, ForeignError};
 use meridian_index::{BucketHome, ChunkRef, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{KnownCopy, OriginCursor};
 use meridian_types::{
@@ -14,14 +14,14 @@ use meridian_types::{
 
 /// What reads and writes need from the other datacenters.
 #[async_trait]
-pub trait RemoteBytes: RemoteChunks {
+pub trait ForeignBytes: ForeignChunks {
     /// Deletes a needle on every replica in the datacenter that owns its volume. The owner must be another datacenter.
     /// The deletion is durable when the call returns.
     ///
     /// # Errors
     /// `NotFound`: the owner has no such needle. `Unreachable`: not all of the owner's nodes could be reached.
-    async fn delete_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
-        Err(RemoteError::NotFound { reason: format!("no other datacenter owns {fid:?}") })
+    async fn delete_at_owner(&self, fid: Fid) -> Result<(), ForeignError> {
+        Err(ForeignError::NotFound { reason: format!("no other datacenter owns {fid:?}") })
     }
 
     /// Returns a reason if this datacenter must not serve reads, because it is still copying its metadata from another
@@ -41,9 +41,9 @@ pub trait RemoteBytes: RemoteChunks {
     /// (session-waits-for-token). The wait has a time limit.
     ///
     /// # Errors
-    /// `RemoteError`: the token names a datacenter that is not a member of the cluster (`NotFound`), or a datacenter's
+    /// `ForeignError`: the token names a datacenter that is not a member of the cluster (`NotFound`), or a datacenter's
     /// writes did not arrive in time.
-    async fn await_seen(&self, _wanted: &CausalToken) -> Result<(), RemoteError> {
+    async fn await_seen(&self, _wanted: &CausalToken) -> Result<(), ForeignError> {
         Ok(())
     }
 
@@ -59,7 +59,7 @@ pub trait RemoteBytes: RemoteChunks {
         _through: Timestamp,
         _holders: &BTreeSet<DatacenterId>,
         _needed: usize,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<(), ForeignError> {
         Ok(())
     }
 
@@ -78,7 +78,7 @@ pub trait RemoteBytes: RemoteChunks {
         &self,
         _through: Timestamp,
         _among: Option<&BTreeSet<DatacenterId>>,
-    ) -> Result<(), RemoteError> {
+    ) -> Result<(), ForeignError> {
         Ok(())
     }
 
@@ -91,30 +91,30 @@ pub trait RemoteBytes: RemoteChunks {
 /// operation first blocks writes to the bucket in every member. This block is called a write freeze
 /// (freeze-bucket-everywhere).
 #[async_trait]
-pub trait RemoteBuckets: Send + Sync {
+pub trait OtherDatacenters: Send + Sync {
     /// Makes every other member except `without` take one step of the write freeze. On success there is one report
     /// from each of these members.
     ///
     /// # Errors
-    /// `RemoteError::Unreachable` naming the first unreachable member. Other members may already be frozen.
+    /// `ForeignError::Unreachable` naming the first unreachable member. Other members may already be frozen.
     async fn write_freeze(
         &self,
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
         without: Option<DatacenterId>,
-    ) -> Result<Vec<WriteFreezeReport>, RemoteError>;
+    ) -> Result<Vec<WriteFreezeReport>, ForeignError>;
 
     /// Returns the outcome of an attempt that another datacenter coordinated. The outcome is read from that
     /// datacenter's catalog, the partition that holds buckets and users.
     ///
     /// # Errors
-    /// `RemoteError::Unreachable`. The outcome is then unknown, so the attempt's write freezes must stay.
+    /// `ForeignError::Unreachable`. The outcome is then unknown, so the attempt's write freezes must stay.
     async fn write_freeze_outcome(
         &self,
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
-    ) -> Result<WriteFreezeOutcome, RemoteError>;
+    ) -> Result<WriteFreezeOutcome, ForeignError>;
 
     /// The time against which reclaim measures windows (`holds-arrive-first`), or an earlier one.
     fn holds_arrived(&self) -> Timestamp;
