@@ -16,8 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_control::{
     ControlError, DatacenterMap, MAP_VERSIONS_SKIPPED, MapNode, NodeAddresses, NodeInfo, NodeState, cluster_maps,
 };
-use meridian_index::Joined;
-use meridian_index::{DatacenterNode, DatacenterRow, DatacenterState, merge_datacenter, queries};
+use meridian_index::{DatacenterNode, DatacenterRow, DatacenterState, Joined, merge_datacenter, queries};
 use meridian_store::{GroupId, Store};
 use meridian_topology::{Group, GroupPlan, partition_groups};
 use meridian_types::{DatacenterId, NodeId};

@@ -40,13 +40,12 @@ use parking_lot::Mutex;
 
 use crate::client_ports::ClientPorts;
 use crate::config::{LimitsSection, NodeConfig};
-use crate::free_space;
 use crate::identity::{Identity, Layout};
 use crate::node::consensus::Consensus;
 use crate::node::storage::Storage;
 use crate::node::view::View;
 use crate::node::workers::NodeWorkers;
-use crate::private_files;
+use crate::{free_space, private_files};
 
 /// How long `wait_ready` pauses between two checks.
 const READY_POLL: Duration = Duration::from_millis(20);

@@ -17,13 +17,7 @@ pub(crate) mod which;
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::error::IndexError;
-pub use crate::history::losses::{LostCounts, count_lost};
-pub use crate::history::past_view::PastView;
-pub use crate::history::reports::{
-    Activity, DifferencePage, HeldSpace, KeyDifference, activity, differences, held_space,
-};
 use crate::history::row::{ChangeRow, HistoryState, Role};
-pub use crate::history::which::Which;
 use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
@@ -31,10 +25,16 @@ use crate::moment::Moment;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::{ObjectVersion, is_derived};
 use crate::objects::versions::has_versions;
-use crate::partition::copy::CopyPhase;
-use crate::partition::copy::copy_row;
+use crate::partition::copy::{CopyPhase, copy_row};
 use crate::record::{collect, decode, read, scan};
 use crate::renames::moves::is_elsewhere;
+
+pub use crate::history::losses::{LostCounts, count_lost};
+pub use crate::history::past_view::PastView;
+pub use crate::history::reports::{
+    Activity, DifferencePage, HeldSpace, KeyDifference, activity, differences, held_space,
+};
+pub use crate::history::which::Which;
 
 pub(crate) fn history_state(kv: &dyn KvRead) -> Result<HistoryState, IndexError> {
     Ok(read(kv, keys::HISTORY_STATE)?.unwrap_or_default())

@@ -13,8 +13,8 @@ use meridian_types::{
     UploadId,
 };
 
-use crate::ids::HoldId;
-use crate::ids::VersionId;
+use crate::ids::{HoldId, VersionId};
+
 pub(crate) use prefixes::*;
 
 pub(crate) const BUCKET_LENGTH: usize = 16;

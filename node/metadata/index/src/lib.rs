@@ -7,6 +7,9 @@
 //! to the node that has the rows. The crate uses no I/O, clock or randomness, so the same code runs in a node and in
 //! simulation.
 //!
+//! Each subject has a module with its rows, its operations and its reads, and uses only the subjects below it
+//! (docs/design/metadata.md#the-layout-of-the-index). `command`, `query` and `apply` bring them together.
+//!
 //! Invariants: `apply` depends only on the stored rows and the command. One atomic write covers a change, its
 //! replication log entry, the row that it replaces, and the position up to which the log of another datacenter is
 //! applied (the cursor). Datacenters that applied the same entries show the same objects, even if they interleaved the

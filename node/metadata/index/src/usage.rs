@@ -16,8 +16,7 @@ use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::objects::versions::object;
-use crate::record::row;
-use crate::record::{collect, decode, read, scan};
+use crate::record::{collect, decode, read, row, scan};
 use crate::uploads::Part;
 
 /// A number of items of one kind, and the sum of their sizes.

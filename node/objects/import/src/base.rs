@@ -7,7 +7,6 @@
 //! Invariants: what clients wrote or deleted here is never replaced by the source store's state (import-yields). If the
 //! source store does not respond, a read of an object returns the local data, and fails only if there is none.
 
-use crate::versions::{imported_encryption, is_annotated, is_withdrawn};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -15,14 +14,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Query, Which};
-use meridian_index::{BaseKind, LayerItem, LayerPage, LayeredListing};
-use meridian_index::{BucketRow, ObjectVersion, VersionId, VersionKind, VersionListQuery, imported_place};
+use meridian_index::{
+    BaseKind, BucketRow, LayerItem, LayerPage, LayeredListing, ObjectVersion, VersionId, VersionKind, VersionListQuery,
+    imported_place,
+};
 use meridian_object::{
     Base, BaseBytes, DefaultMethod, ListPage, ListRequest, ListVersionsRequest, ObjectInfo, Objects, ReadRow,
     VersionInfo, VersionRef, VersionsPage,
 };
 use meridian_rows::{ObjectError, VersionName};
 use meridian_types::{BucketId, ObjectKey, Stamp};
+
+use crate::versions::{imported_encryption, is_annotated, is_withdrawn};
 
 /// The most queries with which one page checks whether clients have emptied folders. The rest are listed.
 const SEARCHES_MAX: usize = 32;

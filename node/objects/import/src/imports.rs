@@ -11,9 +11,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::source_version;
-use crate::base::{Here, OldObject, SourceStore, There};
-use crate::versions::{ImportedSlot, ImportedVersion};
 use async_trait::async_trait;
 use meridian_object::{
     BaseBytes, BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, ListPage, ListRequest,
@@ -25,17 +22,16 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::base;
+use crate::base::{self, Here, OldObject, SourceStore, There, source_version};
 use crate::copier::{Copier, no_bytes, part_sizes};
-use crate::document;
 use crate::link::{ImportLink, ImportProgress};
-use crate::listing;
 use crate::object_head::ObjectHead;
 use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{SourceVersion, slots};
 use crate::source::{Source, SourceError};
 use crate::verified::{Expected, verified_to_the_end};
-use crate::versions;
+use crate::versions::{self, ImportedSlot, ImportedVersion};
+use crate::{document, listing};
 
 /// A read of an object up to this size waits until the object is imported. Larger objects are streamed from the source.
 const WAIT_SIZE_MAX: u64 = 8 << 20;

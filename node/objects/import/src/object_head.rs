@@ -10,8 +10,7 @@ use http::header::{
     EXPIRES, LAST_MODIFIED,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_backup::format::decode_words;
-use meridian_backup::format::restore_backup_headers;
+use meridian_backup::format::{decode_words, restore_backup_headers};
 use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, DefaultMethod, Retention, RetentionMode};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";

@@ -4,8 +4,7 @@
 //! file path of this node.
 
 use meridian_chunks::{ChunkError, StreamError};
-use meridian_index::{BucketKind, BucketRow, Capability};
-use meridian_index::{Outcome, Refusal, UploadOutcome, UserRefusal};
+use meridian_index::{BucketKind, BucketRow, Capability, Outcome, Refusal, UploadOutcome, UserRefusal};
 use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
 

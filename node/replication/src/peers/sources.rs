@@ -163,7 +163,7 @@ pub struct SourceFacts {
     pub parked_from: BTreeMap<VolumeId, u64>,
     /// The damaged ranges of the mirrors on this node. These ranges are parked.
     pub damaged: BTreeMap<VolumeId, Vec<Range<u64>>>,
-    /// How many times mirrors of the source have been moved to this node (`Control::mirror_moves`). The count is
+    /// How many times mirrors of the source have been moved to this node (`Mirroring::mirror_moves`). The count is
     /// updated only when `watermark` processes a complete list of the source's volumes.
     pub mirror_moves: u64,
     /// The primary of each volume at the source.

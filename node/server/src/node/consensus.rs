@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use meridian_control::Renewal;
-use meridian_control::{Control, ControlConfig, Liveness, MissingLimits};
+use meridian_control::{Control, ControlConfig, Liveness, MissingLimits, Renewal};
 use meridian_env::{HybridClock, Room};
 use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
 use meridian_maintenance::ComparisonService;
@@ -32,8 +31,6 @@ use tokio::sync::watch;
 
 use crate::cluster_map::{ClusterMap, node_info};
 use crate::config::NodeConfig;
-use crate::feature_level;
-use crate::free_space;
 use crate::identity::Identity;
 use crate::links::DatacenterLinks;
 use crate::node::boot::{self, ConfirmedBoot, OwnDisk};
@@ -45,6 +42,7 @@ use crate::node::replication::{ReplicationParts, local_node, maintenance_config,
 use crate::node::storage::Storage;
 use crate::node::workers::NodeWorkers;
 use crate::secrets::{self, NodeCertificate, SecretExchange, SecretKeeper};
+use crate::{feature_level, free_space};
 
 /// How long a node waits for all partitions to begin a new incarnation of their logs.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);

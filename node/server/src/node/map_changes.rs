@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_control::{Control, KnownDatacenters};
-use meridian_index::Joined;
-use meridian_index::{DatacenterState, queries};
+use meridian_index::{DatacenterState, Joined, queries};
 use meridian_partitions::Meta;
 use meridian_replication::Replication;
 use meridian_types::{DatacenterId, NodeId, PartitionId};

@@ -10,12 +10,11 @@ use meridian_store::Store;
 use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, VolumeOptions, VolumeSet};
 use rustix::process::{Resource, getrlimit};
 
-use crate::UsageError;
 use crate::config::{DeclaredDisk, NodeConfig};
-use crate::feature_level;
 use crate::identity::METADATA;
 use crate::node::{ProcessMemory, damaged_store};
 use crate::private_files::write_atomically;
+use crate::{UsageError, feature_level};
 
 /// This empty file shows that the disks of `node.toml` were taken.
 const DISKS_TAKEN: &str = "disks.taken";

@@ -27,8 +27,7 @@ use crate::config::NodeConfig;
 use crate::figures::{self, Figures, events};
 use crate::free_space;
 use crate::node::storage::Storage;
-use crate::node::workers;
-use crate::node::{damaged_store, findings};
+use crate::node::{damaged_store, findings, workers};
 use crate::secrets::{self, SecretExchange};
 
 /// What the REST port reports of this node.

@@ -9,8 +9,7 @@ use anyhow::{Context, Result};
 use jiff::ToSpan;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use meridian_env::entropy;
-use meridian_env::{Clock, SystemClock};
+use meridian_env::{Clock, SystemClock, entropy};
 use meridian_types::{DatacenterName, NodeName};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

@@ -189,7 +189,7 @@ pub struct NodeReport {
     pub parked: u64,
     /// Why a metadata stream from the source is held, if one is; at most `HELD_REASON_LENGTH_MAX` bytes.
     pub held: Option<String>,
-    /// How many times mirrors of the source were moved to this node (`Control::mirror_moves`). The node reads this
+    /// How many times mirrors of the source were moved to this node (`Mirroring::mirror_moves`). The node reads this
     /// count before it computes `data`.
     pub moves: u64,
 }

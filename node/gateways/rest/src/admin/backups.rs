@@ -2,8 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use meridian_backup::{BackupKeyPage, BackupRequest, allowed_destinations, backups};
-use meridian_backup::{RestoredPage, restore_page};
+use meridian_backup::{BackupKeyPage, BackupRequest, RestoredPage, allowed_destinations, backups, restore_page};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

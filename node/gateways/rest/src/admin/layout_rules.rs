@@ -1,8 +1,7 @@
 //! The text form of a class's layouts, `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]` or `remote=NAME[,after=AGE]`,
 //! and what each one means for an operator.
 
-use meridian_topology::Survival;
-use meridian_topology::{default_ratio, ratio_across};
+use meridian_topology::{Survival, default_ratio, ratio_across};
 use meridian_types::{LayoutRule, Ratio, Scope};
 
 const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];

@@ -1,4 +1,4 @@
-//! Applies the changes that Meridian derives from a version that it has read. The module `crate::queries::derived`
+//! Applies the changes that Meridian derives from a version that it has read. The module `objects::derived`
 //! describes how they are ordered.
 //!
 //! Invariants (`derived-follows-read`): each operation names the version by its stamp, and changes nothing if the key

@@ -1,4 +1,4 @@
-//! Applies the steps of a rename that moves no bytes. The module `crate::queries::moves` describes the protocol. The
+//! Applies the steps of a rename that moves no bytes. The module `renames::moves` describes the protocol. The
 //! partition of the old key prepares the move of the object's chunks (the stored pieces of its bytes) to the partition
 //! of the new key. That partition takes them. The prepared move then ends with the removal of the old name.
 //!

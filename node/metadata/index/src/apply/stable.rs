@@ -7,7 +7,7 @@
 //! The replication logs determine which rows are due for release. Each datacenter that writes (an origin) has its own
 //! log. Log entries are in timestamp order, so one pass over each log finds every row once, and writes need no extra
 //! bookkeeping. The rows of overwritten or deleted versions need no such pass, because these rows are already sorted by
-//! timestamp. `queries::reclaimable` reads them up to `StableTimes::data`. The bytes of all writes up to that time have
+//! timestamp. `reclaimable_after` reads them up to `StableTimes::data`. The bytes of all writes up to that time have
 //! been replicated. This module removes no bytes and no log entries: `reclaim` does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by

@@ -10,8 +10,7 @@ use meridian_types::{BucketId, BucketName, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::row::{BucketRow, DocumentKind};
-use crate::ids::HoldId;
-use crate::ids::VersionId;
+use crate::ids::{HoldId, VersionId};
 use crate::moment::{Moment, Protection};
 use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::record::{Row, row};

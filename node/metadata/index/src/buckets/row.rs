@@ -1,5 +1,5 @@
 //! The bucket rows of the catalog. The catalog is the partition that stores buckets and users. It works like any other
-//! partition, but has its own kinds of rows. The rows of users and groups are in `user_rows`.
+//! partition, but has its own kinds of rows. The rows of users and groups are in `tables`.
 //!
 //! Invariants: a bucket's id is derived from its name and from the number of completed deletions of that name
 //! (bucket-id-from-name). A row with any other id is refused. Each setting that was ever set carries the stamp

@@ -11,8 +11,7 @@ use crate::backups::row::BackupProgress;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::record::row;
-use crate::record::{collect, decode};
+use crate::record::{collect, decode, row};
 
 row!(DeliveryProgress, EventCursorRow, 1);
 

@@ -4,8 +4,7 @@
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::HoldId;
-use crate::ids::VersionId;
+use crate::ids::{HoldId, VersionId};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::ObjectVersion;
 use crate::record::row;

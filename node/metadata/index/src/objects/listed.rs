@@ -4,7 +4,7 @@
 //! The types of this module therefore repeat the stored layout of `ObjectVersion` up to the last field that a listing
 //! returns. Unused fields before that field are skipped. The fields after it are not read.
 //!
-//! Invariants: the checksum of the whole row is still verified; the layout matches the types in `rows` (a property test
+//! Invariants: the checksum of the whole row is still verified; the layout matches the types in `row` (a property test
 //! decodes random rows in both ways and compares the results).
 
 use std::fmt;

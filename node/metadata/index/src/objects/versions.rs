@@ -5,8 +5,7 @@ use std::borrow::Borrow;
 use meridian_types::{BucketId, ObjectKey};
 
 use crate::error::IndexError;
-use crate::ids::VersionId;
-use crate::ids::imported_place;
+use crate::ids::{VersionId, imported_place};
 use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::locks::SHARES_CHUNKS;

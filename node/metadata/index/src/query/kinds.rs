@@ -1,5 +1,5 @@
 //! The single queries. Each has a number, an effort, its fields, the type of its reply, and the code that reads it.
-//! Most call the function of `queries` with the same name, which documents the details.
+//! Most call the function of the same name in their subject, which documents the details.
 //!
 //! Invariant: a number is never reused, and the fields and the reply of a released query never change.
 
@@ -152,7 +152,8 @@ queries! { kv;
         history::differences(kv, *bucket, (prefix, after.as_ref()), (from, to.as_ref()), *limit);
     115 Partition HeldSpace { bucket: BucketId, protection: crate::Protection } -> crate::history::HeldSpace =
         history::held_space(kv, *bucket, protection);
-    116 Partition Activity { bucket: BucketId, from: Timestamp, step_ms: u64, steps: u32 } -> Vec<crate::history::Activity> =
+    116 Partition Activity { bucket: BucketId, from: Timestamp, step_ms: u64, steps: u32 }
+        -> Vec<crate::history::Activity> =
         history::activity(kv, *bucket, *from, (*step_ms, *steps));
     /// Those of `needles` that an object uses, now or in the past.
     117 Partition SharedOf { needles: BTreeSet<(VolumeId, NeedleKey)> } -> BTreeSet<(VolumeId, NeedleKey)> = {

@@ -14,8 +14,7 @@ use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::row::{ObjectVersion, is_derived};
-use crate::reclaim::ReclaimRow;
-use crate::reclaim::Reclaimable;
+use crate::reclaim::{ReclaimRow, Reclaimable};
 use crate::record::{collect, decode};
 
 /// The maximum number of rows that are searched. While more are not due, every row that may have a copy waits.

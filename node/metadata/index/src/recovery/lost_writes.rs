@@ -14,8 +14,7 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::row::ObjectVersion;
 use crate::reclaim::ReclaimRow;
-use crate::record::row;
-use crate::record::{collect, decode};
+use crate::record::{collect, decode, row};
 use crate::recovery::lost_versions::LostVersion;
 
 /// A write whose bytes were lost.

@@ -45,8 +45,7 @@ use crate::kv::{KvRead, Step};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::VersionMode;
 use crate::partition::horizon;
-use crate::record::row;
-use crate::record::{collect, decode, read, scan};
+use crate::record::{collect, decode, read, row, scan};
 
 /// A version whose chunks another partition may take. This row exists only in the datacenter that performs the rename.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +90,7 @@ pub struct DecisionRow {
 
 /// How long a decision is kept. The period begins when the partition's horizon passes the stamp of the prepared move.
 /// The horizon is a time that keeps advancing; new rows may not refer to bytes that were written before it
-/// (`reclaim::horizon`). The old key's partition needs the decision to end the prepared move. That partition can
+/// (`partition::horizon`). The old key's partition needs the decision to end the prepared move. That partition can
 /// therefore be unavailable for up to this period, and still end the prepared move afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 

@@ -31,8 +31,7 @@ use crate::objects::chunks::ChunkRef;
 use crate::objects::row::{ObjectVersion, is_derived};
 use crate::objects::versions::object;
 use crate::partition::state;
-use crate::record::row;
-use crate::record::{collect, decode, read};
+use crate::record::{collect, decode, read, row};
 use crate::renames::moves::{MovedRow, is_elsewhere};
 
 /// Maximum number of old names of an object. Old names accumulate while another datacenter is unreachable. At this

@@ -3,13 +3,12 @@
 
 use meridian_types::{BucketId, ObjectKey};
 
-use crate::ChunkRef;
 use crate::error::IndexError;
 use crate::history::scan_with_changes;
 use crate::ids::VersionId;
-use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::versions::version_row;
+use crate::{ChunkRef, keys};
 
 /// A version of an object, and where its bytes are.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Overlay};
-use crate::record::Row;
-use crate::record::{collect, decode, read};
+use crate::record::{Row, collect, decode, read};
 
 /// Why a row was not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

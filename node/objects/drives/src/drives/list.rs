@@ -3,20 +3,21 @@
 //! Invariant: the listing fails if the remote fails, or if it lists nothing and still has a known object
 //! (listing-complete-or-error).
 
-use super::Drives;
-use super::store::{DriveStore, Page, REQUESTS_MAX};
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_backup::format::LOST;
 use meridian_boxed::boxed;
-use meridian_index::Capability;
-use meridian_index::{BucketRow, DriveStep, ListedChecksum, ListedObject, ObjectVersion, VersionListQuery, query};
-use meridian_index::{LayerItem, LayerPage, LayeredListing};
+use meridian_index::{
+    BucketRow, Capability, DriveStep, LayerItem, LayerPage, LayeredListing, ListedChecksum, ListedObject,
+    ObjectVersion, VersionListQuery, query,
+};
 use meridian_object::merge::{Item, merge, share_of};
 use meridian_object::{ListPage, ListRequest, ObjectInfo, read_row};
-use meridian_rows::ObjectError;
-use meridian_rows::require;
+use meridian_rows::{ObjectError, require};
 use meridian_types::ObjectKey;
 use meridian_types::limits::LIST_PAGE_MAX;
+
+use super::Drives;
+use super::store::{DriveStore, Page, REQUESTS_MAX};
 
 /// The most queries with which one page searches for an object in folders that have only rows here.
 const SEARCHES_MAX: usize = 2 * LIST_PAGE_MAX;

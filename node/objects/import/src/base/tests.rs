@@ -1,11 +1,10 @@
 //! Tests how a local listing page is merged with a page of the source store. The source store is the source of an
 //! import.
 
-use meridian_index::imported_place;
+use meridian_index::{ListedObject, imported_place};
 use meridian_types::{DatacenterId, Timestamp};
 
 use super::*;
-use meridian_index::ListedObject;
 
 const WRITTEN_MS: u64 = 1_790_000_000_000;
 

@@ -16,13 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_index::Capability;
 use meridian_index::{
-    BucketOperation, BucketOutcome, BucketRow, BucketSettings, Outcome, SettingChange, queries, query,
+    BucketOperation, BucketOutcome, BucketRow, BucketSettings, Capability, Outcome, SettingChange, queries, query,
 };
 use meridian_replicator::OriginCursor;
-use meridian_rows::require;
-use meridian_rows::{ObjectError, WriteFreezeReport, refusal, unexpected};
+use meridian_rows::{ObjectError, WriteFreezeReport, refusal, require, unexpected};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
-use meridian_index::Capability;
 use meridian_index::{
-    BucketRow, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, VersionId,
-    VersionMode,
+    BucketRow, Capability, Condition, ImportOperation, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal,
+    VersionId, VersionMode,
 };
 use meridian_rows::{FailedCondition, ObjectError, VersionName, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};

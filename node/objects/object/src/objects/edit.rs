@@ -15,9 +15,8 @@ use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, Runs, UncommittedChunks, greatest_stamp};
 use meridian_cipher::DataKey;
 use meridian_env::entropy;
-use meridian_index::Capability;
 use meridian_index::{
-    Attributes, BucketRow, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
+    Attributes, BucketRow, Capability, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
     EncryptionMethod, KeyPlace, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
 };
 use meridian_rows::{FailedCondition, ObjectError, RefusalCode};

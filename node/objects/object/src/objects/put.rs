@@ -7,13 +7,11 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream};
-use meridian_index::Capability;
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation, ObjectOutcome,
-    Outcome, SettingChange, VersionId, query,
+    Attributes, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation,
+    ObjectOutcome, Outcome, SettingChange, VersionId, query,
 };
-use meridian_rows::require;
-use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, unexpected};
+use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, require, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 

@@ -5,8 +5,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use meridian_chunks::Source;
-use meridian_chunks::{ByteStream, ChunkStore, ReadLease};
+use meridian_chunks::{ByteStream, ChunkStore, ReadLease, Source};
 use meridian_cipher::DataKey;
 use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionKind, Versioning, query};
 use meridian_rows::{ObjectError, VersionName, expires_unix_ms};

@@ -15,13 +15,12 @@ pub(crate) mod prepared_moves;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_chunks::UncommittedChunks;
-use meridian_chunks::{ProposedChunks, greatest_stamp};
+use meridian_chunks::{ProposedChunks, UncommittedChunks, greatest_stamp};
 use meridian_env::entropy;
-use meridian_index::Capability;
 use meridian_index::{
-    Attributes, BucketRow, Condition, MoveDecision, MoveOutcome, ObjectBody, ObjectOperation, ObjectOutcome,
-    ObjectVersion, OldName, Operation, Outcome, Refusal, RenameOperation, VersionMode, directly_after, query,
+    Attributes, BucketRow, Capability, Condition, MoveDecision, MoveOutcome, ObjectBody, ObjectOperation,
+    ObjectOutcome, ObjectVersion, OldName, Operation, Outcome, Refusal, RenameOperation, VersionMode, directly_after,
+    query,
 };
 use meridian_rows::{ObjectError, expires_unix_ms, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};

@@ -4,16 +4,15 @@
 //! new write replaces only the object that was current when the restore began (`derived-follows-read`).
 
 use meridian_boxed::boxed;
-use meridian_index::Capability;
-use meridian_index::{Attributes, BucketRow, Condition, EncryptionMethod, ObjectOperation, Outcome, Refusal, query};
+use meridian_index::{
+    Attributes, BucketRow, Capability, Condition, EncryptionMethod, ObjectOperation, Outcome, Refusal, query,
+};
 use meridian_rows::{FailedCondition, ObjectError};
-use meridian_types::Timestamp;
 use meridian_types::limits::OBJECT_SIZE_MAX;
-use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
+use meridian_types::{BucketId, BucketName, ObjectKey, Stamp, Timestamp};
 
 use super::Objects;
-use super::put::stored_version;
-use super::put::{PutOutcome, PutRequest, Staged};
+use super::put::{PutOutcome, PutRequest, Staged, stored_version};
 use super::read_row::{ReadRow, read_row};
 use super::version::shown_version;
 use crate::checksum::{ALGORITHM_DEFAULT, computed_checksum};

@@ -7,11 +7,11 @@
 use futures::future::try_join_all;
 use meridian_accounts::keys_under;
 use meridian_boxed::boxed;
-use meridian_index::{Capability, Change, ListedVersion, ObjectOperation, VersionListQuery};
-use meridian_index::{SealedObjects, queries, query};
+use meridian_index::{
+    Capability, Change, ListedVersion, ObjectOperation, SealedObjects, VersionListQuery, queries, query,
+};
 use meridian_rows::{ObjectError, index_error};
-use meridian_types::{BucketId, Timestamp};
-use meridian_types::{PartitionId, Planted};
+use meridian_types::{BucketId, PartitionId, Planted, Timestamp};
 
 use super::Objects;
 

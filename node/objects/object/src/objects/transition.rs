@@ -8,8 +8,7 @@ use meridian_index::{
     BucketRow, ListChange, NewList, ObjectOperation, ObjectOutcome, ObjectVersion, Outcome, Refusal, query,
 };
 use meridian_rows::{ObjectError, refusal, unexpected};
-use meridian_types::Timestamp;
-use meridian_types::{ObjectKey, Planted};
+use meridian_types::{ObjectKey, Planted, Timestamp};
 
 use super::Objects;
 use crate::buckets::classes::TransitionTarget;

@@ -12,10 +12,9 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream};
 use meridian_env::entropy;
-use meridian_index::Capability;
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Outcome, Part, PartChoice, Refusal,
-    UploadChecksum, UploadOperation, UploadOutcome, UploadRow, VersionId, query,
+    Attributes, BucketRow, Capability, Checksum, Condition, Encryption, EncryptionMethod, Outcome, Part, PartChoice,
+    Refusal, UploadChecksum, UploadOperation, UploadOutcome, UploadRow, VersionId, query,
 };
 use meridian_rows::{FailedCondition, ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::limits::PART_SIZE_MAX;

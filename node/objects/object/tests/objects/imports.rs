@@ -6,11 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use meridian_import::base;
-use meridian_import::base::{Here, OldObject, SourceStore, There};
+use meridian_import::base::{self, Here, OldObject, SourceStore, There};
 use meridian_import::document;
-use meridian_import::versions;
-use meridian_import::versions::{ImportOutcome, ImportedSlot, ImportedVersion};
+use meridian_import::versions::{self, ImportOutcome, ImportedSlot, ImportedVersion};
 use meridian_index::{BucketRow, imported_place};
 use meridian_object::{
     Attributes, BaseBytes, ByteStream, Condition, CopiedBody, DefaultMethod, DeleteItem, GetRequest, ListPage,

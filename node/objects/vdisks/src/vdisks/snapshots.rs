@@ -16,7 +16,7 @@ impl Vdisks {
     /// Takes a snapshot, also of an attached disk.
     ///
     /// # Errors
-    /// Also those of `Buckets::create_snapshot`.
+    /// Also those of `History::create_snapshot`.
     #[boxed]
     pub async fn create_snapshot(&self, disk: &VdiskBucket, name: &str) -> Result<VdiskSnapshot, ObjectError> {
         if name.starts_with(RESCUE_PREFIX) {

@@ -1,4 +1,4 @@
-//! Tests renames between two partitions. The protocol is described in `crate::queries::moves`.
+//! Tests renames between two partitions. The protocol is described in `renames::moves`.
 //!
 //! The partition of the old key *prepares* the object's chunks, and the partition of the new key *takes* them. The old
 //! partition then ends the prepared move and writes a *mark*: a row which records that the chunks now belong to another

@@ -10,8 +10,9 @@ use crate::buckets::row::{
 use crate::objects::attributes::{Change, Retention, RetentionMode};
 use crate::objects::merge::{Merge, merge};
 use crate::objects::row::{ObjectVersion, Original, VersionKind};
-use crate::tables::users::{AccessKey, GroupRow, Profile, Register, Registers, Secret, UserRow, UserState};
-use crate::tables::users::{merge_group, merge_user};
+use crate::tables::users::{
+    AccessKey, GroupRow, Profile, Register, Registers, Secret, UserRow, UserState, merge_group, merge_user,
+};
 use crate::testing::{body, place, seen, stamp, version};
 
 /// Derives each version from its stamp. Real stamps are unique, so equal stamps must give equal versions.
