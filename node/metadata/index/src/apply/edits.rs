@@ -73,6 +73,7 @@ mod tests {
     use meridian_types::{Incarnation, Timestamp};
 
     use super::*;
+    use crate::query::ObjectAndOldNames;
     use crate::query::Query;
     use crate::testing::{BUCKET, Group, annotate, chunk, create_upload, dc, key, put, remove, upload_id};
     use crate::{Change, Command, ObjectBody, ObjectOperation, Part, RenameOperation, UploadOperation, VersionMode};

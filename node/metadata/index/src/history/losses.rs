@@ -82,6 +82,8 @@ pub fn count_lost(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::moment::Moment;
+    use crate::reclaim;
     use crate::testing::{BUCKET, Group, body, chunk, dc, delete, key, put};
     use crate::{Command, Condition, Encryption, EncryptionMethod, ObjectOperation, Operation, VersionMode};
 

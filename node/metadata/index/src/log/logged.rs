@@ -111,6 +111,8 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
 mod tests {
     use super::*;
     use crate::Command;
+    use crate::comparison::compared_rows::{ComparedRow, Stored};
+    use crate::comparison::logged::logged_row;
     use crate::testing::{BUCKET, Group, delete, key, put, stamp, time};
 
     #[test]

@@ -214,6 +214,7 @@ mod tests {
     use meridian_types::RecordKind;
 
     use super::*;
+    use crate::full_copy::copied_rows;
     use crate::record::Row;
     use crate::testing::{Group, dc, delete, put, time};
 
