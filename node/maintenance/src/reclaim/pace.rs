@@ -95,8 +95,9 @@ mod tests {
     fn rate_after(pace: &mut ReclaimPace, requests: u64) -> u64 {
         let (now, count) = (pace.measured.0 + Duration::from_secs(1), pace.measured.1 + requests);
         let speed = Speed::of(pace.is_idle(now, count), true, Duration::ZERO);
-        pace.note_batch(speed, now, 100_000);
-        (100_000.0 / (pace.free_at() - now).as_secs_f64()).round() as u64
+        let began = pace.free_at().max(now);
+        pace.note_batch(speed, began, 100_000);
+        (100_000.0 / (pace.free_at() - began).as_secs_f64()).round() as u64
     }
 
     #[test]
