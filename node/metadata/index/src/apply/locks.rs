@@ -218,6 +218,10 @@ impl Apply<'_, '_> {
             let superseding = winner.stamp.max(row.order());
             let (is_winner, mut is_queued) = (is_same(row, winner), false);
             for found in queued.iter().filter(|found| version(found).is_some_and(|it| is_same(it, row))) {
+                // A lock can hide this copy from `spread_list`. Its list must stay queued when the copy is replaced.
+                if let Some(copy) = version(found).filter(|copy| copy.transitioned() < row.transitioned()) {
+                    self.replace_list((bucket, key), &mut copy.clone(), row)?;
+                }
                 // A row must leave the queue if it has won, and must move if it was superseded by a row that has lost.
                 let successor = rivals.rows.iter().find(|other| other.stamp == found.superseding);
                 let is_orphan = found.superseding != superseding

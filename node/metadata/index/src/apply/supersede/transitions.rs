@@ -183,7 +183,7 @@ impl Apply<'_, '_> {
     }
 
     /// Gives `copy` the list of `moved` if that is later, and queues the list that it had. Returns whether it did.
-    fn replace_list(
+    pub(in crate::apply) fn replace_list(
         &mut self,
         (bucket, key): Name<'_>,
         copy: &mut ObjectVersion,
