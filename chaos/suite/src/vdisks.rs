@@ -14,9 +14,9 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use meridian_admin_api::{BLOCK_SIZE, CloneVdisk, DetachVdisk, NewVdisk, VdiskState};
 use meridian_s3_client::Api;
 use meridian_vdisk::{Admin, Host, Nodes, Tuning};
-use meridian_vdisk_api::{BLOCK_SIZE, CloneVdisk, DetachVdisk, NewVdisk, VdiskState};
 
 pub use self::guest::{Guest, crash_with_gap, resume_fenced};
 use self::timeline::{Image, Mismatch, Timeline};

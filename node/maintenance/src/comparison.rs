@@ -12,7 +12,6 @@ mod unreadable_objects;
 mod worker;
 
 pub use service::ComparisonService;
-pub use unreadable_objects::{UNREADABLE_LISTED_MAX, UnreadableObject};
 pub use worker::CompareConfig;
 pub(crate) use worker::ComparisonWorker;
 
@@ -20,6 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_admin_api::{CompareRequest, ComparisonListing, ComparisonRun, DifferenceListing, NodeComparison};
 use meridian_coding::Layouts;
 use meridian_replication::{Local, Peers, Remote, Replication, ReplicationError, Reporter, reason_of};
 use meridian_types::DatacenterId;
@@ -27,110 +27,13 @@ use meridian_volume::{FileChecks, NeedleLists};
 use meridian_wire::call;
 use meridian_wire::comparison::ProgressRequest;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use crate::needle_objects::NeedleObjects;
 
 /// The maximum number of differences that a node remembers. The oldest are dropped first.
 const DIFFERENCES_LISTED_MAX: usize = 1000;
-
-/// What the nodes of one datacenter have compared. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ComparisonListing {
-    pub datacenter: String,
-    pub nodes: Vec<NodeComparison>,
-    /// Nodes that did not respond, with the reasons.
-    pub silent: BTreeMap<String, String>,
-}
-
-/// What one node has compared with other datacenters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NodeComparison {
-    pub node: String,
-    /// Everything is compared within this time.
-    pub period_seconds: u64,
-    /// The number of partitions and mirrors that were compared in the current cycle. `cycle_total` is the number that
-    /// the whole cycle compares.
-    pub cycle_done: u64,
-    pub cycle_total: u64,
-    /// When the last complete cycle began and ended, in milliseconds since the Unix epoch.
-    pub last_began_ms: Option<u64>,
-    pub last_ended_ms: Option<u64>,
-    /// This counter and the next three cover the time since the node started.
-    pub rows: u64,
-    pub needles: u64,
-    pub found: u64,
-    pub repaired: u64,
-    /// The differences that were found, the newest last; at most 1000.
-    pub differences: Vec<DifferenceListing>,
-    /// Why the comparison is stalled; empty while it makes progress.
-    pub waits_for: String,
-    /// The last comparison that was requested.
-    pub run: Option<ComparisonRun>,
-}
-
-impl NodeComparison {
-    /// Differences that were not repaired.
-    pub fn left(&self) -> impl Iterator<Item = &DifferenceListing> {
-        self.differences.iter().filter(|difference| !difference.repaired)
-    }
-}
-
-/// A metadata row or a needle (one blob in a volume) that differed between two datacenters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DifferenceListing {
-    /// Milliseconds since the Unix epoch.
-    pub found_ms: u64,
-    /// The other datacenter.
-    pub with: String,
-    /// `None` for rows of the catalog (buckets, users and groups), and for needles whose object was not found.
-    pub bucket: Option<String>,
-    /// The key of the object. For a row of the catalog, this is the name of the bucket, user or group.
-    pub key: String,
-    /// The id of the needle: its volume and its key, such as `769,01a3`. `None` if the difference is in a row.
-    pub needle: Option<String>,
-    /// The datacenters whose copy was wrong; empty if that is not known.
-    pub wrong_in: Vec<String>,
-    pub repaired: bool,
-    /// Why the difference was not repaired, and what to do.
-    pub reason: String,
-}
-
-impl DifferenceListing {
-    fn is_same(&self, other: &Self) -> bool {
-        (&self.with, &self.bucket, &self.key, &self.needle) == (&other.with, &other.bucket, &other.key, &other.needle)
-    }
-}
-
-/// A requested comparison on one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ComparisonRun {
-    /// The datacenter to compare with. If `None`, the other datacenters are tried in turn until one responds.
-    pub with: Option<String>,
-    pub done: u64,
-    pub total: u64,
-    pub found: u64,
-    pub repaired: u64,
-    pub seconds: u64,
-    pub ended: bool,
-    /// What could not be compared, and why.
-    pub failed: Vec<String>,
-    /// The versions in the node's partitions whose bytes can't be read; at most `UNREADABLE_LISTED_MAX`.
-    pub unreadable: Vec<UnreadableObject>,
-}
-
-/// A request to compare all partitions and mirrors now.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct CompareRequest {
-    /// The name of the datacenter to compare with. If `None`, the other datacenters are tried in turn until one
-    /// responds.
-    #[serde(default)]
-    pub datacenter: Option<String>,
-}
 
 /// Compares this node's data with other datacenters, and lists the results of all nodes.
 pub struct Comparisons {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::{DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks, SmartReport};
 use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
 use meridian_types::DiskId;
 use meridian_volume::{DiskStatus, SegmentName, VolumeSet};
@@ -21,89 +22,11 @@ use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-pub use smart::SmartReport;
 
 /// How long a command may take. A disk that returns opens all of its volumes.
 pub const DISK_COMMAND_DEADLINE: Duration = Duration::from_secs(120);
 /// The maximum length of the type of a disk and of the name of its device, in bytes.
 const TAG_LENGTH_MAX: usize = 32;
-
-/// The disks of a datacenter. Field names are part of the API.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct DiskListing {
-    pub nodes: Vec<NodeDisks>,
-    /// The nodes that did not report, with the reasons.
-    pub silent: BTreeMap<String, String>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct NodeDisks {
-    pub node: String,
-    pub disks: Vec<DiskInfo>,
-    /// While a disk has failed: the volumes and mirrors that have no complete file on this node yet.
-    pub missing_volumes: u64,
-    /// Why volumes do not move between the disks as they should.
-    pub problem: Option<String>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct DiskInfo {
-    pub path: String,
-    #[serde(rename = "type")]
-    pub disk_type: String,
-    pub state: DiskCondition,
-    /// Why it has failed or is draining.
-    pub reason: Option<String>,
-    pub volumes: u64,
-    pub occupied_bytes: u64,
-    pub free_bytes: Option<u64>,
-    /// Disks of a node with the same number share a file system, and fail together.
-    pub device_number: Option<u64>,
-    /// Absent without a report of `smartctl`.
-    pub smart: Option<SmartReport>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum DiskCondition {
-    Active,
-    Draining,
-    Drained,
-    Failed,
-}
-
-/// A change of one disk. It may be repeated.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DiskRequest {
-    /// The name of a node of this datacenter.
-    pub node: String,
-    /// The absolute path of a directory on that node.
-    pub path: String,
-    pub action: DiskAction,
-    /// Only with `add`: `ssd`, `hdd` or another tag.
-    #[serde(default, rename = "type")]
-    pub disk_type: Option<String>,
-    /// Only with `add`: the block device whose SMART report applies, such as `sdb`.
-    #[serde(default)]
-    pub device: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum DiskAction {
-    Add,
-    Drain,
-    Undrain,
-    /// Removes a drained disk.
-    Remove,
-    /// Removes a failed disk whose volumes have been rebuilt.
-    RemoveLost,
-    /// Removes a failed disk, although it may have the only copy of some data.
-    ForceLost,
-}
 
 /// Why a disk was not changed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -122,12 +45,10 @@ pub struct Disks {
     problem: Mutex<Option<String>>,
 }
 
-impl DiskInfo {
-    /// Whether it should get new volumes, and has no room for one.
-    pub fn is_full(&self) -> bool {
-        let is_short = self.free_bytes.is_some_and(|free| free < meridian_control::PLACEMENT_FREE_BYTES_MIN);
-        self.state == DiskCondition::Active && is_short
-    }
+/// Whether it should get new volumes, and has no room for one.
+pub fn is_disk_full(disk: &DiskInfo) -> bool {
+    let is_short = disk.free_bytes.is_some_and(|free| free < meridian_control::PLACEMENT_FREE_BYTES_MIN);
+    disk.state == DiskCondition::Active && is_short
 }
 
 impl Disks {

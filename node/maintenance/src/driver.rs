@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use meridian_admin_api::ReclaimListing;
 use meridian_replicas::Replicas;
-use meridian_replication::{MaintenanceReport, Progress, ReclaimListing, Replication, ReplicationService};
+use meridian_replication::{MaintenanceReport, Progress, Replication, ReplicationService};
 use meridian_volume::{FileChecks, NeedleLists, VolumeSet};
 use meridian_workers::Workers;
 

@@ -8,12 +8,12 @@ mod check;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use meridian_admin_api::{Check, DatacenterStatus, HealthEvent};
 use meridian_control::HealthRecord;
-use meridian_replication::{DatacenterStatus, Local, in_words};
+use meridian_replication::{Local, in_words};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-pub use self::check::{Check, CheckKind, Severity};
+pub use self::check::CheckKind;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const EVENT_AGE_MS_MAX: u64 = 30 * DAY_MS;
@@ -26,17 +26,6 @@ const MUTE_MS_MAX: u64 = 30 * DAY_MS;
 /// A check whose text alone has changed is stored again after this time.
 const TEXT_AGE_MS_MAX: u64 = 60_000;
 const ATTEMPTS_MAX: usize = 4;
-
-/// A check has appeared, has ended, or was muted. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct HealthEvent {
-    pub unix_ms: u64,
-    /// `raised`, `cleared`, `muted` or `unmuted`.
-    pub change: String,
-    pub id: String,
-    pub subject: String,
-    pub text: String,
-}
 
 /// What `HealthRecord::present` holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

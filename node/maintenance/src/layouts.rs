@@ -21,20 +21,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::{
+    ClassBytes, ClassVolumes, DatacenterLayouts, LayoutListing, LayoutSummary, LayoutWork, NodeLayouts,
+};
 use meridian_coding::Layouts;
 use meridian_env::Backoff;
 use meridian_index::STANDARD_CLASS;
 use meridian_replicas::Replicas;
-use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, TierStatus, tier_status};
+use meridian_replication::{Local, NodeReports, Peers, Replication, SharedLayouts, tier_status};
 use meridian_types::{ClassId, LayoutId, NodeId, SegmentPlace, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
-pub use self::estimate::TierEstimate;
+pub use self::estimate::tier_estimate;
 pub(crate) use self::remotes::check_remote;
 
 /// How often a worker looks for work.
@@ -43,92 +44,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// The most failures that a node lists.
 const FAILURES_LISTED_MAX: usize = 20;
-
-/// The conversions of all datacenters. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LayoutListing {
-    pub datacenters: Vec<DatacenterLayouts>,
-    /// The datacenters and nodes that did not respond, with the reasons.
-    pub silent: BTreeMap<String, String>,
-    pub tiers: Vec<TierStatus>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DatacenterLayouts {
-    pub datacenter: String,
-    pub summary: LayoutSummary,
-    pub nodes: Vec<NodeLayouts>,
-}
-
-/// The segments of one datacenter, according to its committed rows.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LayoutSummary {
-    /// The volumes of any datacenter that have segments here.
-    pub coded_volumes: u64,
-    pub segments: u64,
-    pub segment_bytes: u64,
-    /// Segments that are damaged, are not rebuilt yet, or are on a node that is down.
-    pub missing_segments: u64,
-    /// Volumes with two segments on one disk, counted for each node that reports so. They survive fewer failures than
-    /// their code.
-    pub crowded_volumes: u64,
-    /// Volumes whose new layout is not released yet.
-    pub converting_volumes: u64,
-    /// Segments that are missing or damaged in a remote.
-    pub damaged_remote_segments: u64,
-}
-
-/// The work of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NodeLayouts {
-    pub node: String,
-    pub running: Vec<LayoutWork>,
-    /// The volumes for which this node has work, including the running and the failed, and their bytes.
-    pub waiting: u64,
-    pub waiting_bytes: u64,
-    /// The number of volumes that stay as they are although their class asks for more, by reason.
-    pub held: BTreeMap<String, u64>,
-    /// Work that has failed, and will be tried again.
-    pub failures: Vec<String>,
-    /// The volumes with two segments on one of its disks.
-    pub crowded_volumes: u64,
-    pub classes: BTreeMap<String, ClassBytes>,
-    /// The volumes with live bytes whose primary it is, by class and remote.
-    pub volumes: Vec<ClassVolumes>,
-}
-
-/// What a node has of a storage class. The sums over all nodes of all datacenters are those of the cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ClassBytes {
-    /// The live bytes of the volumes whose primary it is: one copy, after compression.
-    pub data_bytes: u64,
-    /// The space that its replicas, mirrors and segments occupy.
-    pub stored_bytes: u64,
-}
-
-/// Volumes of one class, for an estimate of what a change of its layouts costs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ClassVolumes {
-    pub class: String,
-    /// The remote that has their bytes now.
-    pub remote: Option<String>,
-    /// The number of replicas and mirrors of each.
-    pub copies: u64,
-    pub count: u64,
-    /// One copy, after compression.
-    pub bytes: u64,
-}
-
-/// A running task.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LayoutWork {
-    pub volume: u32,
-    /// `encode`, `rebuild` or `decode`.
-    pub task: String,
-    pub bytes: u64,
-    pub bytes_total: u64,
-    pub seconds: u64,
-}
 
 /// One worker's part of a report: its volumes, each with the bytes to write.
 type Waiting = Vec<(VolumeId, u64)>;
@@ -351,7 +266,7 @@ impl Conversions {
     /// Like `listing`, for this datacenter alone. Nodes that do not respond are left out.
     pub async fn listing_here(&self) -> DatacenterLayouts {
         let mut listing = LayoutListing::default();
-        listing.add(self.local.config.datacenter_name.to_string(), self.shared.reports_here().await);
+        add_reports(&mut listing, self.local.config.datacenter_name.to_string(), self.shared.reports_here().await);
         let here = listing.datacenters.remove(0);
         DatacenterLayouts {
             summary: LayoutSummary { crowded_volumes: here.summary.crowded_volumes, ..self.summary() },
@@ -364,7 +279,7 @@ impl Conversions {
         let mut listing = LayoutListing { tiers: tier_status(&self.local), ..LayoutListing::default() };
         for (datacenter, reports) in self.shared.reports().await {
             match reports {
-                Ok(reports) => listing.add(datacenter, reports),
+                Ok(reports) => add_reports(&mut listing, datacenter, reports),
                 Err(reason) => _ = listing.silent.insert(datacenter, reason),
             }
         }
@@ -381,21 +296,19 @@ impl Conversions {
     }
 }
 
-impl LayoutListing {
-    fn add(&mut self, datacenter: String, reports: NodeReports) {
-        let mut added = DatacenterLayouts { datacenter, ..DatacenterLayouts::default() };
-        for (node, report) in reports {
-            match report.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())) {
-                Ok((summary, work)) => {
-                    added.summary = summary;
-                    added.nodes.push(NodeLayouts { node, ..work });
-                }
-                Err(reason) => _ = self.silent.insert(node, reason),
+fn add_reports(listing: &mut LayoutListing, datacenter: String, reports: NodeReports) {
+    let mut added = DatacenterLayouts { datacenter, ..DatacenterLayouts::default() };
+    for (node, report) in reports {
+        match report.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())) {
+            Ok((summary, work)) => {
+                added.summary = summary;
+                added.nodes.push(NodeLayouts { node, ..work });
             }
+            Err(reason) => _ = listing.silent.insert(node, reason),
         }
-        added.summary.crowded_volumes = added.nodes.iter().map(|node| node.crowded_volumes).sum();
-        self.datacenters.push(added);
     }
+    added.summary.crowded_volumes = added.nodes.iter().map(|node| node.crowded_volumes).sum();
+    listing.datacenters.push(added);
 }
 
 impl Task {

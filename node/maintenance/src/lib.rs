@@ -23,22 +23,11 @@ mod repair;
 mod scrub;
 mod unused_needles;
 
-pub use comparison::{
-    CompareConfig, CompareRequest, ComparisonListing, ComparisonRun, ComparisonService, Comparisons, DifferenceListing,
-    NodeComparison, UNREADABLE_LISTED_MAX, UnreadableObject,
-};
-pub use disks::{
-    DISK_COMMAND_DEADLINE, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRefusal, DiskRequest, Disks,
-    NodeDisks, SmartReport, check_disk_tag,
-};
+pub use comparison::{CompareConfig, ComparisonService, Comparisons};
+pub use disks::{DISK_COMMAND_DEADLINE, DiskRefusal, Disks, check_disk_tag, is_disk_full};
 pub use driver::{Maintenance, MaintenanceConfig};
-pub use health::{Check, CheckKind, HealthEvent, HealthLog, Severity};
-pub use layouts::{
-    ClassBytes, ClassVolumes, Conversions, DatacenterLayouts, LayoutListing, LayoutSummary, LayoutWork, NodeLayouts,
-    TierEstimate,
-};
+pub use health::{CheckKind, HealthLog};
+pub use layouts::{Conversions, tier_estimate};
 pub use reclaim::ReclaimFigures;
-pub use repair::{CopyProgress, Repair, RepairListing};
-pub use scrub::{
-    DamageListing, NodeVerification, Scrub, VerificationListing, VerificationRun, VerifyConfig, VerifyRequest,
-};
+pub use repair::Repair;
+pub use scrub::{Scrub, VerifyConfig};

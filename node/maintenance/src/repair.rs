@@ -7,60 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use meridian_admin_api::{CopyProgress, RepairListing};
 use meridian_control::{NodeRecord, NodeState, VolumeRecord, VolumeState};
-use meridian_replication::{Local, Nodes, Peers, ReclaimListing, RemovedNode, ReplicationError, Reporter};
+use meridian_replication::{Local, Nodes, Peers, ReplicationError, Reporter, reclaim_listing};
 use meridian_types::NodeId;
 use meridian_volume::VOLUME_HEADER_SIZE;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use crate::scrub::{Scrub, VerificationListing};
-
-/// Repair in the datacenter that received the request. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RepairListing {
-    pub datacenter: String,
-    pub paused: bool,
-    /// Volumes with a replica on a node that is lost or missing from gossip.
-    pub short_volumes: u64,
-    /// Bytes of these replicas.
-    pub missing_bytes: u64,
-    pub copies: Vec<CopyProgress>,
-    /// The nodes that are leaving, and the data that they still store.
-    pub leaving: Vec<RemovedNode>,
-    /// The number of complete mirrors in this datacenter, counting only volumes that are sealed.
-    pub mirrors_whole: u64,
-    /// The number of mirrors of sealed volumes that are incomplete and are being fetched again.
-    pub mirrors_fetched: u64,
-    /// The number of mirrors in this datacenter whose node is missing from gossip.
-    pub mirrors_missing: u64,
-    /// The number of sealed volumes of this datacenter with a mirror that no reachable datacenter has reported as
-    /// complete (`count-what-exists`).
-    pub volumes_short_of_mirrors: u64,
-    /// Deleted data that still occupies the disks of this datacenter, mirrors included.
-    pub deleted_bytes: u64,
-    /// The space that the responding node has freed since it started.
-    pub freed_bytes: u64,
-    pub bytes_per_second: u64,
-    /// None while no copy makes progress.
-    pub seconds_left: Option<u64>,
-    /// Overwritten and deleted data whose space has not been reclaimed yet.
-    pub reclaim: ReclaimListing,
-    /// How far the nodes have verified their volumes, and the damage that they have found.
-    pub verification: VerificationListing,
-}
-
-/// One replica that is being copied.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct CopyProgress {
-    pub volume: u32,
-    pub to: String,
-    /// The node whose replica is replaced.
-    pub replaces: String,
-    pub bytes: u64,
-    pub bytes_total: u64,
-    pub seconds: u64,
-}
+use crate::scrub::Scrub;
 
 /// Lists and pauses repair.
 pub struct Repair {
@@ -90,7 +43,7 @@ impl Repair {
 
     pub async fn listing(&self) -> RepairListing {
         let (report, verification) = tokio::join!(self.reporter.own_report(), self.scrub.verification());
-        let reclaim = ReclaimListing::of(&report);
+        let reclaim = reclaim_listing(&report);
         let (control, view) = (&self.local.control, self.local.control.repairs().repair());
         let nodes: BTreeMap<NodeId, NodeRecord> = control.nodes().into_iter().map(|node| (node.id, node)).collect();
         let name = |id: &NodeId| nodes.get(id).map_or_else(|| id.to_string(), |node| node.info.name.to_string());

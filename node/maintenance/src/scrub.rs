@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_admin_api::{DamageListing, NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
 use meridian_control::VolumeState;
 use meridian_replication::{Local, Peers, ReplicationError, reason_of};
 use meridian_topology::FileToVerify;
@@ -22,11 +23,9 @@ use meridian_volume::{DamagedRange, FileChecks, VolumeStatus};
 use meridian_wire::call;
 use meridian_wire::replication::{VerificationReply, VerificationRequest};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
-use utoipa::ToSchema;
 
 use crate::needle_objects::{NeedleObjects, fid_prefix};
 
@@ -36,92 +35,6 @@ const DAMAGE_LISTED_MAX: usize = 1000;
 const REPAIRED_LISTED_MAX: usize = 100;
 /// The maximum number of requested verifications that a node remembers.
 const RUNS_MAX: usize = 64;
-
-/// The verification of one datacenter's disks. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct VerificationListing {
-    pub datacenter: String,
-    pub nodes: Vec<NodeVerification>,
-    /// Nodes that did not respond, with the reasons.
-    pub silent: BTreeMap<String, String>,
-}
-
-/// The verification progress of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NodeVerification {
-    pub node: String,
-    /// All data is read again within this time.
-    pub period_seconds: u64,
-    /// A round reads all volumes of the node once. These are the bytes that the current round has read so far, and the
-    /// bytes that it must read in total.
-    pub round_bytes: u64,
-    pub round_bytes_total: u64,
-    /// The age of the oldest verification: all data on the node was read within this time.
-    pub oldest_seconds: u64,
-    /// Since the node started: bytes read, and damaged ranges found and repaired.
-    pub verified_bytes: u64,
-    pub damaged: u64,
-    pub repaired: u64,
-    /// The currently damaged ranges, at most 1000, and their total number.
-    pub damage: Vec<DamageListing>,
-    pub damaged_ranges: u64,
-    /// The ranges repaired since the node started, the newest last; at most 100.
-    pub repaired_damage: Vec<DamageListing>,
-    /// Volumes that should have a complete file on the node and have none, or that have a damaged segment
-    /// there. They are copied or rebuilt from other nodes.
-    pub missing_volumes: Vec<u32>,
-    /// Files of volumes that can't be opened, with the reasons.
-    pub unopened: Vec<String>,
-    /// Verifications that were requested.
-    pub runs: Vec<VerificationRun>,
-}
-
-impl NodeVerification {
-    /// Whether something on the node is damaged or missing.
-    pub fn has_damage(&self) -> bool {
-        self.damaged_ranges > 0 || !self.missing_volumes.is_empty() || !self.unopened.is_empty()
-    }
-}
-
-/// Damaged bytes of a volume's file on one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DamageListing {
-    pub volume: u32,
-    /// The file is the copy of another datacenter's volume.
-    pub mirror: bool,
-    pub offset: u64,
-    pub length: u64,
-    /// The id of the blob (needle) at this offset: its volume and its key, such as `769,01a3`. `None` if the needle is
-    /// unknown.
-    pub needle: Option<String>,
-    /// The object that the needle belongs to, if that object was found.
-    pub bucket: Option<String>,
-    pub key: Option<String>,
-}
-
-/// A requested verification on one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct VerificationRun {
-    /// One volume, or None for all.
-    pub volume: Option<u32>,
-    pub bytes: u64,
-    pub bytes_total: u64,
-    /// How many damaged ranges and files were found, and how many were repaired during this run.
-    pub damaged: u64,
-    pub repaired: u64,
-    pub seconds: u64,
-    pub ended: bool,
-    /// The first remote segments that are damaged, with some of their objects, or that could not be checked.
-    pub remote_problems: Vec<String>,
-}
-
-/// The volume to verify now. `None`: all volumes.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct VerifyRequest {
-    #[serde(default)]
-    pub volume: Option<u32>,
-}
 
 /// Verifies this node's volumes, and lists the results of all nodes.
 pub struct Scrub {

@@ -19,17 +19,12 @@ mod lost_vdisks;
 mod rebuild;
 mod recovery_check;
 
-pub use forgetting::{
-    DepartureProgress, DepartureRequest, FallBackPage, LostWriteListing, LostWritePage, OlderVersion,
-};
-pub use leaving::{LeaveRequest, LeavingDatacenter};
-pub use lost_history::LostHistory;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::{AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress, NodeEntry};
 use meridian_index::{
     CatalogOperation, DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState,
     FALL_BACK_DATACENTER, Joined, Operation, Outcome, queries, query,
@@ -38,17 +33,15 @@ use meridian_partitions::MetaError;
 use meridian_types::{DatacenterId, DatacenterName, NodeId, PartitionId, Stamp, Timestamp, VolumeId};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use crate::config::PeerNode;
 use crate::error::ReplicationError;
-use crate::full_copy::{FullCopy, FullCopyProgress};
+use crate::full_copy::{FullCopy, copy_progress_of};
 use crate::lanes::Lanes;
 use crate::layouts::SharedLayouts;
 use crate::local::Local;
-use crate::nodes::NodeEntry;
+use crate::nodes::node_entry;
 use crate::peers::Peers;
 use crate::progress::{Closing, Progress, Stable, Waits, Watermarks};
 use crate::renames::Renames;
@@ -62,52 +55,6 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long to wait for the cluster maps of other datacenters, which list their nodes.
 const NODES_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// A datacenter, its nodes and their addresses. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DatacenterEntry {
-    /// 0 for a datacenter that is to be added.
-    #[serde(default)]
-    pub id: u8,
-    pub name: String,
-    pub nodes: Vec<NodeEntry>,
-    /// For a datacenter that is to be added: it gets mirrors only where a replica code can't be met without it.
-    #[serde(default)]
-    pub no_copies: bool,
-}
-
-/// A datacenter that was registered.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct AddedDatacenter {
-    pub id: u8,
-    /// The raw timestamp of the datacenter's row. If the row later has a different timestamp, a concurrent command has
-    /// taken the same id.
-    pub changed: u64,
-    /// The other datacenters, with the addresses at which the new datacenter reaches their nodes.
-    pub others: Vec<DatacenterEntry>,
-}
-
-/// A datacenter as `meridian dc list` shows it. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DatacenterListing {
-    pub id: u8,
-    pub name: String,
-    /// `joining`, `member`, `leaving`, `lost` or `forgotten`.
-    pub state: String,
-    /// The names of its nodes, as far as they are known here.
-    pub nodes: Vec<String>,
-    /// The raw timestamp of the last change; 0 for a datacenter that has no row.
-    pub changed: u64,
-    /// The datacenters that have not confirmed the last change yet, each with the reason.
-    pub waits_for: Vec<String>,
-    /// The progress of its full copy, in which it copies all metadata from the other datacenters.
-    pub copy: Option<FullCopyProgress>,
-    /// The bytes of older data that it has yet to mirror.
-    pub bytes_to_copy: u64,
-    /// Its own bytes that a further datacenter would mirror.
-    pub bytes_for_new_datacenter: u64,
-}
 
 /// Another datacenter's view of all datacenters.
 struct Known {
@@ -187,7 +134,7 @@ impl Datacenters {
             return self.full_copy.copy_progress();
         }
         let status = self.peers.reports().get(&datacenter).and_then(|report| report.copy.clone())?;
-        Some(FullCopyProgress::of(&status, self.local.clock.wall().unix_ms()))
+        Some(copy_progress_of(&status, self.local.clock.wall().unix_ms()))
     }
 
     async fn query_all(&self) -> Vec<Known> {
@@ -384,7 +331,7 @@ impl Datacenters {
     fn nodes_in(&self, datacenter: DatacenterId, row: Option<&DatacenterRow>) -> Vec<NodeEntry> {
         let maps = self.local.control.newer_maps(|_| 0);
         match maps.iter().find(|map| map.datacenter == datacenter) {
-            Some(map) => map.present().map(NodeEntry::of).collect(),
+            Some(map) => map.present().map(node_entry).collect(),
             None => row.iter().flat_map(|row| &row.nodes).map(entry_of).collect(),
         }
     }

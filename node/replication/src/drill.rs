@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::{DrillPosition, DrillWrite, LinksReport, LinksRequest, LogPoint, WritesReport, WritesRequest};
 use meridian_index::{Mutation, VersionKind, query};
 use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, Incarnation, PartitionId, Sequence, Timestamp};
@@ -20,9 +21,7 @@ use meridian_wire::call;
 use meridian_wire::replication::{CloseLinksReply, CloseLinksRequest};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
 use crate::local::Local;
@@ -36,89 +35,6 @@ const WRITES_MAX: usize = 5_000;
 /// The maximum number of log entries that are read at once, and their maximum total size in bytes.
 const ENTRIES_MAX: usize = 500;
 const ENTRIES_SIZE_MAX: usize = 4 << 20;
-
-/// Closes or opens the links of the datacenter that receives this request.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LinksRequest {
-    /// The links open by themselves after this time, at most `LINKS_CLOSED_MS_MAX`; 0 opens them now.
-    pub for_ms: u32,
-    /// True if the links are already closed, and the request only renews the lease.
-    #[serde(default)]
-    pub renews: bool,
-}
-
-/// The state of the links. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct LinksReport {
-    pub datacenter: String,
-    pub is_closed: bool,
-    /// A raw timestamp. Writes that the datacenter acknowledged before its links were closed are stamped at or below
-    /// this timestamp. Writes that it accepts later are stamped above this timestamp. The value is 0 if the request
-    /// renewed the lease or opened the links.
-    pub through: u64,
-    /// The clock of the datacenter after the change, in milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    /// Nodes that did not respond: their links stay as they are.
-    pub silent: Vec<String>,
-}
-
-/// A position in the log of one partition: partition, incarnation, sequence.
-pub type DrillPlace = (u16, u32, u64);
-
-/// How far a datacenter has received the writes of one origin. The origin may be the datacenter itself. Field names are
-/// part of the API.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct DrillPosition {
-    pub datacenter: String,
-    /// The last applied entry of each partition, the catalog included.
-    #[schema(value_type = Vec<Vec<u64>>)]
-    pub applied: Vec<DrillPlace>,
-    /// For each partition, the last entry whose object bytes have arrived too. It is derived from the data watermark
-    /// (W_data). Never later than `applied`.
-    #[schema(value_type = Vec<Vec<u64>>)]
-    pub whole: Vec<DrillPlace>,
-    /// The length of each mirrored volume, in bytes.
-    pub volumes: Vec<(u32, u64)>,
-}
-
-/// Lists the writes of the datacenter that receives this request.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct WritesRequest {
-    /// Only writes after these entries are listed. An entry is `[partition, incarnation, sequence]`.
-    #[schema(value_type = Vec<Vec<u64>>)]
-    pub after: Vec<DrillPlace>,
-    /// Only writes stamped at or below this raw timestamp are listed.
-    pub through: u64,
-}
-
-/// One page of the listed writes.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct WritesReport {
-    pub writes: Vec<DrillWrite>,
-    /// Where to continue; empty when there are no more.
-    #[schema(value_type = Vec<Vec<u64>>)]
-    pub next: Vec<DrillPlace>,
-}
-
-/// One acknowledged write.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct DrillWrite {
-    #[schema(value_type = Vec<u64>)]
-    pub place: DrillPlace,
-    /// When it was stamped, in milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    /// `write`, `delete`, `delete version`, `rename`, `change`, `bucket`, `user`, `group` or `datacenter`.
-    pub what: String,
-    /// The name of the bucket, or its id if the bucket is deleted. Empty for changes of users and groups.
-    pub bucket: String,
-    /// The object's key, or the name of a user or group.
-    pub key: String,
-    pub size: u64,
-    /// The volumes that store the write's bytes, each with the end offset of these bytes in the volume.
-    pub volumes: Vec<(u32, u64)>,
-}
 
 /// Closes and opens this datacenter's links, and reports its positions.
 pub struct Drill {
@@ -285,7 +201,7 @@ impl Drill {
 async fn writes_behind(
     local: &Local,
     own: DatacenterId,
-    (partition, incarnation, sequence): DrillPlace,
+    (partition, incarnation, sequence): LogPoint,
     through: Timestamp,
 ) -> Result<Vec<DrillWrite>, ReplicationError> {
     // Start no earlier than the oldest entry that is kept. Older entries have reached every datacenter.

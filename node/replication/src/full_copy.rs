@@ -19,16 +19,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::FullCopyProgress;
 use meridian_index::{CopyPhase, CopyReason, CopyRow, queries};
 use meridian_types::{DatacenterId, PartitionId, Planted, Sequence, Timestamp};
 use meridian_wire::replication::{CopyStatus, CountAsEmptyRequest};
 use meridian_wire::{call, fields};
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::full_copy::copy_source::CopyViews;
@@ -45,46 +44,24 @@ const COPIES_MAX: usize = 8;
 /// has no data. The deadline includes the time that the called datacenter needs to inform all of its nodes.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How far a datacenter has copied the state of the others. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct FullCopyProgress {
-    /// The reason for the copy, as text.
-    pub reason: String,
-    /// Whether the datacenter refuses requests until the copy is complete.
-    pub is_incomplete: bool,
-    pub partitions_done: u32,
-    /// The number of partitions to copy, including the catalog.
-    pub partitions: u32,
-    pub rows: u64,
-    pub bytes: u64,
-    /// When the copy began, in milliseconds since the Unix epoch.
-    pub since_ms: u64,
-    /// The estimated time that is left; none before the first partition is complete.
-    pub seconds_left: Option<u64>,
-    /// What the copy waits for, such as a datacenter that can't be reached; empty while the copy makes progress.
-    pub waits_for: String,
-}
-
-impl FullCopyProgress {
-    /// Builds the progress from a datacenter's own report. `now_ms` is the current time, which is needed to estimate
-    /// the remaining time.
-    pub(crate) fn of(status: &CopyStatus, now_ms: u64) -> Self {
-        let reason = reason_from_wire(status.reason);
-        let since_ms = Timestamp::from_raw(status.began).unix_ms();
-        let (done, all) = (status.partitions_done_count, status.partitions_count);
-        let elapsed_s = now_ms.saturating_sub(since_ms) / 1000;
-        let seconds_left = (elapsed_s * u64::from(all.saturating_sub(done))).checked_div(u64::from(done));
-        Self {
-            reason: reason.map_or("", CopyReason::text).to_owned(),
-            is_incomplete: reason.is_some_and(|reason| !reason.is_served_meanwhile()),
-            partitions_done: done,
-            partitions: all,
-            rows: status.rows_count,
-            bytes: status.bytes,
-            since_ms,
-            seconds_left,
-            waits_for: fields::detail(&status.waits_for),
-        }
+/// Builds the progress from a datacenter's own report. `now_ms` is the current time, which is needed to estimate
+/// the remaining time.
+pub(crate) fn copy_progress_of(status: &CopyStatus, now_ms: u64) -> FullCopyProgress {
+    let reason = reason_from_wire(status.reason);
+    let since_ms = Timestamp::from_raw(status.began).unix_ms();
+    let (done, all) = (status.partitions_done_count, status.partitions_count);
+    let elapsed_s = now_ms.saturating_sub(since_ms) / 1000;
+    let seconds_left = (elapsed_s * u64::from(all.saturating_sub(done))).checked_div(u64::from(done));
+    FullCopyProgress {
+        reason: reason.map_or("", CopyReason::text).to_owned(),
+        is_incomplete: reason.is_some_and(|reason| !reason.is_served_meanwhile()),
+        partitions_done: done,
+        partitions: all,
+        rows: status.rows_count,
+        bytes: status.bytes,
+        since_ms,
+        seconds_left,
+        waits_for: fields::detail(&status.waits_for),
     }
 }
 
@@ -331,7 +308,7 @@ impl FullCopy {
     /// The copy in progress, as far as the replicas of this node show it; `None` when there is none.
     pub fn copy_progress(&self) -> Option<FullCopyProgress> {
         let status = self.copy_status(|_| true)?;
-        Some(FullCopyProgress::of(&status, self.local.clock.wall().unix_ms()))
+        Some(copy_progress_of(&status, self.local.clock.wall().unix_ms()))
     }
 
     /// Whether this datacenter has all metadata. False only while a copy for `Joining` or `DisksLost` runs.
@@ -437,7 +414,7 @@ impl FullCopy {
             return None;
         }
         let status = self.copy_status(|_| true).unwrap_or_default();
-        let progress = FullCopyProgress::of(&status, self.local.clock.wall().unix_ms());
+        let progress = copy_progress_of(&status, self.local.clock.wall().unix_ms());
         let (done, all) = (progress.partitions_done, progress.partitions);
         let name = &self.local.config.datacenter_name;
         let waits =
@@ -471,11 +448,11 @@ mod tests {
         add_copy_status(&mut sum, None);
         add_copy_status(&mut sum, Some(status(1, 8, "")));
         add_copy_status(&mut sum, Some(status(3, 8, "dc-c does not respond")));
-        let progress = FullCopyProgress::of(&sum.unwrap(), 1_800_000_020_000);
+        let progress = copy_progress_of(&sum.unwrap(), 1_800_000_020_000);
         assert_eq!((progress.partitions_done, progress.partitions, progress.rows, progress.bytes), (4, 16, 20, 2000));
         assert_eq!((progress.seconds_left, progress.waits_for.as_str()), (Some(60), "dc-c does not respond"));
         assert!(progress.is_incomplete && !progress.reason.is_empty());
-        assert_eq!(FullCopyProgress::of(&status(0, 8, ""), 1_800_000_020_000).seconds_left, None);
+        assert_eq!(copy_progress_of(&status(0, 8, ""), 1_800_000_020_000).seconds_left, None);
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::local::Local;
 use crate::peers::Peers;
 
 pub(crate) use self::exchange::LayoutExchange;
-pub use self::tiers::{TierStatus, last_forgotten, tier_status};
+pub use self::tiers::{last_forgotten, tier_status};
 
 pub(crate) const LAYOUTS_PATH: &str = "/v1/layouts";
 /// The largest list of layouts, enough for two million volumes.

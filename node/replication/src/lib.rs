@@ -28,7 +28,6 @@ mod drill;
 mod driver;
 mod error;
 mod full_copy;
-mod human_format;
 mod lanes;
 mod layouts;
 mod local;
@@ -44,31 +43,19 @@ mod status;
 
 pub use booting::{PeerReports, query_peers};
 pub use config::{PeerDatacenter, PeerNode, ReplicationConfig, ReplicationLimits};
-pub use datacenters::{
-    AddedDatacenter, DatacenterEntry, DatacenterListing, Datacenters, DepartureProgress, DepartureRequest,
-    FallBackPage, LeaveRequest, LeavingDatacenter, LostHistory, LostWriteListing, LostWritePage, OlderVersion,
-};
-pub use drill::{
-    Drill, DrillPlace, DrillPosition, DrillWrite, LINKS_CLOSED_MS_MAX, LinksReport, LinksRequest, WritesReport,
-    WritesRequest,
-};
+pub use datacenters::Datacenters;
+pub use drill::{Drill, LINKS_CLOSED_MS_MAX};
 pub use driver::Replication;
 pub use error::{ReplicationError, in_words, reason_of};
-pub use full_copy::{FullCopy, FullCopyProgress};
-pub use human_format::{short_bytes, short_count, short_duration};
+pub use full_copy::FullCopy;
 pub use lanes::{Lanes, take_deletes};
-pub use layouts::{NodeReports, SharedLayouts, TierStatus, last_forgotten, tier_status};
+pub use layouts::{NodeReports, SharedLayouts, last_forgotten, tier_status};
 pub use local::Local;
-pub use nodes::{AddedNode, CopyListing, NodeEntry, NodeListing, Nodes, RemovedNode, VolumeListing};
+pub use nodes::Nodes;
 pub use own_logs::{KeptLog, KeptVolumes, OwnLogs};
 pub use peers::{Link, Peers, RANGE_BYTES_MAX, REPORT_DEADLINE, Sibling, Source, range_path};
-pub use progress::{Lags, OriginPoint, Progress, Stable, StableStatus, WaitFailure, WaitReport, WaitRequest, Waits};
-pub use report::{LiveNodes, MaintenanceReport, RebuildListing, RebuildProgress, ReclaimListing, Reporter, kept_log};
+pub use progress::{Lags, Progress, Stable, Waits};
+pub use report::{LiveNodes, MaintenanceReport, Reporter, kept_log, reclaim_listing};
 pub use requests::{ForwardedClient, Forwarding, Remote};
 pub use service::{BootKnowledge, BootMemory, ForwardHandler, ReplicationService, serve_bulk, starting};
-pub use status::{
-    BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, BackupStatus, BudgetState, BudgetStatus, CONFLICTS_PAGE_MAX, Conflict,
-    ConflictPage, ConflictQuery, DatacenterStatus, Explanation, Exposure, Figures, Health, Inspection, LagCell,
-    LagState, LedBacklog, LinkFigures, LinkStatus, MissingBytes, MissingWrite, ParkedVolume, ReplicationStatus,
-    RestoreRequest, RetryRequest, VersionAt,
-};
+pub use status::{BacklogQuery, ConflictQuery, Figures, Inspection, LedBacklog, LinkFigures, stamp_of_id};

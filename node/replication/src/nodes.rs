@@ -7,19 +7,16 @@
 
 mod inventory;
 
-pub use inventory::{CopyListing, NodeListing, VolumeListing};
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::{AddedNode, NodeEntry, RemovedNode};
 use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
 use meridian_topology::FileHolder;
 use meridian_types::{DatacenterId, NodeId, NodeName, VolumeId};
 use meridian_wire::call;
 use meridian_wire::replication::VolumesRequest;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
@@ -34,71 +31,20 @@ const LOSS_REPORT_WAIT: Duration = Duration::from_secs(3);
 /// How long a node may take to respond before it is allowed to leave.
 const RESPONSE_WAIT: Duration = Duration::from_secs(3);
 
-/// A node of a datacenter and its addresses. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NodeEntry {
-    /// 0 for a node that is to be added.
-    #[serde(default)]
-    pub id: u32,
-    pub name: String,
-    pub rack: String,
-    pub s3: String,
-    pub rest: String,
-    pub grpc: String,
-    pub bulk: String,
-    pub gossip: String,
-    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port.
-    pub grpc_outside: String,
-    pub bulk_outside: String,
+fn addresses_of(entry: NodeEntry) -> Result<NodeAddresses, ReplicationError> {
+    let name: NodeName = entry
+        .name
+        .parse()
+        .map_err(|error| ReplicationError::BadNode { name: entry.name.clone(), reason: format!("{error}") })?;
+    let NodeEntry { rack, s3, rest, grpc, bulk, gossip, grpc_outside, bulk_outside, .. } = entry;
+    Ok(NodeAddresses { info: NodeInfo { name, rack, s3, rest, grpc, bulk }, gossip, grpc_outside, bulk_outside })
 }
 
-impl NodeEntry {
-    fn addresses(self) -> Result<NodeAddresses, ReplicationError> {
-        let name: NodeName = self
-            .name
-            .parse()
-            .map_err(|error| ReplicationError::BadNode { name: self.name.clone(), reason: format!("{error}") })?;
-        let Self { rack, s3, rest, grpc, bulk, gossip, grpc_outside, bulk_outside, .. } = self;
-        Ok(NodeAddresses { info: NodeInfo { name, rack, s3, rest, grpc, bulk }, gossip, grpc_outside, bulk_outside })
-    }
-
-    pub(crate) fn of(node: &MapNode) -> Self {
-        let NodeAddresses { info, gossip, grpc_outside, bulk_outside } = node.addresses.clone();
-        let NodeInfo { name, rack, s3, rest, grpc, bulk } = info;
-        let (id, name) = (node.id.0, name.to_string());
-        Self { id, name, rack, s3, rest, grpc, bulk, gossip, grpc_outside, bulk_outside }
-    }
-}
-
-/// A node that was added.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct AddedNode {
-    pub id: u32,
-    pub datacenter: String,
-    /// All current nodes of the datacenter, including the added node.
-    pub nodes: Vec<NodeEntry>,
-}
-
-/// A node that is leaving or was declared lost, and the data that has to be moved or copied again as a result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RemovedNode {
-    pub name: String,
-    pub datacenter: String,
-    /// `replicas` and `bytes` are the number and total size of the volume replicas on the node. `mirrors` and
-    /// `mirror_bytes` are the same figures for the mirrors on the node.
-    pub replicas: u64,
-    pub bytes: u64,
-    pub mirrors: u64,
-    pub mirror_bytes: u64,
-    /// The estimated duration of the move, at `COPY_SPEED_ASSUMED`.
-    pub seconds: u64,
-    /// For a lost node: an upper bound for the bytes of its volumes that no other reachable node has. `None` if that is
-    /// not known, because a datacenter has not listed its files.
-    pub unreadable_bytes: Option<u64>,
-    /// For a lost node: the raft groups that have no majority without it and the other nodes that are down.
-    #[serde(default)]
-    pub stopped_groups: Vec<String>,
+pub(crate) fn node_entry(node: &MapNode) -> NodeEntry {
+    let NodeAddresses { info, gossip, grpc_outside, bulk_outside } = node.addresses.clone();
+    let NodeInfo { name, rack, s3, rest, grpc, bulk } = info;
+    let (id, name) = (node.id.0, name.to_string());
+    NodeEntry { id, name, rack, s3, rest, grpc, bulk, gossip, grpc_outside, bulk_outside }
 }
 
 /// The operator's commands for the nodes of this datacenter.
@@ -119,10 +65,10 @@ impl Nodes {
     /// `BadNode`; `Nodes` when the name was used before or the datacenter has no map yet.
     pub async fn add_node(&self, node: NodeEntry) -> Result<AddedNode, ReplicationError> {
         let control = &self.local.control;
-        let id = control.add_node(node.clone().addresses()?).await.map_err(ReplicationError::Nodes)?;
+        let id = control.add_node(addresses_of(node.clone())?).await.map_err(ReplicationError::Nodes)?;
         // Add the new node to the list explicitly, because the local map may not contain it yet.
         let present = control.map().into_iter().flat_map(|map| map.present().cloned().collect::<Vec<_>>());
-        let mut nodes: Vec<NodeEntry> = present.filter(|node| node.id != id).map(|node| NodeEntry::of(&node)).collect();
+        let mut nodes: Vec<NodeEntry> = present.filter(|node| node.id != id).map(|node| node_entry(&node)).collect();
         nodes.push(NodeEntry { id: id.0, ..node });
         Ok(AddedNode { id: id.0, datacenter: self.local.config.datacenter_name.to_string(), nodes })
     }

@@ -13,10 +13,10 @@ pub(crate) use closing::{Closing, PeriodicClosing};
 pub use lags::Lags;
 pub(crate) use rates::MinuteCount;
 pub(crate) use sibling_volumes::SiblingVolumes;
-pub use stable::{Stable, StableStatus};
+pub use stable::Stable;
 pub(crate) use volume_changes::VolumeChanges;
 pub(crate) use waits::NOT_CLOSED;
-pub use waits::{OriginPoint, WaitFailure, WaitReport, WaitRequest, Waits};
+pub use waits::Waits;
 pub(crate) use watermarks::{Watermarks, link_state};
 
 use std::sync::Arc;

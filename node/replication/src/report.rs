@@ -12,13 +12,14 @@ mod file_reports;
 mod rebuild_progress;
 mod recent;
 
-pub use rebuild_progress::{RebuildListing, RebuildProgress};
+pub(crate) use rebuild_progress::rebuild_progress_of;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::ReclaimListing;
 use meridian_control::{VolumeState, WatermarkReport};
 use meridian_index::{IndexError, queries};
 use meridian_replicator::{LogEntry, StreamState};
@@ -30,8 +31,6 @@ use meridian_wire::replication::{
     DatacenterBytes, LinkState, PartitionSequence, SourceStatus, StatusReply, StatusRequest,
 };
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::full_copy::{FullCopy, add_copy_status};
 use crate::local::Local;
@@ -66,21 +65,9 @@ pub struct MaintenanceReport {
     pub differences: u64,
 }
 
-/// What waits for reclaim in one datacenter. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ReclaimListing {
-    /// Overwritten and deleted versions and parts, and their bytes.
-    pub rows: u64,
-    pub bytes: u64,
-    /// Why the rows wait; empty when there are none.
-    pub reason: String,
-}
-
-impl ReclaimListing {
-    pub fn of(report: &StatusReply) -> Self {
-        let (rows, bytes) = (report.reclaim_rows_count, report.reclaim_bytes);
-        Self { rows, bytes, reason: detail(&report.reclaim_reason) }
-    }
+pub fn reclaim_listing(report: &StatusReply) -> ReclaimListing {
+    let (rows, bytes) = (report.reclaim_rows_count, report.reclaim_bytes);
+    ReclaimListing { rows, bytes, reason: detail(&report.reclaim_reason) }
 }
 
 /// Makes the reports of this node and of its datacenter.

@@ -21,32 +21,27 @@ mod figures;
 mod health;
 mod parked;
 
-pub use backlog::{BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, LedBacklog, MissingWrite};
-pub use backups::BackupStatus;
-pub use budgets::{BudgetState, BudgetStatus};
-pub use conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, RestoreRequest};
-pub use explain::{Explanation, VersionAt};
+pub use backlog::{BacklogQuery, LedBacklog};
+pub use conflicts::{ConflictQuery, stamp_of_id};
 pub use figures::{Figures, LinkFigures};
-pub use health::{Health, LagState};
-pub use parked::{ParkedVolume, RetryRequest};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::{
+    DatacenterStatus, Exposure, Health, LagCell, LagState, LinkStatus, MissingBytes, ReplicationStatus,
+};
 use meridian_topology::FileCensus;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
-use meridian_wire::replication::DatacenterBytes;
-use meridian_wire::replication::{SourceStatus, StatusReply};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_wire::replication::{DatacenterBytes, SourceStatus, StatusReply};
 
-use crate::full_copy::FullCopyProgress;
-use crate::layouts::{TierStatus, tier_status};
+use crate::full_copy::copy_progress_of;
+use crate::layouts::tier_status;
 use crate::local::Local;
 use crate::peers::{Peers, census_of};
-use crate::report::{RebuildProgress, ReclaimListing, Reporter};
+use crate::report::{Reporter, rebuild_progress_of, reclaim_listing};
 use crate::requests::RequestCounts;
 use crate::status::catalog_gap::missing_changes;
 use crate::status::exposure::{backlog_of, exposed, sole_copies};
@@ -54,185 +49,6 @@ use crate::status::health::{eta_ms, lag_state, missing_copies, silent_nodes, ver
 
 /// How long the status screen waits for a datacenter's report before it shows the previous report, marked stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
-
-/// The output of `meridian replication status`. Field names are part of the API (docs/reference/metrics.md).
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct ReplicationStatus {
-    pub cluster: String,
-    /// Milliseconds since the Unix epoch, at the responding node.
-    pub now_ms: u64,
-    /// The responding datacenter.
-    pub asked: String,
-    pub verdict: Health,
-    /// A text that states the verdict and describes the worst link.
-    pub summary: String,
-    pub datacenters: Vec<DatacenterStatus>,
-    pub lag: Vec<LagCell>,
-    pub links: Vec<LinkStatus>,
-    /// For each datacenter, what would be lost if it were destroyed now.
-    pub exposure: Vec<Exposure>,
-    /// An upper bound for the bytes of volumes that no running node has. The last reports of unreachable datacenters
-    /// count.
-    pub unreadable_bytes: u64,
-    /// For each remote that is a tier, what would be lost with it.
-    pub tiers: Vec<TierStatus>,
-    /// The buckets with a loss budget: a limit on the time span of writes that may be lost with a datacenter.
-    pub budgets: Vec<BudgetStatus>,
-    /// The backups of buckets in remote stores.
-    pub backups: Vec<BackupStatus>,
-}
-
-/// The status of one datacenter, taken from its own report.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct DatacenterStatus {
-    pub name: String,
-    pub id: u8,
-    pub control_leader: Option<u32>,
-    pub control_leader_name: Option<String>,
-    pub control_term: u64,
-    /// The number of nodes that gossip considers alive. `nodes_registered` is the number of registered nodes.
-    pub nodes_live: u32,
-    pub nodes_registered: u32,
-    /// The clock of this datacenter minus the clock of the responding datacenter, in milliseconds.
-    pub clock_offset_ms: Option<i64>,
-    /// The value is `clock` if `clock_offset_ms` exceeds the tolerated offset, `warn` if it exceeds half of the
-    /// tolerated offset, and otherwise `ok`. It is `unknown` while the datacenter is unreachable.
-    pub clock_state: LagState,
-    /// The size of the replication log that the datacenter keeps, estimated from a sample of its entries.
-    /// `log_oldest_age_ms` is the age of the oldest entry.
-    pub log_bytes: u64,
-    pub log_oldest_age_ms: Option<u64>,
-    /// The configured size limit of the log. `log_lasts_ms` is the time until the log reaches this limit, at its
-    /// average rate of growth.
-    pub log_retain_bytes: u64,
-    pub log_lasts_ms: Option<u64>,
-    /// Overwritten and deleted data whose space has not been reclaimed yet.
-    pub reclaim: ReclaimListing,
-    /// The progress of a full copy, if this datacenter is copying the metadata of other datacenters.
-    pub copy: Option<FullCopyProgress>,
-    /// The datacenter lost all of its disks, and gets its data back from the others.
-    pub rebuild: Option<RebuildProgress>,
-    /// `catalog_sequence` is the sequence number of the last catalog change that this datacenter made itself.
-    /// `catalog_position` is the number of entries that the catalog has applied, from all datacenters.
-    pub catalog_sequence: u64,
-    pub catalog_position: u64,
-    /// The newest changes that are missing from this datacenter's catalog, such as `bucket photos`. Only changes that
-    /// the responding datacenter has received can be listed.
-    pub catalog_lacks: Vec<String>,
-    /// The number of writes that lost a conflict, as recorded in this datacenter. `conflicts_24h` counts only the last
-    /// day.
-    pub conflicts: u64,
-    pub conflicts_24h: u64,
-    /// The number of client reads that this datacenter proxied to other nodes or datacenters in the last minute.
-    pub proxied_ok_1m: u64,
-    pub proxied_failed_1m: u64,
-    /// When all of the datacenter's data was last compared with other datacenters, in milliseconds since the Unix
-    /// epoch. `differences` counts the differences that were not repaired.
-    pub compared_ms: Option<u64>,
-    pub differences: u64,
-    /// The bytes of its older data that other datacenters have yet to mirror, by their names. Under its own name: the
-    /// bytes of forgotten datacenters that it has yet to mirror.
-    pub bytes_to_mirror: BTreeMap<String, u64>,
-    /// The bytes of its data that a further datacenter would mirror.
-    pub bytes_for_new_datacenter: u64,
-    /// The age of the datacenter's report, in milliseconds. `None` if the datacenter never sent a report to this node.
-    pub report_age_ms: Option<u64>,
-    /// The datacenter did not respond in time; this is its last report.
-    pub stale: bool,
-    /// The datacenter does not respond to other calls either.
-    pub unreachable: bool,
-    /// `joining`, `member` or `leaving`.
-    pub state: String,
-    /// The health checks that it has reported, as `meridian-maintenance` has written them.
-    #[serde(skip)]
-    pub health: String,
-}
-
-/// How far one destination is behind one source.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct LagCell {
-    pub from: String,
-    pub to: String,
-    pub state: LagState,
-    /// The metadata watermark (W_meta) is the time up to which the destination has applied the source's metadata.
-    /// `meta` is that time as a raw timestamp, and `visible_ms` is its age.
-    pub meta: u64,
-    pub visible_ms: Option<u64>,
-    /// The data watermark (W_data) is the time up to which the destination also has the bytes. `data` is that time as a
-    /// raw timestamp, and `durable_ms` is its age.
-    pub data: u64,
-    pub durable_ms: Option<u64>,
-    /// The age of the destination's report.
-    pub age_ms: Option<u64>,
-    /// The destination did not respond in time; this is its last report.
-    pub stale: bool,
-}
-
-/// The backlog of one link, as its destination reports it.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct LinkStatus {
-    pub from: String,
-    pub to: String,
-    pub state: LagState,
-    /// The metadata watermark (W_meta), in milliseconds since the Unix epoch.
-    pub applied_through_ms: u64,
-    pub durable_ms: Option<u64>,
-    pub slowest_partition: String,
-    pub pending_entries: u64,
-    pub pending_bytes: u64,
-    /// Rates per second. `in_per_s` counts the entries added at the source, and `out_per_s` the entries applied at the
-    /// destination. `bytes_per_s` counts the bytes that became durable at the destination.
-    pub in_per_s: f64,
-    pub out_per_s: f64,
-    pub bytes_per_s: f64,
-    /// The estimated time until nothing is pending; None when the link does not catch up.
-    pub eta_ms: Option<u64>,
-    pub parked: u64,
-    pub retrying: u32,
-    /// How long each write at the source waits because this destination does not keep up (`replication_backpressure`).
-    pub backpressure_ms: u64,
-    pub reason: String,
-    pub stale: bool,
-    /// The destination does not respond to other calls either.
-    pub unreachable: bool,
-    /// The datacenter that relays the changes while the destination can't reach the source.
-    pub through: Option<String>,
-}
-
-/// What would be lost if a datacenter were destroyed now. The figures are upper bounds.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Exposure {
-    pub datacenter: String,
-    /// The number of acknowledged writes that no other datacenter has received completely. If another datacenter has
-    /// lost its copy of a volume, or the volume's owner is forgotten, each live needle of the volume counts as a write.
-    pub writes_without_copy: u64,
-    /// The number of deleted blobs, and of reclaimed chunks of objects, that every mirror still has. The blobs would
-    /// exist again.
-    pub deletes_without_copy: u64,
-    /// The bytes of volumes, of any owner, that can be read now and can't be read without this datacenter.
-    pub only_here_bytes: u64,
-    /// The part of `only_here_bytes` that is in volumes of which another datacenter has lost its copy.
-    pub lost_copy_bytes: u64,
-    pub missing: Vec<MissingBytes>,
-    /// Bytes whose replica code requires no copy in another datacenter.
-    pub unmirrored_bytes: u64,
-    /// When another datacenter has lost its disks, this datacenter may have the only copy of some of the lost data
-    /// until the rebuild is complete. These two fields count the writes and the bytes of such data.
-    pub returning_writes: u64,
-    pub returning_bytes: u64,
-    /// The unreachable datacenters. The figures assume that each of these datacenters still has the copies that it last
-    /// reported.
-    pub assumed_copies: Vec<String>,
-    /// The datacenter's report is outdated. Writes that it has acknowledged since that report are not counted.
-    pub stale: bool,
-}
-
-/// The bytes that `datacenter` has to mirror from another datacenter, but has not received yet.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct MissingBytes {
-    pub datacenter: String,
-    pub bytes: u64,
-}
 
 /// Whether a datacenter has responded to the request for the status screen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -436,9 +252,9 @@ impl Inspection {
             log_retain_bytes: known.log_retain_bytes,
             log_lasts_ms: age(known.log_oldest)
                 .and_then(|age_ms| lasts_ms(known.log_size_bytes, age_ms, known.log_retain_bytes)),
-            reclaim: ReclaimListing::of(known),
-            copy: known.copy.as_ref().map(|copy| FullCopyProgress::of(copy, clock.unix_ms())),
-            rebuild: known.rebuild.as_ref().map(RebuildProgress::of),
+            reclaim: reclaim_listing(known),
+            copy: known.copy.as_ref().map(|copy| copy_progress_of(copy, clock.unix_ms())),
+            rebuild: known.rebuild.as_ref().map(rebuild_progress_of),
             catalog_sequence: known.catalog_sequence,
             catalog_position: known.catalog_position,
             catalog_lacks: catalog

@@ -13,8 +13,7 @@ use std::time::Duration;
 use meridian_control::PLACEMENT_FREE_BYTES_MIN;
 use meridian_env::{DiskRoom, Room};
 use meridian_gossip::{ChitchatMembership, Membership};
-use meridian_replication::short_bytes;
-use meridian_types::NodeId;
+use meridian_types::{NodeId, short_bytes};
 use meridian_volume::{DISK_RESERVE_BYTES, VolumeSet};
 use meridian_workers::Workers;
 

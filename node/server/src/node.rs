@@ -31,9 +31,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use meridian_admin_api::Readiness;
 use meridian_boxed::boxed;
 use meridian_replication::Replication;
-use meridian_rest::{NodeView, Readiness};
+use meridian_rest::NodeView;
 use meridian_store::SharedMemory;
 use meridian_workers::Workers;
 use parking_lot::Mutex;

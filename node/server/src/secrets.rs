@@ -22,5 +22,5 @@ mod versions;
 pub use certificates::{NodeCertificate, announce_expiry, expiry_of};
 pub use exchange::SecretExchange;
 pub use keeper::{SecretKeeper, admin_key_in_files};
-pub use rotation::{REPORT_CONTEXT, change, list};
+pub use rotation::{change, list};
 pub use sealed_search::SealedSearch;

@@ -8,6 +8,7 @@ mod causal_token;
 mod code;
 mod feature_level;
 mod fid;
+mod human_format;
 mod ids;
 mod layout;
 pub mod limits;
@@ -16,7 +17,6 @@ mod placement;
 mod plant;
 mod position;
 mod record;
-mod short_bytes;
 mod stamp;
 mod trace_context;
 
@@ -24,6 +24,7 @@ pub use causal_token::{CausalToken, CausalTokenError};
 pub use code::{ClassId, ParseCodeError, ReplicaCode};
 pub use feature_level::{FORMAT_NUMBER, FeatureLevel};
 pub use fid::{Fid, ParseFidError};
+pub use human_format::{short_bytes, short_count, short_duration};
 pub use ids::{
     BucketId, ClusterId, Cookie, DatacenterId, DiskId, Epoch, FileGeneration, IdError, Incarnation, NeedleKey, NodeId,
     PartitionId, RequestId, UploadId, VolumeId,
@@ -37,6 +38,5 @@ pub use placement::partition_of;
 pub use plant::Planted;
 pub use position::{EntryHash, LogPosition, Sequence};
 pub use record::{RecordError, RecordKind, decode_front, decode_record, encode_record};
-pub use short_bytes::short_bytes;
 pub use stamp::{Stamp, Timestamp};
 pub use trace_context::{TraceContext, TraceParent, TraceParentError};

@@ -11,9 +11,9 @@ use crate::{PURE_CRATES, demand_none, root, shown};
 /// The folders of the workspace, the lowest layer first. A crate may depend on the crates of its own and of lower
 /// layers. Cargo itself refuses a cycle inside a layer.
 const LAYERS: [&[&str]; 16] = [
-    &["proto/types", "proto/vdisk"],
+    &["proto/types"],
     &["topology", "replicator"],
-    &["node/base", "gossip", "proto/wire"],
+    &["node/base", "gossip", "proto/wire", "proto/admin"],
     &["node/clients"],
     &["node/drivers"],
     &["node/metadata"],

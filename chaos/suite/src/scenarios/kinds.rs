@@ -1,8 +1,8 @@
 //! Tries every cell of the table of kinds through S3 or a command, each on a bucket of its own (`kinds-are-a-table`).
 
 use anyhow::{Result, ensure};
+use meridian_admin_api::AttachVdisk;
 use meridian_index::{BucketKind, Capability};
-use meridian_vdisk_api::AttachVdisk;
 
 use super::backups::TO;
 use super::scene::{Scene, pass};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use meridian_admin_api::{AttachVdisk, NewVdisk, VdiskState};
 use meridian_env::Random;
 use meridian_simulator::Link;
 use meridian_vdisk::{BucketStore, Host, Nodes, Store};
-use meridian_vdisk_api::{AttachVdisk, NewVdisk, VdiskState};
 use tokio::time::timeout;
 
 use super::scene::{Scene, pass};

@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use meridian_admin_api::{AttachVdisk, BLOCK_SIZE};
 use meridian_env::Random;
 use meridian_vdisk::{Attached, BucketStore, Disk, DiskConfig, DiskError, Host, Store};
-use meridian_vdisk_api::{AttachVdisk, BLOCK_SIZE};
 use tokio::time::{sleep, timeout};
 
 use super::faulty_store::FaultyStore;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::LocalBoxFuture;
+use meridian_admin_api::{DetachVdisk, NewVdisk};
 use meridian_env::Random;
 use meridian_vdisk::{AdminError, DiskError, Host, HostError};
-use meridian_vdisk_api::{DetachVdisk, NewVdisk};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 

@@ -4,15 +4,14 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use meridian_types::short_bytes;
 use serde::Serialize;
 
 use super::load::Measured;
 use super::probe::DiskProbe;
 use super::process::{Disk, Memory};
-use crate::arguments::BenchArgs;
-use crate::arguments::Workload;
+use crate::arguments::{BenchArgs, Workload};
 use crate::output::table;
-use meridian_replication::short_bytes;
 
 /// The result of one workload at one target (a measured server). Field names are part of the API.
 #[derive(Debug, Clone, Serialize)]

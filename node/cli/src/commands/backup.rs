@@ -7,9 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use indicatif::ProgressBar;
-use meridian_backup::{BackupKeyPage, BackupRequest};
-use meridian_replication::{BackupStatus, ReplicationStatus, short_bytes};
-use meridian_rest::{BackupDestinations, BackupRestoreRequest, BucketInfo, BucketRequest, RestoredPage};
+use meridian_admin_api::{
+    BackupDestinations, BackupKeyPage, BackupRequest, BackupRestoreRequest, BackupStatus, BucketInfo, BucketRequest,
+    ReplicationStatus, RestoredPage,
+};
+use meridian_types::short_bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::{BackupCommand, ConnectionArgs};

@@ -9,13 +9,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use http::Method;
-use meridian_object::Duplicates;
-use meridian_replication::short_duration;
-use meridian_rest::{
+use meridian_admin_api::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
-    DriveInfo, DriveSettings, ForkRequest, LossBudgetInfo, TakenOver, WritesAtRisk,
+    DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo, TakenOver, WritesAtRisk,
 };
-use meridian_types::short_bytes;
+use meridian_types::{short_bytes, short_duration};
 
 use self::events::events;
 use super::inspect::{encode, time_of};

@@ -4,15 +4,15 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use http::Method;
-use meridian_rest::{ClassInfo, ClassRequest};
+use meridian_admin_api::{ClassInfo, ClassRequest};
 use meridian_server::UsageError;
+use meridian_types::short_bytes;
 
 use super::user::show;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::classes::{ClassArgs, ClassCommand};
 use crate::client::AdminClient;
 use crate::output::{Table, remark, table};
-use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/classes";
 
@@ -21,7 +21,7 @@ pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result
     let send =
         async |method, ClassArgs { name, replication, datacenters, disk_type, compression, layouts, dry_run }| {
             let replication = replication.map(|code| code.to_string());
-            let compression = serde_json::from_value(compression.into())?;
+
             let request = ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run };
             if dry_run {
                 remark("This is a dry run: nothing is changed.");
@@ -52,7 +52,7 @@ fn rows_of(classes: &[ClassInfo]) -> Table {
             class.name.clone(),
             copies.unwrap_or_else(|| "as the bucket".to_owned()),
             class.disk_type.clone().unwrap_or_else(|| "any".to_owned()),
-            format!("{:?}", class.compression).to_lowercase(),
+            class.compression.clone(),
             if class.layouts.is_empty() { "none".to_owned() } else { class.layouts.join(" ") },
             class.volumes.to_string(),
             short_bytes(class.data_bytes),

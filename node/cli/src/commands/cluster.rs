@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use meridian_admin_api::{Check, NodeSummary, Readiness, Status, Vdisk, VerificationListing};
 use meridian_env::{Clock, SystemClock};
-use meridian_maintenance::{Check, VerificationListing};
-use meridian_replication::short_bytes;
-use meridian_rest::{NodeSummary, Readiness, Status};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
 use meridian_server::setup::sites::{EqualSites, Site};
 use meridian_server::setup::{ClusterPlan, read_ready};
-use meridian_vdisk_api::Vdisk;
-use serde::Deserialize;
+use meridian_types::short_bytes;
 
 use super::leaving_datacenters::lost_writes::time;
 use crate::arguments::{ConnectionArgs, InitArgs};
@@ -166,8 +163,7 @@ fn print_recovery_points(vdisks: &[Vdisk]) -> Result<()> {
         return Ok(());
     }
     let now_ms = SystemClock::new().wall().unix_ms();
-    let aged =
-        |ms: u64| format!("{} ({} ago)", time(ms), meridian_replication::short_duration(now_ms.saturating_sub(ms)));
+    let aged = |ms: u64| format!("{} ({} ago)", time(ms), meridian_types::short_duration(now_ms.saturating_sub(ms)));
     print_rows(vdisks, &["VIRTUAL DISK", "DATACENTER", "HOST", "RECOVERY POINTS"], |disk| {
         let mut points = Vec::new();
         for point in &disk.failover {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_maintenance::{
-    CompareRequest, ComparisonListing, ComparisonRun, DifferenceListing, NodeComparison, NodeVerification,
-    UNREADABLE_LISTED_MAX, UnreadableObject, VerificationListing, VerifyRequest,
+use meridian_admin_api::{
+    BACKLOG_PAGE_MAX, BacklogPage, CompareRequest, ComparisonListing, ComparisonRun, DifferenceListing, NodeComparison,
+    NodeVerification, UNREADABLE_LISTED_MAX, UnreadableObject, VerificationListing, VerifyRequest,
 };
-use meridian_replication::{BACKLOG_PAGE_MAX, BacklogPage, short_bytes, short_count};
+use meridian_types::{short_bytes, short_count};
 use serde::Serialize;
 
 use super::inspect::{encode, time_of};

@@ -5,11 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_replication::{
-    AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress, short_bytes, short_count, short_duration,
-};
+use meridian_admin_api::{AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress};
 use meridian_server::UsageError;
 use meridian_server::setup::new_datacenter::{ClusterFiles, DatacenterPlan};
+use meridian_types::{short_bytes, short_count, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
 

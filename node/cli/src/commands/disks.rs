@@ -5,17 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use meridian_maintenance::{
-    DISK_COMMAND_DEADLINE, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks,
-};
-use meridian_replication::short_duration;
+use meridian_admin_api::{DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks};
+use meridian_maintenance::DISK_COMMAND_DEADLINE;
+use meridian_types::{short_bytes, short_duration};
 use tokio::time::Instant;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::disks::{DiskCommand, DiskName};
 use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
-use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/disks";
 const POLL: Duration = Duration::from_secs(1);

@@ -23,12 +23,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_replication::{
-    DrillPlace, DrillPosition, LinksReport, LinksRequest, ReplicationStatus, WaitReport, WaitRequest, WritesReport,
-    WritesRequest, short_duration,
+use meridian_admin_api::{
+    BucketInfo, DrillPosition, LinksReport, LinksRequest, LogPoint, ReplicationStatus, WaitReport, WaitRequest,
+    WritesReport, WritesRequest,
 };
-use meridian_rest::BucketInfo;
 use meridian_server::UsageError;
+use meridian_types::short_duration;
 use tokio::time::Instant;
 
 use self::forecast::{Forecast, lag};
@@ -311,7 +311,7 @@ impl Drill {
 
     /// Examines the logs of the disconnected datacenter up to the timestamp `through`. Returns the writes that are
     /// missing on the survivors, and the position of each partition's log at that timestamp.
-    async fn losses(&self, through: u64) -> Result<(Losses, Vec<DrillPlace>)> {
+    async fn losses(&self, through: u64) -> Result<(Losses, Vec<LogPoint>)> {
         let positions = self.settled().await?;
         let saved = Saved::new(&positions);
         let (mut losses, mut heads) = (Losses::default(), BTreeMap::new());
@@ -384,7 +384,7 @@ impl Drill {
 }
 
 /// The number of entries that were appended to the logs between `before` and `after`.
-fn behind(before: &[DrillPlace], after: &[DrillPlace]) -> u64 {
+fn behind(before: &[LogPoint], after: &[LogPoint]) -> u64 {
     let before: BTreeMap<u16, u64> = before.iter().map(|(partition, _, sequence)| (*partition, *sequence)).collect();
     let grown = after
         .iter()

@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_maintenance::{Check, HealthEvent, Severity};
-use meridian_replication::short_duration;
-use meridian_rest::MuteRequest;
+use meridian_admin_api::{Check, HealthEvent, MuteRequest, Severity};
+use meridian_types::short_duration;
 
 use crate::arguments::{ConnectionArgs, HealthCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};

@@ -13,11 +13,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use meridian_import::{ChangeRequest, ImportFailure, ImportReport, ImportState, StartBucket, StartRequest};
-use meridian_replication::short_duration;
-use meridian_rest::Done;
+use meridian_admin_api::{ChangeRequest, Done, ImportFailure, ImportReport, ImportState, StartBucket, StartRequest};
 use meridian_server::UsageError;
-use meridian_types::short_bytes;
+use meridian_types::{short_bytes, short_duration};
 
 use self::settings::Settings;
 use self::source::Store;

@@ -5,18 +5,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_env::{Clock, SystemClock};
-use meridian_replication::{
-    CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, RestoreRequest, RetryRequest,
+use meridian_admin_api::{
+    CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, ReinstateRequest, Restored, RetryRequest,
 };
-use meridian_rest::Restored;
+use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
+use meridian_types::short_bytes;
 
 use super::user::show;
 use crate::arguments::{ConflictsArgs, ConnectionArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json, table};
-use meridian_replication::short_bytes;
 
 /// The deadline is long because a restore copies the bytes of an object.
 const RESTORE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
@@ -117,7 +116,7 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
 /// Makes the losing write of a conflict the current object of BUCKET/KEY.
 pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: String) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
-    let request = RestoreRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };
+    let request = ReinstateRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };
     let client = AdminClient::connect(connection)?;
     let restored: Restored = client.post("/admin/v1/replication/restore", &request, RESTORE_DEADLINE).await?;
     let size = short_bytes(restored.size);

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_replication::{NodeListing, VolumeListing, short_bytes, short_duration};
-use meridian_rest::DrainRequest;
+use meridian_admin_api::{DrainRequest, NodeListing, VolumeListing};
 use meridian_server::UsageError;
+use meridian_types::{short_bytes, short_duration};
 
 use crate::arguments::{ConnectionArgs, NodeCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};

@@ -4,9 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use http::Method;
-use meridian_jobs::JobReport;
-use meridian_replication::short_duration;
-use meridian_rest::Done;
+use meridian_admin_api::{Done, JobReport};
+use meridian_types::short_duration;
 
 use super::inspect::encode;
 use crate::arguments::{ConnectionArgs, JobsCommand};

@@ -12,8 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use meridian_object::KmsKey;
-use meridian_rest::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
+use meridian_admin_api::{KmsKey, KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
 use meridian_server::secrets::key_list::KeyList;

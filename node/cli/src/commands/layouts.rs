@@ -5,14 +5,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_maintenance::{ClassBytes, DatacenterLayouts, LayoutListing, NodeLayouts, RepairListing};
-use meridian_replication::{TierStatus, short_duration};
+use meridian_admin_api::{ClassBytes, DatacenterLayouts, LayoutListing, NodeLayouts, RepairListing, TierStatus};
+use meridian_types::{short_bytes, short_duration};
 use tokio::time::Instant;
 
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
-use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/volumes/layouts";
 const POLL: Duration = Duration::from_secs(1);

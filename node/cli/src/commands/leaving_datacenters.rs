@@ -13,10 +13,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use meridian_replication::{
+use meridian_admin_api::{
     DepartureProgress, DepartureRequest, FallBackPage, LeaveRequest, LeavingDatacenter, LostHistory, LostWritePage,
     WaitReport, WaitRequest,
 };
+use meridian_types::short_bytes;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -26,7 +27,6 @@ use crate::arguments::ConnectionArgs;
 use crate::arguments::datacenters::{ForgetDatacenterArgs, RemoveDatacenterArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json};
-use meridian_replication::short_bytes;
 
 /// How often the progress is requested, and how often it is printed.
 const POLL: Duration = Duration::from_secs(1);
@@ -132,7 +132,7 @@ async fn wait_until_stored_elsewhere(client: &AdminClient, request: &LeaveReques
     loop {
         let leaving: LeavingDatacenter = client.post("/admin/v1/datacenters/leave", request, CALL_DEADLINE).await?;
         if leaving.waits_for.is_empty() {
-            let datacenters: Vec<meridian_replication::DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+            let datacenters: Vec<meridian_admin_api::DatacenterListing> = client.get("/admin/v1/datacenters").await?;
             let others = datacenters.into_iter().filter(|other| other.state == "member" && other.name != request.name);
             return Ok(others.map(|other| other.name).collect());
         }
@@ -460,7 +460,7 @@ impl Progress {
             let (first, at) = *self.first.get_or_insert((left, Instant::now()));
             let moved = first.checked_sub(left).filter(|moved| *moved > 0)?;
             let seconds = at.elapsed().as_secs_f64() * left as f64 / moved as f64;
-            Some(format!(", about {} left", meridian_replication::short_duration((seconds * 1e3) as u64)))
+            Some(format!(", about {} left", meridian_types::short_duration((seconds * 1e3) as u64)))
         });
         remark(format!("waiting: {}{}", waits_for.join("; "), estimate.unwrap_or_default()));
     }

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_replication::{AddedNode, NodeEntry, NodeListing, RemovedNode, short_duration};
-use meridian_rest::{Removal, RemoveRequest, Status};
+use meridian_admin_api::{AddedNode, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, Status};
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
 use meridian_server::setup::new_node::{ClusterDirectory, Place};
+use meridian_types::{short_bytes, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -18,7 +18,6 @@ use super::secrets::advise_rotation;
 use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json};
-use meridian_replication::short_bytes;
 
 /// How often the state of a leaving node is polled.
 const LEAVING_POLL: Duration = Duration::from_secs(1);

@@ -59,5 +59,3 @@ pub use secrets::secrets;
 pub use user::{group, show, user};
 pub use verify::verify;
 pub use workers::workers;
-
-use meridian_replication::short_bytes;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use meridian_rest::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
+use meridian_admin_api::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
 
 use super::user::{show, show_change};
 use crate::arguments::ConnectionArgs;

@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_maintenance::RepairListing;
-use meridian_replication::{short_bytes, short_count, short_duration};
-use meridian_rest::RepairRequest;
+use meridian_admin_api::{RepairListing, RepairRequest};
 use meridian_server::config::NodeConfig;
 use meridian_server::node::{RecoveryReport, RecoveryRequest};
+use meridian_types::{short_bytes, short_count, short_duration};
 
 use crate::arguments::{ConnectionArgs, RecoverArgs, RepairCommand};
 use crate::client::{AdminClient, CALL_DEADLINE};

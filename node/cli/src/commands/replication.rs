@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_replication::{Health, ReplicationStatus, WaitReport, WaitRequest, short_duration};
+use meridian_admin_api::{Health, ReplicationStatus, WaitReport, WaitRequest};
 use meridian_server::UsageError;
+use meridian_types::short_duration;
 
 use super::import::import_lines;
 use super::screen::screen;

@@ -4,11 +4,11 @@
 //! `?`, and a value that does not exist is shown as `-`. If a datacenter did not respond in time, its last report is
 //! used and is called stale. A cell from a stale report shows the report's age.
 
-use meridian_replication::{
+use meridian_admin_api::{
     BackupStatus, BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus,
-    ReplicationStatus, short_bytes, short_count, short_duration,
+    ReplicationStatus,
 };
-use meridian_types::Timestamp;
+use meridian_types::{Timestamp, short_bytes, short_count, short_duration};
 
 use crate::output::table;
 
@@ -430,7 +430,7 @@ mod tests {
             log_oldest_age_ms: None,
             log_retain_bytes: 0,
             log_lasts_ms: None,
-            reclaim: meridian_replication::ReclaimListing::default(),
+            reclaim: meridian_admin_api::ReclaimListing::default(),
             copy: None,
             rebuild: None,
             catalog_sequence: 1,
@@ -534,8 +534,8 @@ mod tests {
     #[test]
     fn the_possible_loss_is_described() {
         let missing = vec![
-            meridian_replication::MissingBytes { datacenter: "dc-b".to_owned(), bytes: 3 << 40 },
-            meridian_replication::MissingBytes { datacenter: "dc-c".to_owned(), bytes: 0 },
+            meridian_admin_api::MissingBytes { datacenter: "dc-b".to_owned(), bytes: 3 << 40 },
+            meridian_admin_api::MissingBytes { datacenter: "dc-c".to_owned(), bytes: 0 },
         ];
         let mut row = Exposure {
             datacenter: "dc-a".to_owned(),

@@ -10,14 +10,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use meridian_replication::short_duration;
-use meridian_rest::{NewCertificate, NodePlace, SealedTexts, SecretKind, SecretsListing, SecretsStep, StepReport};
+use meridian_admin_api::{
+    NewCertificate, NodeRef, REPORT_CONTEXT, SealedTexts, SecretKind, SecretsListing, SecretsStep, StepReport,
+};
 use meridian_server::UsageError;
 use meridian_server::private_files::write_atomically;
-use meridian_server::secrets::REPORT_CONTEXT;
 use meridian_server::secrets::pki::{Authority, Validity};
 use meridian_server::setup::new_node::write_certificate;
 use meridian_server::setup::read_ready;
+use meridian_types::short_duration;
 use tokio::time::Instant;
 
 use super::user::show;
@@ -292,7 +293,7 @@ impl Rotation<'_> {
             }
         }
         let without = nodes.into_iter().filter(|node| self.without().contains(node.node.as_str()));
-        let without = without.map(|node| NodePlace { datacenter: node.datacenter, node: node.node }).collect();
+        let without = without.map(|node| NodeRef { datacenter: node.datacenter, node: node.node }).collect();
         match self.revoke(validity.issued_unix_ms, without).await {
             // Retiring the CA has already locked the old certificates out.
             Err(error) if new_ca && retire => tracing::debug!(%error, "no revocation was stored"),
@@ -307,7 +308,7 @@ impl Rotation<'_> {
     }
 
     /// Makes all nodes refuse the certificates that were issued before a time, except those of the nodes `without`.
-    async fn revoke(&self, issued_before_unix_ms: u64, without: Vec<NodePlace>) -> Result<()> {
+    async fn revoke(&self, issued_before_unix_ms: u64, without: Vec<NodeRef>) -> Result<()> {
         let spared: Vec<String> = without.iter().map(|place| place.node.clone()).collect();
         let report = self.step(&SecretsStep::Revoke { issued_before_unix_ms, without }).await?;
         if let Some((place, reason)) = report.problems.first() {
@@ -323,10 +324,10 @@ impl Rotation<'_> {
     }
 
     /// The nodes that take part in the rotation: all except those named with `--without`.
-    async fn places(&self) -> Result<Vec<NodePlace>> {
+    async fn places(&self) -> Result<Vec<NodeRef>> {
         let without = self.without();
         let nodes = self.listing().await?.nodes.into_iter().filter(|node| !without.contains(node.node.as_str()));
-        Ok(nodes.map(|node| NodePlace { datacenter: node.datacenter, node: node.node }).collect())
+        Ok(nodes.map(|node| NodeRef { datacenter: node.datacenter, node: node.node }).collect())
     }
 
     /// Installs the trusted CA certificates on the nodes. With a `signer`, also issues a new certificate to each node.
@@ -334,7 +335,7 @@ impl Rotation<'_> {
         &self,
         trusted: &str,
         endorsement: Option<(String, String)>,
-        places: &[NodePlace],
+        places: &[NodeRef],
         signer: Option<(&Authority, Validity)>,
     ) -> Result<()> {
         let mut left = places.to_vec();
@@ -406,7 +407,7 @@ fn left_under(sealed: &BTreeMap<String, SealedTexts>) -> String {
     )
 }
 
-fn sign(authority: &Authority, (place, public_key): (NodePlace, String), validity: Validity) -> Result<NewCertificate> {
+fn sign(authority: &Authority, (place, public_key): (NodeRef, String), validity: Validity) -> Result<NewCertificate> {
     let public_key = hex::decode(public_key).context("read a node's public key")?;
     let certificate = authority.sign(&place.node.parse()?, &place.datacenter.parse()?, public_key, validity)?;
     Ok(NewCertificate { place, certificate_pem: Some(certificate) })

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use http::Method;
-use meridian_history::{BucketHistory, HoldInfo, SnapshotSchedule};
-use meridian_rest::{Done, SnapshotLockRequest, SnapshotRequest, WindowRequest};
+use meridian_admin_api::{
+    BucketHistory, Done, HoldInfo, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, WindowRequest,
+};
 use meridian_types::short_bytes;
 
 use crate::arguments::ConnectionArgs;

@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use http::Method;
-use meridian_object::{ClaimMapping, ProviderSettings};
-use meridian_rest::{ProviderInfo, ProviderRequest, RightsChanged};
+use meridian_admin_api::{ClaimMapping, ProviderInfo, ProviderRequest, ProviderSettings, RightsChanged};
 
 use crate::arguments::{ConnectionArgs, SsoCommand};
 use crate::client::AdminClient;

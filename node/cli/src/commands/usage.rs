@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 use http::Method;
-use meridian_rest::{QuotaInfo, UsageInfo};
+use meridian_admin_api::{QuotaInfo, UsageInfo};
+use meridian_types::short_bytes;
 use serde::de::DeserializeOwned;
 
 use crate::arguments::Limit;
 use crate::client::AdminClient;
-use meridian_replication::short_bytes;
 
 /// The column headers for the values that `cells` returns.
 pub(super) const HEADER: [&str; 3] = ["OBJECTS", "SIZE", "QUOTA"];

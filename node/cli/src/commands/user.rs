@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Method;
-use meridian_object::Revived;
-use meridian_rest::{
+use meridian_admin_api::{
     AccessExplanation, AccessQuestion, AccessStatement, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo,
-    KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
+    KeyRequest, PolicyRequest, Revived, RightsChanged, UserInfo, UserRequest,
 };
 use serde::Serialize;
 

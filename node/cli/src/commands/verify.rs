@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_maintenance::{NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
-use meridian_replication::short_duration;
+use meridian_admin_api::{NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
+use meridian_types::{short_bytes, short_duration};
 
 use crate::arguments::{ConnectionArgs, VerifyArgs};
 use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json, table};
-use meridian_replication::short_bytes;
 
 const PATH: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_rest::WorkerListing;
+use meridian_admin_api::WorkerListing;
 use meridian_server::UsageError;
 use meridian_workers::{WorkerReport, WorkerState};
 

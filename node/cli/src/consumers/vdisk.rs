@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use http::StatusCode;
 use indicatif::ProgressBar;
+use meridian_admin_api::{CloneVdisk, DetachVdisk, NewVdisk, Vdisk, VdiskState};
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
 use meridian_vdisk::{Admin, AdminError};
-use meridian_vdisk_api::{CloneVdisk, DetachVdisk, NewVdisk, Vdisk, VdiskState};
 use serde_json::json;
 
 use crate::arguments::ConnectionArgs;

@@ -3,9 +3,9 @@
 //! Publishing a disk reserves it for a host. Unpublishing fences that host, whether or not it responds
 //! (`generations-fence-writes`).
 
+use meridian_admin_api::{AttachVdisk, CloneVdisk, DetachVdisk, NewVdisk, Vdisk, VdiskSnapshot, VdiskState};
 use meridian_s3_client::Api;
 use meridian_vdisk::{Admin, AdminError};
-use meridian_vdisk_api::{AttachVdisk, CloneVdisk, DetachVdisk, NewVdisk, Vdisk, VdiskSnapshot, VdiskState};
 use tonic::{Code, Status};
 
 use crate::buckets::Buckets;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use http::StatusCode;
-use meridian_vdisk_api::{BLOCK_SIZE, DISK_SIZE_MAX, NewVdisk, Vdisk};
+use meridian_admin_api::{BLOCK_SIZE, DISK_SIZE_MAX, NewVdisk, Vdisk};
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 

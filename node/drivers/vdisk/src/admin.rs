@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
-use meridian_s3_client::Api;
-use meridian_sigv4::percent_encoded;
-use meridian_vdisk_api::{
+use meridian_admin_api::{
     AttachVdisk, Attachment, CloneVdisk, DetachVdisk, FailedOver, NewVdisk, Vdisk, VdiskSnapshot, VdiskState,
 };
+use meridian_s3_client::Api;
+use meridian_sigv4::percent_encoded;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

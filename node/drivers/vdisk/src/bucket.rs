@@ -20,11 +20,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::request::Builder;
 use http::{Method, Request, Response, StatusCode};
+use meridian_admin_api::{Attachment, DATACENTER_HEADER, FENCED_CODE, GENERATION_HEADER};
 use meridian_s3_client::xml::{self, Element};
 use meridian_s3_client::{HttpClient, SendError, Signer};
 use meridian_sigv4::{PayloadClaim, percent_encoded};
 use meridian_types::CausalToken;
-use meridian_vdisk_api::{Attachment, DATACENTER_HEADER, FENCED_CODE, GENERATION_HEADER};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

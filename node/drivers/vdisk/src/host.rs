@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_vdisk_api::{AttachVdisk, DetachVdisk, Vdisk, VdiskState};
+use meridian_admin_api::{AttachVdisk, DetachVdisk, Vdisk, VdiskState};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 

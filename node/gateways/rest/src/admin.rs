@@ -48,19 +48,19 @@ use drivers::{Driver, is_for_drivers};
 use handlers::AdminRoutes;
 use history::History;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use meridian_events::RuleReport;
-use meridian_http_api::{AccessExplanation, AccessQuestion, Caller, TooMany, refuse};
+use meridian_admin_api::{
+    AccessExplanation, AccessQuestion, Readiness, RuleReport, SealedReport, SecretsListing, SecretsStep, Status,
+    WorkerListing,
+};
+use meridian_http_api::{Caller, TooMany, refuse};
 use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
 use meridian_object::{BucketRow, Identity, ObjectError, Objects, SessionError};
 use meridian_replication::Replication;
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
-use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
-use serde::{Deserialize, Serialize};
-use status::{Status, WorkerListing};
+use secrets::SignedWith;
 use subtle::ConstantTimeEq;
-use utoipa::ToSchema;
 
 use crate::admin::audit::Audited;
 use crate::admin::permit::{Permit, is_for_owners};
@@ -83,16 +83,6 @@ pub trait AdminKeys: Send + Sync + 'static {
     fn last_known_secret_of(&self, access_key: &str) -> Option<SecretKey>;
     /// Whether it is an access key of the administrator that was created with the cluster.
     fn is_administrators(&self, access_key: &str) -> bool;
-}
-
-/// Whether a node is ready to serve, and if not, what is missing.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Readiness {
-    pub ready: bool,
-    pub missing: Vec<String>,
-    /// Why it refuses new objects for lack of room. It still serves reads and deletes (full-is-ready).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub full: Option<String>,
 }
 
 /// Gives the REST gateway access to the state and the operations of the node. `meridian-server` implements it.

@@ -20,9 +20,10 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use meridian_admin_api::ClaimMapping;
 use meridian_http_api::{S3Handler, refuse};
 use meridian_http_listener::{Peer, RequestBody};
-use meridian_object::{Accounts, ClaimMapping, Provider};
+use meridian_object::{Accounts, Provider};
 use serde::Serialize;
 use utoipa::ToSchema;
 

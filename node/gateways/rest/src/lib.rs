@@ -25,40 +25,11 @@ mod openapi;
 mod operations;
 mod server;
 
-pub use admin::backups::{BackupDestinations, BackupRestoreRequest};
-pub use admin::buckets::forks::{ForkInfo, ForkRequest};
-pub use admin::buckets::{
-    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest,
-    LossBudgetInfo, TakenOver, WritesAtRisk,
-};
-pub use admin::classes::{ClassInfo, ClassRequest};
-pub use admin::drives::{DriveInfo, DriveSettings};
-pub use admin::handlers::Done;
-pub use admin::kms::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
-pub use admin::nodes::{DrainRequest, Removal, RemoveRequest};
-pub use admin::remotes::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
-pub use admin::replication::Restored;
-pub use admin::secrets::{
-    NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
-    StepReport, VersionListing,
-};
-pub use admin::snapshots::{SnapshotLockRequest, SnapshotRequest, WindowRequest};
-pub use admin::sso::{ProviderInfo, ProviderRequest};
-pub use admin::status::{
-    FailingWorker, LocalVolume, MuteRequest, NodeSummary, PartitionSummary, ShortVolume, Status, WorkerListing,
-    disk_checks,
-};
-pub use admin::usage::{QuotaInfo, UsageInfo};
-pub use admin::users::{
-    ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo, KeyRequest, PolicyRequest, RightsChanged, UserInfo,
-    UserRequest,
-};
-pub use admin::volumes::RepairRequest;
-pub use admin::{AdminKeys, NodeView, Readiness};
+pub use admin::status::disk_checks;
+pub use admin::{AdminKeys, NodeView};
 pub use blob::{Assigned, BlobAuth};
 pub use console::PublicAddresses;
-pub use meridian_backup::RestoredPage;
-pub use meridian_http_api::{AccessExplanation, AccessQuestion, AccessStatement, ErrorBody, S3Body, S3Handler};
+pub use meridian_http_api::{S3Body, S3Handler};
 pub use meridian_webdav::DavMethod;
 pub use metrics::{NodeMetrics, RequestKind};
 pub use operations::{BlobOperation, FileOperation};

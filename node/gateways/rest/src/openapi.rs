@@ -16,7 +16,7 @@ use axum::http::Method;
 use axum::routing::{MethodFilter, on};
 use axum::{Extension, Json, Router};
 use futures::future::{BoxFuture, FutureExt};
-use meridian_http_api::ErrorBody;
+use meridian_admin_api::ErrorBody;
 use utoipa::openapi::path::{Operation, Parameter, ParameterIn};
 use utoipa::openapi::request_body::RequestBody;
 use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityScheme};

@@ -12,6 +12,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use meridian_admin_api::Readiness;
 use meridian_boxed::boxed;
 use meridian_env::net::TcpListener;
 use meridian_http_api::{Caller, S3Handler, refuse};
@@ -31,7 +32,7 @@ use unread::end_with_unread_body;
 
 use crate::admin::history::History;
 use crate::admin::status::HealthWatch;
-use crate::admin::{self, AdminKeys, AdminState, NodeView, Readiness, SIGV4_SERVICE};
+use crate::admin::{self, AdminKeys, AdminState, NodeView, SIGV4_SERVICE};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
 use crate::console::{self, ConsoleState, PublicAddresses, isolate, respond_to_s3, uri_for_s3};
 use crate::files;

@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::DifferenceListing;
 use meridian_replication::{Link, Source, reason_of, take_deletes};
 use meridian_types::{FileGeneration, NeedleKey, VolumeId};
 use meridian_volume::{NeedleSum, VOLUME_HEADER_SIZE};
@@ -22,7 +23,7 @@ use meridian_wire::call;
 use meridian_wire::comparison::{CompareNeedlesReply, CompareNeedlesRequest};
 use tokio::time::Instant;
 
-use crate::comparison::{Comparisons, DifferenceListing};
+use crate::comparison::Comparisons;
 use crate::needle_objects::fid_prefix;
 
 /// A part that differs is divided into this many parts.

@@ -12,40 +12,21 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use meridian_admin_api::UnreadableObject;
 use meridian_index::{ChunkRef, ObjectChunks, VersionId, object_chunks, query};
 use meridian_object::ForeignChunks;
 use meridian_replication::REPORT_DEADLINE;
 use meridian_topology::FileCensus;
 use meridian_types::{NeedleKey, PartitionId, VolumeId};
 use meridian_volume::{NeedleLists, VolumeLayout, VolumeStates};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use crate::comparison::Comparisons;
 use crate::layouts::check_remote;
 
-/// The maximum number of versions that a node lists. The check ends when it has found that many.
-pub const UNREADABLE_LISTED_MAX: usize = 1000;
 /// The number of rows that are read from one view of the partition.
 const PAGE_ROWS_MAX: usize = 1000;
 const KEEPERS_LISTED_MAX: usize = 8;
-
-/// A version of an object whose bytes can't be read. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
-pub struct UnreadableObject {
-    pub bucket: String,
-    pub key: String,
-    /// `None` for an object that was written without versioning.
-    pub version_id: Option<String>,
-    /// The volume of the first chunk that can't be read.
-    pub volume: u32,
-    pub reason: String,
-    /// For a replaced or deleted version, the snapshots, forks and window that keep it. At most eight.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub kept_by: Vec<String>,
-}
 
 /// For each volume in a remote, the keys of the segments that are missing or damaged.
 pub(crate) struct CheckedTiers(BTreeMap<VolumeId, Vec<Range<NeedleKey>>>);

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::{ComparisonRun, DifferenceListing, UNREADABLE_LISTED_MAX};
 use meridian_env::disk::{read_file, replace_file};
 use meridian_env::local_disk;
 use meridian_index::{Comparison, ComparisonReply, CopyPhase, Correction, Difference, IndexMachine, queries};
@@ -25,8 +26,8 @@ use meridian_wire::comparison::{CompareRowsRequest, CorrectRowsRequest};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
+use crate::comparison::Comparisons;
 use crate::comparison::service::correct_rows;
-use crate::comparison::{ComparisonRun, Comparisons, DifferenceListing, UNREADABLE_LISTED_MAX};
 
 /// The longest time between two checks for due work.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);

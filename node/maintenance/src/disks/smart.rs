@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::SmartReport;
 use meridian_volume::DiskStatus;
 use meridian_workers::{WorkError, Workers};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::ToSchema;
 
 use super::Disks;
 
@@ -19,45 +18,27 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum depth of partitions and mapped devices above a drive.
 const LAYERS_MAX: usize = 8;
 
-/// The health of a drive. A figure is absent if the drive does not report it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct SmartReport {
-    pub device: String,
-    pub serial_number: Option<String>,
-    /// The drive has failed its own assessment.
-    pub predicts_failure: bool,
-    /// The used share of the rated endurance. It may exceed 100.
-    pub wear_percent: Option<u64>,
-    /// Reallocated and pending sectors, grown defects, or media errors.
-    pub defects: Option<u64>,
-    pub temperature_celsius: Option<i64>,
-    /// When `smartctl` ran, in seconds since the Unix epoch.
-    pub checked_unix_seconds: Option<u64>,
-}
-
-impl SmartReport {
-    /// `None` if `smartctl` could not assess the drive.
-    fn parse(device: String, output: &[u8]) -> Option<Self> {
-        let json: Value = serde_json::from_slice(output).ok()?;
-        let nvme = &json["nvme_smart_health_information_log"];
-        let attributes = || json["ata_smart_attributes"]["table"].as_array().into_iter().flatten();
-        // The normalised values of these attributes fall from 100 to 0. Their numbers differ between vendors.
-        let life = ["Wear_Leveling_Count", "Media_Wearout_Indicator", "SSD_Life_Left", "Percent_Lifetime_Remain"];
-        let life_left = attributes().find(|it| life.iter().any(|name| it["name"] == *name));
-        let used = [&nvme["percentage_used"], &json["scsi_percentage_used_endurance_indicator"]];
-        let sectors = attributes().filter(|it| it["id"] == 5 || it["id"] == 197).map(|it| &it["raw"]["value"]);
-        let defects = sectors.chain([&nvme["media_errors"], &json["scsi_grown_defect_list"]]);
-        let wear_percent = used.into_iter().find_map(Value::as_u64);
-        Some(Self {
-            device,
-            serial_number: json["serial_number"].as_str().map(str::to_owned),
-            predicts_failure: !json["smart_status"]["passed"].as_bool()?,
-            wear_percent: wear_percent.or_else(|| Some(100u64.saturating_sub(life_left?["value"].as_u64()?))),
-            defects: defects.filter_map(Value::as_u64).reduce(u64::saturating_add),
-            temperature_celsius: json["temperature"]["current"].as_i64(),
-            checked_unix_seconds: json["local_time"]["time_t"].as_u64(),
-        })
-    }
+/// `None` if `smartctl` could not assess the drive.
+fn parse_report(device: String, output: &[u8]) -> Option<SmartReport> {
+    let json: Value = serde_json::from_slice(output).ok()?;
+    let nvme = &json["nvme_smart_health_information_log"];
+    let attributes = || json["ata_smart_attributes"]["table"].as_array().into_iter().flatten();
+    // The normalised values of these attributes fall from 100 to 0. Their numbers differ between vendors.
+    let life = ["Wear_Leveling_Count", "Media_Wearout_Indicator", "SSD_Life_Left", "Percent_Lifetime_Remain"];
+    let life_left = attributes().find(|it| life.iter().any(|name| it["name"] == *name));
+    let used = [&nvme["percentage_used"], &json["scsi_percentage_used_endurance_indicator"]];
+    let sectors = attributes().filter(|it| it["id"] == 5 || it["id"] == 197).map(|it| &it["raw"]["value"]);
+    let defects = sectors.chain([&nvme["media_errors"], &json["scsi_grown_defect_list"]]);
+    let wear_percent = used.into_iter().find_map(Value::as_u64);
+    Some(SmartReport {
+        device,
+        serial_number: json["serial_number"].as_str().map(str::to_owned),
+        predicts_failure: !json["smart_status"]["passed"].as_bool()?,
+        wear_percent: wear_percent.or_else(|| Some(100u64.saturating_sub(life_left?["value"].as_u64()?))),
+        defects: defects.filter_map(Value::as_u64).reduce(u64::saturating_add),
+        temperature_celsius: json["temperature"]["current"].as_i64(),
+        checked_unix_seconds: json["local_time"]["time_t"].as_u64(),
+    })
 }
 
 /// The name of the drive below a block device, which is given as its directory in sysfs. `None` for a RAID.
@@ -81,7 +62,7 @@ fn report_of(disk: &DiskStatus, directory: &Path) -> Option<SmartReport> {
     let in_sysfs = |number| format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
     let device = disk.device.clone().or_else(|| drive_of(in_sysfs(disk.device_number?).into()))?;
     let output = std::fs::read(directory.join(format!("{device}.json"))).ok()?;
-    SmartReport::parse(device, &output)
+    parse_report(device, &output)
 }
 
 fn check(disks: &Disks, directory: &Path) -> Result<(), WorkError> {
@@ -117,7 +98,7 @@ mod tests {
     fn reports_of_nvme_ata_and_scsi_drives_are_understood() {
         let parse = |mut output: Value, passed: Option<bool>| {
             output["smart_status"] = json!({ "passed": passed });
-            let report = SmartReport::parse("sdb".to_owned(), output.to_string().as_bytes())?;
+            let report = parse_report("sdb".to_owned(), output.to_string().as_bytes())?;
             Some((report.predicts_failure, report.wear_percent, report.defects))
         };
         let nvme = json!({ "nvme_smart_health_information_log": { "percentage_used": 104, "media_errors": 2 } });

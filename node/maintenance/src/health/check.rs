@@ -1,36 +1,6 @@
 //! A health check: one thing that is wrong, with a stable id. No I/O.
 
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// It needs attention within a working day.
-    Warning,
-    /// It needs attention now.
-    Error,
-}
-
-/// Field names are part of the API. Times are in milliseconds since the Unix epoch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Check {
-    /// The name of a `CheckKind`. Another datacenter may run a release that has more.
-    pub id: String,
-    pub severity: Severity,
-    /// The datacenter that has found it.
-    pub datacenter: String,
-    /// A node, disk, bucket, link or service. Empty if it is the whole datacenter.
-    pub subject: String,
-    /// What is wrong, and what is at risk.
-    pub text: String,
-    pub next_step: String,
-    /// `None` until it has lasted for some seconds.
-    pub since_unix_ms: Option<u64>,
-    pub muted_until_unix_ms: Option<u64>,
-    /// For a datacenter that does not respond: the age of its last report, in milliseconds.
-    pub age_ms: Option<u64>,
-}
+use meridian_admin_api::{Check, Severity};
 
 macro_rules! kinds {
     ($($kind:ident $id:literal $severity:ident $section:literal,)*) => {
@@ -126,17 +96,6 @@ impl CheckKind {
             muted_until_unix_ms: None,
             age_ms: None,
         }
-    }
-}
-
-impl Check {
-    /// Whether the two are about the same thing, whatever their texts.
-    pub fn is_same(&self, other: &Self) -> bool {
-        (&self.id, &self.subject) == (&other.id, &other.subject)
-    }
-
-    pub fn is_muted(&self) -> bool {
-        self.muted_until_unix_ms.is_some()
     }
 }
 

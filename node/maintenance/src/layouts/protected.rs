@@ -104,7 +104,7 @@ impl Conversions {
         let mut lines = Vec::new();
         for class in &meta.classes().unwrap_or_default().0 {
             lines.extend(class.settings.new_remotes(now_ms, self.protected_move_ms).map(|(remote, end_ms)| {
-                let (name, left) = (&class.name, meridian_replication::short_duration(end_ms - now_ms));
+                let (name, left) = (&class.name, meridian_types::short_duration(end_ms - now_ms));
                 format!(
                     "NEW TIER: in {left}, class {name} may move locked objects and history to the remote {remote}, \
                      and keep no other copy. If you did not set that: meridian class set {name} --layout none"

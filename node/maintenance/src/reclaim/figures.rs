@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_index::{ReclaimName, Reclaimable};
-use meridian_replication::{Local, Peers, Stable, short_duration};
+use meridian_replication::{Local, Peers, Stable};
 use meridian_replicator::StableTimes;
-use meridian_types::PartitionId;
+use meridian_types::{PartitionId, short_duration};
 use parking_lot::Mutex;
 
 /// If stable-data is further behind than this, the status reports that lag as the reason why rows wait.

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::VerificationRun;
 use meridian_env::disk::{read_file, replace_file};
 use meridian_env::local_disk;
 use meridian_replicas::Replicas;
@@ -25,8 +26,8 @@ use tokio::time::Instant;
 
 use crate::layouts::check_remote;
 use crate::needle_objects::fid_prefix;
+use crate::scrub::Scrub;
 use crate::scrub::mirror_repair::repair_mirror;
-use crate::scrub::{Scrub, VerificationRun};
 
 /// The longest time that the worker sleeps between two checks for work. There is work if the round is due to read more
 /// bytes, or if any read has found damage.

@@ -1,27 +1,14 @@
 //! Disables and enables users and accounts (docs/design/security.md#disabling).
 
+use meridian_admin_api::Revived;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Rights};
 use meridian_index::{AccessKey, MemberKind, Standing, UserChange, UserRow};
 use meridian_rows::ObjectError;
 use meridian_types::{PartitionId, Stamp};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::accounts::Accounts;
 use crate::providers::Provider;
-
-/// The credentials that work again after a user is enabled. Field names are part of the API.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct Revived {
-    /// Access keys of the user, or of the users of the account.
-    pub keys: Vec<String>,
-    /// The names of roles of the account.
-    pub roles: Vec<String>,
-    /// The URLs of identity providers of the account.
-    pub providers: Vec<String>,
-}
 
 /// The disablings that apply to a user: its own, and that of its account.
 #[derive(Debug, Clone, Default)]

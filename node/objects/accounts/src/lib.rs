@@ -19,14 +19,14 @@ mod sign_on;
 mod user;
 
 pub use accounts::{Accounts, SignOnConfig};
-pub use disabling::{Revived, Standings};
+pub use disabling::Standings;
 pub use identity::{ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, policy_arn};
 pub use identity::{CONDITION_TAG, SignOnError};
 pub use ldap::LdapConfig;
 pub use managed_policies::{MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, managed_policy};
 pub use member::NewMember;
 pub use oidc::{AuthorizationCode, WebToken};
-pub use providers::{ClaimMapping, Provider, ProviderSettings};
+pub use providers::Provider;
 pub use quota::Quota;
 pub use reseal::keys_under;
 pub use session::{SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf, SourceKey};

@@ -14,6 +14,7 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
 use jsonwebtoken::{DecodingKey, Validation};
+use meridian_admin_api::ProviderSettings;
 use meridian_authorities::{Authorities, with_thumbprints};
 use meridian_env::Cache;
 use meridian_s3_client::HttpClient;
@@ -24,7 +25,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
 use crate::identity::SignOnError;
-use crate::providers::{ProviderSettings, is_protected};
+use crate::providers::is_protected;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 /// The keys are fetched again after this time, so that a withdrawn key stops working.

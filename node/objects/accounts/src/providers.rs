@@ -1,48 +1,13 @@
 //! The settings of an OpenID Connect provider. They are stored as JSON in the provider's row of the catalog.
 
 use http::Uri;
+use meridian_admin_api::ProviderSettings;
 use meridian_index::{MemberKind, UserRow};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The limits of IAM.
 const TEXT_LENGTH_MAX: usize = 255;
 const CLIENTS_MAX: usize = 100;
 const THUMBPRINTS_MAX: usize = 5;
-
-/// Field names are stored, and part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ProviderSettings {
-    /// The issuer: the claim `iss` of its tokens.
-    pub url: String,
-    /// The claim `aud` of a token must contain one of these.
-    pub client_ids: Vec<String>,
-    /// The SHA-1, in hex, of certificates that are trusted for the provider besides the CAs.
-    #[serde(default)]
-    pub thumbprints: Vec<String>,
-    /// With it, a token gives rights without a role.
-    #[serde(default)]
-    pub mapping: Option<ClaimMapping>,
-}
-
-/// How the claims of a token become rights. Field names are stored, and part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct ClaimMapping {
-    /// The claim with the names of groups.
-    pub groups_claim: Option<String>,
-    /// The claim with the names of managed policies.
-    pub policy_claim: Option<String>,
-    /// The claim that names the user in logs and policies. Default: `sub`.
-    pub name_claim: Option<String>,
-    /// The members of this group administer the cluster.
-    pub admin_group: Option<String>,
-    /// The client with which the console signs users in. It has no secret.
-    pub console_client: Option<String>,
-    /// The scopes that the console requests besides `openid`.
-    pub scopes: Vec<String>,
-}
 
 /// A provider that an account trusts.
 #[derive(Debug, Clone)]
@@ -63,41 +28,33 @@ impl Provider {
     }
 }
 
-impl ProviderSettings {
-    /// The URL without its scheme, as in ARNs and condition keys.
-    pub fn name(&self) -> &str {
-        self.url.split_once("://").map_or(&*self.url, |(_, rest)| rest)
+/// Returns the argument that is wrong, and why.
+pub(crate) fn check_provider(
+    settings: &ProviderSettings,
+    is_of_administrator: bool,
+) -> Result<(), (&'static str, &'static str)> {
+    let is_text = |text: &String| (1..=TEXT_LENGTH_MAX).contains(&text.len());
+    if !is_text(&settings.url) || settings.url.contains(['?', '#', '@']) || !is_protected(&settings.url) {
+        return Err(("url", "use https://HOST/PATH without a query; http works only with a loopback address"));
     }
-
-    pub fn is_issuer(&self, url: &str) -> bool {
-        self.url.trim_end_matches('/') == url.trim_end_matches('/')
+    if settings.client_ids.len() > CLIENTS_MAX || !settings.client_ids.iter().all(is_text) {
+        return Err(("client_ids", "give at most 100, of 1 to 255 characters"));
     }
-
-    /// Returns the argument that is wrong, and why.
-    pub(crate) fn check(&self, is_of_administrator: bool) -> Result<(), (&'static str, &'static str)> {
-        let is_text = |text: &String| (1..=TEXT_LENGTH_MAX).contains(&text.len());
-        if !is_text(&self.url) || self.url.contains(['?', '#', '@']) || !is_protected(&self.url) {
-            return Err(("url", "use https://HOST/PATH without a query; http works only with a loopback address"));
-        }
-        if self.client_ids.len() > CLIENTS_MAX || !self.client_ids.iter().all(is_text) {
-            return Err(("client_ids", "give at most 100, of 1 to 255 characters"));
-        }
-        let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if self.thumbprints.len() > THUMBPRINTS_MAX || !self.thumbprints.iter().all(is_thumbprint) {
-            return Err(("thumbprints", "give at most 5, of 40 hex digits"));
-        }
-        let Some(mapping) = &self.mapping else { return Ok(()) };
-        if mapping.groups_claim.is_none() && mapping.policy_claim.is_none() {
-            return Err(("mapping", "name a claim for groups or for policies, or no user could get any rights"));
-        }
-        if mapping.admin_group.is_some() && (mapping.groups_claim.is_none() || !is_of_administrator) {
-            return Err(("admin_group", "it needs a claim for groups, and the administrator's account"));
-        }
-        if mapping.console_client.as_ref().is_some_and(|client| !self.client_ids.contains(client)) {
-            return Err(("console_client", "it must be one of the client ids"));
-        }
-        Ok(())
+    let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if settings.thumbprints.len() > THUMBPRINTS_MAX || !settings.thumbprints.iter().all(is_thumbprint) {
+        return Err(("thumbprints", "give at most 5, of 40 hex digits"));
     }
+    let Some(mapping) = &settings.mapping else { return Ok(()) };
+    if mapping.groups_claim.is_none() && mapping.policy_claim.is_none() {
+        return Err(("mapping", "name a claim for groups or for policies, or no user could get any rights"));
+    }
+    if mapping.admin_group.is_some() && (mapping.groups_claim.is_none() || !is_of_administrator) {
+        return Err(("admin_group", "it needs a claim for groups, and the administrator's account"));
+    }
+    if mapping.console_client.as_ref().is_some_and(|client| !settings.client_ids.contains(client)) {
+        return Err(("console_client", "it must be one of the client ids"));
+    }
+    Ok(())
 }
 
 /// Whether a network between this node and the address can't read or change the traffic.
@@ -132,6 +89,6 @@ mod tests {
         );
         let settings: ProviderSettings = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&settings).unwrap(), text);
-        assert!(settings.check(true).is_ok() && settings.check(false).is_err());
+        assert!(check_provider(&settings, true).is_ok() && check_provider(&settings, false).is_err());
     }
 }

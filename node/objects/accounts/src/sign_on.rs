@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_admin_api::{ClaimMapping, ProviderSettings};
 use meridian_boxed::boxed;
 use meridian_index::query::Group;
 use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
@@ -19,7 +20,7 @@ use crate::identity::{CONDITION_TAG, Identity, Members, SignOnError, documents_o
 use crate::managed_policies::{MANAGED_ARN, managed_policy};
 use crate::member::NewMember;
 use crate::oidc::{self, AuthorizationCode, WebToken};
-use crate::providers::{ClaimMapping, Provider, ProviderSettings};
+use crate::providers::{Provider, check_provider};
 use crate::session::SessionOf;
 
 /// For each account, as in IAM.
@@ -76,7 +77,7 @@ impl Accounts {
     ) -> Result<(), ObjectError> {
         let wrong =
             |(argument, reason): (_, &str)| ObjectError::InvalidArgument { argument, reason: reason.to_owned() };
-        settings.check(account == self.administrator().id).map_err(wrong)?;
+        check_provider(&settings, account == self.administrator().id).map_err(wrong)?;
         let (mut own, name) = (self.providers().await?, settings.name().to_owned());
         own.retain(|it| it.row.account() == account);
         let refused = |refusal| Err(ObjectError::UserRefused { name: name.clone(), refusal });

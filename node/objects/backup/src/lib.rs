@@ -22,11 +22,11 @@ mod transfer;
 mod worker;
 
 pub use expiries::ExpiryCheck;
-pub use listed_keys::{BackupKey, BackupKeyPage, backup_keys};
-pub use restore::{RestoredPage, restore_page};
+pub use listed_keys::backup_keys;
+pub use restore::restore_page;
 pub use settings::drives::Drive;
 pub use settings::{
-    Backup, BackupRequest, BackupUses, Destination, acknowledge_misses, add_backup, allow_backup, allowed_destinations,
-    backups, destination, remove_backup, set_backup_rules, verify_backups,
+    Backup, BackupUses, Destination, acknowledge_misses, add_backup, allow_backup, allowed_destinations, backups,
+    destination, remove_backup, set_backup_rules, verify_backups,
 };
 pub use worker::{BackupJobs, start};

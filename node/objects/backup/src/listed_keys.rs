@@ -1,34 +1,17 @@
 //! Lists the keys that the backups of a bucket have not stored under their own names.
 
+use meridian_admin_api::{BackupKey, BackupKeyPage};
 use meridian_boxed::boxed;
 use meridian_index::{BackupState, query};
 use meridian_jobs::runs_here;
 use meridian_object::Objects;
 use meridian_rows::ObjectError;
 use meridian_types::{BucketName, ObjectKey, PartitionId};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::settings::backups;
 
 const PAGE_MAX: usize = 1000;
 const STATES: [BackupState; 4] = [BackupState::Missed, BackupState::Failed, BackupState::Skipped, BackupState::Escaped];
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct BackupKeyPage {
-    pub keys: Vec<BackupKey>,
-    /// Set if more keys may follow. A key that fails again meanwhile may be listed twice.
-    pub next: Option<String>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct BackupKey {
-    pub key: String,
-    pub to: String,
-    /// `missed`, `failed`, `skipped` or `escaped`.
-    pub state: String,
-    pub reason: String,
-}
 
 /// Up to 1,000 keys of the backups that this datacenter runs.
 ///

@@ -2,9 +2,8 @@
 //!
 //! Invariant: no object of the bucket is replaced, so a restore can be repeated.
 
-use crate::Destination;
-use crate::format::{LOST, Mark, attributes_of, key_of, part_sizes};
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_admin_api::RestoredPage;
 use meridian_index::{Condition, query};
 use meridian_object::{
     BucketRow, ByteStream, ChosenPart, CompleteRequest, CreateUploadRequest, ObjectError, Objects, PutPartRequest,
@@ -14,40 +13,15 @@ use meridian_remote::RemoteError;
 use meridian_remote::object_store::list::PaginatedListOptions;
 use meridian_remote::object_store::{GetOptions, GetRange, ObjectMeta};
 use meridian_types::ObjectKey;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
+use crate::Destination;
 use crate::decision::There;
 use crate::destination::{Failure, Opened};
+use crate::format::{LOST, Mark, attributes_of, key_of, part_sizes};
 
 /// The most objects of one page, and how many of them are copied at once.
 const PAGE_MAX: usize = 256;
 const COPIES_MAX: usize = 16;
-
-/// What was done with one page. Field names are part of the interface.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct RestoredPage {
-    pub restored: u64,
-    pub restored_bytes: u64,
-    /// Keys that the bucket has already. They are left alone.
-    pub existing: u64,
-    /// Objects that no backup has written. They are left out.
-    pub foreign: u64,
-    /// Each is a key and a reason.
-    pub failures: Vec<String>,
-    /// Set if more may follow.
-    pub next: Option<String>,
-}
-
-impl RestoredPage {
-    pub fn add(&mut self, other: Self) {
-        self.restored += other.restored;
-        self.restored_bytes += other.restored_bytes;
-        self.existing += other.existing;
-        self.foreign += other.foreign;
-        self.failures.extend(other.failures);
-    }
-}
 
 struct Restoring<'r> {
     objects: &'r Objects,

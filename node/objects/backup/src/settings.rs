@@ -8,6 +8,7 @@ pub(crate) mod drives;
 use std::fmt;
 
 use async_trait::async_trait;
+use meridian_admin_api::BackupRequest;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{BackupScope, BucketRow, DocumentKind, RemoteLocation, SettingChange, VersionMode};
@@ -16,7 +17,6 @@ use meridian_remote::object_store::path::Path;
 use meridian_rows::ObjectError;
 use meridian_types::{BucketName, DatacenterId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The most backups of a bucket, and the most allowed destinations.
 const BACKUPS_MAX: usize = 8;
@@ -57,20 +57,6 @@ pub struct Destination {
     pub bucket: Option<String>,
     /// Without a slash at either end.
     pub prefix: String,
-}
-
-/// A new or changed backup. Field names are part of the interface.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct BackupRequest {
-    /// `REMOTE[/BUCKET[/PREFIX]]`.
-    pub to: String,
-    /// Only keys that begin with this.
-    pub prefix: String,
-    /// Whether the deletes of keys are passed on. Expiries and the deletes of versions never are.
-    pub deletes: bool,
-    /// Whether to replace older remote objects that no backup of this bucket has written.
-    pub overwrites: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use meridian_admin_api::JobReport;
 use meridian_index::{BackupBacklog, BackupProgress, BackupState, BucketRow, all_backup_progress, queries, query};
-use meridian_jobs::{Dispatch, JobKind, JobReport, dispatch, runner_of, runs_here};
+use meridian_jobs::{Dispatch, JobKind, dispatch, runner_of, runs_here};
 use meridian_object::Objects;
 use meridian_replicator::CursorVector;
 use meridian_rows::ObjectError;
@@ -164,7 +165,7 @@ impl JobKind for BackupJobs {
         let (rows, mut jobs) = (objects.rows(), Vec::new());
         for (bucket, backup) in with_backups(buckets) {
             let runner = runner_of(rows, backup.datacenter, &bucket);
-            let mut job = JobReport::new(&bucket, Some(rows.name_of(runner)), "continuous");
+            let mut job = JobReport::new(&bucket.name, Some(rows.name_of(runner)), "continuous");
             if runner == rows.datacenter() {
                 let asked =
                     vec![query::BacklogOfBackup { scope: backup.scope(&bucket, runner) }; rows.partitions().into()];

@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use meridian_admin_api::DriveUsage;
 use meridian_backup::Drive;
 use meridian_boxed::boxed;
 use meridian_env::Cache;
@@ -32,7 +33,6 @@ use tokio::time::Instant;
 
 use self::bytes::{DriveBytes, Fill};
 use self::store::{DriveStore, Found};
-use self::workers::DriveUsage;
 
 /// For this long after a comparison with the remote, a node trusts a row.
 const TRUST: Duration = Duration::from_secs(10);

@@ -5,5 +5,4 @@
 
 mod drives;
 
-pub use drives::workers::DriveUsage;
 pub use drives::{DriveState, Drives};

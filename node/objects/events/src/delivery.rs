@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use meridian_admin_api::EventRule;
 use meridian_index::{BucketRow, EventMove, EventPage, EventTarget, IndexError, ObjectEvent, queries};
-use meridian_object::EventRule;
+use meridian_object::{events_begin, wants_event};
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::{DeliveryEffect, DeliveryEvent, DeliveryProgress, EventDelivery, OriginCursor};
 use meridian_types::{DatacenterId, PartitionId, Timestamp};
@@ -134,7 +135,7 @@ impl Delivery {
             if let Some((_, progress)) = known {
                 return Ok(progress);
             }
-            let start = meridian_index::events_since(&view, self.own, self.rule.begins())?;
+            let start = meridian_index::events_since(&view, self.own, events_begin(&self.rule))?;
             DeliveryProgress::starting(start)
         };
         self.commit(progress).await?; // from now on the log keeps all later entries
@@ -150,7 +151,7 @@ impl Delivery {
         let (view, own) = (self.meta.local_view(self.partition)?, self.own);
         let (bucket, rule) = (self.bucket.id, self.rule.clone());
         let reading = meridian_env::spawn_blocking(move || {
-            let wanted = |event: &ObjectEvent| event.bucket == bucket && rule.wants(event);
+            let wanted = |event: &ObjectEvent| event.bucket == bucket && wants_event(rule, event);
             meridian_index::events_behind(&view, own, after, events_max, &wanted)
         });
         Ok(reading.await??)

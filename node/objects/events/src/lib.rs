@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `meridian_index` reads events from a partition's replication log, `meridian_replicator::EventDelivery` decides what
-//! is sent when, and `meridian_object::EventRule` describes which events a bucket's owner wants. This crate connects
+//! is sent when, and `meridian_admin_api::EventRule` describes which events a bucket's owner wants. This crate connects
 //! these three parts with the network. `watch` streams events to a client, and `audit` sends the audit trail.
 //!
 //! Invariants: an event is sent at least once by the datacenter that accepted the write, and the events of a key are
@@ -24,7 +24,7 @@ mod webhook;
 mod worker;
 
 pub use audit::{Audit, AuditConfig, AuditEntry, AuditError, AuditRecord, AuditTarget};
-pub use report::{RuleReport, WebhookFigures};
+pub use report::WebhookFigures;
 pub use watch::{EventsMissed, Watch};
 pub use webhook::{SecretHeader, WebhookConfig, WebhookError};
 pub use worker::{Events, EventsConfig, EventsError};

@@ -7,29 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meridian_index::EventTarget;
 use meridian_types::{PartitionId, Timestamp};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// The state of one event rule in this datacenter. Field names are part of the interface.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RuleReport {
-    pub bucket: String,
-    pub rule: String,
-    pub webhook: String,
-    /// Events that the webhook has not accepted yet.
-    pub waiting: u64,
-    /// True if counting stopped at a limit, so that the real backlog is longer than `waiting`.
-    pub is_longer: bool,
-    /// The time of the oldest pending event.
-    pub oldest_unix_ms: Option<u64>,
-    pub accepted: u64,
-    /// Events that were skipped because the webhook refused them.
-    pub refused: u64,
-    /// Log entries that were removed before they were read, because the webhook was too far behind.
-    pub missed: u64,
-    /// Why the last request to the webhook failed. Set only if this node sent that request.
-    pub problem: Option<String>,
-}
 
 /// Metrics of one webhook, for the partitions that this node leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_admin_api::EventRule;
 use meridian_index::{BucketRow, ChangePage, query};
-use meridian_object::{EventRule, Objects, event_name};
+use meridian_object::{Objects, event_name, wants_event};
 use meridian_partitions::MetaError;
 use meridian_replicator::CursorVector;
 use meridian_types::PartitionId;
@@ -67,7 +68,7 @@ impl Watch {
                 return Err(EventsMissed);
             }
             self.positions.insert(partition, page.through);
-            events.extend(page.events.into_iter().filter(|event| self.rule.wants(event)));
+            events.extend(page.events.into_iter().filter(|event| wants_event(&self.rule, event)));
             is_longer |= page.is_longer;
         }
         events.sort_by_key(|event| event.stamp);

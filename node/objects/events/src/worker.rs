@@ -16,9 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use meridian_admin_api::{EventRule, RuleReport};
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, EventMove, EventTarget, IndexError, queries, query};
-use meridian_object::{EventRule, event_rules};
+use meridian_object::{backlog_query, event_rules};
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::CursorVector;
 use meridian_types::{DatacenterId, PartitionId, Sequence, Timestamp};
@@ -28,7 +29,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::delivery::{Delivery, DeliveryError};
-use crate::report::{Figures, RuleReport, WebhookFigures};
+use crate::report::{Figures, WebhookFigures};
 use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 
 /// How often partitions with rules are checked for new log entries. This polling delays an event by at most one
@@ -180,7 +181,8 @@ impl Events {
         rules: Arc<Rules>,
     ) -> Result<Vec<(EventTarget, RuleReport)>, EventsError> {
         let own = self.inner.config.datacenter;
-        let backlogs: Vec<_> = rules.iter().map(|(target, (_, rule))| rule.backlog(own, target.clone())).collect();
+        let backlogs: Vec<_> =
+            rules.iter().map(|(target, (_, rule))| backlog_query(rule, own, target.clone())).collect();
         let backlogs = self.inner.meta.query(partition, backlogs).await?;
         let mut found = Vec::new();
         for (target, (progress, backlog)) in rules.keys().zip(backlogs) {

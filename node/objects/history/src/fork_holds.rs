@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::try_join_all;
+use meridian_admin_api::JobReport;
 use meridian_env::Backoff;
 use meridian_index::query::{self, Query, Which};
 use meridian_index::{
@@ -16,7 +17,7 @@ use meridian_index::{
     HoldKind, HoldRow, ListQuery, Moment, Operation, Outcome, Refusal, SettingChange, SettingName, VersionKind,
     VersionListQuery,
 };
-use meridian_jobs::{JobKind, JobReport, leads_catalog, runner_of, runs_here};
+use meridian_jobs::{JobKind, leads_catalog, runner_of, runs_here};
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, RefusalCode, index_error, refusal, unexpected};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp};
@@ -266,7 +267,7 @@ impl JobKind for ForkJobs {
                 ForkState::Independent => return None,
             };
             let runner = runner_of(objects.rows(), given_to(row), row);
-            Some(JobReport::new(row, Some(objects.rows().name_of(runner)), state))
+            Some(JobReport::new(&row.name, Some(objects.rows().name_of(runner)), state))
         };
         Ok(buckets.iter().filter_map(report).collect())
     }

@@ -19,13 +19,10 @@ use meridian_workers::Workers;
 pub use fork_holds::ForkJobs;
 pub use history::History;
 pub use history::forks::NewFork;
-pub use history::held_space::{ActivityStep, BucketHistory, EndingWindow, HistorySpace, HoldInfo, SnapshotSchedule};
 pub use history::moments::{Past, compact_time, parse_time};
 pub use history::schedules::ScheduleJobs;
-pub use restores::diff::{DiffEntry, DiffObject, DiffPage};
-pub use restores::report::{RestoreFailure, RestoreReport, RestoreState};
+pub use restores::Restores;
 pub use restores::worker::RestoreJobs;
-pub use restores::{RestoreRequest, Restores};
 
 /// Connects history to the object layer, and starts its workers. Call it once, before the first request.
 pub fn start(objects: &Objects, control: Control, workers: &Workers) {

@@ -7,6 +7,7 @@ mod key;
 pub(crate) mod report;
 pub(crate) mod worker;
 
+use meridian_admin_api::{RestoreReport, RestoreRequest};
 use meridian_boxed::boxed;
 use meridian_index::{
     BucketRow, Capability, HoldId, HoldKind, HoldRow, Operation, Outcome, Refusal, RestoreJob, RestoreOperation,
@@ -15,10 +16,7 @@ use meridian_index::{
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, RefusalCode, require, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use self::report::RestoreReport;
 use crate::history::History;
 use crate::history::moments::{Past, compact_time};
 
@@ -32,29 +30,6 @@ const CHANGES_MAX: usize = 32;
 pub struct Restores {
     objects: Objects,
     history: History,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = BucketRestoreRequest)]
-pub struct RestoreRequest {
-    /// The name of a snapshot, or a time.
-    pub to: String,
-    /// Only keys that begin with this.
-    #[serde(default)]
-    pub prefix: String,
-    /// Accept a snapshot that omits writes.
-    #[serde(default)]
-    pub allow_incomplete: bool,
-    /// Take no snapshot of the present.
-    #[serde(default)]
-    pub no_snapshot: bool,
-    /// If the same request was done within a day and is not acknowledged, report it instead of restoring again.
-    #[serde(default)]
-    pub resume: bool,
-    /// For a deleted bucket, the name of the new one. The default is its own name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub into: Option<String>,
 }
 
 impl Restores {
@@ -380,7 +355,7 @@ impl Restores {
     }
 
     fn shown(&self, job: RestoreJob) -> RestoreReport {
-        RestoreReport::new(job, self.objects.region().to_string(), self.objects.now_unix_ms())
+        report::report_of(job, self.objects.region().to_string(), self.objects.now_unix_ms())
     }
 }
 

@@ -15,7 +15,9 @@
 //! - A pass removes a limited number of objects (`REMOVALS_MAX`), because a faulty source may omit objects from its
 //!   listing. After a pass has exceeded that limit, further removals need an operator's confirmation.
 
-use crate::link::{Amount, ImportLink, ImportProgress};
+use meridian_admin_api::Amount;
+
+use crate::link::{ImportLink, ImportProgress};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
 
 /// The pause between two passes is the duration of the last pass divided by `PAUSE_SHARE`, within these bounds.

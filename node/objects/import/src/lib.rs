@@ -44,7 +44,7 @@ pub mod versions;
 mod worker;
 
 pub use imports::Imports;
-pub use link::{Amount, ImportFailure, ImportLink};
+pub use link::ImportLink;
 pub use minio::{MinioError, MinioGroup, MinioIam, MinioKey, MinioUser, bucket_quotas, minio_bucket_policy};
-pub use report::{BucketReport, ChangeRequest, ImportJobs, ImportReport, ImportState, StartBucket, StartRequest};
+pub use report::ImportJobs;
 pub use source::{Source, SourceError, SourcePage};

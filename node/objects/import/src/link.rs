@@ -6,9 +6,9 @@
 //! Invariants: the importing node never changes the link, except to remove it at the end of the import. Unknown fields
 //! are ignored, and new fields have defaults, so that different releases of Meridian can read each other's documents.
 
+use meridian_admin_api::{Amount, ImportFailure};
 use meridian_types::DatacenterId;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The maximum number of errors that are stored with their keys. Further errors are only counted.
 pub const ERRORS_KEPT_MAX: usize = 20;
@@ -77,27 +77,6 @@ impl ImportLink {
             expected: Amount::default(),
         }
     }
-}
-
-/// Counts of versions and bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Amount {
-    pub versions: u64,
-    pub bytes: u64,
-}
-
-impl Amount {
-    pub fn add(&mut self, bytes: u64) {
-        self.versions += 1;
-        self.bytes += bytes;
-    }
-}
-
-/// Why a version could not be imported.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ImportFailure {
-    pub key: String,
-    pub reason: String,
 }
 
 /// The progress of a bucket's import.

@@ -9,129 +9,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use meridian_admin_api::{
+    Amount, BucketReport, ChangeRequest, ImportReport, ImportState, JobReport, StartBucket, StartRequest,
+};
 use meridian_boxed::boxed;
 use meridian_index::BucketRow;
-use meridian_jobs::{JobKind, JobReport, runner_of};
+use meridian_jobs::{JobKind, runner_of};
 use meridian_object::{DocumentKind, ObjectError, Objects, SettingChange};
 use meridian_types::BucketName;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::imports::{Imports, progress_of};
-use crate::link::{Amount, ImportFailure, ImportLink, ImportProgress};
+use crate::link::{ImportLink, ImportProgress};
 use crate::source::Source;
 use crate::worker::NODES_LAG_MAX;
 use crate::{document, versions};
-
-/// An import with all of its buckets.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ImportReport {
-    pub name: String,
-    /// The endpoint of the source; empty when the import has ended.
-    pub source: String,
-    pub state: ImportState,
-    /// How far the import is behind: every change at the source that is older than this many milliseconds has been
-    /// imported. `None` before the first complete pass.
-    pub behind_ms: Option<u64>,
-    pub objects: u64,
-    pub objects_left: u64,
-    pub bytes_left: u64,
-    /// Bytes per second.
-    pub rate: u64,
-    /// The remaining time at the present rate; `None` if it is not known.
-    pub left_ms: Option<u64>,
-    /// The number of failures, summed over all buckets. For each bucket, this counts the running pass, or the last pass
-    /// if no pass is running. Failed operations are retried.
-    pub errors: u64,
-    /// Versions that can't be imported.
-    pub skipped: u64,
-    /// Objects for which the source reports no checksum.
-    pub unverified: u64,
-    /// Clients no longer use the source.
-    pub cut_over: bool,
-    pub buckets: Vec<BucketReport>,
-}
-
-/// The states of an import, from the least to the most advanced. An import has the state of its least advanced bucket.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum ImportState {
-    /// The source does not respond, or an operator has to decide something.
-    Blocked,
-    Paused,
-    /// The first pass runs.
-    #[default]
-    Copying,
-    /// A pass has completed, and the import follows changes at the source.
-    Following,
-    /// After the cut-over: the import looks for the last changes.
-    Ending,
-    Finished,
-}
-
-/// The import of one bucket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct BucketReport {
-    pub bucket: String,
-    pub state: ImportState,
-    /// Complete passes over the source.
-    pub passes: u64,
-    /// The number of the pass that `meridian import verify` waits for.
-    pub pass_wanted: u64,
-    /// The number of changes that the last complete pass made; 0 if the bucket and its source were equal.
-    pub last_changes: u64,
-    pub last_errors: u64,
-    /// The numbers of versions that were imported, removed, and written back to the source.
-    pub imported: u64,
-    pub removed: u64,
-    pub written_back: u64,
-    /// Why the import is blocked; empty if it is not.
-    pub problem: String,
-    pub failures: Vec<ImportFailure>,
-}
-
-/// A new import.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)] // not `Debug`: it contains a secret
-pub struct StartRequest {
-    pub name: String,
-    pub endpoint: String,
-    pub region: String,
-    pub access_key: String,
-    pub secret_key: String,
-    pub ca_pem: Option<String>,
-    pub buckets: Vec<StartBucket>,
-    /// The bandwidth limit for each bucket; 0 means no limit.
-    pub bytes_per_second: u64,
-    pub write_back: bool,
-}
-
-/// A bucket of a new import. The bucket already exists here.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct StartBucket {
-    pub name: String,
-    /// `BUCKET[/PREFIX]` at the source. Default: `name`.
-    #[serde(default)]
-    pub source: Option<String>,
-    /// The number of versions and bytes that a listing of the bucket at the source has found.
-    #[serde(default)]
-    pub expected: Amount,
-}
-
-/// An operator's change to an import. Only the fields that are set take effect.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct ChangeRequest {
-    pub paused: Option<bool>,
-    pub cut_over: Option<bool>,
-    /// The next pass removes all versions that were deleted at the source. The usual limit on the number of such
-    /// removals does not apply to that pass.
-    pub accept_deletes: bool,
-    pub bytes_per_second: Option<u64>,
-    /// A further pass begins at once.
-    pub verify: bool,
-    /// The import ends at once, without contacting the source. Objects that are not imported yet are abandoned.
-    pub without_source: bool,
-}
 
 /// How long `start` waits for the S3 gateway of every node to learn of the import. A timeout is harmless: the import
 /// worker also waits for the gateways before it copies anything, and that wait has no time limit.
@@ -303,7 +194,7 @@ impl Imports {
                 behind_ms: Some(0),
                 ..ImportReport::default()
             });
-            report.add(row.name.as_str(), link.as_ref(), progress, now_ms);
+            add_bucket(report, row.name.as_str(), link.as_ref(), progress, now_ms);
         }
         Ok(reports.into_values().collect())
     }
@@ -325,65 +216,69 @@ fn state_of(link: Option<&ImportLink>, progress: &ImportProgress) -> ImportState
     }
 }
 
-impl ImportReport {
-    fn add(&mut self, bucket: &str, link: Option<&ImportLink>, progress: ImportProgress, now_ms: u64) {
-        let state = state_of(link, &progress);
-        let total = match link {
-            Some(link) if progress.passes == 0 => link.expected,
-            _ => progress.total,
+fn add_bucket(
+    report: &mut ImportReport,
+    bucket: &str,
+    link: Option<&ImportLink>,
+    progress: ImportProgress,
+    now_ms: u64,
+) {
+    let state = state_of(link, &progress);
+    let total = match link {
+        Some(link) if progress.passes == 0 => link.expected,
+        _ => progress.total,
+    };
+    let is_running = progress.began_ms > 0 || progress.passes == 0;
+    let (versions, bytes) = (total.versions.max(progress.seen.versions), total.bytes.max(progress.seen.bytes));
+    report.objects += versions;
+    if is_running && state != ImportState::Finished {
+        // Objects that the running pass has not seen yet were imported by the previous pass, if there was one.
+        let done = match progress.passes {
+            0 => Amount {
+                versions: progress.here.versions + progress.in_page.versions,
+                bytes: progress.here.bytes + progress.in_page.bytes,
+            },
+            _ => Amount {
+                versions: versions - progress.seen.versions + progress.here.versions,
+                bytes: bytes - progress.seen.bytes + progress.here.bytes,
+            },
         };
-        let is_running = progress.began_ms > 0 || progress.passes == 0;
-        let (versions, bytes) = (total.versions.max(progress.seen.versions), total.bytes.max(progress.seen.bytes));
-        self.objects += versions;
-        if is_running && state != ImportState::Finished {
-            // Objects that the running pass has not seen yet were imported by the previous pass, if there was one.
-            let done = match progress.passes {
-                0 => Amount {
-                    versions: progress.here.versions + progress.in_page.versions,
-                    bytes: progress.here.bytes + progress.in_page.bytes,
-                },
-                _ => Amount {
-                    versions: versions - progress.seen.versions + progress.here.versions,
-                    bytes: bytes - progress.seen.bytes + progress.here.bytes,
-                },
-            };
-            self.objects_left += versions.saturating_sub(done.versions);
-            self.bytes_left += bytes.saturating_sub(done.bytes);
-        }
-        let behind_ms = match state {
-            ImportState::Finished => Some(0),
-            _ if progress.complete_ms == 0 => None,
-            _ => Some(now_ms.saturating_sub(progress.complete_ms)),
-        };
-        self.behind_ms = self.behind_ms.zip(behind_ms).map(|(one, other)| one.max(other));
-        self.state = self.state.min(state);
-        if let Some(link) = link {
-            self.source.clone_from(&link.endpoint);
-            self.cut_over |= link.cut_over;
-        }
-        self.rate += if progress.began_ms > 0 { progress.rate } else { 0 };
-        self.errors += if progress.began_ms > 0 { progress.errors } else { progress.last_errors };
-        self.left_ms = match (self.bytes_left, self.rate) {
-            (0, _) if self.objects_left == 0 => Some(0),
-            (_, 0) => None,
-            (bytes, rate) => Some(bytes.saturating_mul(1000) / rate),
-        };
-        self.skipped += progress.skipped;
-        self.unverified += progress.unverified;
-        self.buckets.push(BucketReport {
-            bucket: bucket.to_owned(),
-            state,
-            passes: progress.passes,
-            pass_wanted: link.map_or(0, |link| link.pass_wanted),
-            last_changes: progress.last_changes,
-            last_errors: progress.last_errors,
-            imported: progress.imported.versions,
-            removed: progress.removed,
-            written_back: progress.written_back,
-            problem: progress.problem,
-            failures: progress.failures,
-        });
+        report.objects_left += versions.saturating_sub(done.versions);
+        report.bytes_left += bytes.saturating_sub(done.bytes);
     }
+    let behind_ms = match state {
+        ImportState::Finished => Some(0),
+        _ if progress.complete_ms == 0 => None,
+        _ => Some(now_ms.saturating_sub(progress.complete_ms)),
+    };
+    report.behind_ms = report.behind_ms.zip(behind_ms).map(|(one, other)| one.max(other));
+    report.state = report.state.min(state);
+    if let Some(link) = link {
+        report.source.clone_from(&link.endpoint);
+        report.cut_over |= link.cut_over;
+    }
+    report.rate += if progress.began_ms > 0 { progress.rate } else { 0 };
+    report.errors += if progress.began_ms > 0 { progress.errors } else { progress.last_errors };
+    report.left_ms = match (report.bytes_left, report.rate) {
+        (0, _) if report.objects_left == 0 => Some(0),
+        (_, 0) => None,
+        (bytes, rate) => Some(bytes.saturating_mul(1000) / rate),
+    };
+    report.skipped += progress.skipped;
+    report.unverified += progress.unverified;
+    report.buckets.push(BucketReport {
+        bucket: bucket.to_owned(),
+        state,
+        passes: progress.passes,
+        pass_wanted: link.map_or(0, |link| link.pass_wanted),
+        last_changes: progress.last_changes,
+        last_errors: progress.last_errors,
+        imported: progress.imported.versions,
+        removed: progress.removed,
+        written_back: progress.written_back,
+        problem: progress.problem,
+        failures: progress.failures,
+    });
 }
 
 /// `None` if the bucket was never imported. The link is missing once the import has ended.
@@ -411,9 +306,9 @@ impl JobKind for ImportJobs {
             let given = link.as_ref().map(|link| link.datacenter).or(progress.datacenter);
             let runner = given.map(|given| objects.rows().name_of(runner_of(objects.rows(), given, row)));
             let mut it = ImportReport::default();
-            it.add(row.name.as_str(), link.as_ref(), progress, objects.now_unix_ms());
+            add_bucket(&mut it, row.name.as_str(), link.as_ref(), progress, objects.now_unix_ms());
             for bucket in it.buckets.into_iter().filter(|bucket| bucket.state != ImportState::Finished) {
-                let job = JobReport::new(row, runner.clone(), format!("{:?}", bucket.state));
+                let job = JobReport::new(&row.name, runner.clone(), format!("{:?}", bucket.state));
                 let problem = Some(bucket.problem).filter(|text| !text.is_empty());
                 jobs.push(JobReport {
                     done: Some(bucket.imported),
@@ -444,7 +339,7 @@ mod tests {
 
     fn report(link: Option<&ImportLink>, progress: ImportProgress) -> ImportReport {
         let mut report = ImportReport { state: ImportState::Finished, behind_ms: Some(0), ..ImportReport::default() };
-        report.add("b", link, progress, 10_000);
+        add_bucket(&mut report, "b", link, progress, 10_000);
         report
     }
 
@@ -469,7 +364,13 @@ mod tests {
         let mut all = report(None, finished);
         assert_eq!((all.state, all.behind_ms, all.objects_left), (ImportState::Finished, Some(0), 0));
         let paused = ImportLink { paused: true, ..link() };
-        all.add("c", Some(&paused), ImportProgress { passes: 1, complete_ms: 9_000, ..Default::default() }, 10_000);
+        add_bucket(
+            &mut all,
+            "c",
+            Some(&paused),
+            ImportProgress { passes: 1, complete_ms: 9_000, ..Default::default() },
+            10_000,
+        );
         assert_eq!((all.state, all.behind_ms, all.buckets.len()), (ImportState::Paused, Some(1_000), 2));
     }
 }

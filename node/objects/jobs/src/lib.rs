@@ -11,6 +11,6 @@ mod runner;
 mod turns;
 
 pub use dispatch::{Dispatch, dispatch};
-pub use report::{JobKind, JobReport, Jobs};
+pub use report::{JobKind, Jobs};
 pub use runner::{job_runner, leads_catalog, led_partitions, runner_of, runs_here};
 pub use turns::{Turns, by_account};

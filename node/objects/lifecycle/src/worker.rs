@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
+use meridian_admin_api::JobReport;
 use meridian_backup::ExpiryCheck;
 use meridian_control::Control;
 use meridian_index::{
     BucketRow, ChunkRef, DocumentKind, ListedVersion, ObjectOperation, ObjectOutcome, Outcome, SettingName,
     UploadOperation, UploadOutcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
-use meridian_jobs::{JobKind, JobReport, Turns, by_account, led_partitions};
+use meridian_jobs::{JobKind, Turns, by_account, led_partitions};
 use meridian_object::{ListRequest, Objects};
 use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, meta_error, on_blocking_thread};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Planted, Timestamp};
@@ -493,7 +494,7 @@ impl JobKind for LifecycleJobs {
     async fn list(&self, _: &Objects, buckets: &[BucketRow]) -> Result<Vec<JobReport>, ObjectError> {
         let has_work = |row: &&BucketRow| row.settings.document(DocumentKind::Lifecycle).is_some() || has_expiring(row);
         let state = |row: &BucketRow| if row.kind().traits().expires_objects { "periodic" } else { "suspended" };
-        Ok(buckets.iter().filter(has_work).map(|row| JobReport::new(row, None, state(row))).collect())
+        Ok(buckets.iter().filter(has_work).map(|row| JobReport::new(&row.name, None, state(row))).collect())
     }
 
     async fn cancel(&self, _: &Objects, _: &BucketRow) -> Result<(), ObjectError> {

@@ -52,7 +52,7 @@ pub struct Buckets {
 /// A part of `ObjectsConfig`.
 pub(crate) struct BucketsConfig {
     pub cluster: String,
-    pub owner_limits: crate::OwnerLimits,
+    pub owner_limits: meridian_admin_api::OwnerLimits,
     pub cluster_keys: ClusterKeys,
     pub webhooks: Webhooks,
 }
@@ -64,7 +64,7 @@ struct Node {
     webhooks: Webhooks,
     cache: BucketCache,
     /// For the buckets that have none of their own.
-    owner_limits: crate::OwnerLimits,
+    owner_limits: meridian_admin_api::OwnerLimits,
     retainer: OnceLock<Arc<dyn Retainer>>,
     /// The rows of `bucket_or_past` for names with a moment.
     past_cache: BucketCache,

@@ -21,8 +21,9 @@ mod quotas;
 
 pub use acks::{AckTurn, Acks};
 pub use buckets::classes::{CLASSES_MAX, TransitionTarget};
-pub use buckets::duplicates::Duplicates;
-pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, Webhooks, event_name, event_rules};
+pub use buckets::event_rules::{
+    EVENT_RULES_MAX, Webhooks, backlog_query, event_name, event_rules, events_begin, wants_event,
+};
 pub use buckets::limits::UsageReport;
 pub use buckets::past_names::check_new_name;
 pub use buckets::remotes::RemoteStores;
@@ -32,7 +33,7 @@ pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use buckets::{Buckets, CreateBucketOutcome};
 pub use checksum::{BodyFinish, Hasher, computed_checksum};
 pub use encryption::bucket_default::{DefaultEncryption, DefaultMethod};
-pub use encryption::kms::{EveryKey, KMS_KEYS_MAX, Kms, KmsKey, KmsKeys};
+pub use encryption::kms::{EveryKey, KMS_KEYS_MAX, Kms, KmsKeys};
 pub use encryption::transit::TransitConfig;
 pub use encryption::{CustomerKey, MANAGED_KEY_ID, NewEncryption, RequestedEncryption, invalid_request, key_name};
 pub use objects::base::{Base, BaseBytes, VersionRef};
@@ -59,16 +60,16 @@ pub use objects::upload::{
 pub use objects::upload_list::{ListPartsRequest, ListUploadsRequest, PartInfo, PartsPage, UploadInfo, UploadsPage};
 pub use objects::version::{ListVersionsRequest, VersionInfo, VersionsPage, with_default_lock};
 pub use objects::{Objects, ObjectsConfig};
-pub use owner_limits::OwnerLimits;
+pub use owner_limits::{EnforcedLimits, own_limits};
 pub use precondition::{EtagMatch, Preconditions, RangeSpec};
 pub use quotas::Quotas;
 
 // Gateways need not depend on the lower crates for the types that requests and responses contain.
 pub use meridian_accounts::{
-    ADMINISTRATOR, Accounts, AuthorizationCode, CONDITION_TAG, ClaimMapping, ExplainedUser, Identity, KeyHolder,
-    LdapConfig, MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, NewKey, NewMember, NewUser, PlainKey, Provider,
-    ProviderSettings, Quota, Revived, SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf,
-    SignOnConfig, SignOnError, SignedOn, SourceKey, Standings, WebToken, managed_policy, new_account_id, policy_arn,
+    ADMINISTRATOR, Accounts, AuthorizationCode, CONDITION_TAG, ExplainedUser, Identity, KeyHolder, LdapConfig,
+    MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, NewKey, NewMember, NewUser, PlainKey, Provider, Quota,
+    SESSION_MS_MAX, Session, SessionClaims, SessionError, SessionHolder, SessionOf, SignOnConfig, SignOnError,
+    SignedOn, SourceKey, Standings, WebToken, managed_policy, new_account_id, policy_arn,
 };
 pub use meridian_chunks::{ByteStream, CopyError, ForeignChunks, ForeignError, Spool, StreamError};
 pub use meridian_index::{

@@ -53,7 +53,7 @@ pub struct ObjectsConfig {
     /// The id of the cluster.
     pub cluster: String,
     /// For the buckets that have none of their own.
-    pub owner_limits: crate::OwnerLimits,
+    pub owner_limits: meridian_admin_api::OwnerLimits,
     pub datacenter: DatacenterId,
     /// The number of partitions P, at least 1.
     pub partitions: u16,

@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 
 use futures::future::{join_all, try_join_all};
+use meridian_admin_api::{RestoreReport, RestoreState};
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_history::{History, NewFork, Past, RestoreReport, RestoreState, Restores};
+use meridian_history::{History, NewFork, Past, Restores};
 use meridian_index::{
     Attributes, BucketOperation, BucketOutcome, BucketRow, BucketSettings, Condition, DESCRIPTOR_KEY, DocumentKind,
     Draft, HoldRow, ListQuery, ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, RESCUE_PREFIX, Refusal,

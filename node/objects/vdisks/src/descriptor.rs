@@ -8,10 +8,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_admin_api::{AttachVdisk, BLOCK_SIZE, DISK_SIZE_MAX, DetachVdisk, IMPORTER};
 use meridian_index::{HoldId, Moment};
 use meridian_object::{ObjectError, RefusalCode};
 use meridian_types::{DatacenterId, Timestamp};
-use meridian_vdisk_api::{AttachVdisk, BLOCK_SIZE, DISK_SIZE_MAX, DetachVdisk, IMPORTER};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

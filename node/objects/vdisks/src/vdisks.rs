@@ -8,12 +8,12 @@ mod snapshots;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_admin_api::{RecoveryPoint, Vdisk, VdiskState};
 use meridian_boxed::boxed;
 use meridian_history::{History, Past};
 use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
 use meridian_object::{Buckets, ObjectError, Objects, RefusalCode, VdiskBucket};
 use meridian_types::{DatacenterId, PartitionId, Timestamp, VolumeId};
-use meridian_vdisk_api::{RecoveryPoint, Vdisk, VdiskState};
 
 use crate::buckets::{VdiskBuckets, VdiskDescriptor};
 use crate::descriptor::{Descriptor, Origin, Source, State, conflict, decode, encode};

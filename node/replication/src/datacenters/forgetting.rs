@@ -17,17 +17,18 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::try_join_all;
+use meridian_admin_api::{
+    DepartureProgress, DepartureRequest, FallBackPage, LostWriteListing, LostWritePage, OlderVersion,
+};
 use meridian_index::{
     DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostPage, LostVersion, LostWriteRow, ObjectOutcome,
     Operation, Outcome, Refusal, VersionSummary, query,
 };
 use meridian_replicator::{Difference, OriginCursor};
 use meridian_types::{DatacenterId, Incarnation, PartitionId, Remnant, Timestamp, VolumeId};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
-use crate::datacenters::{Datacenters, LostHistory};
+use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
 use crate::peers::REPORT_DEADLINE;
 
@@ -47,107 +48,6 @@ const WRITES_IN_PAGE: usize = 1000;
 const FROZEN_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of fall-backs that are proposed concurrently.
 const FALL_BACKS_AT_ONCE: usize = 64;
-
-/// The request for one step of removing or forgetting the datacenter `name`. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DepartureRequest {
-    pub name: String,
-    /// The value of `next` from the previous page.
-    #[serde(default)]
-    pub after: Option<String>,
-    /// Only reports what would happen.
-    #[serde(default)]
-    pub dry_run: bool,
-    /// All datacenters that are declared lost together, including `name`. Every member that is not in this list must
-    /// confirm that `name` is unreachable. The list is empty for a planned removal (`dc remove`).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub also_lost: Vec<String>,
-    /// Lists the lost writes that the responding datacenter has already reverted, instead of searching for lost writes.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reverted: bool,
-    /// Lists the versions that can't be read because too few segments remain, instead of searching for lost writes.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub undecodable: bool,
-    /// Lists the snapshots, forks and windows that include lost writes, instead of the writes.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub history: bool,
-}
-
-impl DepartureRequest {
-    /// The request for one datacenter, starting at the first page.
-    pub fn of(name: &str) -> Self {
-        Self { name: name.to_owned(), ..Self::default() }
-    }
-}
-
-/// The progress of the survivors. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DepartureProgress {
-    pub name: String,
-    /// `member`, `leaving`, `lost` or `forgotten`.
-    pub state: String,
-    /// What the next step waits for; empty if that step can run now.
-    pub waits_for: Vec<String>,
-    /// The survivors have every write that the datacenter acknowledged up to this time, in milliseconds since the Unix
-    /// epoch. Some later writes may be lost without a trace.
-    pub known_until_ms: u64,
-    /// The number of log entries that the lost datacenter had reported, but that no survivor received. It may have
-    /// written more entries after its last report.
-    pub unknown_writes: u64,
-    /// Bytes of the lost datacenter's volumes that survive on a single disk only.
-    pub bytes_on_one_disk: u64,
-    /// Buckets whose home is the datacenter `name`. They accept no writes until they get another home.
-    pub homes: Vec<String>,
-    /// The virtual disks that it owns. The admin API adds them to a dry run and to the last step.
-    pub vdisks: Vec<String>,
-}
-
-/// A lost write: no survivor has all of its bytes. It is one line in the list that `meridian dc forget` produces.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LostWriteListing {
-    pub bucket: String,
-    pub key: String,
-    /// `null`, or the id of the version.
-    pub version: String,
-    pub size: u64,
-    pub etag: String,
-    /// The datacenter that accepted the write. `written_ms` is the time of the write, in milliseconds since the Unix
-    /// epoch.
-    pub written_in: String,
-    pub written_ms: u64,
-    /// What clients find in place of the lost write: an older version, or nothing.
-    pub now: Option<OlderVersion>,
-    /// Too few of its segments remain. It is not reverted, and can be read again if segments return.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub kept: bool,
-}
-
-/// The version that a key falls back to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct OlderVersion {
-    pub size: u64,
-    pub etag: String,
-    pub written_ms: u64,
-}
-
-/// A page of lost writes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LostWritePage {
-    pub writes: Vec<LostWriteListing>,
-    /// A hold may be on several pages, whose counts add up.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<LostHistory>,
-    /// The value to pass as `after` in the next request; `None` on the last page.
-    pub next: Option<String>,
-}
-
-/// The result of one page of fall-backs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct FallBackPage {
-    pub replaced: u64,
-    pub next: Option<String>,
-}
 
 /// A position in the search for lost writes: a partition, and the last row that was read in it.
 #[derive(Debug, Clone, PartialEq, Eq)]

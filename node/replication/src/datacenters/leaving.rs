@@ -13,44 +13,17 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use meridian_admin_api::{LeaveRequest, LeavingDatacenter};
 use meridian_index::DatacenterState;
-use meridian_types::DatacenterId;
+use meridian_types::{DatacenterId, short_bytes};
 use meridian_wire::call;
 use meridian_wire::replication::DatacentersRequest;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
-use crate::human_format::short_bytes;
 
 /// How long the last step of a removal waits for the reports to agree with those that the command has seen.
 const HANDOVER_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
-
-/// A datacenter that leaves. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LeavingDatacenter {
-    pub name: String,
-    pub state: String,
-    /// The number of writes that no other datacenter has yet. `bytes_left` counts the bytes that are not copied yet.
-    pub writes_left: u64,
-    pub bytes_left: u64,
-    /// Bytes that the leaving datacenter still mirrors for other datacenters, including forgotten ones.
-    pub mirrored_bytes: u64,
-    /// What the removal waits for, as text; empty when everything is stored elsewhere.
-    pub waits_for: Vec<String>,
-}
-
-/// A request to start or cancel the departure of a datacenter.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LeaveRequest {
-    pub name: String,
-    #[serde(default)]
-    pub cancel: bool,
-    #[serde(default)]
-    pub dry_run: bool,
-}
 
 impl Datacenters {
     /// Marks a datacenter as leaving, or cancels that. A repeated call returns the progress.

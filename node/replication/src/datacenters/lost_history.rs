@@ -8,31 +8,18 @@
 
 use std::collections::BTreeMap;
 
+use meridian_admin_api::{DepartureRequest, LostHistory, LostWritePage};
 use meridian_index::{
     DatacenterState, HoldChange, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Operation, Outcome, Refusal, query,
 };
 use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
+use super::Datacenters;
 use super::forgetting::{PAGE_TIME, Place, ROWS_IN_STEP};
-use super::{Datacenters, DepartureRequest, LostWritePage};
 use crate::error::ReplicationError;
 
 pub(super) const READ: &str = "read a partition";
-
-/// A snapshot, fork or window that includes lost writes. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct LostHistory {
-    pub bucket: String,
-    /// Such as `snapshot monday`, `fork test` or `window`.
-    pub hold: String,
-    /// How many of its objects can't be read.
-    pub objects: u64,
-    /// It may include writes that no survivor knows, so all its reads fail.
-    pub unknown_writes: bool,
-}
 
 impl Datacenters {
     /// Marks the holds of `lost` that reach beyond the surviving logs, and keeps the recovery points of its disks.

@@ -6,31 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use meridian_admin_api::TierStatus;
 use meridian_control::LayoutChange;
 use meridian_index::{DatacenterState, queries};
 use meridian_types::{Coding, DatacenterId, Layout, LayoutId, PartitionId, Planted, Timestamp, VolumeId};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{DEADLINE, LayoutExchange, Request, SharedLayouts};
 use crate::local::Local;
-
-/// What the volumes of all datacenters have in one remote, as the responding datacenter knows it. Field names are part
-/// of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct TierStatus {
-    pub remote: String,
-    pub volumes: u64,
-    pub stored_bytes: u64,
-    /// An upper bound for the bytes that can't be read without the remote.
-    pub only_there_bytes: u64,
-    /// The segments that were found to be missing or damaged.
-    pub damaged_segments: u64,
-    /// The bytes that are no longer used, and wait for their deletion.
-    pub retired_bytes: u64,
-    /// The part of `retired_bytes` that waits for `meridian remote confirm-deletes`.
-    pub unconfirmed_bytes: u64,
-}
 
 /// When a datacenter was last declared lost or forgotten, or zero.
 ///

@@ -7,83 +7,14 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use meridian_admin_api::{CopyListing, NodeListing, VolumeListing};
 use meridian_control::{NodeInfo, NodeRecord, NodeState, VolumeRecord, VolumeState};
 use meridian_types::{NodeId, VolumeId};
 use meridian_wire::replication::{MirrorCopy, MirrorsReply, MirrorsRequest};
 use meridian_wire::{call, fields};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::nodes::Nodes;
-
-/// One volume of the queried datacenter. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct VolumeListing {
-    pub volume: u32,
-    pub code: String,
-    /// The name of its storage class.
-    pub class: String,
-    /// `creating`, `open`, `sealing`, `sealed` or `dropped`.
-    pub state: String,
-    pub epoch: u32,
-    /// `length` is the length of the file on the primary, the node that orders the volume's appends. It is `None` until
-    /// the primary has reported it. `committed` is the final length if the volume is sealed, and otherwise equals
-    /// `length`.
-    pub length: Option<u64>,
-    pub committed: Option<u64>,
-    /// The time to live of the volume's blobs, and the time at which the last blob expires. Both are `None` if the
-    /// blobs do not expire.
-    pub ttl_ms: Option<u64>,
-    pub expires_unix_ms: Option<u64>,
-    /// How its bytes are stored: `files`, an erasure code such as `4+2`, or one such as `5+4 across`. A conversion that
-    /// is not finished adds ` -> ` and the next layout.
-    pub layout: String,
-    pub copies: Vec<CopyListing>,
-}
-
-/// One copy of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct CopyListing {
-    pub datacenter: String,
-    pub rack: Option<String>,
-    pub node: Option<String>,
-    /// `primary`, `secondary` or `mirror`.
-    pub role: String,
-    pub length: Option<u64>,
-    /// The bytes of live objects in the copy, and the disk space that the copy's file occupies.
-    pub live_bytes: Option<u64>,
-    pub occupied_bytes: Option<u64>,
-    /// Whether gossip considers the copy's node alive. `None` if the copy is in an unreachable datacenter.
-    pub live: Option<bool>,
-}
-
-/// One node of the queried datacenter. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NodeListing {
-    pub id: u32,
-    pub name: String,
-    pub rack: String,
-    pub s3: String,
-    pub rest: String,
-    pub boot_counter: u64,
-    /// `live` or `silent`.
-    pub gossip: String,
-    /// The node gets no new volumes.
-    pub draining: bool,
-    /// One of `joining` (added but never started), `member`, `leaving` (its data is being moved away) and `removed`.
-    pub state: String,
-    /// Bytes of all volumes on the node.
-    pub bytes: u64,
-    /// `replicas` counts this datacenter's volumes that have a replica on the node. `primaries` counts the volumes of
-    /// which the node is the primary. `mirrors` counts the mirrors that the node stores for other datacenters.
-    pub replicas: u64,
-    pub primaries: u64,
-    pub mirrors: u64,
-    /// The number of partitions that the node leads, including the catalog. The count shows the raft leaders as the
-    /// queried node currently knows them.
-    pub leads: u64,
-}
 
 impl Nodes {
     fn class_name(&self, code: meridian_types::ReplicaCode) -> String {

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use meridian_admin_api::StableStatus;
 use meridian_index::{queries, query};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
 use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Timestamp};
@@ -22,8 +23,6 @@ use meridian_wire::call;
 use meridian_wire::replication::{StatusReply, StatusRequest};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::error::reason_of;
 use crate::local::Local;
@@ -41,20 +40,6 @@ const REPORT_AHEAD_MS_MAX: u64 = 60_000;
 /// The maximum number of commands for one partition in one round. The remaining work waits for the next round, so that
 /// writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
-
-/// The stable times, up to which every member has every write, as raw timestamps. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct StableStatus {
-    pub stable_meta: u64,
-    pub stable_data: u64,
-    /// Tombstones at or below this timestamp are deleted.
-    pub settled: u64,
-    /// The source and the destination of the slowest link. This link is the reason why the oldest tombstone is still
-    /// kept.
-    pub held_by: Option<(String, String)>,
-    /// Tombstones in the partitions of this node.
-    pub tombstones: u64,
-}
 
 /// The stable times and the feature level of the cluster, as far as this node knows.
 pub struct Stable {

@@ -18,13 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use meridian_admin_api::{OriginPoint, WaitFailure, WaitReport, WaitRequest};
 use meridian_index::FALL_BACK_DATACENTER;
 use meridian_types::{CausalToken, DatacenterId, Timestamp};
 use meridian_wire::call;
 use meridian_wire::replication::{AwaitRequest, CloseRequest};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
@@ -47,43 +46,6 @@ pub(crate) const NOT_CLOSED: tonic::Code = tonic::Code::Aborted;
 
 /// The pause before the next request to a datacenter that did not respond to the last one.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct WaitRequest {
-    /// `now`, or a session's token.
-    pub until: String,
-    /// Names of the datacenters that must have the writes.
-    pub destinations: Vec<String>,
-    /// Names of the origins; empty for all members.
-    #[serde(default)]
-    pub from: Vec<String>,
-    pub timeout_ms: u64,
-}
-
-/// The result of a wait. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct WaitReport {
-    pub met: bool,
-    pub waited_ms: u64,
-    pub origins: Vec<OriginPoint>,
-    /// The links that did not catch up in time.
-    pub failures: Vec<WaitFailure>,
-}
-
-/// "Now" at one origin.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct OriginPoint {
-    pub origin: String,
-    pub timestamp: u64,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct WaitFailure {
-    pub from: String,
-    pub to: String,
-    pub reason: String,
-}
 
 /// Waits for writes to arrive in this or another datacenter.
 pub struct Waits {

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use meridian_control::{ControlError, NodeReport};
 use meridian_index::DatacenterState;
 use meridian_replicator::{HoldReason, StreamState, WatermarkHold};
-use meridian_types::{DatacenterId, PartitionId, Timestamp};
+use meridian_types::{DatacenterId, PartitionId, Timestamp, short_bytes, short_duration};
 use meridian_wire::call;
 use meridian_wire::fields::detail;
 use meridian_wire::replication::{AwaitReply, AwaitRequest, LinkState};
@@ -23,7 +23,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::human_format::{short_bytes, short_duration};
 use crate::local::Local;
 use crate::peers::{LaneState, Peers, Source, SourceFacts};
 use crate::progress::rates::{PerSecond, Rates, Totals};

@@ -2,86 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_admin_api::{RebuildListing, RebuildProgress};
 use meridian_control::{RebuildStage, VolumeRecord, VolumeState};
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::fields;
 use meridian_wire::replication::{MissingVolumes, RebuildStatus as RebuildMessage, StatusReply};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use crate::human_format::{short_bytes, short_duration};
 use crate::report::Reporter;
 
-/// The progress of a rebuild. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RebuildProgress {
-    /// When the datacenter was bootstrapped again, in milliseconds since the Unix epoch. The value is 0 if the
-    /// datacenter has lost a disk and has sent no report since then. In that case it is not yet known whether a rebuild
-    /// is needed.
-    pub since_ms: u64,
-    /// The datacenter has registered its volumes again. Until then, the amount of missing data is unknown.
-    pub volumes_known: bool,
-    /// All metadata is back.
-    pub metadata_complete: bool,
-    /// The number of bytes of the datacenter's own volumes that exist only in other datacenters.
-    pub missing_bytes: u64,
-    /// What the rebuild waits for, such as an unreachable datacenter. Empty while the rebuild makes progress.
-    pub waits_for: String,
-}
-
-/// A datacenter that is being rebuilt. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RebuildListing {
-    pub datacenter: String,
-    #[serde(flatten)]
-    pub progress: RebuildProgress,
-    /// What has happened, what is missing and what to do.
-    pub text: String,
-}
-
-impl RebuildProgress {
-    /// Reads the progress from a datacenter's own report.
-    pub(crate) fn of(status: &RebuildMessage) -> Self {
-        Self {
-            since_ms: if status.began == 0 { 0 } else { Timestamp::from_raw(status.began).unix_ms() },
-            volumes_known: status.volumes_known,
-            metadata_complete: status.metadata_complete,
-            missing_bytes: status.missing.iter().map(|volumes| volumes.bytes).sum(),
-            waits_for: fields::detail(&status.waits_for),
-        }
-    }
-
-    /// What has happened to `datacenter`, what is at risk and what to do, in one sentence.
-    pub fn text(&self, datacenter: &str, now_ms: u64) -> String {
-        if self.since_ms == 0 {
-            return format!(
-                "{datacenter} lost a disk, and has not yet reported which data remains: start all of its nodes; until \
-                 then the other datacenters must keep their disks"
-            );
-        }
-        let since = short_duration(now_ms.saturating_sub(self.since_ms));
-        let state = match (self.volumes_known, self.metadata_complete) {
-            (false, _) => "it is asking the other datacenters which volumes it had".to_owned(),
-            (true, false) => {
-                format!("copying metadata and {} of its volumes from the others", short_bytes(self.missing_bytes))
-            }
-            (true, true) => format!("copying {} of its volumes from the others", short_bytes(self.missing_bytes)),
-        };
-        let next = match self.waits_for.as_str() {
-            "" => format!(
-                "no action is needed except to keep the other datacenters running; afterwards \
-                 `meridian dc lost-writes {datacenter}` lists the writes whose bytes were lost"
-            ),
-            reason => format!("waiting: {reason}"),
-        };
-        format!("{datacenter} lost all of its disks, and has been rebuilding for {since}: {state}; {next}")
+/// Reads the progress from a datacenter's own report.
+pub(crate) fn rebuild_progress_of(status: &RebuildMessage) -> RebuildProgress {
+    RebuildProgress {
+        since_ms: if status.began == 0 { 0 } else { Timestamp::from_raw(status.began).unix_ms() },
+        volumes_known: status.volumes_known,
+        metadata_complete: status.metadata_complete,
+        missing_bytes: status.missing.iter().map(|volumes| volumes.bytes).sum(),
+        waits_for: fields::detail(&status.waits_for),
     }
 }
 
 impl Reporter {
     /// The rebuild of this datacenter after a loss of all disks, as far as this node knows; `None` when there is none.
     pub fn rebuild_progress(&self) -> Option<RebuildProgress> {
-        self.rebuild_status().as_ref().map(RebuildProgress::of)
+        self.rebuild_status().as_ref().map(rebuild_progress_of)
     }
 
     /// All datacenters that are being rebuilt, according to their last reports.
@@ -93,7 +36,7 @@ impl Reporter {
         let all = self.rebuild_status().map(|status| (self.local.own(), status)).into_iter().chain(others);
         let now_ms = self.local.clock.wall().unix_ms();
         let listing = |(id, status): (DatacenterId, RebuildMessage)| {
-            let (datacenter, progress) = (self.peers.name_of(id), RebuildProgress::of(&status));
+            let (datacenter, progress) = (self.peers.name_of(id), rebuild_progress_of(&status));
             RebuildListing { text: progress.text(&datacenter, now_ms), datacenter, progress }
         };
         all.map(listing).collect()
@@ -178,7 +121,7 @@ mod tests {
     #[test]
     fn the_progress_text_says_what_happened_and_what_to_do() {
         let now_ms = 1_800_000_060_000;
-        let text = |status: &RebuildMessage| RebuildProgress::of(status).text("dc-a", now_ms);
+        let text = |status: &RebuildMessage| rebuild_progress_of(status).text("dc-a", now_ms);
         let first = text(&status(false, false, &[]));
         assert!(first.starts_with("dc-a lost all of its disks") && first.contains("which volumes it had"), "{first}");
         let copying = text(&status(true, true, &[(&[2], 1 << 30), (&[2, 3], 1 << 30)]));

@@ -12,13 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use meridian_admin_api::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, WrittenAt};
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 use meridian_wire::replication::{Conflict as ConflictMessage, ConflictsReply, ConflictsRequest};
 use meridian_wire::{call, fields};
 
 use crate::error::{ReplicationError, reason_of};
-use crate::status::conflicts::{WrittenAt, token_of};
-use crate::status::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, Inspection};
+use crate::status::conflicts::token_of;
+use crate::status::{ConflictQuery, Inspection};
 
 /// Identifies a conflict: the loser's stamp, the bucket, the key, and the kind of the lost write.
 type Place = (Stamp, String, String, String);

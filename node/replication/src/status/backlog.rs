@@ -8,18 +8,14 @@
 //! between pages.
 
 use futures::future::join_all;
+use meridian_admin_api::{BACKLOG_PAGE_MAX, BacklogPage, MissingWrite};
 use meridian_index::{Unarrived, unarrived};
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::comparison::{ArrivedThrough, BacklogRequest};
 use meridian_wire::{call, fields};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::status::Inspection;
-
-/// The maximum number of writes on a page. A page is longer if the limit would separate writes with the same timestamp.
-pub const BACKLOG_PAGE_MAX: usize = 1000;
 
 /// Which writes to list.
 #[derive(Debug, Clone)]
@@ -29,42 +25,6 @@ pub struct BacklogQuery {
     /// The value of `next` from the previous page.
     pub after: Option<String>,
     pub limit: usize,
-}
-
-/// A page of writes that a datacenter does not have. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct BacklogPage {
-    pub to: String,
-    pub writes: Vec<MissingWrite>,
-    /// The total bytes of the writes on this page.
-    pub bytes: u64,
-    /// The token of the next page; `None` on the last page.
-    pub next: Option<String>,
-    /// True if the destination does not respond. The page then shows the writes that were missing at the time of the
-    /// destination's last report.
-    pub stale: bool,
-    /// Why the page omits some partitions: nodes did not respond, or partitions have no leader. Empty if the page is
-    /// complete.
-    pub silent: Vec<String>,
-}
-
-/// One write.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct MissingWrite {
-    /// `None` for a change of the catalog.
-    pub bucket: Option<String>,
-    /// The object's key. For a catalog change, this is the name of the bucket, user, group or datacenter.
-    pub key: String,
-    /// The datacenter that accepted the write. The next two fields give the time of the write, in milliseconds since
-    /// the Unix epoch and as a raw timestamp.
-    pub written_in: String,
-    pub written_ms: u64,
-    pub timestamp: u64,
-    /// `write`, `delete` or `change`.
-    pub what: String,
-    pub bytes: u64,
-    /// The metadata has arrived, and only bytes are missing.
-    pub only_bytes: bool,
 }
 
 /// One node's part of a page.

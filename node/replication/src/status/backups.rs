@@ -5,44 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use meridian_types::{DatacenterId, Timestamp};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_admin_api::{BackupStatus, Health, ReplicationStatus};
+use meridian_types::{DatacenterId, Timestamp, short_duration};
 
-use super::{Health, Inspection, ReplicationStatus, Reported};
-use crate::human_format::short_duration;
+use super::{Inspection, Reported};
 use crate::report::backups::{Backlogs, configured};
 
 /// A longer lag is a problem even if no request fails.
 const LAG_MS_MAX: u64 = 15 * 60_000;
-
-/// The state of one backup. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct BackupStatus {
-    pub bucket: String,
-    /// Only keys that begin with this are backed up.
-    pub prefix: String,
-    /// `REMOTE/BUCKET/PREFIX`.
-    pub to: String,
-    /// Whether deletes are forwarded.
-    pub deletes: bool,
-    /// The datacenter that runs it.
-    pub datacenter: String,
-    /// `following`, `comparing`, `importing`, `failing`, or `unknown`. In the last case the counts mean nothing.
-    pub state: String,
-    /// The remote has all changes that are older than this, except for skipped keys. Missing if no such time is known.
-    pub lag_ms: Option<u64>,
-    /// The keys that are waiting or have failed, and the size of their objects.
-    pub backlog_keys: u64,
-    pub backlog_bytes: u64,
-    pub failed: u64,
-    pub skipped: u64,
-    /// Keys that are stored under an escaped name.
-    pub escaped: u64,
-    /// Keys that have expired before they were copied.
-    pub missed: u64,
-    pub problem: Option<String>,
-}
 
 impl Inspection {
     pub(super) fn add_backups(&self, status: &mut ReplicationStatus, reports: &BTreeMap<DatacenterId, Reported>) {

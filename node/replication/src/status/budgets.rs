@@ -1,51 +1,13 @@
 //! Shows, for each bucket with a loss budget, whether the budget holds (`loss-within-budget`).
 
+use meridian_admin_api::{BudgetState, BudgetStatus, LagState, ReplicationStatus};
 use meridian_index::{BucketRow, DocumentKind, queries};
 use meridian_replicator::{LossBudget, WhenUnreachable};
 use meridian_types::{PartitionId, Timestamp};
 use meridian_wire::replication::StatusReply;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::requests::add_budget_events;
-use crate::status::{Inspection, LagState, ReplicationStatus};
-
-/// Whether a loss budget holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum BudgetState {
-    /// The writes at risk are within the budget.
-    Held,
-    /// Writes wait until another datacenter has them, so no further writes are put at risk.
-    Waiting,
-    /// The datacenter can't reach any other datacenter and refuses writes, so no further writes are put at risk.
-    Refusing,
-    /// The datacenter can't reach any other datacenter, but accepts writes that have no remote copy.
-    Exceeded,
-}
-
-/// The loss budget of a bucket, and the datacenter whose writes to that bucket have the largest replication lag.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct BudgetStatus {
-    pub bucket: String,
-    pub max_loss_ms: u64,
-    /// `refuse` or `accept`.
-    pub when_unreachable: String,
-    pub state: BudgetState,
-    /// The datacenter whose writes are replicated with the largest lag.
-    pub datacenter: String,
-    /// The replication lag of `datacenter`. Its writes within this time span have no remote copy yet, and would be lost
-    /// if that datacenter were destroyed. `None` if the lag is unknown.
-    pub uncopied_ms: Option<u64>,
-    /// This field and the next two count the writes that waited for a copy, were refused, or were acknowledged although
-    /// they exceeded the budget. Each value is a sum over all nodes. A node's counts begin at zero when the node
-    /// starts.
-    pub waited: u64,
-    pub refused: u64,
-    pub uncovered: u64,
-    /// When the last write was acknowledged outside of the budget, in milliseconds since the Unix epoch.
-    pub uncovered_at_ms: Option<u64>,
-}
+use crate::status::Inspection;
 
 impl Inspection {
     /// Returns the status of every bucket that has a loss budget, ordered by bucket name.

@@ -5,63 +5,13 @@
 //! Invariants: The conflicts of all partitions are ordered by the loser's stamp, oldest first. A page has more
 //! conflicts than were requested only if the limit would separate losers with the same stamp.
 
+use meridian_admin_api::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, WrittenAt};
 use meridian_index::{ConflictRow, LostWrite, query};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Stamp, Timestamp};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
 use crate::local::Local;
 use crate::status::Inspection;
-
-/// A concurrent write that lost. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Conflict {
-    /// The bucket's name, or its id if the bucket was deleted.
-    pub bucket: String,
-    /// Empty for a conflict about a bucket itself.
-    pub key: String,
-    /// What was lost: `write`, `delete`, `bucket creation`, or the name of a bucket's setting, such as
-    /// `setting policy`. A `late write` or `late delete` has taken effect, but the bucket's new home had not seen it
-    /// when it took over. `winner` is then the takeover.
-    pub lost: String,
-    pub lost_size: Option<u64>,
-    pub lost_etag: Option<String>,
-    pub loser: WrittenAt,
-    pub winner: WrittenAt,
-    /// Names the lost write in a `RestoreRequest`; `None` if the write can no longer be restored.
-    pub restore_id: Option<String>,
-}
-
-/// A request to restore a losing write as the current object of its key. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RestoreRequest {
-    pub bucket: String,
-    pub key: String,
-    /// The `restore_id` of the conflict.
-    pub id: String,
-}
-
-impl RestoreRequest {
-    /// The stamp of the lost write; `None` if `id` is malformed.
-    pub fn loser(&self) -> Option<Stamp> {
-        stamp_of(&self.id)
-    }
-}
-
-/// A stamp in readable form.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct WrittenAt {
-    pub datacenter: String,
-    /// Milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    /// The raw timestamp.
-    pub timestamp: u64,
-}
-
-/// The maximum number of conflicts on a page.
-pub const CONFLICTS_PAGE_MAX: usize = 1000;
 
 /// Selects conflicts.
 #[derive(Debug, Clone, Default)]
@@ -75,23 +25,12 @@ pub struct ConflictQuery {
     pub limit: usize,
 }
 
-/// A page of conflicts, oldest loser first. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct ConflictPage {
-    pub conflicts: Vec<Conflict>,
-    /// The token of the next page; None at the end.
-    pub next: Option<String>,
-    /// The datacenters that were unreachable. A conflict is missing from this page if only these datacenters have
-    /// recorded it.
-    pub not_asked: Vec<String>,
-}
-
 /// The token for continuing after the loser with this stamp, as 18 hex digits.
 pub(crate) fn token_of(stamp: Stamp) -> String {
     stamp.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn stamp_of(token: &str) -> Option<Stamp> {
+pub fn stamp_of_id(token: &str) -> Option<Stamp> {
     let bytes = token.as_bytes();
     if bytes.len() != 2 * Stamp::LENGTH || !bytes.iter().all(u8::is_ascii_hexdigit) {
         return None;
@@ -127,7 +66,7 @@ impl Inspection {
         let after = match &query.after {
             None => since,
             Some(token) => {
-                let stamp = stamp_of(token).ok_or_else(|| ReplicationError::BadToken { text: token.clone() })?;
+                let stamp = stamp_of_id(token).ok_or_else(|| ReplicationError::BadToken { text: token.clone() })?;
                 Some(since.map_or(stamp, |since| since.max(stamp)))
             }
         };
@@ -283,9 +222,9 @@ mod tests {
     #[test]
     fn page_tokens_round_trip_and_other_texts_are_rejected() {
         let stamp = Stamp::new(Timestamp::from_raw(u64::MAX - 3), greatest_datacenter());
-        assert_eq!(stamp_of(&token_of(stamp)), Some(stamp));
+        assert_eq!(stamp_of_id(&token_of(stamp)), Some(stamp));
         for wrong in ["", "00", "zz", "000000000000000000", "+1000000000000000fe", "é00000000000000000"] {
-            assert_eq!(stamp_of(wrong), None, "{wrong}");
+            assert_eq!(stamp_of_id(wrong), None, "{wrong}");
         }
     }
 

@@ -3,47 +3,14 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
+use meridian_admin_api::{Explanation, VersionAt};
 use meridian_index::{VersionKind, queries, query};
 use meridian_types::{BucketId, BucketName, ObjectKey, PartitionId, Timestamp, partition_of};
 use meridian_wire::call;
 use meridian_wire::replication::{ExplainReply, ExplainRequest};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::status::Inspection;
-
-/// The state of one key. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Explanation {
-    pub bucket: String,
-    pub key: String,
-    pub partition: u16,
-    pub versions: Vec<VersionAt>,
-    /// A summary in one sentence.
-    pub verdict: String,
-}
-
-/// One datacenter's version.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct VersionAt {
-    pub datacenter: String,
-    /// `object`, `deleted`, `nothing` or `unreachable`.
-    pub state: String,
-    /// The datacenter that accepted the version. The next two fields give the time of the write, in milliseconds since
-    /// the Unix epoch and as a raw timestamp.
-    pub written_in: Option<String>,
-    pub written_ms: Option<u64>,
-    pub timestamp: Option<u64>,
-    pub size: Option<u64>,
-    pub etag: Option<String>,
-    pub chunks: u32,
-    /// The number of chunks whose bytes are durable in `datacenter`. The other chunks are read from another datacenter.
-    pub chunks_here: u32,
-    /// Whether this is the version that every datacenter will show.
-    pub wins: bool,
-    pub reason: String,
-}
 
 impl Inspection {
     /// Queries every datacenter for its version of a key.

@@ -6,40 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use meridian_admin_api::{Exposure, Health, LagState, LinkStatus};
+use meridian_types::{short_bytes, short_duration};
 use meridian_wire::replication::{LinkState, SourceStatus};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::config::ReplicationLimits;
-use crate::human_format::{short_bytes, short_duration};
-use crate::status::{Exposure, LinkStatus};
-
-/// The overall health of replication. The variants correspond to the exit codes 0, 1 and 2.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Health {
-    Ok,
-    Warn,
-    Critical,
-}
-
-/// The state of one link, from best to worst.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum LagState {
-    Ok,
-    /// The destination is up to date, but it can't reach the source. Another datacenter relays the changes.
-    Relayed,
-    Warn,
-    /// No report has arrived yet.
-    #[default]
-    Unknown,
-    Critical,
-    Down,
-    Clock,
-    Held,
-    FullSync,
-}
 
 pub(crate) fn lag_state(
     status: &SourceStatus,

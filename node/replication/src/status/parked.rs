@@ -5,30 +5,10 @@
 //! range are durable (closed-before-watermark). Invariant: a retry only ends the pause before the next fetch, and
 //! changes no other state.
 
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_admin_api::{ParkedVolume, RetryRequest};
 
 use crate::error::ReplicationError;
 use crate::status::Inspection;
-
-/// A mirror that is stalled at a range that fails its checks. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct ParkedVolume {
-    pub source: String,
-    pub volume: u32,
-    /// The length of the mirror, in bytes.
-    pub offset: u64,
-    pub reason: String,
-}
-
-/// Selects the mirrors to retry; by default all of them.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RetryRequest {
-    /// Retry only the mirrors of the datacenter with this name.
-    #[serde(default)]
-    pub source: Option<String>,
-}
 
 impl Inspection {
     /// The stalled mirrors of this datacenter.

@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use meridian_admin_api::{LagState, WaitRequest};
 use meridian_env::ManualClock;
 use meridian_object::{
     Attributes, BucketSettings, Condition, DeleteItem, GetRequest, ListRequest, Preconditions, PutRequest,
 };
-use meridian_replication::{ConflictQuery, LagState, WaitRequest};
+use meridian_replication::ConflictQuery;
 use meridian_types::{BucketName, Stamp};
 use parking_lot::Mutex;
 

@@ -1,6 +1,6 @@
 //! The metrics of each data disk. The series of a removed disk disappear.
 
-use meridian_maintenance::{DiskCondition, DiskInfo};
+use meridian_admin_api::{DiskCondition, DiskInfo};
 use meridian_rest::NodeMetrics;
 use metrics::Label;
 

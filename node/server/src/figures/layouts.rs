@@ -1,6 +1,7 @@
 //! The metrics of storage classes and of erasure codes.
 
-use meridian_maintenance::{ClassBytes, Conversions};
+use meridian_admin_api::ClassBytes;
+use meridian_maintenance::Conversions;
 use meridian_rest::NodeMetrics;
 use metrics::Label;
 

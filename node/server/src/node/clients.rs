@@ -182,7 +182,7 @@ fn objects(
     let in_ms = |days: u64| Some(days.saturating_mul(meridian_lifecycle::DAY_MS));
     let objects = ObjectsConfig {
         cluster: config.cluster.to_string(),
-        owner_limits: meridian_object::OwnerLimits {
+        owner_limits: meridian_admin_api::OwnerLimits {
             window_ms_max: in_ms(config.limits.owner_window_days_max),
             snapshot_lock_ms_max: in_ms(config.limits.owner_snapshot_lock_days_max),
             retention_ms_max: in_ms(config.limits.owner_retention_days_max),

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::{Check, Readiness};
 use meridian_gossip::{ChitchatMembership, Membership, VALUE_LENGTH_MAX};
-use meridian_maintenance::{Check, CheckKind};
+use meridian_maintenance::CheckKind;
 use meridian_object::Objects;
-use meridian_replication::{short_bytes, short_duration};
-use meridian_rest::{NodeView, Readiness};
-use meridian_types::NodeId;
+use meridian_rest::NodeView;
+use meridian_types::{NodeId, short_bytes, short_duration};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 

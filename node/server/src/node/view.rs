@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use meridian_admin_api::{
+    AccessExplanation, AccessQuestion, FullCopyProgress, LocalVolume, NodeSummary, PartitionSummary, Readiness,
+    RuleReport, SealedReport, SecretsListing, SecretsStep, ShortVolume, Status, WorkerListing,
+};
 use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
 use meridian_env::Room;
-use meridian_events::{Events, RuleReport};
+use meridian_events::Events;
 use meridian_gossip::{ChitchatMembership, Membership};
 use meridian_maintenance::{CheckKind, Maintenance};
 use meridian_object::{BucketRow, ObjectError};
 use meridian_partitions::Meta;
-use meridian_replication::{FullCopyProgress, Replication};
-use meridian_rest::{
-    AccessExplanation, AccessQuestion, LocalVolume, NodeSummary, NodeView, PartitionSummary, Readiness, SealedReport,
-    SecretsListing, SecretsStep, ShortVolume, Status, WorkerListing,
-};
+use meridian_replication::Replication;
+use meridian_rest::NodeView;
 use meridian_s3::AccessCheck;
 use meridian_sigv4::SecretKey;
 use meridian_traces::Tracer;

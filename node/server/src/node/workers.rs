@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::FailingWorker;
 use meridian_gossip::{ChitchatMembership, Membership, VALUE_LENGTH_MAX};
-use meridian_rest::FailingWorker;
 use meridian_workers::{WorkerReport, Workers, end_process};
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;

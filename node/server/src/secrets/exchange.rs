@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::Result;
 use async_trait::async_trait;
 use futures::future::join_all;
-use meridian_rest::{NodePlace, SealedTexts};
+use meridian_admin_api::{NodeRef, SealedTexts};
 use meridian_types::NodeId;
 use meridian_wire::common::Caller;
 use meridian_wire::secrets::secrets_client::SecretsClient;
@@ -55,7 +55,7 @@ pub struct NodeState {
 }
 
 /// The response of each node, or why it did not respond.
-pub type Responses<T> = BTreeMap<NodePlace, Result<T, String>>;
+pub type Responses<T> = BTreeMap<NodeRef, Result<T, String>>;
 
 /// Calls other nodes to exchange secrets, and serves their calls. Clones share their state.
 #[derive(Clone)]
@@ -216,7 +216,7 @@ impl SecretExchange {
     }
 
     /// Asks each of the given nodes to generate a key pair for its next certificate. Returns the public keys.
-    pub async fn next_keys(&self, places: Vec<NodePlace>) -> Responses<Vec<u8>> {
+    pub async fn next_keys(&self, places: Vec<NodeRef>) -> Responses<Vec<u8>> {
         self.each(places, |exchange, datacenter, node, is_own| async move {
             if is_own {
                 return exchange.0.certificate.make_key().map_err(|error| format!("{error:#}"));
@@ -231,7 +231,7 @@ impl SecretExchange {
 
     /// Replaces the trusted CAs of each node in `certificates`. Also replaces the node's certificate, unless its value
     /// in `certificates` is empty.
-    pub async fn install(&self, authorities_pem: &str, certificates: &BTreeMap<NodePlace, String>) -> Responses<()> {
+    pub async fn install(&self, authorities_pem: &str, certificates: &BTreeMap<NodeRef, String>) -> Responses<()> {
         self.each(certificates.keys().cloned().collect(), |exchange, datacenter, node, is_own| {
             let authorities_pem = authorities_pem.to_owned();
             let certificate_pem = certificates.get(&place(&datacenter, &node)).cloned().unwrap_or_default();
@@ -261,17 +261,17 @@ impl SecretExchange {
         nodes.collect()
     }
 
-    fn places(&self) -> Vec<NodePlace> {
+    fn places(&self) -> Vec<NodeRef> {
         self.nodes().iter().map(|(datacenter, node, _)| place(datacenter, node)).collect()
     }
 
     /// Sends a request to each of these nodes concurrently.
     async fn each<T, F: Future<Output = Result<T, String>>>(
         &self,
-        places: Vec<NodePlace>,
+        places: Vec<NodeRef>,
         send: impl Fn(Self, Arc<Datacenter>, Member, bool) -> F,
     ) -> Responses<T> {
-        let mut nodes: BTreeMap<NodePlace, _> =
+        let mut nodes: BTreeMap<NodeRef, _> =
             self.nodes().into_iter().map(|node| (place(&node.0, &node.1), node)).collect();
         let requests = places.into_iter().map(|place| {
             let found = nodes.remove(&place);
@@ -390,8 +390,8 @@ impl Secrets for SecretExchange {
     }
 }
 
-fn place(datacenter: &Datacenter, node: &Member) -> NodePlace {
-    NodePlace { datacenter: datacenter.name.to_string(), node: node.name.to_string() }
+fn place(datacenter: &Datacenter, node: &Member) -> NodeRef {
+    NodeRef { datacenter: datacenter.name.to_string(), node: node.name.to_string() }
 }
 
 fn in_words(status: &Status) -> String {

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use meridian_admin_api::SecretKind;
 use meridian_gossip::{GossipKey, GossipKeys};
-use meridian_rest::SecretKind;
 use meridian_sigv4::{BlobIdKey, ClusterKey, ClusterKeys, KeyVersion, RetiredKey, SecretKey};
 use meridian_types::{ClusterId, DatacenterId};
 use meridian_wire::Revocation;

@@ -19,8 +19,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
+use meridian_admin_api::KmsKey;
 use meridian_index::is_kms_key_id;
-use meridian_object::{KMS_KEYS_MAX, KmsKey, KmsKeys, MANAGED_KEY_ID, ObjectError};
+use meridian_object::{KMS_KEYS_MAX, KmsKeys, MANAGED_KEY_ID, ObjectError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

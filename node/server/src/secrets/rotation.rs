@@ -7,23 +7,20 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
+use meridian_admin_api::{
+    NodeRef, NodeSecrets, REPORT_CONTEXT, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
+    StepReport, VersionListing,
+};
 use meridian_env::{Clock, SystemClock, entropy};
 use meridian_object::SESSION_MS_MAX;
-use meridian_replication::short_duration;
-use meridian_rest::{
-    NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep, StepReport,
-    VersionListing,
-};
 use meridian_sigv4::{NONCE_LENGTH, Purpose, SecretKey};
+use meridian_types::short_duration;
 use meridian_wire::Revocation;
 use meridian_wire::tls::server_name;
 
 use crate::secrets::exchange::{NodeState, Responses, SecretExchange};
 use crate::secrets::versions::{RotatedSecret, Versions};
 
-/// The context string with which the report of a step is sealed (encrypted). The command needs the same string to
-/// decrypt the report.
-pub const REPORT_CONTEXT: &str = "secrets";
 /// The longest time that the nodes need, during a rotation, to switch to the new version.
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
@@ -129,7 +126,7 @@ pub async fn change(
             exchange.check_endorsed(&authorities_pem, endorsement.as_ref())?;
             let certificates = certificates.into_iter().map(|new| (new.place, new.certificate_pem.unwrap_or_default()));
             let responses = exchange.install(&authorities_pem, &certificates.collect()).await;
-            let problems: Vec<(NodePlace, String)> =
+            let problems: Vec<(NodeRef, String)> =
                 responses.into_iter().filter_map(|(place, response)| Some((place, response.err()?))).collect();
             StepReport { problems, ..StepReport::default() }
         }
@@ -171,14 +168,14 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
 
 /// Revokes the certificates that were issued before a time, except those of the nodes `without`. The report lists the
 /// other nodes that have not stored the revocation.
-async fn revoke(exchange: &SecretExchange, issued_before_unix_ms: u64, without: &[NodePlace]) -> Result<StepReport> {
+async fn revoke(exchange: &SecretExchange, issued_before_unix_ms: u64, without: &[NodeRef]) -> Result<StepReport> {
     let is_renewed = |state: &NodeState| state.certificate_issued_unix_ms >= issued_before_unix_ms;
     let locked_out = failing(exchange.exchange_all().await, without, is_renewed, "it has an old certificate");
     if let Some((place, reason)) = locked_out.first() {
         bail!("{}: {reason}; the old certificates stay valid; run the command again", place.node);
     }
     let name =
-        |place: &NodePlace| -> Result<String> { Ok(server_name(&place.node.parse()?, &place.datacenter.parse()?)) };
+        |place: &NodeRef| -> Result<String> { Ok(server_name(&place.node.parse()?, &place.datacenter.parse()?)) };
     let revocation = Revocation { issued_before_unix_ms, except: without.iter().map(name).collect::<Result<_>>()? };
     let stored = revocation.clone();
     store(exchange, move |versions| versions.revoke(new_version(), &stored)).await?;
@@ -190,10 +187,10 @@ async fn revoke(exchange: &SecretExchange, issued_before_unix_ms: u64, without: 
 /// The nodes outside `without` that do not respond, or whose state fails `is_met`. The latter get the reason `unmet`.
 fn failing(
     responses: Responses<NodeState>,
-    without: &[NodePlace],
+    without: &[NodeRef],
     is_met: impl Fn(&NodeState) -> bool,
     unmet: &str,
-) -> Vec<(NodePlace, String)> {
+) -> Vec<(NodeRef, String)> {
     let failing = responses.into_iter().filter_map(|(place, response)| match response {
         _ if without.contains(&place) => None,
         Ok(state) if is_met(&state) => None,
@@ -305,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_key_is_not_retired_while_a_node_may_use_it() {
-        let place = |node: &str| NodePlace { node: node.to_owned(), datacenter: "dc-a".to_owned() };
+        let place = |node: &str| NodeRef { node: node.to_owned(), datacenter: "dc-a".to_owned() };
         let state = |versions: Versions| {
             Ok(NodeState { versions, certificate_expires_unix_ms: None, certificate_issued_unix_ms: 0 })
         };

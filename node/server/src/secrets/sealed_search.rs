@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_admin_api::SealedTexts;
 use meridian_object::{ObjectError, Objects};
-use meridian_rest::SealedTexts;
 use meridian_types::PartitionId;
 use meridian_workers::Workers;
 use parking_lot::Mutex;

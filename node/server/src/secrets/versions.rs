@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use meridian_rest::SecretKind;
+use meridian_admin_api::SecretKind;
 use meridian_sigv4::ClusterKey;
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
 use meridian_wire::Revocation;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use meridian_replication::{AddedDatacenter, DatacenterEntry, NodeEntry};
+use meridian_admin_api::{AddedDatacenter, DatacenterEntry, NodeEntry};
 use meridian_topology::{Node, Policy, Tree};
 use meridian_types::{DatacenterId, NodeId, ReplicaCode};
 

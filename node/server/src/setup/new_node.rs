@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use meridian_replication::{AddedNode, NodeEntry};
+use meridian_admin_api::{AddedNode, NodeEntry};
 
 use crate::UsageError;
 use crate::config::address::Address;

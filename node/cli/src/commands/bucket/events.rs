@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use http::Method;
-use meridian_events::RuleReport;
-use meridian_object::EventRule;
+use meridian_admin_api::{EventRule, RuleReport};
 
 use crate::arguments::{ConnectionArgs, EventsCommand};
 use crate::client::AdminClient;

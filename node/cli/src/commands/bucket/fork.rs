@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_rest::{BucketInfo, ForkRequest};
+use meridian_admin_api::{BucketInfo, ForkRequest};
 
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;

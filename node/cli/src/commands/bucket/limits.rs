@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use http::Method;
-use meridian_object::OwnerLimits;
-use meridian_replication::short_duration;
+use meridian_admin_api::OwnerLimits;
+use meridian_types::short_duration;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::users::LimitArgs;

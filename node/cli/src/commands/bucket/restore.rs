@@ -6,10 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use indicatif::ProgressBar;
-use meridian_history::{DiffPage, RestoreReport, RestoreRequest, RestoreState};
-use meridian_replication::short_duration;
-use meridian_rest::BucketInfo;
-use meridian_types::short_bytes;
+use meridian_admin_api::{BucketInfo, DiffPage, RestoreReport, RestoreRequest, RestoreState};
+use meridian_types::{short_bytes, short_duration};
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::ConnectionArgs;

@@ -3,8 +3,8 @@
 //!
 //! This module does no I/O. It derives everything from the replication status and the settings of the buckets.
 
-use meridian_replication::{Health, ReplicationStatus, short_bytes, short_duration};
-use meridian_rest::BucketInfo;
+use meridian_admin_api::{BucketInfo, Health, ReplicationStatus};
+use meridian_types::{short_bytes, short_duration};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of bucket names in one sentence.
@@ -138,7 +138,7 @@ mod tests {
                 "nodes_registered": 1, "clock_offset_ms": 0, "log_bytes": 0, "log_oldest_age_ms": null,
                 "catalog_sequence": 1, "catalog_position": 1, "conflicts": 0, "conflicts_24h": 0, "proxied_ok_1m": 0,
                 "proxied_failed_1m": 0, "report_age_ms": 0, "stale": false, "clock_state": "ok", "log_retain_bytes": 0,
-                "reclaim": meridian_replication::ReclaimListing::default(), "catalog_lacks": [], "differences": 0,
+                "reclaim": meridian_admin_api::ReclaimListing::default(), "catalog_lacks": [], "differences": 0,
                 "unreachable": false, "state": "member", "bytes_to_mirror": {}, "bytes_for_new_datacenter": 0
             })
         };

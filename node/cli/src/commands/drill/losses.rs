@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_replication::{DrillPlace, DrillPosition, DrillWrite};
+use meridian_admin_api::{DrillPosition, DrillWrite, LogPoint};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of lost writes that a report lists. Further lost writes are counted but not listed.
@@ -46,7 +46,7 @@ impl Saved {
 
 /// For each partition, the log position up to which every survivor has both the entries and the bytes of all writes.
 /// Only later writes can be lost.
-pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<DrillPlace> {
+pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<LogPoint> {
     let mut least: BTreeMap<u16, (u32, u64)> = BTreeMap::new();
     for (partition, incarnation, sequence) in positions.iter().flat_map(|position| &position.whole) {
         let known = least.entry(*partition).or_insert((*incarnation, *sequence));

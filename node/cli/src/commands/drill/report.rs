@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use meridian_replication::{short_bytes, short_duration};
+use meridian_types::{short_bytes, short_duration};
 use serde::{Deserialize, Serialize};
 
 use super::forecast::Forecast;

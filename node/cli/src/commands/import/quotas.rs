@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use meridian_admin_api::BucketInfo;
 use meridian_import::bucket_quotas;
-use meridian_rest::BucketInfo;
 use meridian_types::short_bytes;
 use serde::Serialize;
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use futures::{StreamExt, stream};
-use meridian_import::{Amount, ImportLink, Source};
-use meridian_replication::short_duration;
-use meridian_types::{DatacenterId, short_bytes};
+use meridian_admin_api::Amount;
+use meridian_import::{ImportLink, Source};
+use meridian_types::{DatacenterId, short_bytes, short_duration};
 use serde::Serialize;
 
 use super::settings::Settings;

@@ -10,12 +10,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use http::Method;
+use meridian_admin_api::{
+    ActiveRequest, Created, GroupInfo, GroupRequest, KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
+};
 use meridian_env::entropy;
 use meridian_import::{MinioGroup, MinioIam, MinioUser};
 use meridian_object::ADMINISTRATOR;
-use meridian_rest::{
-    ActiveRequest, Created, GroupInfo, GroupRequest, KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
-};
 use serde::Serialize;
 
 use super::super::inspect::encode;

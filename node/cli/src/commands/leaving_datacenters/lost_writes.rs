@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
-use meridian_replication::{DatacenterListing, DepartureRequest, LostWriteListing, LostWritePage};
+use meridian_admin_api::{DatacenterListing, DepartureRequest, LostWriteListing, LostWritePage};
+use meridian_types::short_bytes;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -21,7 +22,6 @@ use super::{PAGE_DEADLINE, PROGRESS_INTERVAL};
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
-use meridian_replication::short_bytes;
 
 /// Lost writes without duplicates, by bucket, key, version, time and ETag.
 #[derive(Debug, Default)]

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
 use indicatif::{ProgressBar, ProgressStyle};
+use meridian_admin_api::{IMPORTER, NewVdisk, Vdisk, VdiskState};
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
 use meridian_vdisk::Image;
-use meridian_vdisk_api::{IMPORTER, NewVdisk, Vdisk, VdiskState};
 
 use super::site::Site;
 use crate::arguments::vdisk::DataArgs;

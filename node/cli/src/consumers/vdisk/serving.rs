@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
+use meridian_admin_api::VdiskState;
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
 use meridian_vdisk::{Attached, Device, DeviceChoice, Disk, Export, Listener};
-use meridian_vdisk_api::VdiskState;
 use serde_json::json;
 
 use super::images::refuse_unfinished;

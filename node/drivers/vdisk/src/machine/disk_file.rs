@@ -8,7 +8,7 @@ use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner,
     OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyStatfs, ReplyWrite, Request, WriteFlags,
 };
-use meridian_vdisk_api::BLOCK_SIZE;
+use meridian_admin_api::BLOCK_SIZE;
 use rustix::fs::FallocateFlags;
 use tokio::runtime::Handle;
 

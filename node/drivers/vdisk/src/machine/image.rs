@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use meridian_vdisk_api::BLOCK_SIZE;
+use meridian_admin_api::BLOCK_SIZE;
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 use tokio::task::spawn_blocking;

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::{Buf, BufMut};
-use meridian_vdisk_api::BLOCK_SIZE;
+use meridian_admin_api::BLOCK_SIZE;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{ALLOCATION_ID, Agreed, Export, PAYLOAD_SIZE_MAX, invalid};

@@ -8,9 +8,8 @@ mod media;
 mod refusal;
 mod s3_handler;
 
-pub use access::{AccessExplanation, AccessQuestion, AccessStatement};
 pub use caller::{Caller, TooMany};
 pub use conditions::{allows_range, http_date, preconditions, range};
 pub use media::type_of;
-pub use refusal::{ErrorBody, refuse};
+pub use refusal::refuse;
 pub use s3_handler::{S3Body, S3Handler};

@@ -2,49 +2,16 @@
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use meridian_backup::{BackupKeyPage, BackupRequest, RestoredPage, allowed_destinations, backups, restore_page};
+use meridian_admin_api::{
+    BackupDestinations, BackupKeyPage, BackupKeysQuery, BackupQuery, BackupRequest, BackupRestoreRequest, RestoredPage,
+};
+use meridian_backup::{allowed_destinations, backups, restore_page};
 use meridian_types::BucketName;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::AdminState;
 use super::buckets::bucket_named;
 use super::handlers::{AdminRoutes, Reply, Sent};
 use crate::openapi::QueryResult;
-
-/// Where a bucket is backed up to, as `REMOTE/BUCKET/PREFIX`.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct BackupDestinations {
-    pub backups: Vec<String>,
-    /// The destinations that the bucket's replication configuration may name.
-    pub allowed: Vec<String>,
-}
-
-/// One step of the restore of a backup.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BackupRestoreRequest {
-    /// `REMOTE[/BUCKET[/PREFIX]]`, as `to` of the backup.
-    pub from: String,
-    /// The bucket that was backed up, if `from` names only a remote. The default is the bucket that is filled.
-    pub of: Option<String>,
-    /// `next` of the previous step.
-    pub after: Option<String>,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-struct To {
-    /// `REMOTE[/BUCKET[/PREFIX]]`.
-    to: String,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-struct After {
-    /// `next` of the previous page.
-    after: Option<String>,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -81,9 +48,9 @@ async fn add(
 async fn remove(
     State(state): State<AdminState>,
     Path(bucket): Path<String>,
-    query: QueryResult<To>,
+    query: QueryResult<BackupQuery>,
 ) -> Reply<BackupDestinations> {
-    let (name, Query(To { to })) = (bucket_named(&bucket)?, query?);
+    let (name, Query(BackupQuery { to })) = (bucket_named(&bucket)?, query?);
     meridian_backup::remove_backup(&state.objects, &name, &to).await?;
     destinations(&state, &name).await
 }
@@ -91,9 +58,9 @@ async fn remove(
 async fn allow(
     State(state): State<AdminState>,
     Path(bucket): Path<String>,
-    query: QueryResult<To>,
+    query: QueryResult<BackupQuery>,
 ) -> Reply<BackupDestinations> {
-    let (name, Query(To { to })) = (bucket_named(&bucket)?, query?);
+    let (name, Query(BackupQuery { to })) = (bucket_named(&bucket)?, query?);
     meridian_backup::allow_backup(&state.objects, &name, to).await?;
     destinations(&state, &name).await
 }
@@ -125,8 +92,8 @@ async fn restore(
 async fn keys(
     State(state): State<AdminState>,
     Path(bucket): Path<String>,
-    query: QueryResult<After>,
+    query: QueryResult<BackupKeysQuery>,
 ) -> Reply<BackupKeyPage> {
-    let (name, Query(After { after })) = (bucket_named(&bucket)?, query?);
+    let (name, Query(BackupKeysQuery { after })) = (bucket_named(&bucket)?, query?);
     Ok(Json(meridian_backup::backup_keys(&state.objects, &name, after).await?))
 }

@@ -4,144 +4,21 @@ pub(crate) mod forks;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
+use meridian_admin_api::{
+    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
+    DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, QuotaInfo, TakenOver, WritesAtRisk,
+};
 use meridian_object::{
-    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, Duplicates, LossBudget, ObjectError, Objects, OwnerLimits,
-    Quota, STANDARD_CLASS, SettingChange, UsageReport,
+    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, STANDARD_CLASS,
+    SettingChange, UsageReport, own_limits,
 };
 use meridian_types::{BucketName, ReplicaCode};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use self::forks::ForkInfo;
 use super::AdminState;
-use super::drives::{CACHE_SIZE_BYTES_DEFAULT, DriveInfo, DriveSettings};
-use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
-use super::usage::{QuotaInfo, UsageInfo, known_usage};
+use super::drives::{CACHE_SIZE_BYTES_DEFAULT, drive_info};
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::usage::{known_usage, quota_info, quota_of, usage_info};
 use crate::admin::permit::Permit;
-
-/// A bucket; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct BucketInfo {
-    pub name: String,
-    pub id: String,
-    /// The canonical id of the account that owns it.
-    pub owner: String,
-    pub created_unix_ms: u64,
-    /// The name of that account, unless it was deleted.
-    #[serde(default)]
-    pub owner_name: Option<String>,
-    /// It belongs to the account of the signer.
-    #[serde(default)]
-    pub is_own: bool,
-    pub versioning: String,
-    /// The bucket's replica code; `None`: the cluster's default.
-    pub replication: Option<String>,
-    /// The storage class of objects that name none; `None`: STANDARD.
-    #[serde(default)]
-    pub class: Option<String>,
-    /// The only datacenter that accepts writes to the bucket; `None`: all accept them.
-    pub home: Option<String>,
-    /// `None` unless the bucket is a cloud drive.
-    #[serde(default)]
-    pub drive: Option<DriveInfo>,
-    /// `None` unless the bucket is a fork.
-    #[serde(default)]
-    pub fork: Option<ForkInfo>,
-    /// The names of the bucket configurations that are set, such as `policy`.
-    pub configurations: Vec<String>,
-    /// `None` if the usage can't be read now.
-    #[serde(default)]
-    pub usage: Option<UsageInfo>,
-    #[serde(default)]
-    pub quota: QuotaInfo,
-    /// The bucket's loss budget. `None` if the bucket has none; its writes are then never delayed to limit the loss.
-    #[serde(default)]
-    pub max_loss: Option<LossBudgetInfo>,
-}
-
-/// The loss budget of a bucket. If a datacenter is destroyed, only the writes that it accepted within the last
-/// `max_loss_ms` may be lost.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LossBudgetInfo {
-    /// `None` in a request removes the budget.
-    pub max_loss_ms: Option<u64>,
-    /// What happens to writes while no other datacenter can be reached: `refuse` (default) or `accept`.
-    #[serde(default)]
-    pub when_unreachable: Option<String>,
-}
-
-/// A request to create a bucket.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct BucketRequest {
-    #[schema(required = true)]
-    pub name: String,
-    /// The name of the user who will own the bucket. The default is the administrator.
-    pub owner: Option<String>,
-    pub replication: Option<String>,
-    /// The storage class of objects that name none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub class: Option<String>,
-    /// The only datacenter that accepts writes, or `none`.
-    pub home: Option<String>,
-    /// `REMOTE/BUCKET`: the bucket is a cloud drive that shows this bucket of a registered remote.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub remote: Option<String>,
-    /// Only with `remote`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drive: Option<DriveSettings>,
-}
-
-/// A request to change a bucket.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BucketChangeRequest {
-    /// A replica code such as `110`; `None`: the cluster's default.
-    pub replication: Option<String>,
-}
-
-/// A request to change the default storage class of a bucket.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BucketClassRequest {
-    pub class: String,
-}
-
-/// A request to change the home of a bucket.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BucketHomeRequest {
-    /// The name of a datacenter, or `none`: every datacenter accepts writes.
-    pub home: String,
-}
-
-/// The result of a takeover of a bucket's home.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct TakenOver {
-    #[serde(flatten)]
-    pub bucket: BucketInfo,
-    /// `None` if no datacenter had to be left out, so that nothing can be lost.
-    pub at_risk: Option<WritesAtRisk>,
-}
-
-/// The writes that only the old home may have. Times are in milliseconds since the Unix epoch; 0 means unknown.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct WritesAtRisk {
-    pub old_home: String,
-    /// The new home may not know the writes after this time.
-    pub missing_after_ms: u64,
-    /// The new home may not have the bytes of the writes after this time.
-    pub unreadable_after_ms: u64,
-}
-
-/// The new owner of a bucket.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BucketOwnerRequest {
-    /// The name of a user. Its account becomes the owner.
-    pub owner: String,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -172,7 +49,7 @@ async fn list(State(state): State<AdminState>, Extension(permit): Extension<Perm
     let mut rows = state.objects.buckets().list_buckets().await?;
     rows.retain(|row| permit.driver().is_none_or(|driver| row.owner == driver.account));
     let usage = known_usage(&state.objects).await;
-    Ok(Json(rows.iter().map(|row| BucketInfo::new(&state.objects, row, usage.as_ref()).seen_by(&permit)).collect()))
+    Ok(Json(rows.iter().map(|row| seen_by(bucket_info(&state.objects, row, usage.as_ref()), &permit)).collect()))
 }
 
 async fn create(
@@ -204,7 +81,7 @@ async fn create(
     if outcome.existed {
         return Err(ObjectError::BucketAlreadyOwnedByYou(name).into());
     }
-    Ok(Json(reply(&state, &outcome.bucket).await?.0.seen_by(&permit)))
+    Ok(Json(seen_by(reply(&state, &outcome.bucket).await?.0, &permit)))
 }
 
 async fn show(
@@ -219,9 +96,9 @@ async fn show(
         // It learns only that the name is taken.
         let hidden = std::sync::Arc::make_mut(&mut row);
         (hidden.owner, hidden.settings) = Default::default();
-        return Ok(Json(BucketInfo::new(&state.objects, &row, None)));
+        return Ok(Json(bucket_info(&state.objects, &row, None)));
     }
-    Ok(Json(reply(&state, &row).await?.0.seen_by(&permit)))
+    Ok(Json(seen_by(reply(&state, &row).await?.0, &permit)))
 }
 
 async fn duplicates(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Duplicates> {
@@ -332,7 +209,7 @@ async fn change_quota(
     quota: Sent<QuotaInfo>,
 ) -> Reply<BucketInfo> {
     let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
-    let row = state.objects.buckets().set_bucket_quota(&name, quota.into()).await?;
+    let row = state.objects.buckets().set_bucket_quota(&name, quota_of(quota)).await?;
     reply(&state, &row).await
 }
 
@@ -348,7 +225,7 @@ async fn change_limits(
 ) -> Reply<OwnerLimits> {
     let (mut limits, name, buckets) = (request.read_as("request")?, bucket_named(&bucket)?, state.objects.buckets());
     if limits != OwnerLimits::default() {
-        limits = limits.or(OwnerLimits::of(&*buckets.head_bucket(&name).await?));
+        limits = limits.or(own_limits(&*buckets.head_bucket(&name).await?));
     }
     Ok(Json(buckets.owner_limits(&*buckets.set_owner_limits(&name, limits).await?)))
 }
@@ -371,7 +248,7 @@ async fn change_max_loss(
 }
 
 async fn reply(AdminState { objects, drives, .. }: &AdminState, row: &BucketRow) -> Reply<BucketInfo> {
-    let mut info = BucketInfo::new(objects, row, known_usage(objects).await.as_ref());
+    let mut info = bucket_info(objects, row, known_usage(objects).await.as_ref());
     if let Some(drive) = &mut info.drive {
         drive.usage = drives.drive_usage(row).await.ok();
     }
@@ -387,47 +264,40 @@ fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaC
     Ok(Some(code))
 }
 
-impl BucketInfo {
-    fn seen_by(self, permit: &Permit) -> Self {
-        Self { is_own: permit.driver().map_or(self.is_own, |driver| driver.account == self.owner), ..self }
-    }
+fn seen_by(bucket: BucketInfo, permit: &Permit) -> BucketInfo {
+    BucketInfo { is_own: permit.driver().map_or(bucket.is_own, |driver| driver.account == bucket.owner), ..bucket }
+}
 
-    fn new(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) -> Self {
-        let of_bucket = |report: &UsageReport| report.buckets.get(&row.id).copied().unwrap_or_default();
-        BucketInfo {
-            owner_name: objects.accounts().identity_by_id(&row.owner).ok().flatten().map(|it| it.name.clone()),
-            is_own: row.owner == objects.accounts().administrator().id,
-            usage: usage.map(|report| UsageInfo::new(of_bucket(report))),
-            quota: Quota::of_bucket(row).into(),
-            max_loss: meridian_object::Buckets::loss_budget(row).map(|budget| LossBudgetInfo {
-                max_loss_ms: Some(budget.max_loss_ms),
-                when_unreachable: Some(budget.when_unreachable.name().to_owned()),
-            }),
-            class: meridian_object::Buckets::default_class(row).map(str::to_owned),
-            home: objects.buckets().home_of(row),
-            drive: DriveInfo::of(row),
-            fork: ForkInfo::of(row),
-            name: row.name.to_string(),
-            id: row.id.to_string(),
-            owner: row.owner.clone(),
-            created_unix_ms: row.created.timestamp.unix_ms(),
-            versioning: format!("{:?}", row.settings.versioning).to_lowercase(),
-            replication: row.settings.code.map(|code| code.to_string()),
-            configurations: row
-                .settings
-                .documents
-                .keys()
-                .filter(|kind| {
-                    use DocumentKind::{
-                        ExpiringObjects, Import, ImportProgress, LossBudget, Owner, Quota, StorageClass,
-                    };
-                    !matches!(
-                        kind,
-                        Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass | Owner
-                    )
-                })
-                .map(|kind| meridian_object::SettingName::Document(*kind).to_string())
-                .collect(),
-        }
+fn bucket_info(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) -> BucketInfo {
+    let of_bucket = |report: &UsageReport| report.buckets.get(&row.id).copied().unwrap_or_default();
+    BucketInfo {
+        owner_name: objects.accounts().identity_by_id(&row.owner).ok().flatten().map(|it| it.name.clone()),
+        is_own: row.owner == objects.accounts().administrator().id,
+        usage: usage.map(|report| usage_info(of_bucket(report))),
+        quota: quota_info(Quota::of_bucket(row)),
+        max_loss: meridian_object::Buckets::loss_budget(row).map(|budget| LossBudgetInfo {
+            max_loss_ms: Some(budget.max_loss_ms),
+            when_unreachable: Some(budget.when_unreachable.name().to_owned()),
+        }),
+        class: meridian_object::Buckets::default_class(row).map(str::to_owned),
+        home: objects.buckets().home_of(row),
+        drive: drive_info(row),
+        fork: forks::fork_info(row),
+        name: row.name.to_string(),
+        id: row.id.to_string(),
+        owner: row.owner.clone(),
+        created_unix_ms: row.created.timestamp.unix_ms(),
+        versioning: format!("{:?}", row.settings.versioning).to_lowercase(),
+        replication: row.settings.code.map(|code| code.to_string()),
+        configurations: row
+            .settings
+            .documents
+            .keys()
+            .filter(|kind| {
+                use DocumentKind::{ExpiringObjects, Import, ImportProgress, LossBudget, Owner, Quota, StorageClass};
+                !matches!(kind, Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass | Owner)
+            })
+            .map(|kind| meridian_object::SettingName::Document(*kind).to_string())
+            .collect(),
     }
 }

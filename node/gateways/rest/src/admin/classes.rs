@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::State;
-use meridian_maintenance::TierEstimate;
+use meridian_admin_api::{ClassInfo, ClassRequest, VolumeListing};
+use meridian_maintenance::tier_estimate;
 use meridian_object::{ClassSettings, Compression, STANDARD_CLASS};
-use meridian_replication::VolumeListing;
 use meridian_types::{DatacenterId, LayoutRule, ReplicaCode, Scope};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
@@ -17,58 +15,6 @@ use crate::admin::layout_rules;
 
 /// The first digit of a replica code counts the other datacenters of a class.
 const DATACENTERS_MAX: usize = 10;
-
-/// A storage class. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct ClassInfo {
-    pub name: String,
-    /// `None`: the code of the bucket.
-    pub replication: Option<String>,
-    /// The only datacenters that store its bytes. `None`: any.
-    pub datacenters: Option<Vec<String>>,
-    pub disk_type: Option<String>,
-    /// `off`, `unencrypted` or `all`.
-    #[schema(value_type = String)]
-    pub compression: Compression,
-    /// How sealed volumes are stored, by age: `CODE[,after=AGE][,scope=SCOPE][,disk-type=TAG]` or
-    /// `remote=NAME[,after=AGE]`.
-    #[serde(default)]
-    pub layouts: Vec<String>,
-    /// For each layout, what it costs and survives.
-    #[serde(default)]
-    pub effects: Vec<String>,
-    /// The live bytes that the responding datacenter has written: one copy, after compression.
-    #[serde(default)]
-    pub data_bytes: u64,
-    /// The number of volumes that the responding datacenter has written.
-    pub volumes: u64,
-    /// The space that the reported copies of these volumes occupy, by datacenter.
-    pub occupied_bytes: BTreeMap<String, u64>,
-    /// In the response to a change of layouts that concerns a remote.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub estimate: Option<TierEstimate>,
-}
-
-/// The settings of a class. Absent ones keep their present or default values.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct ClassRequest {
-    #[schema(required = true)]
-    pub name: String,
-    pub replication: Option<String>,
-    pub datacenters: Option<Vec<String>>,
-    /// A type of disks, or `any`.
-    pub disk_type: Option<String>,
-    /// `off`, `unencrypted` or `all`.
-    #[schema(value_type = Option<String>)]
-    pub compression: Option<Compression>,
-    /// Replaces all layouts. An empty list, or `none`, means whole files.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub layouts: Option<Vec<String>>,
-    /// Checks the change and describes its result, without making it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -96,6 +42,8 @@ async fn change(State(state): State<AdminState>, request: Sent<ClassRequest>) ->
 async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<ClassInfo> {
     let ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run } = request;
     let layouts = layouts.map(|texts| layout_rules::parse_all(&texts)).transpose().map_err(Refusal::bad_request)?;
+    let compression = compression.map(|text| serde_json::from_value::<Compression>(text.into()));
+    let compression = compression.transpose().map_err(Refusal::bad_request)?;
     let code = replication.map(|text| text.parse::<ReplicaCode>()).transpose().map_err(Refusal::bad_request)?;
     let datacenters = datacenters.map(|names| datacenters_named(state, &names)).transpose()?;
     let disk_type = disk_type.map(|tag| Some(tag).filter(|tag| tag != "any"));
@@ -120,7 +68,7 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
         }
     }
     let estimate = match &layouts {
-        Some(rules) => state.maintenance.conversions.listing().await.estimate(&name, rules),
+        Some(rules) => tier_estimate(&state.maintenance.conversions.listing().await, &name, rules),
         None => None,
     };
     let change = |settings: &mut ClassSettings| {
@@ -166,7 +114,7 @@ fn info(state: &AdminState, name: String, settings: ClassSettings, volumes: &[Vo
         replication: settings.code.map(|code| code.to_string()),
         datacenters: (!settings.datacenters.is_empty()).then(|| state.objects.buckets().names_of(&settings)),
         disk_type: settings.disk_type,
-        compression: settings.compression,
+        compression: format!("{:?}", settings.compression).to_lowercase(),
         volumes: own.len() as u64,
         occupied_bytes,
         estimate: None,

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use meridian_replication::{
+use meridian_admin_api::{
     AddedDatacenter, DatacenterEntry, DatacenterListing, DepartureProgress, DepartureRequest, FallBackPage,
     LeaveRequest, LeavingDatacenter, LostWritePage,
 };

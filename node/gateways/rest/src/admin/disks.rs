@@ -2,7 +2,8 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use meridian_maintenance::{DiskListing, DiskRefusal, DiskRequest, NodeDisks};
+use meridian_admin_api::{DiskListing, DiskRequest, NodeDisks};
+use meridian_maintenance::DiskRefusal;
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};

@@ -2,18 +2,11 @@
 
 use axum::Json;
 use axum::extract::{Query, State};
-use meridian_replication::{DrillPosition, LinksReport, LinksRequest, ReplicationError, WritesReport, WritesRequest};
-use serde::Deserialize;
-use utoipa::IntoParams;
+use meridian_admin_api::{DrillPosition, LinksReport, LinksRequest, PositionQuery, WritesReport, WritesRequest};
+use meridian_replication::ReplicationError;
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
-
-#[derive(Deserialize, IntoParams)]
-struct PositionQuery {
-    /// The name of a datacenter, which may be the responding one.
-    of: String,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes

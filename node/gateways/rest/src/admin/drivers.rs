@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use axum::extract::{FromRequestParts, MatchedPath, RawPathParams};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
+use meridian_admin_api::{BucketRequest, UserRequest};
 use meridian_object::{Identity, ObjectError, UserRow};
 
 use super::AdminState;
-use super::buckets::{BucketRequest, bucket_named};
+use super::buckets::bucket_named;
 use super::handlers::Refusal;
-use super::users::UserRequest;
 
 /// The most accounts that one driver may create.
 const ACCOUNTS_MAX: usize = 1000;

@@ -2,8 +2,8 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use meridian_events::RuleReport;
-use meridian_object::{EventRule, event_rules};
+use meridian_admin_api::{EventRule, RuleReport};
+use meridian_object::event_rules;
 
 use super::AdminState;
 use super::buckets::bucket_named;

@@ -9,8 +9,8 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use meridian_http_api::refuse;
 use meridian_object::{ObjectError, RefusalCode, UserRefusal};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
@@ -90,10 +90,6 @@ impl<T: ToSchema> Described for Sent<T> {
 }
 
 pub(super) type Reply<T> = Result<Json<T>, Refusal>;
-
-/// A response that reports only success.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Done {}
 
 /// An error response.
 #[derive(Debug)]

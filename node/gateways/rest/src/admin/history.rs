@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use meridian_replication::{LinkStatus, Replication};
+use meridian_admin_api::{LagPoint, LinkPast, LinkStatus};
+use meridian_replication::Replication;
 use meridian_workers::Workers;
 use parking_lot::Mutex;
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::AdminState;
 use super::handlers::AdminRoutes;
@@ -34,39 +33,21 @@ struct Series {
     points_max: usize,
 }
 
-/// The state of a link at one time: Unix time in milliseconds, how far the destination was behind (`None`: unknown),
-/// and the number of bytes that the destination was missing. A point is serialized as a JSON array.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-struct Point(u64, Option<u64>, u64);
-
 #[derive(Debug, Default)]
 struct LinkHistory {
-    fine: VecDeque<Point>,
-    coarse: VecDeque<Point>,
+    fine: VecDeque<LagPoint>,
+    coarse: VecDeque<LagPoint>,
 }
 
 /// The history of all links, by origin and destination.
 #[derive(Debug, Default)]
 pub(crate) struct History(Mutex<BTreeMap<(String, String), LinkHistory>>);
 
-/// The history of one link. A point is `[Unix time in ms, lag in ms or null, missing bytes]`.
-#[derive(Debug, Serialize, ToSchema)]
-struct LinkPast {
-    from: String,
-    to: String,
-    /// One point for every 15 seconds of the last hour.
-    #[schema(value_type = Vec<Vec<Option<u64>>>)]
-    hour: Vec<Point>,
-    /// The worst state of each half hour of the last week.
-    #[schema(value_type = Vec<Vec<Option<u64>>>)]
-    week: Vec<Point>,
-}
-
 impl Series {
-    fn add(self, points: &mut VecDeque<Point>, point: Point) {
+    fn add(self, points: &mut VecDeque<LagPoint>, point: LagPoint) {
         match points.back_mut() {
             Some(last) if last.0 / self.interval_ms == point.0 / self.interval_ms => {
-                *last = Point(last.0, last.1.max(point.1), last.2.max(point.2));
+                *last = LagPoint(last.0, last.1.max(point.1), last.2.max(point.2));
             }
             _ => points.push_back(point),
         }
@@ -82,7 +63,7 @@ impl History {
         known.retain(|(from, to), _| links.iter().any(|link| link.from == *from && link.to == *to));
         for link in links.iter().take(LINKS_MAX) {
             let past = known.entry((link.from.clone(), link.to.clone())).or_default();
-            let point = Point(now_ms, link.durable_ms, link.pending_bytes);
+            let point = LagPoint(now_ms, link.durable_ms, link.pending_bytes);
             FINE.add(&mut past.fine, point);
             COARSE.add(&mut past.coarse, point);
         }
@@ -145,7 +126,7 @@ mod tests {
             history.record(begin + step * FINE.interval_ms, &[link(Some(behind), behind)]);
         }
         let past = &history.links()[0];
-        assert_eq!(past.week, [Point(begin, Some(90_000), 90_000)]);
+        assert_eq!(past.week, [LagPoint(begin, Some(90_000), 90_000)]);
         assert_eq!(past.hour.len(), 120);
         assert_eq!(past.hour[8].1, Some(300));
     }

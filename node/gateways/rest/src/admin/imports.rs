@@ -4,10 +4,10 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use meridian_import::{ChangeRequest, ImportReport, StartRequest};
+use meridian_admin_api::{ChangeRequest, Done, ImportReport, StartRequest};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Done, Reply, Sent};
+use super::handlers::{AdminRoutes, Reply, Sent};
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes

@@ -2,10 +2,10 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use meridian_jobs::JobReport;
+use meridian_admin_api::{Done, JobReport};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Done, Refusal, Reply};
+use super::handlers::{AdminRoutes, Refusal, Reply};
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes.get("jobs", list, "listJobs", "List the jobs on buckets that have not ended").delete(

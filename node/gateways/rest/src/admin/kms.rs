@@ -2,40 +2,11 @@
 
 use axum::Json;
 use axum::extract::State;
-use meridian_object::KmsKey;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_admin_api::{KmsKey, KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Reply, Sent};
-use super::users::RightsChanged;
-
-/// A request to change a KMS key.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct KmsKeyRequest {
-    pub id: String,
-    pub change: KmsKeyAction,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum KmsKeyAction {
-    Create,
-    Rotate,
-    Disable,
-    Enable,
-}
-
-/// A key after a change.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct KmsKeyChanged {
-    pub disabled: bool,
-    pub id: String,
-    #[serde(flatten)]
-    pub change: RightsChanged,
-    pub versions: u32,
-}
+use super::users::rights_changed;
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     let routes = routes.get("kms-keys", list_keys, "listKmsKeys", "List the named keys of SSE-KMS");
@@ -54,5 +25,5 @@ async fn change_key(State(state): State<AdminState>, request: Sent<KmsKeyRequest
         KmsKeyAction::Disable => state.objects.kms().set_kms_key_disabled(&id, true).await?,
         KmsKeyAction::Enable => state.objects.kms().set_kms_key_disabled(&id, false).await?,
     };
-    Ok(Json(KmsKeyChanged { disabled, id, change: RightsChanged::now(&state).await, versions }))
+    Ok(Json(KmsKeyChanged { disabled, id, change: rights_changed(&state).await, versions }))
 }

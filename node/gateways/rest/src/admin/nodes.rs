@@ -3,47 +3,11 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use meridian_replication::{AddedNode, NodeEntry, NodeListing, RemovedNode, ReplicationError};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_admin_api::{AddedNode, DrainRequest, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode};
+use meridian_replication::ReplicationError;
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
-
-/// A request to start or stop draining a node. A draining node accepts no new volumes.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DrainRequest {
-    /// The node's name or its number.
-    pub node: String,
-    pub draining: bool,
-}
-
-/// How a node is removed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Removal {
-    /// The node is permanently lost.
-    #[default]
-    Lost,
-    /// The node's data is moved to other nodes before the node is removed.
-    Leave,
-    /// Cancels the removal of a node that is leaving.
-    Cancel,
-}
-
-/// A request to remove a node.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveRequest {
-    /// The node's name or its number.
-    pub node: String,
-    #[serde(default)]
-    pub removal: Removal,
-    /// Only reports which data would move, and changes nothing.
-    #[serde(default)]
-    pub dry_run: bool,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes

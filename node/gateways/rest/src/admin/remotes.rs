@@ -4,66 +4,13 @@
 
 use axum::Json;
 use axum::extract::State;
+use meridian_admin_api::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest, RightsChanged};
 use meridian_backup::BackupUses;
 use meridian_object::{RemoteRow, RemoteSettings};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
-use super::users::RightsChanged;
-
-/// A remote store. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct RemoteInfo {
-    pub name: String,
-    pub location: String,
-    /// `None`: the address of the provider.
-    pub url: Option<String>,
-    pub region: Option<String>,
-    pub storage_class: Option<String>,
-    pub access_key: Option<String>,
-    /// `active`; `unconfirmed` until every datacenter has it; `removed` if a use began at the time of its removal.
-    pub state: String,
-    pub used_by: Vec<String>,
-    /// How the store differs from Amazon S3, in words.
-    pub quirks: Vec<String>,
-}
-
-/// The settings of a remote. Absent ones keep their present or default values. An empty text restores the default.
-#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct RemoteRequest {
-    #[schema(required = true)]
-    pub name: String,
-    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It never changes.
-    pub location: Option<String>,
-    /// The address of the store. It never changes.
-    pub url: Option<String>,
-    pub region: Option<String>,
-    /// CA certificates in PEM form.
-    pub ca: Option<String>,
-    pub storage_class: Option<String>,
-    /// For Azure, the storage account.
-    pub access_key: Option<String>,
-    /// For Google, the JSON key of a service account.
-    pub secret_key: Option<String>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RemoteName {
-    pub name: String,
-}
-
-/// How long the steps of a successful check have taken.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct RemoteCheck {
-    pub write_ms: u64,
-    pub read_ms: u64,
-    pub list_ms: u64,
-    pub delete_ms: u64,
-}
+use super::users::rights_changed;
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -88,7 +35,7 @@ async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> R
         .objects
         .buckets()
         .remote_stores()
-        .add_remote(&request.name, request.over(RemoteSettings::default()), &BackupUses(&state.objects))
+        .add_remote(&request.name, settings_over(&request, RemoteSettings::default()), &BackupUses(&state.objects))
         .await?;
     info(&state, &row).await.map(Json)
 }
@@ -96,8 +43,11 @@ async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> R
 async fn set(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RightsChanged> {
     let (request, buckets) = (request.read()?, state.objects.buckets());
     let row = buckets.remote_stores().remote_row(&request.name).await?;
-    buckets.remote_stores().set_remote(&row, request.over(buckets.remote_stores().remote_settings(&row)?)).await?;
-    Ok(Json(RightsChanged::now(&state).await))
+    buckets
+        .remote_stores()
+        .set_remote(&row, settings_over(&request, buckets.remote_stores().remote_settings(&row)?))
+        .await?;
+    Ok(Json(rights_changed(&state).await))
 }
 
 async fn check(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RemoteCheck> {
@@ -108,22 +58,20 @@ async fn check(State(state): State<AdminState>, request: Sent<RemoteName>) -> Re
 
 async fn remove(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RightsChanged> {
     state.objects.buckets().remote_stores().remove_remote(&request.read()?.name, &BackupUses(&state.objects)).await?;
-    Ok(Json(RightsChanged::now(&state).await))
+    Ok(Json(rights_changed(&state).await))
 }
 
-impl RemoteRequest {
-    fn over(&self, old: RemoteSettings) -> RemoteSettings {
-        let choose = |new: &Option<String>, old| new.clone().or(old).filter(|text| !text.is_empty());
-        RemoteSettings {
-            url: self.location.clone().unwrap_or(old.url),
-            endpoint: choose(&self.url, old.endpoint),
-            region: choose(&self.region, old.region),
-            ca: choose(&self.ca, old.ca),
-            storage_class: choose(&self.storage_class, old.storage_class),
-            access_key: choose(&self.access_key, old.access_key),
-            secret_key: self.secret_key.clone().unwrap_or(old.secret_key),
-            quirks: old.quirks,
-        }
+fn settings_over(request: &RemoteRequest, old: RemoteSettings) -> RemoteSettings {
+    let choose = |new: &Option<String>, old| new.clone().or(old).filter(|text| !text.is_empty());
+    RemoteSettings {
+        url: request.location.clone().unwrap_or(old.url),
+        endpoint: choose(&request.url, old.endpoint),
+        region: choose(&request.region, old.region),
+        ca: choose(&request.ca, old.ca),
+        storage_class: choose(&request.storage_class, old.storage_class),
+        access_key: choose(&request.access_key, old.access_key),
+        secret_key: request.secret_key.clone().unwrap_or(old.secret_key),
+        quirks: old.quirks,
     }
 }
 

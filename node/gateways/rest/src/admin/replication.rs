@@ -2,58 +2,17 @@
 
 use axum::Json;
 use axum::extract::{Query, State};
-use meridian_maintenance::{CompareRequest, ComparisonListing};
-use meridian_replication::{
-    BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, CONFLICTS_PAGE_MAX, ConflictPage, ConflictQuery, Explanation,
-    ParkedVolume, ReplicationError, ReplicationStatus, RestoreRequest, RetryRequest, WaitReport, WaitRequest,
+use meridian_admin_api::{
+    BACKLOG_PAGE_MAX, BacklogPage, BacklogParameters, CONFLICTS_PAGE_MAX, CompareRequest, ComparisonListing,
+    ConflictPage, ConflictsParameters, ExplainParameters, Explanation, ParkedVolume, ReinstateRequest,
+    ReplicationStatus, Restored, RetryRequest, WaitReport, WaitRequest,
 };
+use meridian_replication::{BacklogQuery, ConflictQuery, ReplicationError, stamp_of_id};
 use meridian_types::{BucketName, ObjectKey};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use crate::openapi::QueryResult;
-
-/// The object that a restored write has become.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Restored {
-    pub etag: String,
-    /// In bytes.
-    pub size: u64,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-struct ConflictsParameters {
-    /// Only the conflicts of this bucket.
-    bucket: Option<String>,
-    /// No older conflicts; in milliseconds since the Unix epoch.
-    since_ms: Option<u64>,
-    /// `next` of the previous page.
-    after: Option<String>,
-    /// The most conflicts on the page.
-    limit: Option<usize>,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-struct BacklogParameters {
-    /// The name of the datacenter.
-    to: String,
-    /// `next` of the previous page.
-    after: Option<String>,
-    /// The most writes on the page.
-    limit: Option<usize>,
-}
-
-#[derive(Deserialize, IntoParams)]
-struct ExplainParameters {
-    /// The bucket of the object.
-    bucket: String,
-    /// The key of the object.
-    key: String,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -84,9 +43,10 @@ async fn conflicts(State(state): State<AdminState>, query: QueryResult<Conflicts
     reply(state.replication.inspection.conflicts(&query).await)
 }
 
-async fn restore(State(state): State<AdminState>, request: Sent<RestoreRequest>) -> Reply<Restored> {
+async fn restore(State(state): State<AdminState>, request: Sent<ReinstateRequest>) -> Reply<Restored> {
     let request = request.read_as("restore request")?;
-    let (Ok(bucket), Ok(key), Some(loser)) = (request.bucket.parse(), request.key.parse(), request.loser()) else {
+    let (Ok(bucket), Ok(key), Some(loser)) = (request.bucket.parse(), request.key.parse(), stamp_of_id(&request.id))
+    else {
         return Err(Refusal::bad_request("give the bucket, the key and the restore id of a listed conflict"));
     };
     let outcome = state.objects.reinstate_loser(bucket, key, loser).await?;

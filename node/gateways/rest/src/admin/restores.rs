@@ -2,10 +2,9 @@
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
-use meridian_history::{DiffPage, RestoreReport, RestoreRequest, Restores};
+use meridian_admin_api::{DiffPage, DiffQuery, RestoreReport, RestoreRequest};
+use meridian_history::Restores;
 use meridian_types::ObjectKey;
-use serde::Deserialize;
-use utoipa::IntoParams;
 
 use crate::admin::AdminState;
 use crate::admin::handlers::{AdminRoutes, Refusal, Reply, Sent};
@@ -14,19 +13,6 @@ use crate::openapi::QueryResult;
 
 const RESTORE: &str = "meridian:RestoreBucket";
 const READ_HISTORY: &str = "meridian:ReadHistory";
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-struct Between {
-    /// The name of a snapshot, or a time.
-    from: String,
-    /// Like `from`. Default: the present.
-    to: Option<String>,
-    /// Only keys that begin with this.
-    prefix: Option<String>,
-    /// `next` of the previous page.
-    after: Option<String>,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -92,10 +78,10 @@ async fn diff(
     State(state): State<AdminState>,
     Extension(permit): Extension<Permit>,
     Path(bucket): Path<String>,
-    query: QueryResult<Between>,
+    query: QueryResult<DiffQuery>,
 ) -> Reply<DiffPage> {
     let row = permit.bucket(&state, &bucket, READ_HISTORY).await?;
-    let Query(Between { from, to, prefix, after }) = query?;
+    let Query(DiffQuery { from, to, prefix, after }) = query?;
     let after = after.map(|after| after.parse::<ObjectKey>()).transpose().map_err(Refusal::bad_request)?;
     Ok(Json(Restores::new(&state.objects).diff(&row, &from, to.as_deref(), &prefix.unwrap_or_default(), after).await?))
 }

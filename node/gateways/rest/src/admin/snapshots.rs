@@ -2,13 +2,15 @@
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
-use meridian_history::{ActivityStep, BucketHistory, History, HoldInfo, SnapshotSchedule};
+use meridian_admin_api::{
+    ActivityQuery, ActivityStep, BucketHistory, Done, HoldInfo, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule,
+    WindowRequest,
+};
+use meridian_history::History;
 use meridian_object::Schedule;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::admin::AdminState;
-use crate::admin::handlers::{AdminRoutes, Done, Reply, Sent};
+use crate::admin::handlers::{AdminRoutes, Reply, Sent};
 use crate::admin::permit::Permit;
 use crate::openapi::QueryResult;
 
@@ -17,38 +19,6 @@ const CREATE: &str = "meridian:CreateSnapshot";
 const DELETE: &str = "meridian:DeleteSnapshot";
 const LOCK: &str = "meridian:LockSnapshot";
 const CONFIGURE: &str = "meridian:ConfigureHistory";
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct WindowRequest {
-    /// `None` removes the window. The earlier window stays in force for its own length.
-    pub window_ms: Option<u64>,
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SnapshotRequest {
-    pub name: String,
-    pub locked_until_unix_ms: Option<u64>,
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SnapshotLockRequest {
-    /// Nobody can delete the snapshot before this time, or move the time back.
-    pub locked_until_unix_ms: u64,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-struct ActivityQuery {
-    /// The start of the first step, in milliseconds since the Unix epoch.
-    from_unix_ms: u64,
-    /// The length of a step.
-    step_ms: u64,
-    /// The number of steps, at most 1,000.
-    steps: u32,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes

@@ -2,34 +2,13 @@
 
 use axum::Json;
 use axum::extract::State;
-use meridian_object::{ADMINISTRATOR, ProviderSettings};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_admin_api::{ProviderInfo, ProviderRequest, RightsChanged};
+use meridian_object::ADMINISTRATOR;
 
 use super::AdminState;
 use super::buckets::account_named;
 use super::handlers::{AdminRoutes, Reply, Sent};
-use super::users::RightsChanged;
-
-/// A provider; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct ProviderInfo {
-    pub arn: String,
-    /// The name of the account that trusts it, or its id if it was deleted.
-    pub account: String,
-    pub settings: ProviderSettings,
-}
-
-/// A request to register, replace or remove a provider.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ProviderRequest {
-    /// The name of a user of the account. Default: the administrator.
-    #[serde(default)]
-    pub account: Option<String>,
-    /// A removal needs only the `url`, and empty `client_ids`.
-    pub settings: ProviderSettings,
-}
+use super::users::rights_changed;
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -52,7 +31,7 @@ async fn put(State(state): State<AdminState>, request: Sent<ProviderRequest>) ->
     let ProviderRequest { account, settings } = request.read_as("request")?;
     let account = account_named(&state.objects, account.as_deref().unwrap_or(ADMINISTRATOR)).await?;
     state.objects.accounts().put_provider(&account, settings, None, true).await?;
-    Ok(Json(RightsChanged::now(&state).await))
+    Ok(Json(rights_changed(&state).await))
 }
 
 async fn remove(State(state): State<AdminState>, request: Sent<ProviderRequest>) -> Reply<RightsChanged> {
@@ -61,5 +40,5 @@ async fn remove(State(state): State<AdminState>, request: Sent<ProviderRequest>)
     // The provider of a deleted account is listed with the account's id.
     let account = account_named(&state.objects, name).await.unwrap_or_else(|_| name.to_owned());
     state.objects.accounts().delete_provider(&account, &settings.url).await?;
-    Ok(Json(RightsChanged::now(&state).await))
+    Ok(Json(rights_changed(&state).await))
 }

@@ -7,143 +7,24 @@ use std::collections::{BTreeMap, HashMap};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use meridian_http_api::{AccessExplanation, AccessQuestion};
+use meridian_admin_api::{
+    AccessExplanation, AccessQuestion, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo, KeyRequest,
+    PolicyRequest, QuotaInfo, Revived, RightsChanged, UserInfo, UserRequest,
+};
 use meridian_object::{
-    GroupChange, GroupRow, NewKey, NewUser, Objects, PlainKey, Quota, Revived, Standings, Usage, UserChange, UserRow,
-    present,
+    GroupChange, GroupRow, NewKey, NewUser, Objects, PlainKey, Quota, Standings, Usage, UserChange, UserRow, present,
 };
 use meridian_policy::{DocumentKind, Policy};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::AdminState;
 use super::audit::Audited;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
-use super::usage::{QuotaInfo, UsageInfo, known_usage};
+use super::usage::{known_usage, quota_info, quota_of, usage_info};
 use crate::admin::permit::Permit;
 
-/// A user; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct UserInfo {
-    pub name: String,
-    pub id: String,
-    pub display_name: String,
-    pub email: Option<String>,
-    pub tenant: Option<String>,
-    pub account: Option<String>,
-    /// The name of that account. It is `None` in the response that creates the user.
-    #[serde(default)]
-    pub account_name: Option<String>,
-    pub admin: bool,
-    /// It is the account of the CSI driver or of the operator.
-    #[serde(default)]
-    pub driver: bool,
-    /// The user or its account is disabled.
-    #[serde(default)]
-    pub disabled: bool,
-    pub created_unix_ms: u64,
-    pub access_keys: Vec<KeyInfo>,
-    pub policies: BTreeMap<String, String>,
-    pub groups: Vec<String>,
-    /// The total usage of the user's buckets. It is `None` in the response that creates the user, and when the usage
-    /// can't be read.
-    #[serde(default)]
-    pub usage: Option<UsageInfo>,
-    #[serde(default)]
-    pub quota: QuotaInfo,
-}
-
-/// An access key without its secret.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct KeyInfo {
-    pub access_key: String,
-    /// False also if a disabling of the user or its account has ended the key.
-    pub active: bool,
-    pub created_unix_ms: u64,
-}
-
-/// A group; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct GroupInfo {
-    pub name: String,
-    pub policies: BTreeMap<String, String>,
-}
-
-/// A new user or access key: the only response that contains a secret key.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct Created {
-    #[serde(flatten)]
-    pub user: Option<UserInfo>,
-    /// The user or its account is disabled, so the key works only after it is revived.
-    #[serde(default)]
-    pub needs_enabling: bool,
-    pub access_key: String,
-    pub secret_key: String,
-}
-
-/// A request to create a user.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct UserRequest {
-    #[schema(required = true)]
-    pub name: String,
-    pub id: Option<String>,
-    pub display_name: Option<String>,
-    pub email: Option<String>,
-    pub tenant: Option<String>,
-    pub account: Option<String>,
-    pub admin: bool,
-    /// It is the account of the CSI driver or of the operator.
-    #[serde(default)]
-    pub driver: bool,
-    pub access_key: Option<String>,
-    pub secret_key: Option<String>,
-}
-
-/// A request to create an access key. Set both fields or neither. If neither is set, the server generates the access
-/// key and its secret key.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct KeyRequest {
-    pub access_key: Option<String>,
-    pub secret_key: Option<String>,
-}
-
-/// A request to enable or disable an access key.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ActiveRequest {
-    pub active: bool,
-}
-
-/// A request to set a policy of a user or of a group.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PolicyRequest {
-    /// The policy, as JSON text.
-    pub document: String,
-}
-
-/// A request to create a group.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct GroupRequest {
-    pub name: String,
-}
-
-/// The response to a change that may take a right away.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct RightsChanged {
-    /// The datacenters that may not have the change yet. The old rights may still hold there.
-    #[serde(default)]
-    pub not_confirmed_by: Vec<String>,
-}
-
-impl RightsChanged {
-    /// Call this after the change.
-    pub(super) async fn now(state: &AdminState) -> Self {
-        Self { not_confirmed_by: state.replication.inspection.datacenters_without_catalog_changes().await }
-    }
+/// Call this after the change.
+pub(super) async fn rights_changed(state: &AdminState) -> RightsChanged {
+    RightsChanged { not_confirmed_by: state.replication.inspection.datacenters_without_catalog_changes().await }
 }
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
@@ -213,7 +94,7 @@ async fn create_user(
         audited.note("access_key", &key.access_key);
     }
     let standings = state.objects.accounts().standings(&user).await?;
-    Ok(Json(created(Some(UserInfo::new(user, &standings)), key, &standings)))
+    Ok(Json(created(Some(user_info(user, &standings)), key, &standings)))
 }
 
 async fn show_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<UserInfo> {
@@ -226,7 +107,7 @@ async fn change_quota(
     Path(user): Path<String>,
     quota: Sent<QuotaInfo>,
 ) -> Reply<UserInfo> {
-    let row = state.objects.accounts().set_user_quota(&user, quota.read_as("request")?.into()).await?;
+    let row = state.objects.accounts().set_user_quota(&user, quota_of(quota.read_as("request")?)).await?;
     Ok(Json(with_usage(&state.objects, vec![row]).await?.remove(0)))
 }
 
@@ -247,11 +128,11 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Result<Vec<UserInf
     }
     let info = |row: UserRow| {
         let standings = Standings::new(accounts.get(row.account()).into_iter().flatten().chain([&row]));
-        let mut user = UserInfo::new(row, &standings);
+        let mut user = user_info(row, &standings);
         let account = user.account.as_ref().and_then(|id| objects.accounts().identity_by_id(id).ok()?);
         user.account_name = account.map(|account| account.name.clone());
         let usage = by_owner.get(user.id.as_str()).copied().unwrap_or_default();
-        user.usage = report.is_some().then(|| UsageInfo::new(usage));
+        user.usage = report.is_some().then(|| usage_info(usage));
         user
     };
     Ok(rows.into_iter().map(info).collect())
@@ -281,7 +162,7 @@ async fn enable(
     request: Sent<Revived>,
 ) -> Reply<RightsChanged> {
     state.objects.accounts().enable_user(&user, request.read_as("request")?).await?;
-    Ok(Json(RightsChanged::now(&state).await))
+    Ok(Json(rights_changed(&state).await))
 }
 
 async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
@@ -291,7 +172,7 @@ async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) 
 async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<Vec<KeyInfo>> {
     let row = state.objects.accounts().existing_user(&user).await?;
     let standings = state.objects.accounts().standings(&row).await?;
-    Ok(Json(UserInfo::new(row, &standings).access_keys))
+    Ok(Json(user_info(row, &standings).access_keys))
 }
 
 async fn create_key(
@@ -316,7 +197,7 @@ async fn set_key(
     let ActiveRequest { active } = request.read_as("request")?;
     let accounts = state.objects.accounts();
     accounts.set_key_active(&accounts.existing_user(&user).await?, access_key, active).await?;
-    Ok(Json(RightsChanged::now(&state).await))
+    Ok(Json(rights_changed(&state).await))
 }
 
 async fn delete_key(State(state): State<AdminState>, Path((user, access_key)): Names) -> Reply<RightsChanged> {
@@ -345,7 +226,7 @@ async fn leave_group(State(state): State<AdminState>, Path((user, name)): Names)
 }
 
 async fn list_groups(State(state): State<AdminState>) -> Reply<Vec<GroupInfo>> {
-    Ok(Json(state.objects.accounts().list_groups().await?.into_iter().map(GroupInfo::from).collect()))
+    Ok(Json(state.objects.accounts().list_groups().await?.into_iter().map(group_info).collect()))
 }
 
 async fn create_group(State(state): State<AdminState>, request: Sent<GroupRequest>) -> Reply<RightsChanged> {
@@ -371,47 +252,43 @@ async fn delete_group_policy(State(state): State<AdminState>, Path((group, name)
 
 async fn change(state: &AdminState, user: &str, change: UserChange) -> Reply<RightsChanged> {
     state.objects.accounts().change_user(user, change).await?;
-    Ok(Json(RightsChanged::now(state).await))
+    Ok(Json(rights_changed(state).await))
 }
 
 async fn change_group(state: &AdminState, group: &str, change: GroupChange) -> Reply<RightsChanged> {
     state.objects.accounts().change_group(group, change).await?;
-    Ok(Json(RightsChanged::now(state).await))
+    Ok(Json(rights_changed(state).await))
 }
 
-impl UserInfo {
-    fn new(user: UserRow, standings: &Standings) -> Self {
-        let key = |(access_key, key): (&str, &meridian_object::AccessKey)| KeyInfo {
-            access_key: access_key.to_owned(),
-            active: key.active && standings.admit_key(access_key, key),
-            created_unix_ms: key.created_unix_ms,
-        };
-        UserInfo {
-            account_name: None,
-            disabled: standings.is_disabled(),
-            usage: None,
-            quota: Quota::of_user(&user).into(),
-            access_keys: present(&user.access_keys).map(key).collect(),
-            policies: present(&user.policies).map(|(name, text)| (name.to_owned(), text.clone())).collect(),
-            groups: present(&user.groups).map(|(name, ())| name.to_owned()).collect(),
-            name: user.name,
-            id: user.profile.id,
-            display_name: user.profile.display_name,
-            email: user.profile.email,
-            tenant: user.profile.tenant,
-            account: user.profile.account,
-            admin: user.profile.admin,
-            driver: user.profile.driver,
-            created_unix_ms: user.profile.created_unix_ms,
-        }
+fn user_info(user: UserRow, standings: &Standings) -> UserInfo {
+    let key = |(access_key, key): (&str, &meridian_object::AccessKey)| KeyInfo {
+        access_key: access_key.to_owned(),
+        active: key.active && standings.admit_key(access_key, key),
+        created_unix_ms: key.created_unix_ms,
+    };
+    UserInfo {
+        account_name: None,
+        disabled: standings.is_disabled(),
+        usage: None,
+        quota: quota_info(Quota::of_user(&user)),
+        access_keys: present(&user.access_keys).map(key).collect(),
+        policies: present(&user.policies).map(|(name, text)| (name.to_owned(), text.clone())).collect(),
+        groups: present(&user.groups).map(|(name, ())| name.to_owned()).collect(),
+        name: user.name,
+        id: user.profile.id,
+        display_name: user.profile.display_name,
+        email: user.profile.email,
+        tenant: user.profile.tenant,
+        account: user.profile.account,
+        admin: user.profile.admin,
+        driver: user.profile.driver,
+        created_unix_ms: user.profile.created_unix_ms,
     }
 }
 
-impl From<GroupRow> for GroupInfo {
-    fn from(group: GroupRow) -> Self {
-        let policies = present(&group.policies).map(|(name, text)| (name.to_owned(), text.clone())).collect();
-        GroupInfo { name: group.name, policies }
-    }
+fn group_info(group: GroupRow) -> GroupInfo {
+    let policies = present(&group.policies).map(|(name, text)| (name.to_owned(), text.clone())).collect();
+    GroupInfo { name: group.name, policies }
 }
 
 fn created(user: Option<UserInfo>, key: Option<PlainKey>, standings: &Standings) -> Created {

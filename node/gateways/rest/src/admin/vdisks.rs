@@ -5,17 +5,16 @@
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use meridian_admin_api::{
+    AttachVdisk, Attachment, CloneVdisk, DetachVdisk, Done, FailedOver, MoveVdisk, NewVdisk, NewVdiskName, ResizeVdisk,
+    RestoreVdisk, Vdisk, VdiskQuery, VdiskSnapshot,
+};
 use meridian_object::{BucketRow, BucketState, VdiskBucket};
 use meridian_types::{BucketId, BucketName, Stamp, Timestamp};
-use meridian_vdisk_api::{
-    AttachVdisk, Attachment, CloneVdisk, DetachVdisk, FailedOver, NewVdisk, Vdisk, VdiskSnapshot,
-};
 use meridian_vdisks::Vdisks;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Done, Refusal, Reply, Sent};
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use crate::admin::permit::Permit;
 use crate::openapi::{Described, Description, JSON, QueryResult};
 
@@ -28,40 +27,6 @@ const LIST_SNAPSHOTS: &str = "meridian:ListSnapshots";
 const NEW_BUCKET: &str = "d--new";
 /// How long a recovery point waits for the lists of files of the other datacenters.
 const FILES_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
-
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct ResizeVdisk {
-    /// In bytes; at least the present size.
-    size: u64,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct RestoreVdisk {
-    snapshot: String,
-    /// The request gets 503 if a later generation has begun. So it does nothing if it arrives after its repetition.
-    if_generation: Option<u64>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct MoveVdisk {
-    datacenter: String,
-}
-
-/// The name of a new disk or snapshot.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewVdiskName {
-    name: String,
-}
-
-#[derive(Deserialize, IntoParams)]
-struct ShowQuery {
-    /// `true` takes the recovery points from the watermarks alone, and does not ask the datacenters for their files.
-    quick: Option<bool>,
-}
 
 type Deletion = (StatusCode, Json<Done>);
 
@@ -179,10 +144,10 @@ async fn show(
     State(state): State<AdminState>,
     Extension(permit): Extension<Permit>,
     Path(name): Path<String>,
-    query: QueryResult<ShowQuery>,
+    query: QueryResult<VdiskQuery>,
 ) -> Reply<Vdisk> {
     let (mut vdisks, disk) = open(&state, &permit, &name, &[SHOW]).await?;
-    let Query(ShowQuery { quick }) = query?;
+    let Query(VdiskQuery { quick }) = query?;
     if quick != Some(true) {
         vdisks = with_files(&state, vdisks, std::slice::from_ref(&disk)).await;
     }

@@ -3,48 +3,18 @@
 //! The console shows a summary, because a full list of 10,000 volumes is megabytes long. Invariant: the summary has a
 //! bounded length. It lists at most `LISTED_MAX` incomplete volumes.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
-use meridian_maintenance::{LayoutListing, RepairListing, VerificationListing, VerifyRequest};
-use meridian_replication::{CopyListing, VolumeListing};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use meridian_admin_api::{
+    CopyListing, LayoutListing, RepairListing, RepairRequest, VerificationListing, VerifyRequest, VolumeListing,
+    VolumeSummary,
+};
 
 use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 
 /// Maximum number of volumes that are listed.
 const LISTED_MAX: usize = 50;
-
-#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-struct VolumeSummary {
-    volumes: u64,
-    /// The number of volumes in each state: `creating`, `open`, `sealing`, `sealed`.
-    states: BTreeMap<String, u64>,
-    /// Totals of the volume copies in each datacenter.
-    datacenters: BTreeMap<String, CopiesSummary>,
-    /// Volumes with a copy that is missing or unreachable: their total number, and a list of the first ones.
-    incomplete_count: u64,
-    incomplete: Vec<VolumeListing>,
-}
-
-#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-struct CopiesSummary {
-    copies: u64,
-    unavailable: u64,
-    /// The bytes of live objects, and the disk space that the files occupy.
-    live_bytes: u64,
-    occupied_bytes: u64,
-}
-
-/// Pauses or resumes repair. While repair is paused, it does not begin to copy any further volumes.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RepairRequest {
-    pub paused: bool,
-}
 
 pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
     routes
@@ -129,6 +99,7 @@ fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meridian_admin_api::CopiesSummary;
 
     fn volume(id: u32, live: Option<bool>) -> VolumeListing {
         let copy = |datacenter: &str, live: Option<bool>| CopyListing {

@@ -3,8 +3,8 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
+use meridian_admin_api::ErrorBody;
 use meridian_blobs::BlobError;
-use meridian_http_api::ErrorBody;
 use serde::Serialize;
 
 use crate::openapi::Description;

@@ -6,8 +6,8 @@
 //! its checks are repeated afterwards, and all policies are searched for statements that apply.
 
 use http::{HeaderMap, Uri};
+use meridian_admin_api::{AccessExplanation, AccessQuestion, AccessStatement};
 use meridian_history::History;
-use meridian_http_api::{AccessExplanation, AccessQuestion, AccessStatement};
 use meridian_http_listener::TlsVersion;
 use meridian_object::{ADMINISTRATOR, ExplainedUser, ObjectError, Objects, present};
 use meridian_policy::{Caller, Context, DocumentKind, Effect, HISTORY_ACTIONS, Policy, READ_HISTORY, UserCaller};

@@ -9,11 +9,10 @@ use std::collections::HashSet;
 
 use http::StatusCode;
 use md5::{Digest, Md5};
-use meridian_backup::BackupRequest;
+use meridian_admin_api::BackupRequest;
 use meridian_object::{BucketRow, DefaultEncryption, DocumentKind};
-use s3s::dto;
 use s3s::xml::Deserialize;
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, dto};
 
 use crate::auth::authorized::{bucket_row, failed, principal_of};
 use crate::bucket::BucketGateway;

@@ -5,12 +5,11 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketNotificationConfiguration.html>
 
-use meridian_object::{EventRule, event_rules};
-use s3s::dto;
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
+use meridian_admin_api::EventRule;
+use meridian_object::event_rules;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, dto};
 
-use crate::auth::authorized::bucket_row;
-use crate::auth::authorized::failed;
+use crate::auth::authorized::{bucket_row, failed};
 use crate::bucket::BucketGateway;
 use crate::bucket::documents::fingerprint;
 use crate::protocol::errors::{error, malformed_xml, not_implemented};

@@ -3,7 +3,8 @@
 //! Invariants: nodes contact a provider's address, so only an administrator of the cluster can introduce one. Only an
 //! administrator can change a provider whose claims give rights without a role.
 
-use meridian_object::{Provider, ProviderSettings};
+use meridian_admin_api::ProviderSettings;
+use meridian_object::Provider;
 
 use super::call::{Call, tags_element};
 use super::response::{IamError, element, time};

@@ -1,6 +1,7 @@
 //! Compares what snapshots and forks show with another datacenter. A difference is listed, but not repaired, because
 //! the logs that would show which side is right are usually gone.
 
+use meridian_admin_api::DifferenceListing;
 use meridian_index::query::{self, Query};
 use meridian_index::{HoldRow, PastComparison};
 use meridian_replication::Source;
@@ -8,7 +9,6 @@ use meridian_types::PartitionId;
 use tokio::time::Instant;
 
 use super::{ComparisonWorker, blocking};
-use crate::comparison::DifferenceListing;
 
 /// Each hold costs a listing of its bucket. So a cycle compares only this many of a bucket, evenly spread, and the next
 /// cycle takes others.

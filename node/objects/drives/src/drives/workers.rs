@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use meridian_admin_api::DriveUsage;
 use meridian_backup::format::Mark;
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
@@ -20,7 +21,6 @@ use meridian_object::read_row;
 use meridian_rows::{ObjectError, index_error, meta_error};
 use meridian_types::{BucketId, PartitionId, Planted, Stamp};
 use meridian_workers::{Next, WorkError, Worker, Workers};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Drives;
@@ -39,31 +39,10 @@ const CONFIRMATIONS_MAX: usize = 4;
 /// A round ends at a failure after this time, so that one slow remote does not hold up the other drives.
 const FAILING_ROUND_MAX: Duration = Duration::from_secs(20);
 
-/// What a cloud drive stores here. Field names are part of the interface.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct DriveUsage {
-    /// The size of the objects that are both here and at the remote.
-    pub cached_bytes: u64,
-    /// The size of the writes that the remote has not confirmed.
-    pub unconfirmed_bytes: u64,
-    /// The number of such writes and deletes.
-    pub unconfirmed_changes: u64,
-}
-
-impl DriveUsage {
-    pub(crate) fn plus(self, other: Self) -> Self {
-        Self {
-            cached_bytes: self.cached_bytes + other.cached_bytes,
-            unconfirmed_bytes: self.unconfirmed_bytes + other.unconfirmed_bytes,
-            unconfirmed_changes: self.unconfirmed_changes + other.unconfirmed_changes,
-        }
-    }
-
-    fn of(row: &DriveRow) -> Self {
-        match row.cached_at {
-            Some(_) => Self { cached_bytes: row.local_bytes, ..Self::default() },
-            None => Self { cached_bytes: 0, unconfirmed_bytes: row.local_bytes, unconfirmed_changes: 1 },
-        }
+fn usage_of(row: &DriveRow) -> DriveUsage {
+    match row.cached_at {
+        Some(_) => DriveUsage { cached_bytes: row.local_bytes, ..DriveUsage::default() },
+        None => DriveUsage { cached_bytes: 0, unconfirmed_bytes: row.local_bytes, unconfirmed_changes: 1 },
     }
 }
 
@@ -179,7 +158,7 @@ impl Drives {
     /// `Unavailable`.
     #[boxed]
     pub async fn drive_usage(&self, bucket: &BucketRow) -> Result<DriveUsage, ObjectError> {
-        let add = |sum: DriveUsage, row| std::future::ready(Ok(sum.plus(DriveUsage::of(&row))));
+        let add = |sum: DriveUsage, row| std::future::ready(Ok(sum.plus(usage_of(&row))));
         self.drive_rows(bucket, false).await?.try_fold(DriveUsage::default(), add).await
     }
 
@@ -259,7 +238,7 @@ impl Drives {
             if Planted::UnconfirmedWriteEvicted.is_enabled() {
                 row.cached_at.get_or_insert(row.stamp);
             }
-            usage = usage.plus(DriveUsage::of(&row));
+            usage = usage.plus(usage_of(&row));
             oldest.extend(row.cached_at.map(|_| row));
             if oldest.len() > EVICTIONS_MAX {
                 oldest.pop();

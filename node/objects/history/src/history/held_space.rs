@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use meridian_admin_api::{ActivityStep, BucketHistory, EndingWindow, HistorySpace, HoldInfo, SnapshotSchedule};
 use meridian_boxed::boxed;
 use meridian_env::Cache;
 use meridian_index::{BucketHolds, BucketRow, HoldId, HoldKind, HoldRow, ObjectVersion, query};
@@ -13,10 +14,8 @@ use meridian_rows::{ObjectError, meta_error};
 use meridian_types::{BucketId, BucketName, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 use super::History;
 use super::moments::check_has_history;
@@ -31,82 +30,6 @@ const QUOTA_WAIT: Duration = Duration::from_millis(20);
 const SCANS_WAITING_MAX: usize = 1024;
 const MEASUREMENTS_MAX: usize = 4096;
 const STEPS_MAX: u32 = 1000;
-
-/// The history of a bucket. Times are in milliseconds since the Unix epoch. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct BucketHistory {
-    /// Its name. For a deleted bucket, `NAME~ID`.
-    pub bucket: String,
-    /// The configured window.
-    pub window_ms: Option<u64>,
-    /// Longer windows that were replaced, and are still in force.
-    pub ending_windows: Vec<EndingWindow>,
-    /// The earliest time that can be read. `None` if there is no history.
-    pub since_unix_ms: Option<u64>,
-    pub schedule: Option<SnapshotSchedule>,
-    /// The oldest first.
-    pub holds: Vec<HoldInfo>,
-    /// `None` until it is measured, and if nothing is held.
-    pub space: Option<HistorySpace>,
-    /// Deleted buckets of the same name and owner that still have a history, as `NAME~ID`.
-    pub earlier: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
-pub struct EndingWindow {
-    pub window_ms: u64,
-    pub until_unix_ms: u64,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SnapshotSchedule {
-    /// Whole seconds, at least five.
-    pub every_ms: u64,
-    /// 1 to 500.
-    pub keep: u32,
-    /// Locks each snapshot for `keep` intervals.
-    #[serde(default)]
-    pub lock: bool,
-}
-
-/// A snapshot, or the hold of a fork or of a running restore.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct HoldInfo {
-    /// `snapshot`, `fork` or `restore`.
-    pub kind: String,
-    /// The name of the snapshot or of the fork.
-    pub name: Option<String>,
-    pub time_unix_ms: u64,
-    /// Where it was made.
-    pub datacenter: String,
-    /// The datacenters whose writes it includes only up to an earlier time.
-    pub behind: BTreeMap<String, u64>,
-    /// It omits writes that were visible when it was made.
-    pub incomplete: bool,
-    /// It may include writes that were lost with its datacenter, so reads fail.
-    pub lost_writes: bool,
-    pub locked_until_unix_ms: Option<u64>,
-    /// What deleting only this hold would free. `None` until it is measured.
-    pub frees_bytes: Option<u64>,
-}
-
-/// Bytes of replaced and deleted objects, without their copies.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
-pub struct HistorySpace {
-    pub total_bytes: u64,
-    pub window_bytes: u64,
-    pub measured_unix_ms: u64,
-}
-
-/// The changes of a bucket in one step of time.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
-pub struct ActivityStep {
-    pub from_unix_ms: u64,
-    pub writes: u64,
-    pub deletes: u64,
-    pub bytes: u64,
-}
 
 #[derive(Default)]
 pub(super) struct Scans {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use meridian_admin_api::JobReport;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::{BucketHolds, BucketRow, HoldKind, HoldOperation, Operation, queries, query};
-use meridian_jobs::{JobKind, JobReport};
+use meridian_jobs::JobKind;
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, index_error};
 use meridian_types::{BucketId, PartitionId, Timestamp};
@@ -128,7 +129,7 @@ impl JobKind for ScheduleJobs {
             if let Some(bucket) = buckets.iter().find(|bucket| bucket.id == id)
                 && history.holds_of(id).await?.schedule().is_some()
             {
-                jobs.push(JobReport::new(bucket, None, "periodic"));
+                jobs.push(JobReport::new(&bucket.name, None, "periodic"));
             }
         }
         Ok(jobs)

@@ -12,7 +12,7 @@ use meridian_index::{
     BucketRow, HOLDS_MAX, HoldChange, HoldId, HoldKind, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Moment,
     Operation, Outcome, Refusal, Schedule, is_snapshot_name, query, snapshot_name_length_max,
 };
-use meridian_object::OwnerLimits;
+use meridian_object::EnforcedLimits;
 use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
 use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
@@ -217,8 +217,8 @@ impl History {
         self.remove_hold(snapshot.bucket, snapshot.id).await
     }
 
-    fn ceilings(&self, bucket: &BucketRow) -> OwnerLimits {
-        if self.is_by_admin { OwnerLimits::default() } else { self.buckets.owner_limits(bucket) }
+    fn ceilings(&self, bucket: &BucketRow) -> EnforcedLimits {
+        if self.is_by_admin { EnforcedLimits::default() } else { EnforcedLimits(self.buckets.owner_limits(bucket)) }
     }
 
     /// Checks that the owner may have `more` snapshots than those that were taken by hand.

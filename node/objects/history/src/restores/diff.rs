@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use meridian_admin_api::{DiffEntry, DiffObject, DiffPage};
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, Capability, ObjectBody, ObjectVersion, query};
 use meridian_rows::{ObjectError, expires_unix_ms, require};
 use meridian_types::{BucketId, ObjectKey};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Restores;
 use crate::history::moments::Past;
@@ -21,32 +20,6 @@ const PARTITION_KEYS_MIN: usize = 8;
 const PARTITION_KEYS_MAX: usize = 512;
 /// How many keys of a fork are read at once.
 const READS_MAX: usize = 32;
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct DiffPage {
-    pub keys: Vec<DiffEntry>,
-    /// The value of `after` for the next page. A page may be empty although it has one.
-    pub next: Option<String>,
-    /// One of the moments is a snapshot that omits writes.
-    pub is_incomplete: bool,
-    /// The locks that a restore would put on the objects, in words.
-    pub locks: Option<String>,
-}
-
-/// A key with its object at each moment. If the ETags are equal, other properties differ, such as the tags.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct DiffEntry {
-    pub key: String,
-    pub from: Option<DiffObject>,
-    pub to: Option<DiffObject>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct DiffObject {
-    pub size_bytes: u64,
-    pub etag: String,
-    pub modified_unix_ms: u64,
-}
 
 /// What is compared. Without `to`, that is the present.
 #[derive(Clone, Copy)]

@@ -11,11 +11,12 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesOrdered;
 use meridian_accounts::Standings;
+use meridian_admin_api::JobReport;
 use meridian_index::{
     BucketRow, Capability, HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob,
     RestoreOperation, RestoreOutcome, RestorePhase, RestoreProgress, query,
 };
-use meridian_jobs::{Dispatch, JobKind, JobReport, dispatch};
+use meridian_jobs::{Dispatch, JobKind, dispatch};
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, meta_error, require, unexpected};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Timestamp};
@@ -252,7 +253,7 @@ impl JobKind for RestoreJobs {
         let report = |job: RestoreJob| {
             let (bucket, it) = (buckets.iter().find(|bucket| bucket.id == job.bucket)?, restores.shown(job));
             let done = it.restored + it.deleted + it.kept + it.failed;
-            let job = JobReport::new(bucket, Some(it.datacenter), format!("{:?}", it.state));
+            let job = JobReport::new(&bucket.name, Some(it.datacenter), format!("{:?}", it.state));
             Some(JobReport {
                 done: Some(done),
                 left: Some(it.total.saturating_sub(done)),

@@ -4,27 +4,16 @@
 
 use std::collections::HashSet;
 
+use meridian_admin_api::Duplicates;
 use meridian_boxed::boxed;
 use meridian_index::query;
 use meridian_rows::ObjectError;
 use meridian_types::BucketName;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Buckets;
 
 /// The most rows that one report reads, in all partitions together.
 const ROWS_MAX: u32 = 100_000;
-
-/// The unencrypted versions that have the ETag and the size of another one. The first of each kind does not count.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub struct Duplicates {
-    pub objects: u64,
-    /// Before compression. They take no space where they share a segment with an equal object.
-    pub bytes: u64,
-    /// False if only about the first 100,000 versions were compared.
-    pub is_complete: bool,
-}
 
 impl Buckets {
     /// # Errors

@@ -16,13 +16,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use meridian_admin_api::EventRule;
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, DocumentKind, EventKind, EventTarget, ObjectEvent, query};
 use meridian_rows::ObjectError;
 use meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT;
 use meridian_types::{BucketName, DatacenterId, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Buckets;
 
@@ -54,31 +54,6 @@ static EVENTS: [(EventKind, &str); 9] = [
     (EventKind::AclSet, "ObjectAcl:Put"),
 ];
 
-/// Sends some events of a bucket to a webhook. Field names are part of the interface.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct EventRule {
-    /// Unique in its bucket. Delivery progress is stored under this id, so a changed rule continues from the same
-    /// position.
-    pub id: String,
-    /// The name of a webhook in the configuration of the nodes.
-    pub webhook: String,
-    /// Event names or patterns, such as `s3:ObjectCreated:*`.
-    pub events: Vec<String>,
-    /// An object key must begin with `prefix` and end with `suffix`. An empty string matches every key.
-    #[serde(default)]
-    pub prefix: String,
-    #[serde(default)]
-    pub suffix: String,
-    /// When the rule was added. Clients can't set it.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub added_unix_ms: u64,
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
 #[derive(Serialize, Deserialize)]
 struct Document {
     version: u32,
@@ -90,54 +65,52 @@ pub fn event_name(kind: EventKind) -> &'static str {
     EVENTS.iter().find(|(known, _)| *known == kind).map_or(EVENTS[0].1, |(_, name)| *name)
 }
 
-impl EventRule {
-    pub fn wants(&self, event: &ObjectEvent) -> bool {
-        let key = event.key.as_str();
-        key.starts_with(&self.prefix) && key.ends_with(&self.suffix) && self.names(event.kind)
-    }
+pub fn wants_event(rule: &EventRule, event: &ObjectEvent) -> bool {
+    let key = event.key.as_str();
+    key.starts_with(&rule.prefix) && key.ends_with(&rule.suffix) && names_kind(rule, event.kind)
+}
 
-    /// The query for the progress of this rule in a partition, and for the events that wait for it.
-    pub fn backlog(&self, own: DatacenterId, target: EventTarget) -> query::Backlog {
-        let kinds = EventKind::ALL.into_iter().filter(|kind| self.names(*kind)).collect();
-        let (prefix, suffix) = (self.prefix.clone(), self.suffix.clone());
-        query::Backlog { own, target, begins: self.begins(), prefix, suffix, kinds }
-    }
+/// The query for the progress of this rule in a partition, and for the events that wait for it.
+pub fn backlog_query(rule: &EventRule, own: DatacenterId, target: EventTarget) -> query::Backlog {
+    let kinds = EventKind::ALL.into_iter().filter(|kind| names_kind(rule, *kind)).collect();
+    let (prefix, suffix) = (rule.prefix.clone(), rule.suffix.clone());
+    query::Backlog { own, target, begins: events_begin(rule), prefix, suffix, kinds }
+}
 
-    fn names(&self, kind: EventKind) -> bool {
-        self.events.iter().any(|pattern| matches(pattern, event_name(kind)))
-    }
+fn names_kind(rule: &EventRule, kind: EventKind) -> bool {
+    rule.events.iter().any(|pattern| matches(pattern, event_name(kind)))
+}
 
-    /// The rule gets the events of changes whose timestamp is later than this time.
-    pub fn begins(&self) -> Timestamp {
-        Timestamp::from_unix_ms(self.added_unix_ms.saturating_sub(START_MARGIN_MS))
-    }
+/// The rule gets the events of changes whose timestamp is later than this time.
+pub fn events_begin(rule: &EventRule) -> Timestamp {
+    Timestamp::from_unix_ms(rule.added_unix_ms.saturating_sub(START_MARGIN_MS))
+}
 
-    /// # Errors
-    /// A message that states what is wrong with the rule and how to correct it.
-    fn check(&self, webhooks: &BTreeSet<&str>) -> Result<(), String> {
-        if self.id.is_empty() || self.id.len() > ID_LENGTH_MAX || self.id.contains(char::is_control) {
-            return Err(format!("its id must have 1 to {ID_LENGTH_MAX} bytes, without control characters"));
-        }
-        if !webhooks.contains(self.webhook.as_str()) {
-            let known: Vec<&str> = webhooks.iter().copied().collect();
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            return Err(format!(
-                "there is no webhook {:?} for the bucket's owner on this node (known: {known}); add it to node.toml as \
-                 a [[webhook]], or add the owner to its `accounts`",
-                self.webhook
-            ));
-        }
-        if self.prefix.len() > FILTER_LENGTH_MAX || self.suffix.len() > FILTER_LENGTH_MAX {
-            return Err(format!("its prefix and suffix may have at most {FILTER_LENGTH_MAX} bytes"));
-        }
-        if self.events.is_empty() {
-            return Err("it names no event, such as s3:ObjectCreated:*".to_owned());
-        }
-        let all = || EVENTS.iter().map(|(_, name)| name);
-        match self.events.iter().find(|pattern| !all().any(|name| matches(pattern, name))) {
-            Some(unknown) => Err(format!("the event {unknown} is never sent; see docs/reference/events.md")),
-            None => Ok(()),
-        }
+/// # Errors
+/// A message that states what is wrong with the rule and how to correct it.
+fn check_rule(rule: &EventRule, webhooks: &BTreeSet<&str>) -> Result<(), String> {
+    if rule.id.is_empty() || rule.id.len() > ID_LENGTH_MAX || rule.id.contains(char::is_control) {
+        return Err(format!("its id must have 1 to {ID_LENGTH_MAX} bytes, without control characters"));
+    }
+    if !webhooks.contains(rule.webhook.as_str()) {
+        let known: Vec<&str> = webhooks.iter().copied().collect();
+        let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        return Err(format!(
+            "there is no webhook {:?} for the bucket's owner on this node (known: {known}); add it to node.toml as \
+             a [[webhook]], or add the owner to its `accounts`",
+            rule.webhook
+        ));
+    }
+    if rule.prefix.len() > FILTER_LENGTH_MAX || rule.suffix.len() > FILTER_LENGTH_MAX {
+        return Err(format!("its prefix and suffix may have at most {FILTER_LENGTH_MAX} bytes"));
+    }
+    if rule.events.is_empty() {
+        return Err("it names no event, such as s3:ObjectCreated:*".to_owned());
+    }
+    let all = || EVENTS.iter().map(|(_, name)| name);
+    match rule.events.iter().find(|pattern| !all().any(|name| matches(pattern, name))) {
+        Some(unknown) => Err(format!("the event {unknown} is never sent; see docs/reference/events.md")),
+        None => Ok(()),
     }
 }
 
@@ -263,7 +236,7 @@ impl Buckets {
         let usable = self.node.webhooks.iter().filter(|(_, accounts)| accounts.iter().all(|it| it.contains(owner)));
         let (mut ids, usable) = (BTreeSet::new(), usable.map(|(name, _)| name.as_str()).collect());
         for rule in rules {
-            let checked = if known.contains(rule) { Ok(()) } else { rule.check(&usable) };
+            let checked = if known.contains(rule) { Ok(()) } else { check_rule(rule, &usable) };
             let checked = checked.and_then(|()| match ids.insert(rule.id.as_str()) {
                 true => Ok(()),
                 false => Err("another rule has the same id".to_owned()),
@@ -303,27 +276,30 @@ mod tests {
     #[test]
     fn rules_select_events_by_name_and_key() {
         let created = rule(&["s3:ObjectCreated:*"]);
-        assert!(created.wants(&event(EventKind::Written, "a")) && created.wants(&event(EventKind::Completed, "a")));
-        assert!(!created.wants(&event(EventKind::Removed, "a")));
-        assert!(rule(&["s3:ObjectCreated:Copy"]).wants(&event(EventKind::Copied, "a")));
-        assert!(!rule(&["s3:ObjectCreated:Put"]).wants(&event(EventKind::Copied, "a")));
-        assert!(!rule(&["s3:ObjectCreated:Copy"]).wants(&event(EventKind::Completed, "a")));
+        assert!(
+            wants_event(&created, &event(EventKind::Written, "a"))
+                && wants_event(&created, &event(EventKind::Completed, "a"))
+        );
+        assert!(!wants_event(&created, &event(EventKind::Removed, "a")));
+        assert!(wants_event(&rule(&["s3:ObjectCreated:Copy"]), &event(EventKind::Copied, "a")));
+        assert!(!wants_event(&rule(&["s3:ObjectCreated:Put"]), &event(EventKind::Copied, "a")));
+        assert!(!wants_event(&rule(&["s3:ObjectCreated:Copy"]), &event(EventKind::Completed, "a")));
         let narrow = EventRule { prefix: "in/".to_owned(), suffix: ".jpg".to_owned(), ..created };
-        assert!(narrow.wants(&event(EventKind::Written, "in/a.jpg")));
-        assert!(!narrow.wants(&event(EventKind::Written, "in/a.png")));
-        assert!(!narrow.wants(&event(EventKind::Written, "out/a.jpg")));
+        assert!(wants_event(&narrow, &event(EventKind::Written, "in/a.jpg")));
+        assert!(!wants_event(&narrow, &event(EventKind::Written, "in/a.png")));
+        assert!(!wants_event(&narrow, &event(EventKind::Written, "out/a.jpg")));
     }
 
     #[test]
     fn rules_that_would_send_nothing_are_refused() {
         let webhooks: BTreeSet<&str> = ["orders"].into();
-        assert_eq!(rule(&["s3:ObjectCreated:*", "s3:ObjectAcl:Put"]).check(&webhooks), Ok(()));
+        assert_eq!(check_rule(&rule(&["s3:ObjectCreated:*", "s3:ObjectAcl:Put"]), &webhooks), Ok(()));
         for wrong in ["s3:ObjectRestore:Post", "ObjectCreated:*", "s3:Object*", "s3:*", ""] {
-            assert!(rule(&[wrong]).check(&webhooks).is_err(), "{wrong}");
+            assert!(check_rule(&rule(&[wrong]), &webhooks).is_err(), "{wrong}");
         }
-        assert!(rule(&[]).check(&webhooks).is_err());
-        assert!(rule(&["s3:ObjectCreated:*"]).check(&BTreeSet::new()).unwrap_err().contains("known: none"));
-        assert!(EventRule { id: String::new(), ..rule(&["s3:ObjectCreated:*"]) }.check(&webhooks).is_err());
+        assert!(check_rule(&rule(&[]), &webhooks).is_err());
+        assert!(check_rule(&rule(&["s3:ObjectCreated:*"]), &BTreeSet::new()).unwrap_err().contains("known: none"));
+        assert!(check_rule(&EventRule { id: String::new(), ..rule(&["s3:ObjectCreated:*"]) }, &webhooks).is_err());
     }
 
     #[test]
@@ -333,7 +309,7 @@ mod tests {
         let mut rules = [at("one", 0), at("two", 9)];
         keep_times(&mut rules, &[at("one", 1_790_000_005_000)], 1_790_000_008_000);
         assert_eq!(rules.each_ref().map(|rule| rule.added_unix_ms), [1_790_000_005_000, 1_790_000_008_000]);
-        assert_eq!(rules[0].begins().unix_ms(), 1_790_000_004_000);
+        assert_eq!(events_begin(&rules[0]).unix_ms(), 1_790_000_004_000);
     }
 
     /// This text is stored in the catalog, so its format must never change.

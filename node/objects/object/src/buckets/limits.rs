@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_accounts::Quota;
+use meridian_admin_api::OwnerLimits;
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, DocumentKind, Retention, SettingChange, Usage, query};
 use meridian_replicator::LossBudget;
@@ -12,7 +13,7 @@ use meridian_types::{BucketId, BucketName};
 
 use super::Buckets;
 use super::retainer::BucketEvent;
-use crate::OwnerLimits;
+use crate::owner_limits::{EnforcedLimits, own_limits};
 
 /// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
 /// only about once a second.
@@ -55,7 +56,7 @@ impl Buckets {
 
     /// The floors and ceilings of the bucket's owner, with those of the cluster.
     pub fn owner_limits(&self, bucket: &BucketRow) -> OwnerLimits {
-        OwnerLimits::of(bucket).or(self.node.owner_limits)
+        own_limits(bucket).or(self.node.owner_limits)
     }
 
     /// Replaces the limits that are set for this bucket. Existing windows and locks stay.
@@ -79,8 +80,12 @@ impl Buckets {
     }
 
     /// The limits for the request of this handle.
-    pub(crate) fn limits_of_sender(&self, bucket: &BucketRow) -> OwnerLimits {
-        if self.rows.trace().is_of_user() { self.owner_limits(bucket) } else { OwnerLimits::default() }
+    pub(crate) fn limits_of_sender(&self, bucket: &BucketRow) -> EnforcedLimits {
+        if self.rows.trace().is_of_user() {
+            EnforcedLimits(self.owner_limits(bucket))
+        } else {
+            EnforcedLimits::default()
+        }
     }
 
     /// Checks a retention that a request names. `None` removes or bypasses one.

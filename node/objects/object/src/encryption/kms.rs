@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_admin_api::KmsKey;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::{
@@ -21,8 +22,6 @@ use meridian_index::{
 use meridian_rows::{ObjectError, RefusalCode, RequestTrace, Rows, index_error, unexpected};
 use meridian_types::{PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::MANAGED_KEY_ID;
 
@@ -31,32 +30,8 @@ pub const KMS_KEYS_MAX: usize = 10_000;
 /// How often a node looks for entries of its list that the catalog does not have yet.
 const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of one key. Field names are part of the API and of `kms.toml`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct KmsKey {
-    pub id: String,
-    /// At least 1.
-    pub versions: u32,
-    #[serde(default)]
-    pub disabled: bool,
-}
-
-impl KmsKey {
-    /// An enabled key with one version.
-    pub fn new(id: &str) -> Self {
-        Self { id: id.to_owned(), versions: 1, disabled: false }
-    }
-
-    fn adoption(&self) -> KmsKeyChange {
-        KmsKeyChange::Adopt { versions: self.versions, disabled: self.disabled }
-    }
-}
-
-impl From<KmsKeyRow> for KmsKey {
-    fn from(row: KmsKeyRow) -> Self {
-        Self { id: row.id, versions: row.versions, disabled: row.disabled }
-    }
+fn key_of(row: KmsKeyRow) -> KmsKey {
+    KmsKey { id: row.id, versions: row.versions, disabled: row.disabled }
 }
 
 /// A node's own list of keys.
@@ -230,7 +205,7 @@ impl Kms {
                 disabled: row.disabled || (listed.disabled && row.decided.is_none()),
                 id: row.id,
             }),
-            (Some(row), None) => Some(row.into()),
+            (Some(row), None) => Some(key_of(row)),
             (None, listed) => listed.or_else(|| (id == MANAGED_KEY_ID).then(|| KmsKey::new(id))),
         }
     }
@@ -239,9 +214,9 @@ impl Kms {
     async fn adopt_kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
         let row = self.newest_kms_row(id).await?;
         let key = self.with_listed(id, row.clone());
-        let stored = row.map(KmsKey::from);
+        let stored = row.map(key_of);
         if let Some(key) = key.as_ref().filter(|key| stored.as_ref() != Some(*key)) {
-            self.propose_kms(id, key.adoption()).await?;
+            self.propose_kms(id, KmsKeyChange::Adopt { versions: key.versions, disabled: key.disabled }).await?;
         }
         Ok(key)
     }

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use meridian_admin_api::{AttachVdisk, Attachment, DetachVdisk, RestoreState, Vdisk};
 use meridian_boxed::boxed;
-use meridian_history::{RestoreState, Restores};
+use meridian_history::Restores;
 use meridian_object::{Buckets, ObjectError, RefusalCode, VdiskBucket, VdiskWriter};
 use meridian_types::{CausalToken, DatacenterId, Timestamp};
-use meridian_vdisk_api::{AttachVdisk, Attachment, DetachVdisk, Vdisk};
 use tokio::time::Instant;
 
 use super::{Reading, Vdisks, origin_of};

@@ -2,12 +2,12 @@
 //!
 //! Invariant: no object of the source changes (`failover-overwrites-nothing`).
 
+use meridian_admin_api::{CloneVdisk, FailedOver, Vdisk};
 use meridian_boxed::boxed;
 use meridian_history::Past;
 use meridian_index::query;
 use meridian_object::{HoldKind, HoldRow, Moment, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::{BucketName, DatacenterId, Timestamp};
-use meridian_vdisk_api::{CloneVdisk, FailedOver, Vdisk};
 
 use super::creation::{label, parse_name, taken};
 use super::{Vdisks, origin_of};

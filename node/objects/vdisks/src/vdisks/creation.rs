@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use meridian_admin_api::{NewVdisk, Vdisk};
 use meridian_boxed::boxed;
 use meridian_index::{DatacenterState, query};
 use meridian_object::{
@@ -11,7 +12,6 @@ use meridian_object::{
     VdiskBucket, VdiskLabel, key_name,
 };
 use meridian_types::{BucketName, DatacenterId, PartitionId, ReplicaCode, Timestamp};
-use meridian_vdisk_api::{NewVdisk, Vdisk};
 
 use super::changes::until_decided;
 use super::{Vdisks, origin_of};

@@ -2,12 +2,12 @@
 //!
 //! Invariant: each use checks what the snapshot shows, because schedules take snapshots in any state of the disk.
 
+use meridian_admin_api::VdiskSnapshot;
 use meridian_boxed::boxed;
 use meridian_history::Past;
 use meridian_index::{RESCUE_PREFIX, query};
 use meridian_object::{HoldRow, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::PartitionId;
-use meridian_vdisk_api::VdiskSnapshot;
 
 use super::Vdisks;
 use crate::descriptor::{Descriptor, State, conflict, invalid};

@@ -11,13 +11,14 @@ use std::collections::BTreeSet;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use meridian_admin_api::WaitFailure;
 use meridian_index::DatacenterState;
 use meridian_object::ForeignError;
 use meridian_replicator::KnownCopy;
 use meridian_types::{DatacenterId, Timestamp};
 use tokio::time::Instant;
 
-use crate::progress::{WaitFailure, Waits};
+use crate::progress::Waits;
 
 impl Waits {
     /// Waits until other datacenters have confirmed all writes up to `through`. Every datacenter in `missing` must

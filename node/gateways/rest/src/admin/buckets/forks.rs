@@ -2,54 +2,24 @@
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
+use meridian_admin_api::{BucketInfo, ForkInfo, ForkRequest};
 use meridian_history::History;
 use meridian_object::{BucketRow, Fork};
 use meridian_types::BucketName;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::BucketInfo;
+use super::bucket_info;
 use crate::admin::AdminState;
 use crate::admin::handlers::{Refusal, Reply, Sent};
 use crate::admin::permit::Permit;
 
-/// A request to fork a bucket.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ForkRequest {
-    /// The name of the new bucket.
-    pub name: String,
-    /// The name of a snapshot, or a time. The default is now.
-    #[serde(default)]
-    pub at: Option<String>,
-    /// Accept a moment that omits writes which were visible.
-    #[serde(default)]
-    pub allow_incomplete: bool,
-}
-
-/// The origin of a fork.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct ForkInfo {
-    /// The name that the parent had when it was forked.
-    pub parent: String,
-    pub parent_id: String,
-    pub moment_unix_ms: u64,
-    /// False once all inherited objects are known to be replaced or deleted. Usage and quota do not count them.
-    pub inherits: bool,
-    /// It differs from the bucket's name if another datacenter has given it to another bucket at the same time.
-    pub requested_name: String,
-}
-
-impl ForkInfo {
-    pub(super) fn of(bucket: &BucketRow) -> Option<Self> {
-        Fork::of(bucket).map(|fork| Self {
-            parent: fork.parent_name.to_string(),
-            parent_id: fork.parent.to_string(),
-            moment_unix_ms: fork.moment.time.unix_ms(),
-            inherits: fork.inherits_at(None),
-            requested_name: fork.name.to_string(),
-        })
-    }
+pub(super) fn fork_info(bucket: &BucketRow) -> Option<ForkInfo> {
+    Fork::of(bucket).map(|fork| ForkInfo {
+        parent: fork.parent_name.to_string(),
+        parent_id: fork.parent.to_string(),
+        moment_unix_ms: fork.moment.time.unix_ms(),
+        inherits: fork.inherits_at(None),
+        requested_name: fork.name.to_string(),
+    })
 }
 
 pub(super) async fn fork(
@@ -71,5 +41,5 @@ pub(super) async fn fork(
     }
     let history = History::of(state.objects.buckets()).by_admin(permit.is_admin());
     let row = history.fork_bucket(&parent, &name, at.as_deref(), allow_incomplete).await?;
-    Ok(Json(BucketInfo::new(&state.objects, &row, None)))
+    Ok(Json(bucket_info(&state.objects, &row, None)))
 }

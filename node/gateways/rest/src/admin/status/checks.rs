@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use meridian_events::RuleReport;
-use meridian_maintenance::{Check, CheckKind, DiskCondition, NodeDisks};
-use meridian_replication::{BudgetState, DatacenterStatus, LagState, ReplicationStatus, short_bytes, short_duration};
-
-use super::Status;
+use meridian_admin_api::{
+    BudgetState, Check, DatacenterStatus, DiskCondition, LagState, NodeDisks, ReplicationStatus, RuleReport, Status,
+};
+use meridian_maintenance::{CheckKind, is_disk_full};
+use meridian_types::{short_bytes, short_duration};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Certificates are announced this many days before they expire.
@@ -275,7 +275,7 @@ fn disks(NodeDisks { node, disks, missing_volumes, .. }: &NodeDisks, found: &mut
         } else if let Some(smart) = disk.smart.as_ref().filter(|smart| smart.predicts_failure) {
             let text = format!("DISK IS FAILING: {subject}: SMART predicts the failure of {}", smart.device);
             found.push(CheckKind::DiskFailing.of(subject, text, "replace it"));
-        } else if disk.is_full() {
+        } else if is_disk_full(disk) {
             found.push(CheckKind::DiskFull.of(&subject, format!("{subject} is full"), "add a disk, or delete objects"));
         }
     }

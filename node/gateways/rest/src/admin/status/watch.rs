@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_maintenance::{Check, CheckKind, Severity};
+use meridian_admin_api::{Check, Severity};
+use meridian_maintenance::CheckKind;
 use meridian_workers::{Next, WorkError, Worker};
 use metrics::Label;
 use tokio::time::Instant;

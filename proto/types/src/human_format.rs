@@ -1,8 +1,21 @@
-//! Durations and counts in readable form, with at most two units.
+//! Sizes, durations and counts in readable form, with at most two units.
 //!
 //! Invariants: the text is short enough for a table cell; 0 is shown as 0, never omitted.
 
-pub use meridian_types::short_bytes;
+/// `512 B`, `1.5 KiB`, `3.1 TiB`.
+pub fn short_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    let mut value = bytes as f64;
+    let mut unit = "B";
+    for next in UNITS {
+        if value < 1024.0 {
+            break;
+        }
+        value /= 1024.0;
+        unit = next;
+    }
+    if unit == "B" { format!("{bytes} B") } else { format!("{value:.1} {unit}") }
+}
 
 /// Formats a duration, for example as `1.5s`, `2m05s` or `3h07m`.
 pub fn short_duration(ms: u64) -> String {
@@ -29,6 +42,7 @@ mod tests {
 
     #[test]
     fn numbers_are_short_and_have_units() {
+        assert_eq!([512, 1536, 3 << 40].map(short_bytes), ["512 B", "1.5 KiB", "3.0 TiB"]);
         assert_eq!(short_duration(1_540), "1.5s");
         assert_eq!(short_duration(125_000), "2m05s");
         assert_eq!(short_duration(11_220_000), "3h07m");

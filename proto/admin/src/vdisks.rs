@@ -1,8 +1,7 @@
-//! The documents of the admin API for virtual disks, as the nodes and their clients share them
-//! (docs/design/virtual-disks.md). Sizes are in bytes, and times in milliseconds since 1970.
+//! Virtual disks (docs/design/virtual-disks.md). Sizes are in bytes, and times in milliseconds since 1970.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 /// The size of a disk is a multiple of this.
 pub const BLOCK_SIZE: u64 = 4096;
@@ -146,4 +145,38 @@ pub struct FailedOver {
     /// Set if bytes of the new disk are missing, so that the recovery point does not hold. It names the first object.
     #[serde(default)]
     pub unreadable: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResizeVdisk {
+    /// In bytes; at least the present size.
+    pub size: u64,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreVdisk {
+    pub snapshot: String,
+    /// The request gets 503 if a later generation has begun. So it does nothing if it arrives after its repetition.
+    pub if_generation: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MoveVdisk {
+    pub datacenter: String,
+}
+
+/// The name of a new disk or snapshot.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewVdiskName {
+    pub name: String,
+}
+
+#[derive(Default, Serialize, Deserialize, IntoParams)]
+pub struct VdiskQuery {
+    /// `true` takes the recovery points from the watermarks alone, and does not ask the datacenters for their files.
+    pub quick: Option<bool>,
 }
