@@ -221,8 +221,8 @@ impl WritePressure {
     }
 
     fn pass_left(&mut self) {
-        while let Some(place) = self.left.first_entry().filter(|place| *place.key() <= self.granted) {
-            self.granted = self.requested.min(self.granted + place.remove());
+        while let Some(position) = self.left.first_entry().filter(|position| *position.key() <= self.granted) {
+            self.granted = self.requested.min(self.granted + position.remove());
         }
     }
 }
@@ -281,10 +281,10 @@ impl Course {
             _ => self.0.push_back((now_ms, total)),
         }
         if self.0.len() > POINTS_MAX {
-            let mut place = 0;
+            let mut position = 0;
             self.0.retain(|_| {
-                place += 1;
-                place > POINTS_MAX / 2 || place % 2 == 1
+                position += 1;
+                position > POINTS_MAX / 2 || position % 2 == 1
             });
         }
     }
@@ -396,8 +396,8 @@ mod tests {
             let mut most = Seen::default();
             while self.now_ms < until_ms {
                 self.now_ms += 10;
-                for place in 0..self.clients.len() {
-                    most.wait_ms = most.wait_ms.max(self.write(place));
+                for position in 0..self.clients.len() {
+                    most.wait_ms = most.wait_ms.max(self.write(position));
                 }
                 self.arrived = self.sent.min(self.arrived + self.supply / 100);
                 if self.now_ms.is_multiple_of(500) {
@@ -414,8 +414,8 @@ mod tests {
         }
 
         /// Runs one step of a client. If its chunk passes, returns how long the chunk has waited; otherwise returns 0.
-        fn write(&mut self, place: usize) -> u64 {
-            let client = self.clients[place];
+        fn write(&mut self, position: usize) -> u64 {
+            let client = self.clients[position];
             if client.ready_at_ms > self.now_ms {
                 return 0;
             }
@@ -430,7 +430,7 @@ mod tests {
                 None => (true, CHUNK * self.clients.len() as u64 * 1000 / self.demand),
             };
             self.sent += if passed { CHUNK } else { 0 };
-            self.clients[place] =
+            self.clients[position] =
                 Client { ready_at_ms: self.now_ms + pause_ms, turn: if passed { None } else { Some(turn) } };
             if passed { self.now_ms - turn.since_ms } else { 0 }
         }

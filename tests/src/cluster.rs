@@ -176,7 +176,7 @@ where
 impl Cluster {
     /// Creates a cluster, starts it and waits until every datacenter is ready.
     pub async fn start(options: ClusterOptions) -> Result<Self> {
-        let mut cluster = Self::take_place(options)?;
+        let mut cluster = Self::take_slot(options)?;
         if cluster.options.shape == Shape::Nodes {
             cluster.initialise()?;
         }
@@ -189,12 +189,12 @@ impl Cluster {
     /// # Errors
     /// `meridian init` failed.
     pub fn create(options: ClusterOptions) -> Result<Self> {
-        let mut cluster = Self::take_place(ClusterOptions { shape: Shape::Nodes, ..options })?;
+        let mut cluster = Self::take_slot(ClusterOptions { shape: Shape::Nodes, ..options })?;
         cluster.initialise()?;
         Ok(cluster)
     }
 
-    fn take_place(options: ClusterOptions) -> Result<Self> {
+    fn take_slot(options: ClusterOptions) -> Result<Self> {
         let ports = PortRange::take()?;
         let own = if options.directory.is_none() { Some(tempfile::tempdir()?) } else { None };
         let directory = match (&options.directory, &own) {

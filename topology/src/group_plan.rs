@@ -261,7 +261,7 @@ impl<'n> Planner<'n> {
             // keeps the first voter, which leads the control group.
             let others = replicas.iter().copied().enumerate();
             let surplus =
-                others.max_by_key(|(place, node)| (self.in_rack_of(*node, replicas, None), load(*node), *place));
+                others.max_by_key(|(position, node)| (self.in_rack_of(*node, replicas, None), load(*node), *position));
             return surplus.map(|(_, node)| Change { remove: Some(node), add: None, urgency });
         }
         None
@@ -444,10 +444,10 @@ impl Change {
 
     /// The new node takes the place of the old one.
     fn apply(&self, nodes: &mut Vec<NodeId>) {
-        let place = self.remove.and_then(|node| nodes.iter().position(|known| *known == node));
-        match (place, self.add) {
-            (Some(place), Some(node)) => nodes[place] = node,
-            (Some(place), None) => drop(nodes.remove(place)),
+        let position = self.remove.and_then(|node| nodes.iter().position(|known| *known == node));
+        match (position, self.add) {
+            (Some(position), Some(node)) => nodes[position] = node,
+            (Some(position), None) => drop(nodes.remove(position)),
             (None, Some(node)) => nodes.push(node),
             (None, None) => {}
         }

@@ -53,10 +53,10 @@ impl Policy {
         datacenter: DatacenterId,
         primary: Option<NodeId>,
     ) -> Result<LocalSet, PlacementError> {
-        let place = tree.datacenter(datacenter)?;
+        let site = tree.datacenter(datacenter)?;
         let (same_rack, other_racks) = (usize::from(self.code.same_rack()), usize::from(self.code.other_racks()));
-        let racks = self.candidates(place);
-        let home = self.select_rack(place, &racks, primary)?;
+        let racks = self.candidates(site);
+        let home = self.select_rack(site, &racks, primary)?;
         let primary = primary.unwrap_or(home.nodes[0].0);
         let neighbours = home.nodes.iter().map(|(id, _)| *id).filter(|id| *id != primary).take(same_rack);
 
@@ -64,8 +64,8 @@ impl Policy {
         let mut others: Vec<_> =
             racks.iter().filter(|other| other.rack != home.rack).map(|other| other.nodes[0]).collect();
         if others.len() < other_racks {
-            let (needed, has, of) = (other_racks + 1, others.len() + 1, place.racks().count());
-            return Err(PlacementError::Racks { code: self.code, datacenter: place.name.clone(), needed, has, of });
+            let (needed, has, of) = (other_racks + 1, others.len() + 1, site.racks().count());
+            return Err(PlacementError::Racks { code: self.code, datacenter: site.name.clone(), needed, has, of });
         }
         others.sort_by_key(preference);
         let secondaries = neighbours.chain(others.into_iter().take(other_racks).map(|(id, _)| id)).collect();
@@ -78,15 +78,15 @@ impl Policy {
     /// # Errors
     /// The first problem that is found in the set.
     pub fn validate_local(&self, tree: &Tree, datacenter: DatacenterId, set: &LocalSet) -> Result<(), PlacementError> {
-        let place = tree.datacenter(datacenter)?;
-        let home = live_rack(place, set.primary)?;
+        let site = tree.datacenter(datacenter)?;
+        let home = live_rack(site, set.primary)?;
         let mut seen = BTreeSet::from([set.primary]);
         let (mut same_rack, mut other_racks) = (0, BTreeSet::new());
         for node in &set.secondaries {
             if !seen.insert(*node) {
                 return Err(PlacementError::NodeTwice(*node));
             }
-            let rack = live_rack(place, *node)?;
+            let rack = live_rack(site, *node)?;
             if rack == home {
                 same_rack += 1;
             } else if !other_racks.insert(rack) {
@@ -147,13 +147,13 @@ impl Policy {
     }
 
     /// The racks that have a usable node.
-    fn candidates<'a>(&self, place: &'a Datacenter) -> Vec<Candidates<'a>> {
+    fn candidates<'a>(&self, site: &'a Datacenter) -> Vec<Candidates<'a>> {
         let usable = |rack: &crate::Rack| {
             let mut nodes: Vec<_> = rack.nodes().filter(|(_, node)| self.refusal(node).is_none()).collect();
             nodes.sort_by_key(preference);
             nodes
         };
-        let racks = place.racks().map(|(rack, content)| Candidates { rack, nodes: usable(content) });
+        let racks = site.racks().map(|(rack, content)| Candidates { rack, nodes: usable(content) });
         racks.filter(|candidates| !candidates.nodes.is_empty()).collect()
     }
 
@@ -161,24 +161,24 @@ impl Policy {
     /// racks with enough usable nodes are considered, and the rack of the node with the most free space is selected.
     fn select_rack<'r, 'a>(
         &self,
-        place: &Datacenter,
+        site: &Datacenter,
         racks: &'r [Candidates<'a>],
         primary: Option<NodeId>,
     ) -> Result<&'r Candidates<'a>, PlacementError> {
         let needed = usize::from(self.code.same_rack()) + 1;
         let rack = match primary {
-            Some(primary) => Some(self.usable_rack(place, primary)?),
+            Some(primary) => Some(self.usable_rack(site, primary)?),
             None => None,
         };
         let allowed = || racks.iter().filter(|candidates| rack.is_none_or(|rack| rack == candidates.rack));
         let chosen = allowed().filter(|candidates| candidates.nodes.len() >= needed);
         chosen.min_by_key(|candidates| preference(&candidates.nodes[0])).ok_or_else(|| {
             let size =
-                |name: &str| place.racks().find(|(rack, _)| *rack == name).map_or(0, |(_, rack)| rack.nodes().count());
+                |name: &str| site.racks().find(|(rack, _)| *rack == name).map_or(0, |(_, rack)| rack.nodes().count());
             let largest = allowed().max_by_key(|candidates| candidates.nodes.len());
             PlacementError::Nodes {
                 code: self.code,
-                datacenter: place.name.clone(),
+                datacenter: site.name.clone(),
                 rack: rack.map(str::to_owned),
                 needed,
                 has: largest.map_or(0, |candidates| candidates.nodes.len()),
@@ -187,9 +187,9 @@ impl Policy {
         })
     }
 
-    fn usable_rack<'a>(&self, place: &'a Datacenter, id: NodeId) -> Result<&'a str, PlacementError> {
-        let unusable = |reason| PlacementError::NodeUnusable { datacenter: place.name.clone(), node: id, reason };
-        let (rack, node) = place.find(id).ok_or_else(|| unusable(UNKNOWN))?;
+    fn usable_rack<'a>(&self, site: &'a Datacenter, id: NodeId) -> Result<&'a str, PlacementError> {
+        let unusable = |reason| PlacementError::NodeUnusable { datacenter: site.name.clone(), node: id, reason };
+        let (rack, node) = site.find(id).ok_or_else(|| unusable(UNKNOWN))?;
         self.refusal(&node).map_or(Ok(rack), |reason| Err(unusable(reason)))
     }
 
@@ -212,9 +212,9 @@ fn preference((id, node): &(NodeId, Node)) -> (Reverse<u64>, NodeId) {
     (Reverse(node.free_bytes), *id)
 }
 
-fn live_rack(place: &Datacenter, id: NodeId) -> Result<&str, PlacementError> {
-    let unusable = |reason| PlacementError::NodeUnusable { datacenter: place.name.clone(), node: id, reason };
-    match place.find(id) {
+fn live_rack(site: &Datacenter, id: NodeId) -> Result<&str, PlacementError> {
+    let unusable = |reason| PlacementError::NodeUnusable { datacenter: site.name.clone(), node: id, reason };
+    match site.find(id) {
         Some((rack, node)) if node.live => Ok(rack),
         Some(_) => Err(unusable(NOT_LIVE)),
         None => Err(unusable(UNKNOWN)),

@@ -553,7 +553,8 @@ impl<'a> Planner<'a> {
         let (in_home, elsewhere) = wanted(volume.code);
         let home = volume.replicas.first().and_then(|primary| self.rack(*primary));
         let others = || volume.replicas.iter().filter_map(|node| self.rack(*node)).filter(|rack| Some(*rack) != home);
-        let are_apart = others().enumerate().all(|(place, rack)| !others().take(place).any(|other| other == rack));
+        let are_apart =
+            others().enumerate().all(|(position, rack)| !others().take(position).any(|other| other == rack));
         are_apart && others().count() == elsewhere && volume.replicas.len() == in_home + elsewhere
     }
 
@@ -587,7 +588,7 @@ impl<'a> Planner<'a> {
         let mut subsets: Vec<u32> = (0..1 << staying.len().min(REPLICAS_TRIED_MAX)).collect();
         subsets.sort_by_key(|subset| (Reverse(subset.count_ones()), *subset));
         subsets.into_iter().find_map(|subset| {
-            let kept = staying.iter().enumerate().filter(|(place, _)| subset & (1 << place) != 0);
+            let kept = staying.iter().enumerate().filter(|(position, _)| subset & (1 << position) != 0);
             self.full_set(volume.code, &kept.map(|(_, node)| *node).collect::<Vec<_>>(), &usable)
         })
     }

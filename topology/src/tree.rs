@@ -52,11 +52,11 @@ impl Tree {
         id: NodeId,
         node: Node,
     ) -> Result<(), PlacementError> {
-        let place = self.datacenters.get_mut(&datacenter).ok_or(PlacementError::UnknownDatacenter(datacenter))?;
-        if place.find(id).is_some() {
-            return Err(PlacementError::NodeKnown { datacenter: place.name.clone(), node: id });
+        let site = self.datacenters.get_mut(&datacenter).ok_or(PlacementError::UnknownDatacenter(datacenter))?;
+        if site.find(id).is_some() {
+            return Err(PlacementError::NodeKnown { datacenter: site.name.clone(), node: id });
         }
-        place.racks.entry(rack.to_owned()).or_default().nodes.insert(id, node);
+        site.racks.entry(rack.to_owned()).or_default().nodes.insert(id, node);
         Ok(())
     }
 

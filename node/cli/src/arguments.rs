@@ -51,7 +51,7 @@ pub use datacenters::DatacenterCommand;
 pub use drill::DrillArgs;
 pub use events::EventsCommand;
 pub use import::ImportCommand;
-pub use kms::{KeyPlace, KmsCommand};
+pub use kms::{KeyLists, KmsCommand};
 pub use secrets::SecretsCommand;
 pub use sso::SsoCommand;
 pub use users::{BucketCommand, GroupCommand, KeyCommand, Limit, PolicyCommand, UserCommand};

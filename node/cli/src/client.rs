@@ -83,7 +83,7 @@ impl AdminClient {
     /// datacenter are tried. Commands that name a node by its number need this, because the numbers are unique only
     /// within a datacenter.
     pub fn connect_to_first(connection: &ConnectionArgs) -> Result<Self> {
-        Self::connect_among(connection, |place, _, _| place == 0)
+        Self::connect_among(connection, |position, _, _| position == 0)
     }
 
     fn connect_among(
@@ -110,8 +110,9 @@ impl AdminClient {
             (None, ready_file) => {
                 let ready = find_ready(ready_file.as_deref())?;
                 let datacenters = ready.datacenters.iter().enumerate();
-                let nodes = datacenters.flat_map(|(place, dc)| dc.nodes.iter().map(move |node| (place, dc, node)));
-                let nodes = nodes.filter(|(place, dc, node)| is_used(*place, dc, node)).map(|(_, _, node)| node);
+                let nodes =
+                    datacenters.flat_map(|(position, dc)| dc.nodes.iter().map(move |node| (position, dc, node)));
+                let nodes = nodes.filter(|(position, dc, node)| is_used(*position, dc, node)).map(|(_, _, node)| node);
                 (nodes.map(|node| node.rest.clone()).collect(), ready.access_key, ready.secret_key, ready.ca_pem)
             }
         };

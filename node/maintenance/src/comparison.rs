@@ -102,7 +102,7 @@ impl ComparisonState {
     pub fn add(&self, difference: DifferenceListing) {
         let mut shared = self.shared.lock();
         let known = shared.differences.iter().position(|known| known.is_same(&difference));
-        let before = known.and_then(|place| shared.differences.remove(place));
+        let before = known.and_then(|position| shared.differences.remove(position));
         let is_new = before.as_ref().is_none_or(|before| before.repaired);
         let is_repaired = difference.repaired && before.is_none_or(|before| !before.repaired);
         shared.listing.found += u64::from(is_new);

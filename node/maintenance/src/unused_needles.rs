@@ -250,9 +250,9 @@ impl UnusedNeedles {
         volume: VolumeId,
         unknown: &mut UnknownNeedles,
     ) -> Result<Option<Vec<UnknownNeedle>>, String> {
-        let Some(places) = unknown.step_in_stub() else { return unknown.step().await.map_err(in_words) };
-        let (is_end, mut needles) = (places.is_empty(), Vec::new());
-        for (key, range) in places {
+        let Some(locations) = unknown.step_in_stub() else { return unknown.step().await.map_err(in_words) };
+        let (is_end, mut needles) = (locations.is_empty(), Vec::new());
+        for (key, range) in locations {
             let found =
                 self.replicas.layouts().read_head(volume, key, BLOB_START_SIZE as u32).await.map_err(in_words)?;
             let (offset, end_offset) = (range.start, range.end);

@@ -181,8 +181,8 @@ impl Drill {
         let (own, through) = (self.local.own(), Timestamp::from_raw(request.through));
 
         let mut report = WritesReport::default();
-        for place in &request.after {
-            let mut last = *place;
+        for position in &request.after {
+            let mut last = *position;
             while report.writes.len() < WRITES_MAX {
                 let found = writes_behind(&self.local, own, last, through).await?;
                 let Some(write) = found.last() else { break };
@@ -216,17 +216,17 @@ async fn writes_behind(
             break;
         }
         let mutation = Mutation::decode(&entry.mutation).map_err(|error| unreadable(error.to_string()))?;
-        let place = (partition, entry.incarnation.0, entry.sequence.0);
+        let position = (partition, entry.incarnation.0, entry.sequence.0);
         described(mutation.clone(), |bucket| {
             buckets.insert(bucket);
             String::new()
         });
-        found.push((place, entry.stamp.timestamp.unix_ms(), mutation));
+        found.push((position, entry.stamp.timestamp.unix_ms(), mutation));
     }
     let name_of = local.bucket_names(buckets, "read a partition").await?;
     Ok(found
         .into_iter()
-        .map(|(place, at_ms, mutation)| DrillWrite { place, at_ms, ..described(mutation, &name_of) })
+        .map(|(position, at_ms, mutation)| DrillWrite { place: position, at_ms, ..described(mutation, &name_of) })
         .collect())
 }
 

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_http_listener::{AccessLog, ClientTls, IdentityFiles, KeyLimits, ListenerCounts, Places, REQUESTS_MAX};
+use meridian_http_listener::{
+    AccessLog, ClientSlots, ClientTls, IdentityFiles, KeyLimits, ListenerCounts, REQUESTS_MAX,
+};
 use meridian_rest::NodeMetrics;
 use meridian_workers::Health;
 use metrics::Label;
@@ -21,7 +23,7 @@ pub struct ClientPorts {
     pub access: Option<Arc<AccessLog>>,
     pub key_limits: Arc<KeyLimits>,
     /// Slots for requests that are not authenticated yet.
-    pub unauthenticated: Arc<Places>,
+    pub unauthenticated: Arc<ClientSlots>,
     /// It is opened later, with the data directory.
     pub audit: Option<Arc<meridian_events::Audit>>,
 }
@@ -65,7 +67,7 @@ impl ClientPorts {
             access: None,
             audit: None,
             key_limits: Arc::default(),
-            unauthenticated: Places::of_requests(),
+            unauthenticated: ClientSlots::of_requests(),
         })
     }
 

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub const METADATA: &str = "meta";
 /// A marker file. After all disks of a datacenter were lost, the node may decide to recreate the datacenter's raft
 /// groups. The file is written at that moment. It is deleted when the new groups have committed that decision.
-const FOUNDS_AGAIN: &str = "bootstrap-again";
+const BOOTSTRAPS_AGAIN: &str = "bootstrap-again";
 
 const IDENTITY_VERSION: u8 = 1;
 
@@ -135,7 +135,7 @@ pub struct Identity {
     disk: DiskState,
     /// All disks of the datacenter were lost, and this node is recreating the raft groups. The new groups have not
     /// committed that decision yet.
-    founds_again: bool,
+    bootstraps_again: bool,
     _lock: File,
 }
 
@@ -193,9 +193,9 @@ impl Identity {
             Err(error) if error.kind() == ErrorKind::NotFound => (1, None, DiskState::Unused),
             Err(error) => return Err(io("read", &path)(error)),
         };
-        let founds_again = renewal.is_some() && directory.join(FOUNDS_AGAIN).exists();
+        let bootstraps_again = renewal.is_some() && directory.join(BOOTSTRAPS_AGAIN).exists();
         let stored = Stored { cluster, datacenter, node, boot_counter, renewal };
-        let identity = Self { path, stored, layout, disk, founds_again, _lock: lock };
+        let identity = Self { path, stored, layout, disk, bootstraps_again, _lock: lock };
         if disk == DiskState::Intact {
             identity.write()?;
         }
@@ -232,7 +232,7 @@ impl Identity {
     /// The node is refused in that case because the other nodes may have relied on state that this disk has lost.
     pub fn judge(&mut self, reports: &PeerReports, nodes: usize) -> Result<Option<Renewal>, IdentityError> {
         let went_back = reports.went_back(self.stored.boot_counter, self.disk);
-        let is_unfinished = self.stored.renewal.is_some() && !self.founds_again;
+        let is_unfinished = self.stored.renewal.is_some() && !self.bootstraps_again;
         if nodes > 1 && (went_back.is_some() || is_unfinished) {
             let directory = self.path.parent().unwrap_or(&self.path).to_owned();
             let boot_counter = self.stored.boot_counter;
@@ -249,7 +249,7 @@ impl Identity {
     }
 
     fn renewal(&self) -> Option<Renewal> {
-        let renewal = if self.founds_again { Renewal::BootstrappedAgain } else { Renewal::WentBack };
+        let renewal = if self.bootstraps_again { Renewal::BootstrappedAgain } else { Renewal::WentBack };
         self.stored.renewal.map(renewal)
     }
 
@@ -259,13 +259,13 @@ impl Identity {
     ///
     /// # Errors
     /// If the decision can't be written.
-    pub fn found_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
+    pub fn bootstrap_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
         let incarnation = Incarnation(remembered.incarnation.0 + 1);
         tracing::error!(%incarnation, "all disks of this datacenter are empty, but other datacenters remember it: \
             this datacenter is bootstrapped again, and recovers its data from the others");
-        let marker = self.path.with_file_name(FOUNDS_AGAIN);
+        let marker = self.path.with_file_name(BOOTSTRAPS_AGAIN);
         self.written("write", &marker, crate::private_files::write_atomically(&marker, b""))?;
-        self.founds_again = true;
+        self.bootstraps_again = true;
         self.stored.boot_counter = self.stored.boot_counter.max(remembered.boot_counter + 1);
         self.stored.renewal = Some(incarnation);
         Ok(self.renewal())
@@ -273,13 +273,13 @@ impl Identity {
 
     /// Whether this node is recreating the raft groups of the datacenter, although other nodes remember older groups.
     /// The decision may have been made at this start or at an earlier, interrupted one.
-    pub fn founds_again(&self) -> bool {
-        self.founds_again
+    pub fn bootstraps_again(&self) -> bool {
+        self.bootstraps_again
     }
 
     /// The incarnation under which the datacenter is being bootstrapped again.
     pub fn bootstrap(&self) -> Option<Incarnation> {
-        self.stored.renewal.filter(|_| self.founds_again)
+        self.stored.renewal.filter(|_| self.bootstraps_again)
     }
 
     /// Called when the boot counter on this disk is behind the value that other nodes have recorded for this node.
@@ -319,8 +319,8 @@ impl Identity {
     pub fn renewed(&mut self) -> Result<(), IdentityError> {
         self.stored.renewal = None;
         self.write()?;
-        if std::mem::take(&mut self.founds_again) {
-            let marker = self.path.with_file_name(FOUNDS_AGAIN);
+        if std::mem::take(&mut self.bootstraps_again) {
+            let marker = self.path.with_file_name(BOOTSTRAPS_AGAIN);
             self.written("delete", &marker, std::fs::remove_file(&marker).map_err(anyhow::Error::from))?;
         }
         Ok(())
@@ -457,7 +457,7 @@ mod tests {
         {
             let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
             let remembered = RememberedBoot { boot_counter: 7, incarnation: Incarnation(2) };
-            assert_eq!(identity.found_again(remembered).unwrap(), again);
+            assert_eq!(identity.bootstrap_again(remembered).unwrap(), again);
             std::fs::create_dir_all(dir.path().join(METADATA)).unwrap();
             identity.confirm().unwrap();
         }
@@ -468,7 +468,7 @@ mod tests {
         drop(identity);
         let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
         assert_eq!(identity.judge(&reports(9, 3), 3).unwrap(), None);
-        assert!(!identity.founds_again());
+        assert!(!identity.bootstraps_again());
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl BucketName {
     pub fn of_vdisk(random: [u8; 6]) -> Self {
         let number = random.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let digits =
-            (0..DISK_DIGITS).rev().filter_map(|place| char::from_digit((number >> (5 * place)) as u32 % 32, 32));
+            (0..DISK_DIGITS).rev().filter_map(|position| char::from_digit((number >> (5 * position)) as u32 % 32, 32));
         Self(DISK_PREFIX.chars().chain(digits).collect::<String>().into())
     }
 

@@ -30,14 +30,14 @@ pub fn incoming(listener: impl Into<TcpListener>) -> Incoming {
 
 /// `incoming` with another limit.
 pub fn incoming_limited(listener: impl Into<TcpListener>, connections_max: usize) -> Incoming {
-    Incoming { listener: listener.into(), places: Arc::new(Semaphore::new(connections_max)), pause: None }
+    Incoming { listener: listener.into(), permits: Arc::new(Semaphore::new(connections_max)), pause: None }
 }
 
 /// An endless stream of accepted connections, with a limit on how many are open at once.
 #[derive(Debug)]
 pub struct Incoming {
     listener: TcpListener,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -52,8 +52,8 @@ impl Stream for Incoming {
             }
             match std::task::ready!(self.listener.poll_accept(context)) {
                 Ok((stream, from)) => {
-                    if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
-                        return Poll::Ready(Some(Ok(Connection { stream, from, _place: place })));
+                    if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
+                        return Poll::Ready(Some(Ok(Connection { stream, from, _permit: permit })));
                     }
                     // The limit is reached, so close the connection. The peer retries later.
                     drop(stream);
@@ -69,7 +69,7 @@ impl Stream for Incoming {
 pub struct Connection {
     stream: TcpStream,
     from: SocketAddr,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connected for Connection {

@@ -49,14 +49,14 @@ impl DataKey {
     }
 
     /// The cipher of one chunk with `plain_length` plain bytes.
-    pub fn chunk(&self, place: ChunkPosition, plain_length: u32) -> ChunkCipher {
+    pub fn chunk(&self, position: ChunkPosition, plain_length: u32) -> ChunkCipher {
         let mut context = hmac::Context::with_key(&self.mac());
         context.update(CHUNK_LABEL);
-        context.update(&place.fid.volume.get().to_be_bytes());
-        context.update(&place.fid.key.0.to_be_bytes());
-        context.update(&place.fid.cookie.0.to_be_bytes());
-        context.update(&place.part.to_be_bytes());
-        context.update(&place.index.to_be_bytes());
+        context.update(&position.fid.volume.get().to_be_bytes());
+        context.update(&position.fid.key.0.to_be_bytes());
+        context.update(&position.fid.cookie.0.to_be_bytes());
+        context.update(&position.part.to_be_bytes());
+        context.update(&position.index.to_be_bytes());
         context.update(&plain_length.to_be_bytes());
         ChunkCipher::new(context.sign().as_ref(), plain_length)
     }

@@ -10,7 +10,7 @@ use crate::language::principals::Visitor;
 pub struct AppliedStatement {
     pub effect: Effect,
     /// The statement's position in the document, starting at 1.
-    pub place: usize,
+    pub position: usize,
     /// Its `Sid`, if it has one.
     pub id: Option<String>,
 }
@@ -30,7 +30,7 @@ impl Policy {
         let numbered = (1..).zip(&self.statements);
         let applied =
             numbered.filter(|(_, one)| one.applies(visitor, &action, resource, context, self.has_variables()));
-        applied.map(|(place, one)| AppliedStatement { effect: one.effect, place, id: one.id.clone() }).collect()
+        applied.map(|(position, one)| AppliedStatement { effect: one.effect, position, id: one.id.clone() }).collect()
     }
 }
 
@@ -47,9 +47,9 @@ mod tests {
             {"Effect":"Deny","Action":"s3:GetObject","Resource":"arn:aws:s3:::b/secret/*"}]}"#;
         let policy = Policy::parse(policy, DocumentKind::Identity).unwrap();
         let applied = |resource| policy.applying(None, "s3:GetObject", resource, &Context::new());
-        let read = AppliedStatement { effect: Effect::Allow, place: 2, id: Some("Read".to_owned()) };
+        let read = AppliedStatement { effect: Effect::Allow, position: 2, id: Some("Read".to_owned()) };
         assert_eq!(applied("arn:aws:s3:::b/k"), std::slice::from_ref(&read));
-        let denied = AppliedStatement { effect: Effect::Deny, place: 3, id: None };
+        let denied = AppliedStatement { effect: Effect::Deny, position: 3, id: None };
         assert_eq!(applied("arn:aws:s3:::b/secret/k"), [read, denied]);
         assert_eq!(applied("arn:aws:s3:::c/k"), []);
     }

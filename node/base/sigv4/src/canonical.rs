@@ -40,8 +40,8 @@ pub(crate) fn canonical_request(
         }
     }
     text.push('\n');
-    for (place, name) in signed.iter().enumerate() {
-        text.push_str(if place > 0 { ";" } else { "" });
+    for (position, name) in signed.iter().enumerate() {
+        text.push_str(if position > 0 { ";" } else { "" });
         text.push_str(name);
     }
     text.push('\n');

@@ -219,8 +219,8 @@ fn resource(path: &str, query: Option<&str>, host_bucket: Option<&str>) -> Optio
     text.push_str(path);
     let mut signed: Vec<&str> = query.unwrap_or_default().split('&').filter(|pair| is_signed(pair)).collect();
     signed.sort_by_key(|pair| pair.split('=').next());
-    for (place, pair) in signed.into_iter().enumerate() {
-        text.push(if place == 0 { '?' } else { '&' });
+    for (position, pair) in signed.into_iter().enumerate() {
+        text.push(if position == 0 { '?' } else { '&' });
         match pair.split_once('=') {
             Some((name, value)) => text.extend([name, "=", &form_decoded(value)?]),
             None => text.push_str(pair),

@@ -19,24 +19,24 @@ use meridian_server::secrets::key_list::KeyList;
 use meridian_server::setup::node_files;
 
 use super::user::{show, warn_unconfirmed};
-use crate::arguments::{ConnectionArgs, KeyPlace, KmsCommand};
+use crate::arguments::{ConnectionArgs, KeyLists, KmsCommand};
 use crate::client::{AdminClient, CALL_DEADLINE, ready_path};
 use crate::output::{Table, remark, table};
 
 const PATH: &str = "/admin/v1/kms-keys";
 
 pub async fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<ExitCode> {
-    let (place, request) = match command {
-        KmsCommand::List { place } => (place, None),
-        KmsCommand::Create { id, place } => (place, Some(KmsKeyRequest { id, change: KmsKeyAction::Create })),
-        KmsCommand::Rotate { id, place } => (place, Some(KmsKeyRequest { id, change: KmsKeyAction::Rotate })),
-        KmsCommand::Disable { id, place } => (place, Some(KmsKeyRequest { id, change: KmsKeyAction::Disable })),
-        KmsCommand::Enable { id, place } => (place, Some(KmsKeyRequest { id, change: KmsKeyAction::Enable })),
+    let (key_lists, request) = match command {
+        KmsCommand::List { key_lists } => (key_lists, None),
+        KmsCommand::Create { id, key_lists } => (key_lists, Some(KmsKeyRequest { id, change: KmsKeyAction::Create })),
+        KmsCommand::Rotate { id, key_lists } => (key_lists, Some(KmsKeyRequest { id, change: KmsKeyAction::Rotate })),
+        KmsCommand::Disable { id, key_lists } => (key_lists, Some(KmsKeyRequest { id, change: KmsKeyAction::Disable })),
+        KmsCommand::Enable { id, key_lists } => (key_lists, Some(KmsKeyRequest { id, change: KmsKeyAction::Enable })),
     };
-    if let Some(file) = &place.file {
+    if let Some(file) = &key_lists.file {
         return in_lists(connection, std::slice::from_ref(file), request.as_ref(), "--file is given");
     }
-    let ready_file = place.dir.as_ref().map(|directory| directory.join("ready.json"));
+    let ready_file = key_lists.dir.as_ref().map(|directory| directory.join("ready.json"));
     let ready_file = ready_file.or_else(|| connection.ready_file.clone());
     let client = AdminClient::connect(&ConnectionArgs { ready_file, ..connection.clone() })?;
     let error = match in_catalog(connection, &client, request.as_ref()).await {
@@ -44,7 +44,7 @@ pub async fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<Exi
         done => return done,
     };
     let is_down = client.texts("/healthz").await.iter().all(|(_, text)| text.is_none());
-    match lists(connection, &place) {
+    match lists(connection, &key_lists) {
         Ok(lists) if is_down => in_lists(connection, &lists, request.as_ref(), "no node responds"),
         _ => Err(error),
     }
@@ -101,15 +101,15 @@ fn in_lists(
 }
 
 /// Returns the paths of the key lists of all nodes in the cluster directory.
-fn lists(connection: &ConnectionArgs, place: &KeyPlace) -> Result<Vec<PathBuf>> {
-    let files = node_files(&directory(connection, place)?)?;
+fn lists(connection: &ConnectionArgs, key_lists: &KeyLists) -> Result<Vec<PathBuf>> {
+    let files = node_files(&directory(connection, key_lists)?)?;
     files.iter().map(|file| Ok(NodeConfig::load(file)?.encryption.keys)).collect()
 }
 
 /// Finds the cluster directory. The directory must belong to the cluster that is specified by the connection options.
 /// Otherwise the command would change another cluster's keys.
-fn directory(connection: &ConnectionArgs, place: &KeyPlace) -> Result<PathBuf> {
-    if let Some(directory) = &place.dir {
+fn directory(connection: &ConnectionArgs, key_lists: &KeyLists) -> Result<PathBuf> {
+    if let Some(directory) = &key_lists.dir {
         return Ok(directory.clone());
     }
     let beside = match (&connection.ready_file, &connection.endpoint) {

@@ -9,7 +9,7 @@ use anyhow::Result;
 use meridian_admin_api::{AddedNode, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, Status};
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
-use meridian_server::setup::new_node::{ClusterDirectory, Place};
+use meridian_server::setup::new_node::{ClusterDirectory, NewAddresses};
 use meridian_types::{short_bytes, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -67,13 +67,13 @@ async fn join(
         None => NodeConfig::load(&directory.home(name).join("node.toml")).ok().map(|config| config.member.rack),
     });
     let rack = args.rack.clone().or(former_rack).unwrap_or_else(|| emptiest_rack(&present));
-    let entry = directory.entry(&args.name, &rack, &place(args))?;
+    let entry = directory.entry(&args.name, &rack, &addresses(args))?;
     let (name, datacenter) = (args.name.clone(), directory.datacenter().to_owned());
     let (mut id, mut config) = (None, None);
     if !args.dry_run {
         check_free(&directory, &name)?;
         let added = register(client, &entry, Duration::ZERO).await?;
-        (id, config) = (Some(added.id), Some(directory.write(&added, &place(args), removed)?));
+        (id, config) = (Some(added.id), Some(directory.write(&added, &addresses(args), removed)?));
     }
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
 }
@@ -92,8 +92,8 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         UsageError(format!("there is no node {} here; the nodes are {}", args.old, names.join(", ")))
     })?;
-    let place = place(&args.new);
-    let entry = directory.entry(&args.new.name, args.new.rack.as_deref().unwrap_or(&old.rack), &place)?;
+    let addresses = addresses(&args.new);
+    let entry = directory.entry(&args.new.name, args.new.rack.as_deref().unwrap_or(&old.rack), &addresses)?;
     let is_lost = old.gossip != "live";
     let removal = if is_lost { Removal::Lost } else { Removal::Leave };
     let remove = async |dry_run| -> Result<RemovedNode> {
@@ -111,7 +111,7 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     let added = register(&client, &entry, if is_lost { MAP_WAIT_MAX } else { Duration::ZERO }).await?;
     let replaces = Some(remove(false).await?);
     let is_gone = Some(args.old.as_str()).filter(|_| is_lost);
-    let (id, config) = (Some(added.id), Some(directory.write(&added, &place, is_gone)?));
+    let (id, config) = (Some(added.id), Some(directory.write(&added, &addresses, is_gone)?));
     advise_rotation(&args.old);
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces })
 }
@@ -264,8 +264,8 @@ fn client(connection: &ConnectionArgs, directory: &ClusterDirectory) -> Result<A
     AdminClient::connect_to(&ConnectionArgs { ready_file, ..connection.clone() }, directory.datacenter())
 }
 
-fn place(args: &NewNodeArgs) -> Place {
-    Place {
+fn addresses(args: &NewNodeArgs) -> NewAddresses {
+    NewAddresses {
         address: args.address.clone(),
         wan_address: args.wan_address.clone(),
         public_address: args.public_address.clone(),

@@ -50,8 +50,9 @@ impl Api {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Response<Bytes>, SendError> {
-        let place = self.current.load(Ordering::Relaxed);
-        let endpoint = self.endpoints.get(place).ok_or_else(|| SendError::Failed("no endpoint is given".to_owned()))?;
+        let position = self.current.load(Ordering::Relaxed);
+        let endpoint =
+            self.endpoints.get(position).ok_or_else(|| SendError::Failed("no endpoint is given".to_owned()))?;
         let head = Request::builder().method(method).uri(format!("{endpoint}{path_and_query}"));
         let head = head.header("content-type", "application/json");
         let outcome = match self.signer.sign(head, &PayloadClaim::Hash(PayloadHash::of(&body)), body) {
@@ -60,8 +61,8 @@ impl Api {
         };
         if !outcome.as_ref().is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE) {
             // Calls that fail together move on by one endpoint only.
-            let next = (place + 1) % self.endpoints.len();
-            self.current.compare_exchange(place, next, Ordering::Relaxed, Ordering::Relaxed).ok();
+            let next = (position + 1) % self.endpoints.len();
+            self.current.compare_exchange(position, next, Ordering::Relaxed, Ordering::Relaxed).ok();
         }
         outcome.map_err(|error| match error {
             SendError::Failed(cause) => SendError::Failed(format!("{endpoint}: {cause}")),

@@ -232,10 +232,10 @@ pub struct BodyCipher {
 impl BodyCipher {
     /// `length` is that of the plaintext.
     fn seal(&self, fid: Fid, index: u32, data: &[u8], (length, is_compressed): (u32, bool)) -> Bytes {
-        let place = ChunkPosition { fid, part: self.part, index };
+        let position = ChunkPosition { fid, part: self.part, index };
         Bytes::from(match is_compressed {
-            true => compression::seal(data, length, &self.key, place),
-            false => self.key.chunk(place, length).seal(data),
+            true => compression::seal(data, length, &self.key, position),
+            false => self.key.chunk(position, length).seal(data),
         })
     }
 }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_cipher::{BLOCK_SIZE, ChunkPosition, DataKey, Window, plain_length, window};
-use meridian_index::{ChunkRef, KeyPlace, ObjectBody, PartSize};
+use meridian_index::{ChunkRef, KeyPosition, ObjectBody, PartSize};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, Planted};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
@@ -59,7 +59,7 @@ pub struct Source<'a> {
     /// See `ChunkList::first_fids`.
     pub first_fids: &'a [Fid],
     /// See `Encryption::places`.
-    pub places: &'a [KeyPlace],
+    pub positions: &'a [KeyPosition],
     /// The parts of a multipart object. Decryption needs them, because chunks are numbered from the start of their
     /// part.
     pub parts: &'a [PartSize],
@@ -95,7 +95,7 @@ struct Piece {
 #[derive(Debug, PartialEq, Eq)]
 struct CompressedChunk {
     fid: Fid,
-    place: ChunkPosition,
+    position: ChunkPosition,
     plain_length: u32,
     /// The length of the needle's data. It is known for the last chunk of a run.
     stored_length: Option<u32>,
@@ -105,7 +105,7 @@ struct CompressedChunk {
 /// What is needed to decrypt a piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SealedPiece {
-    place: ChunkPosition,
+    position: ChunkPosition,
     /// The plaintext size of the whole chunk.
     chunk_length: u32,
     window: Window,
@@ -149,9 +149,9 @@ impl Rest {
         if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_due())
             && let Some(moved) = lease.renew().await?
         {
-            let (list, places, key) = (moved.list(), moved.attributes.key_places(), self.key.clone());
+            let (list, positions, key) = (moved.list(), moved.attributes.key_positions(), self.key.clone());
             let source =
-                Source { chunks: &list.chunks, first_fids: &list.first_fids, places, parts: &moved.parts, key };
+                Source { chunks: &list.chunks, first_fids: &list.first_fids, positions, parts: &moved.parts, key };
             self.pieces = Pieces::new(&source, self.pieces.range.clone())?;
         }
         let bytes = match self.ahead.take() {
@@ -292,7 +292,7 @@ struct Pieces {
 impl Pieces {
     fn new(source: &Source<'_>, range: Range<u64>) -> Result<Self, ChunkError> {
         let mut spans = Vec::new();
-        let mut places = Places::new(source.parts);
+        let mut positions = ChunkPositions::new(source.parts);
         let mut start = 0u64;
         for (number, chunk) in source.chunks.iter().enumerate() {
             let last_length = match source.key.as_ref().filter(|_| chunk.compressed.is_none()) {
@@ -301,10 +301,10 @@ impl Pieces {
                     plain_length(chunk.length).ok_or_else(|| damaged("an encrypted chunk has an invalid length"))?
                 }
             };
-            if let Ok(found) = source.places.binary_search_by_key(&start, |place| place.offset) {
-                (places.part, places.index) = (source.places[found].part, source.places[found].index);
+            if let Ok(found) = source.positions.binary_search_by_key(&start, |position| position.offset) {
+                (positions.part, positions.index) = (source.positions[found].part, source.positions[found].index);
             }
-            let (part, index) = places.next(start, chunk.count());
+            let (part, index) = positions.next(start, chunk.count());
             let first_fid = source.first_fids.get(number).copied().unwrap_or(chunk.fid);
             let span = Span { chunk: *chunk, first_fid, start, last_length, part, index };
             start = span.end();
@@ -354,19 +354,25 @@ impl Pieces {
         let (from, to) = ((at - start) as u32, (self.range.end - start).min(u64::from(length)) as u32);
         let [fid, first_fid] =
             [span.chunk.fid, span.first_fid].map(|it| Fid { key: NeedleKey(it.key.0 + number), ..it });
-        let place = ChunkPosition { fid: first_fid, part: span.part, index: span.index + number as u32 };
+        let position = ChunkPosition { fid: first_fid, part: span.part, index: span.index + number as u32 };
         let is_sealed = self.is_sealed && span.chunk.compressed.is_none();
         let next = if is_sealed { end_of_blocks(from, step) } else { end_of_step(from, step) }.min(to);
         self.range.start = start + u64::from(next);
-        self.compressed = self.compressed.take().filter(|chunk| chunk.place == place).or_else(|| {
+        self.compressed = self.compressed.take().filter(|chunk| chunk.position == position).or_else(|| {
             let stored_length = Some(span.chunk.compressed?).filter(|_| is_last);
-            Some(Arc::new(CompressedChunk { fid, place, plain_length: length, stored_length, table: OnceCell::new() }))
+            Some(Arc::new(CompressedChunk {
+                fid,
+                position,
+                plain_length: length,
+                stored_length,
+                table: OnceCell::new(),
+            }))
         });
         Some(match is_sealed {
             false => {
                 Piece { fid, range: from..next, sealed: None, uses_cache: false, compressed: self.compressed.clone() }
             }
-            true => sealed_piece(fid, place, from..next, length),
+            true => sealed_piece(fid, position, from..next, length),
         })
     }
 }
@@ -386,10 +392,16 @@ fn end_of_blocks(from: u32, step: u32) -> u32 {
     (from / BLOCK_SIZE).saturating_add(blocks).saturating_mul(BLOCK_SIZE)
 }
 
-fn sealed_piece(fid: Fid, place: ChunkPosition, range: Range<u32>, chunk_length: u32) -> Piece {
+fn sealed_piece(fid: Fid, position: ChunkPosition, range: Range<u32>, chunk_length: u32) -> Piece {
     let window = window(range, chunk_length).expect("a piece has some bytes of its chunk");
     let range = window.stored.clone();
-    Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }), uses_cache: false, compressed: None }
+    Piece {
+        fid,
+        range,
+        sealed: Some(SealedPiece { position, chunk_length, window }),
+        uses_cache: false,
+        compressed: None,
+    }
 }
 
 fn damaged(what: &str) -> ChunkError {
@@ -398,14 +410,14 @@ fn damaged(what: &str) -> ChunkError {
 
 /// Computes each chunk's part number and its index within that part. Decryption needs the same values that encryption
 /// used.
-struct Places<'a> {
+struct ChunkPositions<'a> {
     parts: std::slice::Iter<'a, PartSize>,
     part: u16,
     part_end: u64,
     index: u32,
 }
 
-impl<'a> Places<'a> {
+impl<'a> ChunkPositions<'a> {
     fn new(parts: &'a [PartSize]) -> Self {
         let whole = if parts.is_empty() { u64::MAX } else { 0 };
         Self { parts: parts.iter(), part: 0, part_end: whole, index: 0 }
@@ -421,15 +433,15 @@ impl<'a> Places<'a> {
             self.part_end += part.size;
             self.index = 0;
         }
-        let place = (self.part, self.index);
+        let position = (self.part, self.index);
         self.index += count as u32;
-        place
+        position
     }
 }
 
 impl SealedPiece {
     fn open(&self, key: &DataKey, stored: &[u8]) -> Result<Vec<u8>, ChunkError> {
-        let cipher = key.chunk(self.place, self.chunk_length);
+        let cipher = key.chunk(self.position, self.chunk_length);
         cipher.open(&self.window, stored).map_err(|error| ChunkError::Storage(error.to_string()))
     }
 }
@@ -506,7 +518,7 @@ impl ChunkStore {
         key: Option<&DataKey>,
         uses_cache: bool,
     ) -> Result<Vec<u8>, ChunkError> {
-        let (fid, sealing) = (chunk.fid, key.map(|key| (key, chunk.place)));
+        let (fid, sealing) = (chunk.fid, key.map(|key| (key, chunk.position)));
         let is_all = plain == (0..chunk.plain_length);
         let whole = match chunk.stored_length.filter(|length| is_all || *length <= SMALL_SIZE_MAX as u32) {
             Some(length) => Some(self.read_cached(fid, 0..length, uses_cache).await?),
@@ -613,7 +625,7 @@ mod tests {
     }
 
     fn plain(chunks: &[ChunkRef]) -> Source<'_> {
-        Source { chunks, first_fids: &[], places: &[], parts: &[], key: None }
+        Source { chunks, first_fids: &[], positions: &[], parts: &[], key: None }
     }
 
     fn cut(range: Range<u64>, step: u32) -> Vec<(u64, Range<u32>)> {
@@ -660,8 +672,12 @@ mod tests {
                 [(1, 9), (7, whole), (8, whole), (9, 5), (20, 3)].map(|(key, plain)| chunk(key, stored(plain)));
             let size = 2 * u64::from(whole) + 17;
             let cut = |chunks: &[ChunkRef], range, step| {
-                pieces_of(&Source { chunks, first_fids: &[], places: &[], parts: &[], key: key.clone() }, &range, step)
-                    .unwrap()
+                pieces_of(
+                    &Source { chunks, first_fids: &[], positions: &[], parts: &[], key: key.clone() },
+                    &range,
+                    step,
+                )
+                .unwrap()
             };
             for start in [0, 8, 9, 10, u64::from(whole) + 8, u64::from(whole) + 9, size - 8, size - 1] {
                 for (end, step) in [(size, whole), (size, u32::MAX), (size, 1 << 20), (start + 1, whole)] {
@@ -681,14 +697,14 @@ mod tests {
         let chunks = [chunk(1, stored(3 * BLOCK_SIZE)), chunk(2, stored(5)), chunk(3, stored(7)), chunk(4, stored(1))];
         let sizes = [part(2, 3 * u64::from(BLOCK_SIZE) + 5), part(3, 0), part(9, 7), part(11, 1)];
         let key = Some(Arc::new(DataKey::new([1; 32])));
-        let source = Source { chunks: &chunks, first_fids: &[], places: &[], parts: &sizes, key };
+        let source = Source { chunks: &chunks, first_fids: &[], positions: &[], parts: &sizes, key };
         let size = 3 * u64::from(BLOCK_SIZE) + 13;
         let pieces = pieces_of(&source, &(1..size), 2 * BLOCK_SIZE + 9).unwrap();
         let found: Vec<_> = pieces
             .iter()
             .map(|piece| {
                 let sealed = piece.sealed.as_ref().unwrap();
-                (sealed.place.part, sealed.place.index, sealed.window.first_block, sealed.window.take)
+                (sealed.position.part, sealed.position.index, sealed.window.first_block, sealed.window.take)
             })
             .collect();
         let expected =
@@ -701,7 +717,8 @@ mod tests {
                 assert_eq!(taken, size - start);
             }
         }
-        let odd = Source { chunks: &[chunk(1, 16)], first_fids: &[], places: &[], parts: &[], key: source.key.clone() };
+        let odd =
+            Source { chunks: &[chunk(1, 16)], first_fids: &[], positions: &[], parts: &[], key: source.key.clone() };
         assert!(matches!(pieces_of(&odd, &(0..1), 100), Err(ChunkError::Storage(_))));
     }
 }

@@ -77,15 +77,15 @@ fn table_length(plain_length: u32) -> u32 {
     1 + 4 * plain_length.div_ceil(BLOCK_SIZE as u32)
 }
 
-fn of_table(place: ChunkPosition) -> ChunkPosition {
-    ChunkPosition { index: place.index | TABLE_INDEX, ..place }
+fn of_table(position: ChunkPosition) -> ChunkPosition {
+    ChunkPosition { index: position.index | TABLE_INDEX, ..position }
 }
 
 /// Encrypts the result of `compress` for a chunk of `plain_length` bytes.
-pub(crate) fn seal(chunk: &[u8], plain_length: u32, key: &DataKey, place: ChunkPosition) -> Vec<u8> {
+pub(crate) fn seal(chunk: &[u8], plain_length: u32, key: &DataKey, position: ChunkPosition) -> Vec<u8> {
     let (table, blocks) = chunk.split_at(table_length(plain_length) as usize);
-    let mut sealed = key.chunk(place, blocks.len() as u32).seal(blocks);
-    let table = key.chunk(of_table(place), table.len() as u32).seal(table);
+    let mut sealed = key.chunk(position, blocks.len() as u32).seal(blocks);
+    let table = key.chunk(of_table(position), table.len() as u32).seal(table);
     sealed.reserve_exact(table.len());
     sealed.splice(..0, table);
     sealed
@@ -95,7 +95,7 @@ pub(crate) fn seal(chunk: &[u8], plain_length: u32, key: &DataKey, place: ChunkP
 fn open<'s>(stored: &'s [u8], range: Range<u32>, length: u32, sealing: Sealing<'_>) -> Option<Cow<'s, [u8]>> {
     match sealing {
         None => (stored.len() == range.len()).then_some(stored.into()),
-        Some((key, place)) => key.chunk(place, length).open(&window(range, length)?, stored).ok().map(Cow::from),
+        Some((key, position)) => key.chunk(position, length).open(&window(range, length)?, stored).ok().map(Cow::from),
     }
 }
 
@@ -120,7 +120,7 @@ impl BlockTable {
     }
 
     pub(crate) fn decode(stored: &[u8], plain_length: u32, sealing: Sealing<'_>) -> Result<Self, ChunkError> {
-        let (length, sealing) = (table_length(plain_length), sealing.map(|(key, place)| (key, of_table(place))));
+        let (length, sealing) = (table_length(plain_length), sealing.map(|(key, position)| (key, of_table(position))));
         let table = open(stored, 0..length, length, sealing).filter(|table| table[0] == VERSION).ok_or_else(damaged)?;
         let ends = table[1..].as_chunks().0.iter().map(|end| u32::from_le_bytes(*end));
         let bounds: Vec<u32> = std::iter::once(0).chain(ends).collect();
@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    fn place() -> ChunkPosition {
+    fn position() -> ChunkPosition {
         let fid = Fid { volume: VolumeId::from_raw(257).unwrap(), key: NeedleKey(1), cookie: Cookie(2) };
         ChunkPosition { fid, part: 0, index: 0 }
     }
@@ -196,13 +196,13 @@ mod tests {
         for length in [1, 200, 65_536, 65_537, 600_000] {
             let plain = content(length as usize);
             let compressed = compress(&plain, probe(&plain));
-            let sealed = seal(&compressed, length, &key, place());
+            let sealed = seal(&compressed, length, &key, position());
             let points = [0, 1, 65_535, 65_536, 65_537, 140_000, length - 1, length];
             let ranges = points.into_iter().flat_map(|start| points.map(|end| start..end));
             for range in ranges.filter(|range| !range.is_empty() && range.end <= length) {
                 let expected = Some(plain[range.start as usize..range.end as usize].to_vec());
                 assert!(read(&compressed, length, range.clone(), None) == expected, "{range:?} of {length}");
-                assert!(read(&sealed, length, range, Some((&key, place()))) == expected);
+                assert!(read(&sealed, length, range, Some((&key, position()))) == expected);
             }
         }
     }
@@ -210,7 +210,9 @@ mod tests {
     #[test]
     fn damage_never_changes_the_length_and_is_detected_under_encryption() {
         let (key, compressed) = (DataKey::new([1; 32]), compress(&content(500), None));
-        for (needle, sealing) in [(seal(&compressed, 500, &key, place()), Some((&key, place()))), (compressed, None)] {
+        for (needle, sealing) in
+            [(seal(&compressed, 500, &key, position()), Some((&key, position()))), (compressed, None)]
+        {
             for bit in 0..needle.len() * 8 {
                 let mut flipped = needle.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);

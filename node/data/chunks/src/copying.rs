@@ -50,8 +50,8 @@ impl ChunkStore {
         let mut copy = UncommittedChunks::new(self, body.attributes.encryption.is_some());
         for (number, run) in source.chunks.iter().enumerate() {
             let (first, mut names) = (source.first_fids.get(number).copied().unwrap_or(run.fid), Names::default());
-            for (place, fid) in run.fids().enumerate() {
-                let more = run.count() - 1 - place;
+            for (position, fid) in run.fids().enumerate() {
+                let more = run.count() - 1 - position;
                 let size = match (more, run.compressed) {
                     (0, stored) => stored.unwrap_or(run.length),
                     (_, None) => copy.whole_length,
@@ -69,11 +69,11 @@ impl ChunkStore {
                     let length = if more == 0 { run.length } else { CHUNK_SIZE_MAX as u32 };
                     chunk = ChunkRef { length, compressed: Some(size), ..chunk };
                 }
-                match place {
+                match position {
                     0 => copy.chunks.push(chunk),
                     _ => chunk.append_to(&mut copy.chunks, copy.whole_length),
                 }
-                first_fids.resize(copy.chunks.len(), Fid { key: NeedleKey(first.key.0 + place as u64), ..first });
+                first_fids.resize(copy.chunks.len(), Fid { key: NeedleKey(first.key.0 + position as u64), ..first });
             }
         }
         Ok(ChunkList { chunks: copy.release(), first_fids })

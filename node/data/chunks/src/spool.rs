@@ -54,8 +54,8 @@ impl Spool {
     /// # Errors
     /// `Busy`, `Unavailable`.
     pub(crate) async fn begin(self: &Arc<Self>) -> Result<SpooledChunk, ChunkError> {
-        let place = Arc::clone(&self.files).try_acquire_owned();
-        let place = place.map_err(|_| ChunkError::Busy("too many slow uploads"))?;
+        let permit = Arc::clone(&self.files).try_acquire_owned();
+        let permit = permit.map_err(|_| ChunkError::Busy("too many slow uploads"))?;
         let spool = Arc::clone(self);
         let file = blocking(move || {
             let path = spool.directory.join(spool.next.fetch_add(1, Ordering::Relaxed).to_string());
@@ -69,7 +69,7 @@ impl Spool {
             pieces: Vec::new(),
             end: 0,
             length: 0,
-            _place: place,
+            _permit: permit,
         })
     }
 
@@ -86,7 +86,7 @@ pub(crate) struct SpooledChunk {
     /// The size of the file.
     end: u64,
     length: usize,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Clone, Copy)]

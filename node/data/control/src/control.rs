@@ -53,7 +53,7 @@ struct Inner {
     config: Arc<ControlConfig>,
     host: Arc<RaftHost>,
     proposing: Arc<Proposing>,
-    place: Arc<PlacementView>,
+    placement: Arc<PlacementView>,
     writable: Arc<Writable>,
     keys: Arc<NeedleKeys>,
     space: Arc<Space>,
@@ -86,7 +86,7 @@ impl Control {
             ControlMachine { datacenter, understood: config.liveness.feature_level(node).unwrap_or_default() };
         let proposing = Arc::new(Proposing::start((machine, node), &config.members, &host, clock, wait).await?);
         let members = config.mirrors_to.iter().copied().chain([datacenter]).collect();
-        let place = PlacementView::new(
+        let placement = PlacementView::new(
             (datacenter, name.clone()),
             node,
             config.code,
@@ -94,8 +94,8 @@ impl Control {
             config.liveness.clone(),
             replicas.clone(),
         );
-        let (place, wake, workers) = (Arc::new(place), Arc::new(Notify::new()), workers.group());
-        let writable = Writable::new(place.clone(), config.code, proposing.clone(), replicas.clone(), wake.clone());
+        let (placement, wake, workers) = (Arc::new(placement), Arc::new(Notify::new()), workers.group());
+        let writable = Writable::new(placement.clone(), config.code, proposing.clone(), replicas.clone(), wake.clone());
         let inner = Inner {
             writable: Arc::new(writable),
             keys: Arc::new(NeedleKeys::new(proposing.clone(), wake.clone())),
@@ -105,7 +105,7 @@ impl Control {
             config: Arc::new(config),
             host,
             proposing,
-            place,
+            placement,
             wake,
             workers,
         };
@@ -175,9 +175,9 @@ impl Control {
 
 impl Inner {
     fn start_workers(&self, replicas: Replicas) {
-        let Self { config, proposing, place, writable, space, wake, workers, .. } = self;
+        let Self { config, proposing, placement, writable, space, wake, workers, .. } = self;
         let local_wake = Arc::new(Notify::new());
-        let planner = RepairPlanner::new(config.missing, proposing.clone(), place.clone(), writable.clone());
+        let planner = RepairPlanner::new(config.missing, proposing.clone(), placement.clone(), writable.clone());
         let maintenance = Maintenance::new(
             config.clone(),
             proposing.clone(),

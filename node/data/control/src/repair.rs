@@ -67,7 +67,7 @@ impl Default for MissingLimits {
 pub(crate) struct RepairPlanner {
     limits: MissingLimits,
     proposing: Arc<Proposing>,
-    place: Arc<PlacementView>,
+    placement: Arc<PlacementView>,
     writable: Arc<Writable>,
     /// How long each node has been missing from gossip.
     missing: MissingNodes,
@@ -77,10 +77,10 @@ impl RepairPlanner {
     pub(crate) fn new(
         limits: MissingLimits,
         proposing: Arc<Proposing>,
-        place: Arc<PlacementView>,
+        placement: Arc<PlacementView>,
         writable: Arc<Writable>,
     ) -> Self {
-        Self { limits, proposing, place, writable, missing: MissingNodes::default() }
+        Self { limits, proposing, placement, writable, missing: MissingNodes::default() }
     }
 
     /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
@@ -89,8 +89,9 @@ impl RepairPlanner {
         let registry = self.proposing.registry();
         let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.proposing.node());
         let now = Instant::now();
-        self.missing.listen(others.clone(), self.place.liveness(), now);
-        self.place.set_away(others.filter(|node| self.missing.lasts(*node, self.limits.repair_after, now)).collect());
+        self.missing.listen(others.clone(), self.placement.liveness(), now);
+        self.placement
+            .set_away(others.filter(|node| self.missing.lasts(*node, self.limits.repair_after, now)).collect());
     }
 
     pub(crate) async fn repair(&mut self) -> Result<(), ControlError> {
@@ -113,7 +114,7 @@ impl RepairPlanner {
         }
         let mut dropped: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
         let mut copies = Vec::new();
-        let mut layouts = segments::plan(&registry, self.place.datacenter(), &state);
+        let mut layouts = segments::plan(&registry, self.placement.datacenter(), &state);
         let is_paused = registry.repair.paused;
         for step in plan_repair(&state, BUDGET) {
             match step {
@@ -186,18 +187,18 @@ impl RepairPlanner {
 
     fn observe(&mut self, registry: &Registry) -> RepairState {
         let mut present = registry.nodes.iter().filter(|node| !registry.lost_nodes.contains(&node.id));
-        let is_complete = present.all(|node| self.place.is_live(node.id));
+        let is_complete = present.all(|node| self.placement.is_live(node.id));
         // The mirrors matter only if replicas have to be replaced, and listing them takes time.
-        let is_calm = registry.nodes.iter().all(|node| self.place.is_live(node.id) && !node.draining);
+        let is_calm = registry.nodes.iter().all(|node| self.placement.is_live(node.id) && !node.draining);
         let elsewhere = if is_calm { None } else { self.writable.reported_mirrors() };
         let (missing, now) = (&mut self.missing, Instant::now());
-        let map = registry.maps.get(&self.place.datacenter());
+        let map = registry.maps.get(&self.placement.datacenter());
         let is_joining = map.is_some_and(|map| map.nodes.iter().any(|node| node.state == NodeState::Joining));
         let is_complete = missing.is_complete_for(BALANCE_AFTER, is_complete, now);
         let awaits_node = missing.waits_for_less(JOINING_WAIT_MAX, is_joining, now);
         let MissingLimits { silent_after, repair_after } = self.limits;
         let standing = |node: NodeId| {
-            if self.place.is_live(node) || !missing.is_missed(node, now) {
+            if self.placement.is_live(node) || !missing.is_missed(node, now) {
                 // The local node may have just started. So a node that gossip has not found yet counts as live for a
                 // while.
                 Standing::Live
@@ -209,7 +210,7 @@ impl RepairPlanner {
                 Standing::Missed
             }
         };
-        let nodes = repair_nodes(registry, &self.place, standing);
+        let nodes = repair_nodes(registry, &self.placement, standing);
         let full = nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
         let stranded = full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id)));
         let mirrors = repair_mirrors(registry);
@@ -240,18 +241,18 @@ impl RepairPlanner {
 /// The registered nodes, with what gossip says about them.
 pub(crate) fn repair_nodes(
     registry: &Registry,
-    place: &PlacementView,
+    placement: &PlacementView,
     standing: impl Fn(NodeId) -> Standing,
 ) -> BTreeMap<NodeId, RepairNode> {
     let nodes = registry.nodes.iter().map(|node| {
         // A node that has not reported its free space yet is assumed to have room.
-        let free_bytes = place.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
+        let free_bytes = placement.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
         let seen = RepairNode {
             rack: node.info.rack.clone(),
             standing: standing(node.id),
             lost: registry.lost_nodes.contains(&node.id),
             draining: node.draining,
-            leaving: registry.state_of(place.datacenter(), node.id) == Some(NodeState::Leaving),
+            leaving: registry.state_of(placement.datacenter(), node.id) == Some(NodeState::Leaving),
             free_bytes: free_bytes.saturating_sub(PLACEMENT_FREE_BYTES_MIN),
         };
         (node.id, seen)

@@ -64,7 +64,7 @@ const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const SEALS_AT_ONCE_MAX: usize = 8;
 
 pub(crate) struct Writable {
-    place: Arc<PlacementView>,
+    placement: Arc<PlacementView>,
     proposing: Arc<Proposing>,
     replicas: Replicas,
     files: Arc<VolumeSet>,
@@ -98,7 +98,7 @@ impl OpenVolumes {
 
 impl Writable {
     pub(crate) fn new(
-        place: Arc<PlacementView>,
+        placement: Arc<PlacementView>,
         code: ReplicaCode,
         proposing: Arc<Proposing>,
         replicas: Replicas,
@@ -107,7 +107,7 @@ impl Writable {
         let leased = OpenVolumes { open: BTreeMap::from([(code.into(), Vec::new())]), ..OpenVolumes::default() };
         let (leased, growing) = (Mutex::new(leased), tokio::sync::Mutex::default());
         let files = Arc::clone(replicas.volumes());
-        Self { place, proposing, replicas, files, leased, known: OnceLock::new(), growing, wake }
+        Self { placement, proposing, replicas, files, leased, known: OnceLock::new(), growing, wake }
     }
 
     pub(crate) fn attach(&self, known: Arc<dyn CommittedLengths>) {
@@ -130,7 +130,7 @@ impl Writable {
     /// Whether the local file of a volume must be kept although it was dropped here. While the node starts, this is not
     /// known yet, so all mirrors are kept. The same holds while a failed disk may return with one.
     pub(crate) fn must_keep(&self, volume: VolumeId) -> bool {
-        if volume.datacenter() != self.place.datacenter() && self.files.data_disks().has_failed_disk() {
+        if volume.datacenter() != self.placement.datacenter() && self.files.data_disks().has_failed_disk() {
             return true;
         }
         let is_mirror = self.files.state(volume).is_some_and(|state| state.mirror);
@@ -148,7 +148,7 @@ impl Writable {
         let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
         let is_usable = |volume: &&VolumeId| {
             let record = registry.volume(**volume).filter(|record| record.state == VolumeState::Open);
-            record.is_some_and(|record| registry.is_assigned(record.id, now) && self.place.can_append(record))
+            record.is_some_and(|record| registry.is_assigned(record.id, now) && self.placement.can_append(record))
         };
         let is_quick = |volume: &&VolumeId| {
             registry.volume(**volume).is_some_and(|record| !record.replicas().any(|node| self.replicas.is_slow(node)))
@@ -168,7 +168,7 @@ impl Writable {
     pub(crate) async fn make_first(&self, class: VolumeClass) -> Result<VolumeId, ControlError> {
         loop {
             match self.try_make_first(class).await {
-                Err(error) if error.may_pass() && !self.place.is_full_here() && self.may_wait(class) => {
+                Err(error) if error.may_pass() && !self.placement.is_full_here() && self.may_wait(class) => {
                     tokio::time::sleep(VOLUME_WAIT_PAUSE).await;
                 }
                 outcome => return outcome,
@@ -200,8 +200,8 @@ impl Writable {
     fn retire(&self, volume: VolumeId) {
         let mut leased = self.leased.lock();
         for volumes in leased.open.values_mut() {
-            if let Some(place) = volumes.iter().position(|other| *other == volume) {
-                volumes.remove(place);
+            if let Some(position) = volumes.iter().position(|other| *other == volume) {
+                volumes.remove(position);
                 leased.retiring.insert(volume);
                 return;
             }
@@ -221,13 +221,13 @@ impl Writable {
     /// writes go to the other nodes. A volume with another primary is retired when an append fails on this node's full
     /// disk.
     pub(crate) fn leave_full_disk(&self) {
-        if !self.place.is_nearly_full_here() {
+        if !self.placement.is_nearly_full_here() {
             return;
         }
         let (registry, own) = (self.proposing.registry(), self.proposing.node());
         let is_led_here = |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == own);
         let open = self.leased.lock().open.clone();
-        let left = open.into_iter().filter(|(class, _)| self.place.can_do_without(&registry, class.code, own));
+        let left = open.into_iter().filter(|(class, _)| self.placement.can_do_without(&registry, class.code, own));
         for volume in left.flat_map(|(_, volumes)| volumes).filter(is_led_here) {
             tracing::warn!(%volume, "this node's disk is nearly full; sealing the volume; other nodes have room");
             self.retire(volume);
@@ -320,14 +320,14 @@ impl Writable {
 
     /// Retires the open volumes that should have other mirrors, because only a sealed volume can get a filling one.
     fn retire_outdated(&self) {
-        if self.place.datacenters().leaving.contains(&self.place.datacenter()) {
+        if self.placement.datacenters().leaving.contains(&self.placement.datacenter()) {
             return;
         }
         let (registry, mut leased) = (self.proposing.registry(), self.leased.lock());
         let is_outdated = |volume: &mut VolumeId| {
             registry
                 .volume(*volume)
-                .is_some_and(|it| self.place.mirror_plan(it, true).is_some_and(|plan| !plan.is_met_by(it)))
+                .is_some_and(|it| self.placement.mirror_plan(it, true).is_some_and(|plan| !plan.is_met_by(it)))
         };
         let OpenVolumes { open, retiring, .. } = &mut *leased;
         for volumes in open.values_mut() {
@@ -340,7 +340,7 @@ impl Writable {
     pub(crate) async fn grow_all(&self) -> Result<(), ControlError> {
         self.retire_outdated();
         let used: Vec<_> = self.leased.lock().open.keys().copied().filter(|class| class.ttl_ms.is_none()).collect();
-        let default = self.place.default_code();
+        let default = self.placement.default_code();
         // After the default has grown, the old one is kept open only if a bucket has used it since.
         let is_former = |class: &VolumeClass| {
             class.code != default
@@ -390,13 +390,13 @@ impl Writable {
         let leased = self.leased.lock();
         let records = leased.open.get(&class).into_iter().flatten().filter_map(|volume| registry.volume(*volume));
         let open = records.filter(|record| record.state == VolumeState::Open && registry.is_assigned(record.id, now));
-        open.filter(|record| self.place.can_append(record)).count()
+        open.filter(|record| self.placement.can_append(record)).count()
     }
 
     /// Finds an existing open volume to write to, if the code can't be met with this node as the primary.
     fn another_nodes(&self, class: VolumeClass) -> Option<VolumeRecord> {
         let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
-        let set = self.place.select(&registry, class.code).ok()?;
+        let set = self.placement.select(&registry, class.code).ok()?;
         if set.primary == self.proposing.node() {
             return None;
         }
@@ -404,9 +404,9 @@ impl Writable {
         let is_of_class = |record: &&VolumeRecord| registry.class_of(record) == class;
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open).filter(is_of_class);
         let open = open.filter(|record| registry.is_assigned(record.id, now));
-        let has_room = |record: &VolumeRecord| record.replicas().all(|node| self.place.has_room(node));
+        let has_room = |record: &VolumeRecord| record.replicas().all(|node| self.placement.has_room(node));
         let mut fitting =
-            open.filter(|record| !leased.holds(record.id) && self.place.can_append(record) && has_room(record));
+            open.filter(|record| !leased.holds(record.id) && self.placement.can_append(record) && has_room(record));
         fitting.next().cloned()
     }
 
@@ -484,21 +484,22 @@ impl Writable {
     async fn register(&self, class: VolumeClass) -> Result<VolumeRecord, ControlError> {
         let code = class.code;
         let registry = self.proposing.registry();
-        let set =
-            self.place.select(&registry, code).map_err(|missing| match self.place.could_meet(&registry, code) {
+        let set = self.placement.select(&registry, code).map_err(|missing| {
+            match self.placement.could_meet(&registry, code) {
                 // The code could be met if every node were live, so a retry may succeed.
                 true => {
-                    let reason = format!("{missing}{}", self.place.reported_full(&registry));
+                    let reason = format!("{missing}{}", self.placement.reported_full(&registry));
                     ControlError::NoWritableVolume { code, reason }
                 }
                 false => missing.into(),
-            })?;
-        let owner = self.place.datacenter();
+            }
+        })?;
+        let owner = self.placement.datacenter();
         let unknown = || ControlError::NoWritableVolume { code, reason: "its class is not known here yet".to_owned() };
-        let known = self.place.datacenters_of(code).ok_or_else(unknown)?;
+        let known = self.placement.datacenters_of(code).ok_or_else(unknown)?;
         Policy::new(known.possible(code), 0).select_mirrors(&known.members, owner, 0)?;
         let mirrors = known.choose(owner, (&[], &[]), code.other_datacenters().into(), registry.state.next_volume);
-        let is_default = code.other_datacenters() >= self.place.default_mirrors(code).0;
+        let is_default = code.other_datacenters() >= self.placement.default_mirrors(code).0;
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
             Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: class.ttl_ms, is_default }
@@ -534,7 +535,7 @@ impl Writable {
                     tokio::time::sleep(UNKNOWN_VOLUME_PAUSE).await; // the node has not applied the registration yet
                 }
                 Err(error) => {
-                    self.place.suspect(node);
+                    self.placement.suspect(node);
                     return Err(replica_error(error));
                 }
             }
@@ -663,12 +664,12 @@ impl Writable {
     pub(crate) fn mirror_files(&self) -> Vec<VolumeId> {
         let sealed = self.files.sealed_lengths().into_iter().map(|(volume, ..)| volume);
         let all = self.files.growing_lengths().into_keys().chain(sealed);
-        all.filter(|volume| volume.datacenter() != self.place.datacenter()).collect()
+        all.filter(|volume| volume.datacenter() != self.placement.datacenter()).collect()
     }
 
     /// The files on this node that belong to volumes of this datacenter. Mirrors are excluded.
     pub(crate) fn own_files(&self) -> Vec<VolumeStatus> {
-        let own = |volume: VolumeId| volume.datacenter() == self.place.datacenter();
+        let own = |volume: VolumeId| volume.datacenter() == self.placement.datacenter();
         self.files.states().into_iter().filter(|status| !status.mirror && own(status.header.volume)).collect()
     }
 

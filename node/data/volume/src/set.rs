@@ -518,8 +518,8 @@ impl VolumeSet {
         let delete = || {
             let volume = Arc::clone(&volume);
             blocking(move || {
-                let place = reader::locate(&volume, fid)?;
-                volume.delete(vec![(fid.key, place.offset())])
+                let location = reader::locate(&volume, fid)?;
+                volume.delete(vec![(fid.key, location.offset())])
             })
         };
         let deleted = delete().await;

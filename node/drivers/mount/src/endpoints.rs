@@ -40,7 +40,7 @@ pub struct Endpoints {
 #[derive(Debug, Clone, Copy)]
 struct Used {
     /// The index in `Endpoints::addresses` of the endpoint in use.
-    place: usize,
+    position: usize,
     since: Instant,
     /// Failed responses since the last successful one.
     refusals: u32,
@@ -52,24 +52,24 @@ impl Endpoints {
     pub fn new(addresses: &[String], http: HttpClient, remark: fn(String)) -> Self {
         assert!(!addresses.is_empty(), "a mount has an endpoint");
         let addresses = addresses.iter().map(|address| address.trim_end_matches('/').to_owned()).collect();
-        Self { addresses, http, used: Mutex::new(Used { place: 0, since: Instant::now(), refusals: 0 }), remark }
+        Self { addresses, http, used: Mutex::new(Used { position: 0, since: Instant::now(), refusals: 0 }), remark }
     }
 
     /// Records the outcome of a request to `address`, and switches to another endpoint if necessary.
     fn note(&self, address: &str, is_served: bool, has_responded: bool) {
         let mut used = self.used.lock();
-        if self.addresses[used.place] != address {
+        if self.addresses[used.position] != address {
             if is_served && self.addresses[0] == address {
-                *used = Used { place: 0, since: Instant::now(), refusals: 0 };
+                *used = Used { position: 0, since: Instant::now(), refusals: 0 };
                 (self.remark)(format!("{address} serves requests again"));
             }
             return; // another request has already switched
         }
         used.refusals = if is_served { 0 } else { used.refusals + 1 };
         if self.addresses.len() > 1 && (!has_responded || used.refusals >= REFUSALS_MAX) {
-            let place = (used.place + 1) % self.addresses.len();
-            *used = Used { place, since: Instant::now(), refusals: 0 };
-            (self.remark)(format!("{address} does not serve requests; using {}", self.addresses[place]));
+            let position = (used.position + 1) % self.addresses.len();
+            *used = Used { position, since: Instant::now(), refusals: 0 };
+            (self.remark)(format!("{address} does not serve requests; using {}", self.addresses[position]));
         }
     }
 
@@ -82,11 +82,11 @@ impl Endpoints {
 impl Transport for Endpoints {
     fn endpoint(&self) -> String {
         let mut used = self.used.lock();
-        if used.place != 0 && used.since.elapsed() >= RETURN_AFTER {
+        if used.position != 0 && used.since.elapsed() >= RETURN_AFTER {
             used.since = Instant::now();
             return self.addresses[0].clone();
         }
-        self.addresses[used.place].clone()
+        self.addresses[used.position].clone()
     }
 
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {

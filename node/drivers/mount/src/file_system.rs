@@ -431,9 +431,9 @@ impl Filesystem for FileSystem {
             let dots = [".", ".."].map(|name| (name, FileType::Directory));
             let named = listing.entries.iter();
             let named = named.map(|entry| (entry.name.as_str(), kind_of(entry.found.attributes.kind)));
-            for (place, (name, kind)) in dots.into_iter().chain(named).enumerate().skip(offset as usize) {
-                let number = if place == 0 { number } else { of.number_in(&listing, name).map_or(UNKNOWN, INodeNo) };
-                if reply.add(number, place as u64 + 1, kind, name) {
+            for (position, (name, kind)) in dots.into_iter().chain(named).enumerate().skip(offset as usize) {
+                let number = if position == 0 { number } else { of.number_in(&listing, name).map_or(UNKNOWN, INodeNo) };
+                if reply.add(number, position as u64 + 1, kind, name) {
                     break;
                 }
             }
@@ -454,13 +454,13 @@ impl Filesystem for FileSystem {
             // `.` and `..` get dummy attributes, because the kernel ignores the attributes of these two entries.
             let dot = FileAttributes::of(&[], true, of.tree.owner(), 0);
             let dot = attr_of(&Node { number: number.0, attributes: dot, size: 0, is_deleted: false });
-            for (place, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
-                if reply.add(number, place as u64 + 1, name, &Duration::ZERO, &dot, FIRST) {
+            for (position, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
+                if reply.add(number, position as u64 + 1, name, &Duration::ZERO, &dot, FIRST) {
                     return reply.ok();
                 }
             }
             let mut has_entries = false;
-            for (place, entry) in listing.entries.iter().enumerate().skip((offset as usize).saturating_sub(2)) {
+            for (position, entry) in listing.entries.iter().enumerate().skip((offset as usize).saturating_sub(2)) {
                 let node = match of.entry(&listing, entry).await {
                     Ok(Some(node)) => node,
                     Ok(None) => continue,
@@ -469,7 +469,7 @@ impl Filesystem for FileSystem {
                     Err(_) => break,
                 };
                 let attr = attr_of(&node);
-                if reply.add(attr.ino, place as u64 + 3, &entry.name, &CACHED, &attr, FIRST) {
+                if reply.add(attr.ino, position as u64 + 3, &entry.name, &CACHED, &attr, FIRST) {
                     // The entry did not fit into the reply, so undo the increment of the lookup count that
                     // `Mounted::entry` made.
                     of.forget(node.number, 1);

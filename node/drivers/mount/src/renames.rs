@@ -58,8 +58,8 @@ impl Drop for Renaming<'_> {
     fn drop(&mut self) {
         self.renames.paths.send_modify(|known| {
             for path in self.paths {
-                if let Some(place) = known.iter().position(|known| known == path) {
-                    known.swap_remove(place);
+                if let Some(position) = known.iter().position(|known| known == path) {
+                    known.swap_remove(position);
                 }
             }
         });

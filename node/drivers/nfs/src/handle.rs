@@ -97,9 +97,9 @@ impl HandleKey {
         format!("{}.{}.{}", hex::encode(self.encode(handle)), self.mark(handle, new), self.mark(handle, old))
     }
 
-    /// Whether the file has been renamed away from this place. If it is there all the same, it may be a copy.
-    pub fn has_left(&self, handle: &Handle, place: (u64, &str), file: &FileAttributes) -> bool {
-        !file.origin.is_empty() && file.origin.ends_with(&self.mark(handle, place))
+    /// Whether the file has been renamed away from this location. If it is there all the same, it may be a copy.
+    pub fn has_left(&self, handle: &Handle, location: (u64, &str), file: &FileAttributes) -> bool {
+        !file.origin.is_empty() && file.origin.ends_with(&self.mark(handle, location))
     }
 
     fn mark(&self, handle: &Handle, (parent, name): (u64, &str)) -> String {

@@ -26,7 +26,7 @@ pub struct Node {
 
 pub struct NodeState {
     /// The directory and the name. `None` for the root.
-    pub place: Option<(Arc<Node>, String)>,
+    pub location: Option<(Arc<Node>, String)>,
     pub found: Found,
     /// When `found` was current. `None` if it is in doubt, or from a listing, which has only a part of the metadata.
     pub checked: Option<Instant>,
@@ -41,7 +41,7 @@ pub struct NodeState {
     pub has_failed: bool,
     /// The node has left the table.
     pub is_forgotten: bool,
-    /// The directory has a record with its place.
+    /// The directory has a record with its location.
     pub is_recorded: bool,
     /// The fingerprint of a directory's entries, and when it must be read again.
     pub fingerprint: Option<(u64, Instant)>,
@@ -50,9 +50,9 @@ pub struct NodeState {
 }
 
 impl Node {
-    pub fn new(handle: Handle, place: Option<(Arc<Node>, String)>, found: Found, checked: Option<Instant>) -> Self {
+    pub fn new(handle: Handle, location: Option<(Arc<Node>, String)>, found: Found, checked: Option<Instant>) -> Self {
         let state = NodeState {
-            place,
+            location,
             found,
             checked,
             content: None,
@@ -72,17 +72,21 @@ impl Node {
         self.handle.number
     }
 
-    pub fn place(&self) -> Option<(Arc<Node>, String)> {
-        self.state.lock().place.clone()
+    pub fn location(&self) -> Option<(Arc<Node>, String)> {
+        self.state.lock().location.clone()
     }
 
     pub fn is_at(&self, directory: &Node, name: &str) -> bool {
-        self.state.lock().place.as_ref().is_some_and(|place| place.0.number() == directory.number() && place.1 == name)
+        self.state
+            .lock()
+            .location
+            .as_ref()
+            .is_some_and(|location| location.0.number() == directory.number() && location.1 == name)
     }
 
     pub fn path(&self) -> String {
-        let places = std::iter::successors(self.place(), |(directory, _)| directory.place());
-        let mut names: Vec<String> = places.map(|(_, name)| name).collect();
+        let locations = std::iter::successors(self.location(), |(directory, _)| directory.location());
+        let mut names: Vec<String> = locations.map(|(_, name)| name).collect();
         names.reverse();
         names.join("/")
     }

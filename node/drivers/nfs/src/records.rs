@@ -34,7 +34,8 @@ pub struct Claim {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Whereabouts {
     /// Numbers of directories, with names. A rename stores its destination and then its source, before it begins.
-    pub places: Vec<(u64, String)>,
+    #[serde(rename = "places")]
+    pub locations: Vec<(u64, String)>,
     /// The token of the request for that rename.
     pub request: u64,
 }
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn records_have_fixed_bytes_and_any_change_is_refused() {
-        let record = Whereabouts { places: vec![(1, "a".to_owned())], request: 2 };
+        let record = Whereabouts { locations: vec![(1, "a".to_owned())], request: 2 };
         let bytes = encode(&record);
         let (content, sum) = bytes.split_at(bytes.len() - 8);
         assert_eq!(content, b"\x01{\"places\":[[1,\"a\"]],\"request\":2}");

@@ -227,8 +227,8 @@ impl Nodes {
     async fn send(&self, head: Builder, bucket: &str, rest: &str, body: Bytes) -> Result<Response<Bytes>, StoreError> {
         let (route, began) = (*self.route.lock(), Instant::now());
         // Different disks begin with different nodes.
-        let place = route.turn.wrapping_add(crc32c(bucket.as_bytes()) as usize).checked_rem(self.endpoints.len());
-        let endpoint = &self.endpoints[place.ok_or_else(|| refused("no S3 address is given"))?];
+        let position = route.turn.wrapping_add(crc32c(bucket.as_bytes()) as usize).checked_rem(self.endpoints.len());
+        let endpoint = &self.endpoints[position.ok_or_else(|| refused("no S3 address is given"))?];
         let request = self.signer.sign(head.uri(format!("{endpoint}/{bucket}{rest}")), &PayloadClaim::Unsigned, body);
         let mut request = request.map_err(|error| refused(format!("{endpoint}: {error}")))?;
         if !self.prefix.is_empty() {

@@ -53,7 +53,7 @@ use meridian_admin_api::{
     WorkerListing,
 };
 use meridian_http_api::{Caller, TooMany, refuse};
-use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
+use meridian_http_listener::{ClientSlots, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
 use meridian_object::{BucketRow, Identity, ObjectError, Objects, SessionError};
@@ -147,8 +147,8 @@ pub(crate) struct AdminState {
     pub objects: Objects,
     pub keys: Arc<dyn AdminKeys>,
     pub verifier: Arc<Verifier>,
-    /// Limits the number of requests that are not authenticated yet. Each such request occupies one slot (a place).
-    pub unauthenticated: Arc<Places>,
+    /// Limits the number of requests that are not authenticated yet. Each such request occupies one slot.
+    pub unauthenticated: Arc<ClientSlots>,
     /// The recent history of replication.
     pub history: Arc<History>,
     pub imports: Arc<Imports>,
@@ -208,7 +208,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
     };
     match signed {
         Err(Unverified::UsersUnavailable(reason)) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
-        Ok(Signed { access_key, secret, session }) => match Caller::take_place_as(
+        Ok(Signed { access_key, secret, session }) => match Caller::take_permit_as(
             &parts,
             &access_key,
             session.as_ref().filter(|_| !is_admin).map(|it| it.account.as_str()),
@@ -278,11 +278,11 @@ pub(crate) async fn require_token(
 /// Reads the body of a request that is not authenticated yet. Its signature can be verified only when the body is
 /// complete. Until then the request occupies a slot. The number of slots is small, which limits the memory that
 /// anonymous clients can use.
-async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Response>> {
+async fn unverified(slots: &Arc<ClientSlots>, body: Body) -> Result<Bytes, Box<Response>> {
     let slow_down = || Box::new(TooMany.response());
-    let (place, eviction) = places.enter().ok_or_else(slow_down)?;
+    let (slot, eviction) = slots.enter().ok_or_else(slow_down)?;
     let length = body.size_hint().upper().map_or(BODY_SIZE_MAX, |length| length.min(BODY_SIZE_MAX as u64) as usize);
-    if !place.hold(length) {
+    if !slot.hold(length) {
         return Err(slow_down());
     }
     let reading = tokio::time::timeout(UNAUTHENTICATED_BODY_TIMEOUT, Limited::new(body, BODY_SIZE_MAX).collect());

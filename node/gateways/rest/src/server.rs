@@ -17,8 +17,8 @@ use meridian_boxed::boxed;
 use meridian_env::net::TcpListener;
 use meridian_http_api::{Caller, S3Handler, refuse};
 use meridian_http_listener::{
-    AccessLog, ClientTls, KeyLimits, Listener, ListenerCounts, ListenerLimits, Peer, Places, RequestBody, RequestIds,
-    TrustedProxies,
+    AccessLog, ClientSlots, ClientTls, KeyLimits, Listener, ListenerCounts, ListenerLimits, Peer, RequestBody,
+    RequestIds, TrustedProxies,
 };
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
@@ -72,7 +72,7 @@ pub struct RestConfig {
     /// Limits how many requests of one access key run at the same time.
     pub key_limits: Arc<KeyLimits>,
     /// Slots for requests that are not authenticated yet.
-    pub unauthenticated: Arc<Places>,
+    pub unauthenticated: Arc<ClientSlots>,
     pub blob_auth: BlobAuth,
     /// Whether `/dav` is served.
     pub webdav: bool,

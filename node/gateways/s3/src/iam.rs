@@ -143,7 +143,7 @@ impl Iam {
         let principal = Arc::new(self.authenticate(parts, body, &claim).await?);
         let signed_with = (claim.access_key(), session_token(&parts.headers, &parts.uri));
         Signer::note(context, &self.credentials, signed_with, Arc::clone(&principal));
-        if !context.take_place(&self.keys, claim.access_key(), &principal) {
+        if !context.take_permit(&self.keys, claim.access_key(), &principal) {
             return Err(IamError::new("Throttling", 400, "Rate exceeded")); // as in IAM
         }
         let Some(known) = Action::named(&name) else {

@@ -136,8 +136,8 @@ impl Mirror<'_> {
             if is_first {
                 self.comparisons.state.shared.lock().listing.needles += ours.iter().map(|sum| sum.count).sum::<u64>();
             }
-            for (place, ends) in bounds.windows(2).enumerate() {
-                let (ours, theirs) = (ours[place], theirs.get(place).copied().ok_or("an incomplete reply")?);
+            for (position, ends) in bounds.windows(2).enumerate() {
+                let (ours, theirs) = (ours[position], theirs.get(position).copied().ok_or("an incomplete reply")?);
                 let is_listed = ours.count.max(theirs.count) <= NEEDLES_LISTED_MAX as u64 / 2;
                 match ours == theirs {
                     true => {}

@@ -27,8 +27,8 @@ const CUTS_IN_ROUND_MAX: usize = 16;
 /// that small logs leave goes to the large ones. `u64::MAX` if the logs fit as they are.
 fn log_size_max(mut sizes: Vec<u64>, mut share: u64) -> u64 {
     sizes.sort_unstable();
-    for (place, size) in sizes.iter().enumerate() {
-        let even = share / (sizes.len() - place) as u64;
+    for (position, size) in sizes.iter().enumerate() {
+        let even = share / (sizes.len() - position) as u64;
         if *size > even {
             return even;
         }

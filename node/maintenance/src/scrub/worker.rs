@@ -100,8 +100,8 @@ impl Worker for ScrubWorker {
             self.store().await;
         }
         self.repair_all().await;
-        while let Some(place) = self.requested() {
-            self.run(place).await;
+        while let Some(position) = self.requested() {
+            self.run(position).await;
         }
         Ok(Next::After(if self.scrub.local.control.repairs().repair().paused {
             LOOK_INTERVAL

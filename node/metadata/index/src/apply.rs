@@ -173,18 +173,18 @@ impl Apply<'_, '_> {
     }
 
     /// The position of the next entry in this datacenter's log.
-    fn next_place(&self) -> OriginCursor {
+    fn next_position(&self) -> OriginCursor {
         OriginCursor { incarnation: self.state.incarnation, sequence: self.state.next }
     }
 
     /// Appends a local mutation to the log, with the current cursors (concurrency-without-clocks).
     fn append_log(&mut self, stamp: Stamp, mutation: Bytes) {
         self.logged = Some((stamp, Role::Logged));
-        let place = self.next_place();
+        let position = self.next_position();
         let entry = LogEntry {
             stamp,
-            incarnation: place.incarnation,
-            sequence: place.sequence,
+            incarnation: position.incarnation,
+            sequence: position.sequence,
             cursors: self.state.cursors.clone(),
             mutation,
             trace: self.trace,
@@ -195,10 +195,10 @@ impl Apply<'_, '_> {
         let mut row = Vec::with_capacity(LOG_HASH_LENGTH + encoded.len());
         row.extend_from_slice(&hash.0);
         row.extend_from_slice(&encoded);
-        self.view.put(keys::log(stamp.datacenter, place.incarnation, place.sequence), row);
+        self.view.put(keys::log(stamp.datacenter, position.incarnation, position.sequence), row);
         self.state.head = hash;
-        self.state.head_incarnation = place.incarnation;
-        self.state.next = place.sequence.next();
+        self.state.head_incarnation = position.incarnation;
+        self.state.next = position.sequence.next();
         self.stamped(stamp);
     }
 

@@ -344,7 +344,7 @@ impl Comparison {
         let ours = fingerprints(kv, &ComparisonPoint::between(here, there), &parts)?;
         let rows = ours.iter().map(|print| print.rows).sum();
         let pairs = parts.into_iter().zip(ours).enumerate().rev();
-        let differing = pairs.filter(|(place, (_, ours))| theirs.get(*place) != Some(ours));
+        let differing = pairs.filter(|(row_key, (_, ours))| theirs.get(*row_key) != Some(ours));
         self.differing.extend(differing.map(|(_, (range, _))| range));
         Ok(Compared { rows, unsettled: 0 })
     }
@@ -409,23 +409,23 @@ impl Comparison {
 /// Where a row is stored. Most rows are stored under their own key. Tombstones are stored in a separate key range,
 /// which listings do not scan.
 #[derive(Clone, Copy)]
-enum Place {
+enum KeyRange {
     Own,
     Tombstones,
 }
 
-/// Visits the rows of `range` that are stored in `place`. A tombstone is passed to `visit` under the key of its
+/// Visits the rows of `range` that are stored in `row_key`. A tombstone is passed to `visit` under the key of its
 /// object's row.
-fn visit_place(
+fn visit_range(
     kv: &dyn KvRead,
     range: &KeyRange,
-    place: Place,
+    row_key: KeyRange,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<Step, IndexError>,
 ) -> Result<(), IndexError> {
-    match place {
-        Place::Own => scan(kv, &range.start, &range.end, visit),
-        Place::Tombstones if !range.start.starts_with(keys::OBJECTS) => Ok(()),
-        Place::Tombstones => {
+    match row_key {
+        KeyRange::Own => scan(kv, &range.start, &range.end, visit),
+        KeyRange::Tombstones if !range.start.starts_with(keys::OBJECTS) => Ok(()),
+        KeyRange::Tombstones => {
             let (start, end) = (keys::tombstone(&range.start), keys::tombstones_end(&range.end));
             scan(kv, &start, &end, |row, value| visit(&keys::object_of_tombstone(row), value))
         }
@@ -439,17 +439,17 @@ fn visit_rows(
     range: &KeyRange,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<Step, IndexError>,
 ) -> Result<(), IndexError> {
-    visit_place(kv, range, Place::Own, &mut visit)?;
-    visit_place(kv, range, Place::Tombstones, visit)
+    visit_range(kv, range, KeyRange::Own, &mut visit)?;
+    visit_range(kv, range, KeyRange::Tombstones, visit)
 }
 
 /// Returns the sorted keys of the first rows in `range`, at most `count_max` keys. Also returns the key up to which
 /// this list is complete.
 fn row_keys(kv: &dyn KvRead, range: &KeyRange, count_max: usize) -> Result<(Vec<Vec<u8>>, Vec<u8>), IndexError> {
     let (mut found, mut reached) = (BTreeSet::new(), range.end.clone());
-    for place in [Place::Own, Place::Tombstones] {
+    for row_key in [KeyRange::Own, KeyRange::Tombstones] {
         let mut count = 0;
-        visit_place(kv, range, place, |row, _| {
+        visit_range(kv, range, row_key, |row, _| {
             if count == count_max || row >= reached.as_slice() {
                 reached = reached.clone().min(row.to_vec());
                 return Ok(Step::Stop);
@@ -475,11 +475,11 @@ fn stored_rows(kv: &dyn KvRead, range: &KeyRange) -> Result<(StoredRows, Vec<u8>
     let (names, mut reached) = row_keys(kv, range, ROWS_IN_REPLY_MAX)?;
     let (mut rows, mut bytes) = (BTreeMap::new(), 0);
     for row in names {
-        let place = match kv.get(&row)? {
+        let row_key = match kv.get(&row)? {
             None if row.starts_with(keys::OBJECTS) => kv.get(&keys::tombstone(&row))?,
             value => value,
         };
-        let Some(value) = place else { continue };
+        let Some(value) = row_key else { continue };
         bytes += row.len() + value.len();
         if bytes > ROW_BYTES_IN_REPLY_MAX && !rows.is_empty() {
             reached = row;
@@ -538,11 +538,11 @@ fn superseded_since(
         if point.includes(superseding) || !point.includes(version.stamp) {
             return Ok(Step::Next);
         }
-        let place = keys::object_row(bucket, &key, version.version);
+        let row_key = keys::object_row(bucket, &key, version.version);
         let is_newer =
-            found.get(&place).is_none_or(|known| (known.order(), known.stamp) < (version.order(), version.stamp));
-        if is_newer && ranges.iter().any(|range| range.contains(&place)) {
-            found.insert(place, version);
+            found.get(&row_key).is_none_or(|known| (known.order(), known.stamp) < (version.order(), version.stamp));
+        if is_newer && ranges.iter().any(|range| range.contains(&row_key)) {
+            found.insert(row_key, version);
         }
         Ok(Step::Next)
     })?;

@@ -37,17 +37,17 @@ pub(crate) fn drive_rows(
 ) -> Result<(Vec<DriveRow>, Option<Vec<u8>>), IndexError> {
     let first = keys::objects_from(bucket, "");
     let (mut rows, mut next, mut count) = (Vec::new(), None, 0);
-    scan(kv, from.unwrap_or(&first), &keys::successor(first.clone()), |place, value| {
+    scan(kv, from.unwrap_or(&first), &keys::successor(first.clone()), |row_key, value| {
         if count == ROWS_MAX {
-            next = Some(place.to_vec());
+            next = Some(row_key.to_vec());
             return Ok(Step::Stop);
         }
         count += 1;
-        let row: ObjectVersion = decode(place, value)?;
+        let row: ObjectVersion = decode(row_key, value)?;
         let local_bytes = row.body().filter(|body| !body.chunks.is_empty()).map_or(0, |body| body.size);
         let is_wanted = with_evicted || local_bytes > 0 || row.cached_at().is_none();
         if is_wanted && row.kind != VersionKind::Tombstone && row.version == VersionId::Null {
-            let (_, key) = keys::parse_object_name(place).ok_or_else(|| IndexError::key(place))?;
+            let (_, key) = keys::parse_object_name(row_key).ok_or_else(|| IndexError::key(row_key))?;
             rows.push(DriveRow { cached_at: row.cached_at(), key, stamp: row.stamp, local_bytes });
         }
         Ok(Step::Next)

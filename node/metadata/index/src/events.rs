@@ -230,8 +230,8 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
         Some(ObjectEvent { kind, bucket, key, stamp, version, size: 0, etag: String::new(), requester })
     };
     match Mutation::decode(&entry.mutation).ok()? {
-        // Importing an object from its old store causes no event. But if a client removes the object during the import,
-        // the removal causes an event.
+        // Importing an object from its source store causes no event. But if a client removes the object during the
+        // import, the removal causes an event.
         Mutation::Imported { bucket, key, mode, kind: VersionKind::Tombstone, original }
             if !original.is_withdrawn() =>
         {
@@ -295,11 +295,11 @@ mod tests {
 
     use super::*;
     use crate::events::progress::{EventMove, EventTarget, event_progress};
-    use crate::testing::{BUCKET, Group, annotate, dc, delete, delete_in, place, put, put_in, remove, time};
+    use crate::testing::{BUCKET, Group, annotate, dc, delete, delete_in, origin_at, put, put_in, remove, time};
     use crate::{Change, Command, Operation, Response, VersionMode};
 
     fn kinds(group: &Group, after: u64) -> Vec<EventKind> {
-        let page = events_behind(&group.kv, dc(1), place(after), usize::MAX, &|_| true).unwrap();
+        let page = events_behind(&group.kv, dc(1), origin_at(after), usize::MAX, &|_| true).unwrap();
         page.events.iter().map(|event| event.kind).collect()
     }
 
@@ -312,7 +312,7 @@ mod tests {
     fn trim_all(group: &mut Group) {
         let times = StableTimes { meta: time(u64::MAX), data: time(u64::MAX), settled: time(u64::MAX) };
         while group.apply(&Command::Stable(times)) == (Response::Progress { more: true }) {}
-        while group.apply(&Command::TrimLog { origin: dc(1), through: place(u64::MAX) })
+        while group.apply(&Command::TrimLog { origin: dc(1), through: origin_at(u64::MAX) })
             == (Response::Progress { more: true })
         {}
     }
@@ -337,7 +337,7 @@ mod tests {
             group.propose(operation);
             assert_eq!(kinds(&group, before), expected.into_iter().collect::<Vec<_>>());
         }
-        let marker = events_behind(&group.kv, dc(1), place(7), 1, &|_| true).unwrap().events.remove(0);
+        let marker = events_behind(&group.kv, dc(1), origin_at(7), 1, &|_| true).unwrap().events.remove(0);
         group.propose(remove("b", marker.version));
         assert_eq!(kinds(&group, 9), [EventKind::Removed]);
     }
@@ -353,14 +353,14 @@ mod tests {
     #[test]
     fn a_webhook_starts_with_the_first_entry_after_a_given_time() {
         let mut group = Group::new(1);
-        assert_eq!(events_since(&group.kv, dc(1), time(0)).unwrap(), place(0));
+        assert_eq!(events_since(&group.kv, dc(1), time(0)).unwrap(), origin_at(0));
         let mut times = vec![time(0)];
         for number in 1..=5 {
             group.propose(put("a", number));
             times.push(group.greatest());
         }
         for (number, time) in times.into_iter().enumerate() {
-            assert_eq!(events_since(&group.kv, dc(1), time).unwrap(), place(number as u64));
+            assert_eq!(events_since(&group.kv, dc(1), time).unwrap(), origin_at(number as u64));
         }
     }
 
@@ -368,18 +368,18 @@ mod tests {
     fn a_log_keeps_what_a_webhook_has_not_received() {
         let mut group = Group::new(1);
         (1..=9).for_each(|number| drop(group.propose(put("a", number))));
-        report(&mut group, "slow", Some(DeliveryProgress::starting(place(3))));
-        report(&mut group, "fast", Some(DeliveryProgress::starting(place(8))));
+        report(&mut group, "slow", Some(DeliveryProgress::starting(origin_at(3))));
+        report(&mut group, "fast", Some(DeliveryProgress::starting(origin_at(8))));
         // A late report from an earlier leader must not move the progress back.
-        report(&mut group, "fast", Some(DeliveryProgress::starting(place(7))));
-        assert_eq!(event_progress(&group.kv).unwrap()[0].1.through, place(8));
+        report(&mut group, "fast", Some(DeliveryProgress::starting(origin_at(7))));
+        assert_eq!(event_progress(&group.kv).unwrap()[0].1.through, origin_at(8));
         trim_all(&mut group);
         assert_eq!(partition::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));
         assert_eq!(kinds(&group, 3).len(), 6);
         report(&mut group, "slow", None);
         trim_all(&mut group);
-        let page = events_behind(&group.kv, dc(1), place(3), usize::MAX, &|_| true).unwrap();
-        assert_eq!((page.missed, page.events.len(), page.through), (5, 1, place(9)));
+        let page = events_behind(&group.kv, dc(1), origin_at(3), usize::MAX, &|_| true).unwrap();
+        assert_eq!((page.missed, page.events.len(), page.through), (5, 1, origin_at(9)));
     }
 
     #[test]
@@ -388,7 +388,7 @@ mod tests {
         (1..=3).for_each(|number| drop(group.propose(put("a", number))));
         group.propose(put("b", 4));
         let wanted = |event: &ObjectEvent| event.key.as_str() == "a";
-        let backlog = event_backlog(&group.kv, dc(1), place(1), &wanted).unwrap();
+        let backlog = event_backlog(&group.kv, dc(1), origin_at(1), &wanted).unwrap();
         assert_eq!((backlog.events, backlog.is_longer), (2, false));
         assert!(backlog.oldest.is_some());
     }

@@ -51,9 +51,9 @@ pub(crate) fn has_changes(kv: &dyn KvRead, object_row: &[u8]) -> Result<bool, In
 }
 
 /// Decodes a change, with the stamp of its log entry.
-fn change(place: &[u8], value: &[u8]) -> Result<(Stamp, ChangeRow), IndexError> {
-    let (_, logged) = row_keys::parse_change(place).ok_or_else(|| IndexError::key(place))?;
-    Ok((logged, decode(place, value)?))
+fn change(row_key: &[u8], value: &[u8]) -> Result<(Stamp, ChangeRow), IndexError> {
+    let (_, logged) = row_keys::parse_change(row_key).ok_or_else(|| IndexError::key(row_key))?;
+    Ok((logged, decode(row_key, value)?))
 }
 
 /// The row of a version at a moment. It may be a delete marker or a tombstone. Fails like `PastView::new`.
@@ -89,8 +89,8 @@ pub fn owns_chunks(
     }
     let row = keys::object_null(bucket, key);
     let removals =
-        collect(kv, &row_keys::changes(&row).0, &row_keys::change(&row, version.stamp), 1, |place, value| {
-            let ChangeRow { role, version: removal } = decode(place, value)?;
+        collect(kv, &row_keys::changes(&row).0, &row_keys::change(&row, version.stamp), 1, |row_key, value| {
+            let ChangeRow { role, version: removal } = decode(row_key, value)?;
             Ok((role == Role::OldName && removal.stamp.timestamp == version.stamp.timestamp).then_some(()))
         })?;
     Ok(removals.is_empty() && !is_elsewhere(kv, bucket, key, version.stamp)?)
@@ -123,7 +123,7 @@ fn visit_changes(
     mut visit: impl FnMut(Stamp, ObjectVersion) -> Step,
 ) -> Result<(), IndexError> {
     let (start, end) = row_keys::changes(prefix);
-    scan(kv, &start, &end, |place, value| change(place, value).map(|(logged, it)| visit(logged, it.version)))?;
+    scan(kv, &start, &end, |row_key, value| change(row_key, value).map(|(logged, it)| visit(logged, it.version)))?;
     for (start, end) in [prefix.to_vec(), keys::tombstone(prefix)].map(row_keys::under) {
         scan(kv, &start, &end, |row, value| {
             if has_head(kv, row)? && has_changes(kv, row)? {
@@ -172,9 +172,9 @@ pub fn visit_versions(
     visit: &mut dyn FnMut(BucketId, &ObjectKey, &ObjectVersion),
 ) -> Result<(), IndexError> {
     let (start, end) = row_keys::under(keys::CHANGES.to_vec());
-    scan(kv, &start, &end, |place, value| {
-        let (bucket, key) = keys::parse_object_name(place).ok_or_else(|| IndexError::key(place))?;
-        visit(bucket, &key, &decode::<ChangeRow>(place, value)?.version);
+    scan(kv, &start, &end, |row_key, value| {
+        let (bucket, key) = keys::parse_object_name(row_key).ok_or_else(|| IndexError::key(row_key))?;
+        visit(bucket, &key, &decode::<ChangeRow>(row_key, value)?.version);
         Ok(Step::Next)
     })
 }
@@ -183,8 +183,8 @@ pub fn visit_versions(
 pub(crate) fn visit_chunks(kv: &dyn KvRead, visit: &mut dyn FnMut(&ChunkRef)) -> Result<(), IndexError> {
     visit_versions(kv, &mut |_, _, version| version.chunks().iter().for_each(&mut *visit))?;
     let (start, end) = row_keys::under(keys::RETIRED.to_vec());
-    scan(kv, &start, &end, |place, value| {
-        visit(&decode(place, value)?);
+    scan(kv, &start, &end, |row_key, value| {
+        visit(&decode(row_key, value)?);
         Ok(Step::Next)
     })
 }

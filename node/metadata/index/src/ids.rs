@@ -16,9 +16,9 @@ pub enum VersionId {
 
 impl VersionId {
     /// Whether this is the id of an imported version. Such ids are below the stamps of all writes (see
-    /// `imported_place`).
+    /// `imported_position`).
     pub fn is_imported(self) -> bool {
-        matches!(self, VersionId::Stamp(place) if place.timestamp < IMPORTED_PLACES_END)
+        matches!(self, VersionId::Stamp(position) if position.timestamp < IMPORTED_POSITIONS_END)
     }
 
     /// The stamp in the id. The id of the null version contains no stamp, because that id must stay the same when the
@@ -60,7 +60,7 @@ impl FromStr for VersionId {
 #[error("not a valid version id")]
 pub struct VersionIdError;
 
-pub(crate) const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
+pub(crate) const IMPORTED_POSITIONS_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
 
 /// The random id of a hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -70,16 +70,16 @@ pub struct HoldId(pub [u8; 16]);
 /// same millisecond.
 pub(crate) const RANK_BITS: u32 = 14;
 
-/// The greatest modification time that a place can encode, in the year 2109.
+/// The greatest modification time that a position can encode, in the year 2109.
 pub(crate) const PLACED_MS_MAX: u64 = (1 << 42) - 1;
 
-/// The place of an imported version that was last modified at `modified_ms`, in milliseconds since 1970. `rank` orders
-/// the versions of one key that have the same time; the oldest has rank 1. The place is deterministic, so a retried
-/// import does not create a second version.
+/// The position of an imported version that was last modified at `modified_ms`, in milliseconds since 1970. `rank`
+/// orders the versions of one key that have the same time; the oldest has rank 1. The position is deterministic, so a
+/// retried import does not create a second version.
 ///
 /// Read as a timestamp, every imported place is in August 2024 or earlier. No cluster existed then, so an imported
 /// place never equals the stamp of a write.
-pub fn imported_place(modified_ms: u64, rank: u16) -> Stamp {
+pub fn imported_position(modified_ms: u64, rank: u16) -> Stamp {
     let rank = u64::from(rank).min((1 << RANK_BITS) - 1);
     let timestamp = Timestamp::from_raw((modified_ms.min(PLACED_MS_MAX) << RANK_BITS) | rank);
     Stamp::new(timestamp, DatacenterId::new(1).expect("1 is an id"))

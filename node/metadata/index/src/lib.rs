@@ -97,7 +97,7 @@ pub use holds::row::{
 };
 pub use holds::{BucketHolds, Keeper};
 pub use ids::HoldId;
-pub use ids::imported_place;
+pub use ids::imported_position;
 pub use ids::{VersionId, VersionIdError};
 pub use log::backlog::{Unarrived, unarrived};
 pub use log::mutations::{Mutation, MutationError};
@@ -107,7 +107,7 @@ pub use objects::attributes::{Annotations, Attributes, Change, Retention, Retent
 pub use objects::chunks::edit_plan::{EditStep, plan_edit};
 pub use objects::chunks::{CHUNKS_IN_RUN_MAX, ChunkRef, HORIZON_STEP, horizon_before};
 pub use objects::derived::directly_after;
-pub use objects::encryption::{Encryption, EncryptionMethod, KeyPlace};
+pub use objects::encryption::{Encryption, EncryptionMethod, KeyPosition};
 pub use objects::imports::ImportOperation;
 pub use objects::layers::{LayerItem, LayerPage, LayeredListing, list_layer};
 pub use objects::list::{ListPage, ListQuery, list};

@@ -47,12 +47,12 @@ pub(crate) fn upload_id(datacenter: u8, number: u8) -> UploadId {
     UploadId::new(dc(datacenter), [number; 15])
 }
 
-pub(crate) fn place(sequence: u64) -> OriginCursor {
+pub(crate) fn origin_at(sequence: u64) -> OriginCursor {
     OriginCursor { incarnation: Incarnation(0), sequence: Sequence(sequence) }
 }
 
 pub(crate) fn seen(cursors: &[(u8, u64)]) -> CursorVector {
-    cursors.iter().map(|(id, sequence)| (dc(*id), place(*sequence))).collect()
+    cursors.iter().map(|(id, sequence)| (dc(*id), origin_at(*sequence))).collect()
 }
 
 /// An object of one chunk; `number` determines its ETag and its chunk.
@@ -83,7 +83,7 @@ pub(crate) fn chunk(number: u64, length: u32) -> ChunkRef {
 
 pub(crate) fn version(stamp: Stamp, sequence: u64, cursors: &[(u8, u64)], kind: VersionKind) -> ObjectVersion {
     let (version, cursors) = (VersionMode::Null.version_id(stamp), seen(cursors));
-    ObjectVersion { stamp, version, original: None, kind, origin: place(sequence), cursors }
+    ObjectVersion { stamp, version, original: None, kind, origin: origin_at(sequence), cursors }
 }
 
 pub(crate) fn put(key_text: &str, number: u64) -> Operation {

@@ -60,14 +60,15 @@ impl EmptyRanges {
 
     /// Splits the range that contains `key`.
     fn remove(&mut self, key: &[u8]) {
-        let place = self.0.partition_point(|range| *range.end <= *key);
-        let Some(EmptyRange { start, end, deleted }) = self.0.get(place).filter(|range| *range.start <= *key).cloned()
+        let position = self.0.partition_point(|range| *range.end <= *key);
+        let Some(EmptyRange { start, end, deleted }) =
+            self.0.get(position).filter(|range| *range.start <= *key).cloned()
         else {
             return;
         };
         let before = EmptyRange { start, end: key.into(), deleted: deleted / 2 };
         let after = EmptyRange { start: successor(key), end, deleted: deleted - deleted / 2 };
-        drop(self.0.splice(place..=place, [before, after].into_iter().filter(|part| part.start < part.end)));
+        drop(self.0.splice(position..=position, [before, after].into_iter().filter(|part| part.start < part.end)));
         self.drop_least();
     }
 
@@ -88,8 +89,8 @@ impl EmptyRanges {
     fn drop_least(&mut self) {
         if self.0.len() > RANGES_MAX {
             let least = self.0.iter().enumerate().min_by_key(|(_, range)| range.deleted);
-            let place = least.map_or(0, |(place, _)| place);
-            self.0.remove(place);
+            let position = least.map_or(0, |(position, _)| position);
+            self.0.remove(position);
         }
     }
 

@@ -293,12 +293,12 @@ impl Audit {
             }
             (AuditTarget::Webhook(_), webhook) => {
                 let webhook = webhook.as_ref().expect("it was made for the target");
-                let mut sent = webhook.send(webhook.place().await, records.clone()).await;
+                let mut sent = webhook.send(webhook.permit().await, records.clone()).await;
                 // The sender of a request has chosen these fields, and may have made them unacceptable.
                 if let (DeliveryEvent::Refused { .. }, [record]) = (&sent, &records[..]) {
                     let mut record = record.clone();
                     (record["resource"], record["details"]) = (json!(""), json!({ "refused": "by the target" }));
-                    sent = webhook.send(webhook.place().await, vec![record]).await;
+                    sent = webhook.send(webhook.permit().await, vec![record]).await;
                 }
                 match sent {
                     DeliveryEvent::Failed { reason } => return Err(Undelivered::Failed(reason)),

@@ -66,7 +66,7 @@ impl Delivery {
             return std::future::pending().await;
         };
         let mut delivery = EventDelivery::new(reported);
-        let (mut events, mut oldest, mut place) = (Vec::new(), None, None);
+        let (mut events, mut oldest, mut permit) = (Vec::new(), None, None);
         let mut event = DeliveryEvent::Tick;
         loop {
             let now_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -77,14 +77,14 @@ impl Delivery {
                 DeliveryEffect::Read { after, events_max } => {
                     let mut page = self.read(after, events_max).await?;
                     oldest = page.events.first().map(|event| event.stamp.timestamp);
-                    place = oldest.and_then(|_| webhook.free_place());
-                    if oldest.is_some() && place.is_none() {
-                        // No permit to send (`place`) is free. If the webhook is slow, many deliveries may wait here
+                    permit = oldest.and_then(|_| webhook.free_permit());
+                    if oldest.is_some() && permit.is_none() {
+                        // No permit to send is free. If the webhook is slow, many deliveries may wait here
                         // for a permit. To save memory, drop the events and read them again afterwards.
                         page.events = Vec::new();
                         events.clear();
                         self.show(oldest, delivery.problem());
-                        place = Some(webhook.place().await);
+                        permit = Some(webhook.permit().await);
                         page = self.read(after, events_max).await?;
                     }
                     events = page.events;
@@ -92,12 +92,12 @@ impl Delivery {
                     DeliveryEvent::Read { after: page.after, through, events: events.len(), missed }
                 }
                 DeliveryEffect::Send => {
-                    let place = match place.take() {
-                        Some(place) => place,
-                        None => webhook.place().await,
+                    let permit = match permit.take() {
+                        Some(permit) => permit,
+                        None => webhook.permit().await,
                     };
                     let records = events.iter().map(|event| record(&self.bucket, &self.rule.id, &self.region, event));
-                    let result = webhook.send(place, records.collect()).await;
+                    let result = webhook.send(permit, records.collect()).await;
                     self.note_failure(&result, delivery.problem().is_none());
                     if result == DeliveryEvent::Accepted {
                         oldest = None;
@@ -112,9 +112,9 @@ impl Delivery {
                     }
                 },
                 DeliveryEffect::Wait { until_ms, for_entries } => {
-                    // Free the events and the permit to send (`place`) during the wait. The events are read again
+                    // Free the events and the permit to send during the wait. The events are read again
                     // afterwards.
-                    (events, place) = (Vec::new(), None);
+                    (events, permit) = (Vec::new(), None);
                     let due = tokio::time::sleep_until(began + Duration::from_millis(until_ms));
                     tokio::select! {
                         () = due => {}
@@ -151,7 +151,7 @@ impl Delivery {
         let (view, own) = (self.meta.local_view(self.partition)?, self.own);
         let (bucket, rule) = (self.bucket.id, self.rule.clone());
         let reading = meridian_env::spawn_blocking(move || {
-            let wanted = |event: &ObjectEvent| event.bucket == bucket && wants_event(rule, event);
+            let wanted = |event: &ObjectEvent| event.bucket == bucket && wants_event(&rule, event);
             meridian_index::events_behind(&view, own, after, events_max, &wanted)
         });
         Ok(reading.await??)

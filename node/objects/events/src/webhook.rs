@@ -87,11 +87,11 @@ pub enum WebhookError {
 pub(crate) struct Webhook {
     pub config: WebhookConfig,
     client: Client,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// A permit for one request to a webhook. Only deliveries that have a permit hold events in memory.
-pub(crate) type Place = OwnedSemaphorePermit;
+pub(crate) type Permit = OwnedSemaphorePermit;
 
 impl Webhook {
     pub fn new(config: WebhookConfig) -> Result<Self, WebhookError> {
@@ -104,21 +104,21 @@ impl Webhook {
             }
             false => Client::Http(Box::new(HttpClient::new(client_config(roots), None))),
         };
-        Ok(Self { config, client, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
+        Ok(Self { config, client, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) })
     }
 
     /// Returns a permit without waiting; `None` if none is free.
-    pub fn free_place(&self) -> Option<Place> {
-        Arc::clone(&self.places).try_acquire_owned().ok()
+    pub fn free_permit(&self) -> Option<Permit> {
+        Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
     /// Waits for a permit. Permits are granted in the order of the calls.
-    pub async fn place(&self) -> Place {
-        Arc::clone(&self.places).acquire_owned().await.expect("the semaphore is never closed")
+    pub async fn permit(&self) -> Permit {
+        Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Sends the records and returns the outcome.
-    pub async fn send(&self, _place: Place, records: Vec<Value>) -> DeliveryEvent {
+    pub async fn send(&self, _permit: Permit, records: Vec<Value>) -> DeliveryEvent {
         let client = match &self.client {
             Client::Http(client) => client,
             Client::Nats(nats) => return nats.publish(&records, REQUEST_TIMEOUT).await,

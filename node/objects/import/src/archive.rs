@@ -29,8 +29,8 @@ pub fn files(archive: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, ZipError> {
         return Err(unreadable("it has too many files"));
     }
     let mut files = BTreeMap::new();
-    for place in 0..archive.len() {
-        let file = archive.by_index(place).map_err(unreadable)?;
+    for position in 0..archive.len() {
+        let file = archive.by_index(position).map_err(unreadable)?;
         let (name, size) = (file.name().to_owned(), file.size());
         if file.is_dir() {
             continue;
@@ -91,9 +91,9 @@ pub(crate) mod tests {
         for length in 0..whole.len() {
             assert!(files(&whole[..length]).is_err(), "{length}");
         }
-        for place in 0..whole.len() {
+        for position in 0..whole.len() {
             let mut damaged = whole.clone();
-            damaged[place] ^= 0x81;
+            damaged[position] ^= 0x81;
             let _ = files(&damaged); // it may be readable, but must not panic
         }
     }

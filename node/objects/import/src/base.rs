@@ -16,7 +16,7 @@ use meridian_boxed::boxed;
 use meridian_index::query::{self, Query, Which};
 use meridian_index::{
     BaseKind, BucketRow, LayerItem, LayerPage, LayeredListing, ObjectVersion, VersionId, VersionKind, VersionListQuery,
-    imported_place,
+    imported_position,
 };
 use meridian_object::{
     Base, BaseBytes, DefaultMethod, ListPage, ListRequest, ListVersionsRequest, ObjectInfo, Objects, ReadRow,
@@ -120,8 +120,8 @@ impl Base for SourceBase {
         list_versions_with_old(objects, &*self.0, bucket, request).await
     }
 
-    async fn copy_up(&self, objects: &Objects, place: VersionRef<'_>) -> Result<(), ObjectError> {
-        copy_up(objects, &*self.0, place).await
+    async fn copy_up(&self, objects: &Objects, wanted: VersionRef<'_>) -> Result<(), ObjectError> {
+        copy_up(objects, &*self.0, wanted).await
     }
 }
 
@@ -327,9 +327,9 @@ pub(crate) async fn list_versions_with_old(
     // Convert the version marker to its position among the key's versions, so that the local listing and the source
     // store's listing continue at the same position.
     if let (Some(key), Some(version)) = (&request.after_key, &request.after_version)
-        && let Some(place) = objects.place_of(bucket.id, key, version).await?
+        && let Some(position) = objects.position_of(bucket.id, key, version).await?
     {
-        request.after_version = Some(VersionName::Own(VersionId::Stamp(place)));
+        request.after_version = Some(VersionName::Own(VersionId::Stamp(position)));
     }
     let there = source_store.list_versions(bucket, &request).await?;
     let continues = request.after_version.as_ref().and(request.after_key.clone());
@@ -413,12 +413,12 @@ fn end_here(page: &VersionsPage) -> Option<VersionAt> {
 /// The end of a page of the source store. Such a page contains all versions of its last key, so the page ends at the
 /// position of the oldest version that this key could have.
 fn end_there(page: &VersionsPage) -> Option<VersionAt> {
-    let oldest = imported_place(0, 0);
+    let oldest = imported_position(0, 0);
     Some((page.next_key.clone().filter(|_| page.truncated)?, Some(Reverse(oldest))))
 }
 
 fn at_of(version: &VersionInfo) -> VersionAt {
-    (version.key.as_str().to_owned(), Some(Reverse(version.place)))
+    (version.key.as_str().to_owned(), Some(Reverse(version.position)))
 }
 
 /// Merges two pages of versions of the same request. If the previous page ended within the versions of a key,
@@ -450,7 +450,7 @@ fn merge_version_pages(here: VersionsPage, there: VersionsPage, limit: usize, co
         }
     }
     let truncated = end.is_some() || taken < count;
-    let end = end.map(|(key, place)| (key, place.map(|Reverse(place)| VersionId::Stamp(place))));
+    let end = end.map(|(key, position)| (key, position.map(|Reverse(position)| VersionId::Stamp(position))));
     let next = if taken == limit { last } else { end }.filter(|_| truncated);
     let (next_key, next_version) = next.map_or((None, None), |(key, version)| (Some(key), version));
     VersionsPage { versions, common_prefixes, truncated, next_key, next_version }
@@ -460,13 +460,13 @@ fn merge_version_pages(here: VersionsPage, there: VersionsPage, limit: usize, co
 pub(crate) fn source_version(
     key: ObjectKey,
     version: VersionId,
-    place: Stamp,
+    position: Stamp,
     name: VersionName,
     last_modified_unix_ms: u64,
     object: Option<ObjectInfo>,
 ) -> VersionInfo {
     let (shown_version, is_latest, is_imported) = (name, false, true);
-    VersionInfo { key, version, place, is_imported, shown_version, is_latest, last_modified_unix_ms, object }
+    VersionInfo { key, version, position, is_imported, shown_version, is_latest, last_modified_unix_ms, object }
 }
 
 #[cfg(test)]

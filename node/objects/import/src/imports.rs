@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use meridian_object::{
     BaseBytes, BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, ListPage, ListRequest,
     ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, PartSize, VersionId, VersionInfo, VersionName,
-    Versioning, VersionsPage, imported_place,
+    Versioning, VersionsPage, imported_position,
 };
 use meridian_types::{BucketName, ObjectKey, Stamp};
 use parking_lot::Mutex;
@@ -424,33 +424,33 @@ fn versions_page(request: &ListVersionsRequest, there: VersionsThere) -> Version
             }
             continue;
         }
-        let places: Vec<Stamp> = found.iter().zip(slots(&found, &[])).map(place_of).collect();
+        let positions: Vec<Stamp> = found.iter().zip(slots(&found, &[])).map(position_of).collect();
         let is_continued = request.after_version.is_some() && request.after_key.as_ref() == Some(&text);
         let after = match &request.after_version {
-            Some(VersionName::Own(VersionId::Stamp(place))) => Some(*place),
+            Some(VersionName::Own(VersionId::Stamp(position))) => Some(*position),
             // The version exists only at the source.
-            Some(name) => found.iter().position(|version| is_called(version, name)).map(|at| places[at]),
+            Some(name) => found.iter().position(|version| is_called(version, name)).map(|at| positions[at]),
             None => None,
         };
-        for (version, place) in found.iter().zip(places) {
-            if is_continued && after.is_none_or(|after| place >= after) {
+        for (version, position) in found.iter().zip(positions) {
+            if is_continued && after.is_none_or(|after| position >= after) {
                 continue;
             }
-            let id = if version.id.is_some() { VersionId::Stamp(place) } else { VersionId::Null };
+            let id = if version.id.is_some() { VersionId::Stamp(position) } else { VersionId::Null };
             let name = version.id.as_deref().and_then(ImportedVersion::kept_id);
             let name = name.map_or(VersionName::Own(id), VersionName::Original);
-            let object = version.etag.is_some().then(|| listed_info(&key, version, id, place));
-            versions.push(source_version(key.clone(), id, place, name, version.modified_ms, object));
+            let object = version.etag.is_some().then(|| listed_info(&key, version, id, position));
+            versions.push(source_version(key.clone(), id, position, name, version.modified_ms, object));
         }
     }
     VersionsPage { versions, common_prefixes, truncated: next.is_some(), next_key: next, next_version: None }
 }
 
 /// The position of a version among the versions of its key, in the order that Meridian uses.
-fn place_of((version, slot): (&SourceVersion, ImportedSlot)) -> Stamp {
+fn position_of((version, slot): (&SourceVersion, ImportedSlot)) -> Stamp {
     match slot.version_id(version.modified_ms) {
-        VersionId::Stamp(place) => place,
-        VersionId::Null => imported_place(version.modified_ms, 0),
+        VersionId::Stamp(position) => position,
+        VersionId::Null => imported_position(version.modified_ms, 0),
     }
 }
 
@@ -464,7 +464,7 @@ fn is_called(version: &SourceVersion, name: &VersionName) -> bool {
 fn listed_object(key: ObjectKey, version: SourceVersion) -> ListedObject {
     ListedObject {
         key,
-        stamp: imported_place(version.modified_ms, 0),
+        stamp: imported_position(version.modified_ms, 0),
         modified_ms: version.modified_ms,
         size: version.size,
         etag: version.etag.unwrap_or_default(),
@@ -476,14 +476,14 @@ fn listed_object(key: ObjectKey, version: SourceVersion) -> ListedObject {
     }
 }
 
-fn listed_info(key: &ObjectKey, version: &SourceVersion, id: VersionId, place: Stamp) -> ObjectInfo {
+fn listed_info(key: &ObjectKey, version: &SourceVersion, id: VersionId, position: Stamp) -> ObjectInfo {
     ObjectInfo {
         written_class: None,
         key: key.clone(),
         size: version.size,
         etag: version.etag.clone().unwrap_or_default(),
         attributes: Default::default(),
-        stamp: place,
+        stamp: position,
         version: id,
         shown_version: None,
         last_modified_unix_ms: version.modified_ms,
@@ -494,7 +494,7 @@ fn listed_info(key: &ObjectKey, version: &SourceVersion, id: VersionId, place: S
 
 fn info_of(bucket: &BucketRow, key: &ObjectKey, head: ObjectHead, tags: Vec<(String, String)>) -> ObjectInfo {
     let id = match head.version_id {
-        Some(_) => VersionId::Stamp(imported_place(head.modified_ms, 1)),
+        Some(_) => VersionId::Stamp(imported_position(head.modified_ms, 1)),
         None => VersionId::Null,
     };
     let name = match &head.version_id {
@@ -508,7 +508,7 @@ fn info_of(bucket: &BucketRow, key: &ObjectKey, head: ObjectHead, tags: Vec<(Str
         size: head.size,
         etag: head.etag,
         attributes: meridian_object::Attributes { tags, ..head.attributes },
-        stamp: imported_place(head.modified_ms, 0),
+        stamp: imported_position(head.modified_ms, 0),
         version: id,
         shown_version: name.filter(|_| bucket.settings.versioning != Versioning::Off),
         last_modified_unix_ms: head.modified_ms,
@@ -541,7 +541,7 @@ mod tests {
             prefix: String::new(),
             delimiter: Some("/".to_owned()),
             after_key: Some("a".to_owned()),
-            after_version: Some(VersionName::Own(VersionId::Stamp(imported_place(7, 1)))),
+            after_version: Some(VersionName::Own(VersionId::Stamp(imported_position(7, 1)))),
             limit: 10,
         };
         let keys = vec![

@@ -166,9 +166,9 @@ impl MinioIam {
         for name in groups.into_keys() {
             iam.groups.push(MinioGroup { policies: names(of_groups.get(&name)), name });
         }
-        for place in 0..iam.users.len() {
-            let statements = iam.statements_of(&iam.users[place], &policies);
-            iam.users[place].admin = iam.users[place].keys[0].is_active && is_administrator(&statements);
+        for position in 0..iam.users.len() {
+            let statements = iam.statements_of(&iam.users[position], &policies);
+            iam.users[position].admin = iam.users[position].keys[0].is_active && is_administrator(&statements);
         }
         // The export does not name the root user. It is the only local parent of access keys that is not in the export.
         let is_user = |name: &String| iam.users.iter().any(|user| user.name == *name);
@@ -177,10 +177,10 @@ impl MinioIam {
         let root = others.first().filter(|_| others.len() == 1);
         let (local_users, mut parents) = (iam.users.len(), BTreeMap::new());
         for account in accounts.into_values() {
-            let place = iam.users[..local_users].iter().position(|user| user.name == account.parent);
+            let position = iam.users[..local_users].iter().position(|user| user.name == account.parent);
             let (is_of_root, what) =
                 (root == Some(&account.parent), format!("{} of {}", account.access_key, account.parent));
-            if let Err(reason) = iam.add_account(account, place, is_of_root, &mut policies, &mut parents) {
+            if let Err(reason) = iam.add_account(account, position, is_of_root, &mut policies, &mut parents) {
                 iam.left_out.push(format!("access key {what}: {reason}; create a user for it"));
             }
         }
@@ -189,7 +189,7 @@ impl MinioIam {
     }
 
     /// Adds a service account, which is MinIO's name for an additional access key of a user (the parent). The key is
-    /// added to the parent, whose position in `users` is `place`, or imported as a separate user. The policy of a
+    /// added to the parent, whose position in `users` is `position`, or imported as a separate user. The policy of a
     /// separate user is added to `all`, and `parents` maps the name of that policy to the parent.
     ///
     /// # Errors
@@ -197,7 +197,7 @@ impl MinioIam {
     fn add_account(
         &mut self,
         account: ServiceAccount,
-        place: Option<usize>,
+        position: Option<usize>,
         is_of_root: bool,
         all: &mut BTreeMap<String, Value>,
         parents: &mut BTreeMap<String, String>,
@@ -211,21 +211,21 @@ impl MinioIam {
         if policy.is_none() && claims.get("sa-policy").is_some_and(|kind| kind == "embedded-policy") {
             return Err("the export does not contain its policy");
         }
-        let user = place.map(|place| &self.users[place]);
+        let user = position.map(|position| &self.users[position]);
         // The access keys of a disabled user are disabled too.
         let is_active = is_enabled(&status) && user.is_none_or(|user| user.keys[0].is_active);
         let key = MinioKey { access_key: access_key.clone(), secret_key, is_active };
         let is_of_admin = user.is_none_or(|user| user.admin);
-        match (place, &policy) {
+        match (position, &policy) {
             // A key is active for a moment when it is created, and an administrator has its rights from the start.
             (Some(_), None) if is_of_admin && !is_active => return Err("it is a disabled key of an administrator"),
-            (Some(place), None) => {
-                self.users[place].keys.push(key);
+            (Some(position), None) => {
+                self.users[position].keys.push(key);
                 return Ok(());
             }
             // MinIO allows a request only if the key's policy and the user's policies allow it. If the user is
             // unrestricted, the key's policy fully describes the key's rights.
-            (Some(place), Some(_)) if !may_everything(&self.statements_of(&self.users[place], all)) => {
+            (Some(position), Some(_)) if !may_everything(&self.statements_of(&self.users[position], all)) => {
                 return Err("its policy restricts the rights of its user");
             }
             (None, _) if !is_local => return Err("it belongs to an external identity provider"),

@@ -71,7 +71,7 @@ impl ObjectHead {
             .collect();
         user_metadata.sort(); // rows must not depend on the order of headers
         let mark = user_metadata.iter().position(|(name, _)| name == WRITTEN_BACK);
-        let written_back = mark.map(|place| user_metadata.remove(place).1);
+        let written_back = mark.map(|position| user_metadata.remove(position).1);
         let mut attributes = Attributes {
             content_type: text(&CONTENT_TYPE),
             cache_control: text(&CACHE_CONTROL),

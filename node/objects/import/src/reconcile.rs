@@ -7,7 +7,7 @@
 //! listing.
 
 use crate::versions::{ImportedSlot, ImportedVersion};
-use meridian_object::{VersionId, imported_place};
+use meridian_object::{VersionId, imported_position};
 
 /// A version or delete marker at the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,9 +47,9 @@ pub struct HereVersion {
 impl HereVersion {
     /// The position of this version among the versions with the same modification time. The oldest has rank 1.
     fn rank(&self) -> u16 {
-        let VersionId::Stamp(place) = self.version else { return 0 };
-        let first = imported_place(self.modified_ms, 0).timestamp.raw();
-        u16::try_from(place.timestamp.raw().saturating_sub(first)).unwrap_or(0)
+        let VersionId::Stamp(position) = self.version else { return 0 };
+        let first = imported_position(self.modified_ms, 0).timestamp.raw();
+        u16::try_from(position.timestamp.raw().saturating_sub(first)).unwrap_or(0)
     }
 }
 
@@ -97,7 +97,7 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
     let mut slots = vec![ImportedSlot::Null; versions.len()];
     let mut before = None;
     let mut rank = 0;
-    for (place, version) in versions.iter().enumerate().rev() {
+    for (position, version) in versions.iter().enumerate().rev() {
         let Some(id) = &version.id else { continue };
         // The rank preserves the source's order among versions with the same time, for example if the source reports
         // only whole seconds.
@@ -113,7 +113,7 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
             None => there.rank() > last && is_same_content(version, there),
         });
         rank = known.next().map_or(last + 1, HereVersion::rank);
-        slots[place] = ImportedSlot::Version { rank };
+        slots[position] = ImportedSlot::Version { rank };
     }
     slots
 }

@@ -7,7 +7,7 @@ use meridian_boxed::boxed;
 use meridian_index::query::{self, Which};
 use meridian_index::{
     BucketRow, Condition, ImportOperation, ObjectOutcome, ObjectVersion, Original, Outcome, Refusal, VersionId,
-    VersionKind, VersionMode, imported_place,
+    VersionKind, VersionMode, imported_position,
 };
 use meridian_object::{
     CopiedBody, DefaultEncryption, DefaultMethod, NewEncryption, Objects, RequestedEncryption, key_name,
@@ -30,7 +30,7 @@ impl ImportedSlot {
     pub fn version_id(self, modified_ms: u64) -> VersionId {
         match self {
             Self::Null => VersionId::Null,
-            Self::Version { rank } => VersionId::Stamp(imported_place(modified_ms, rank)),
+            Self::Version { rank } => VersionId::Stamp(imported_position(modified_ms, rank)),
         }
     }
 }
@@ -104,7 +104,7 @@ pub async fn import_version(
     let row = ImportedRow { key: &key, slot, modified_ms, version_id: version_id.as_deref(), etag: etag.as_deref() };
     let mode = match free_row(objects, bucket, row).await? {
         Some(VersionId::Null) => VersionMode::Null,
-        Some(VersionId::Stamp(place)) => VersionMode::At(place),
+        Some(VersionId::Stamp(position)) => VersionMode::At(position),
         None => return Ok(ImportOutcome::Kept),
     };
     let original =
@@ -177,8 +177,10 @@ pub async fn free_row(
         // If another version occupied that position, it may be stored at a later position. A tombstone at the
         // preferred position means that a client has deleted the version.
         None => taken.iter().any(|row| match row.version {
-            VersionId::Stamp(place) if row.kind == VersionKind::Tombstone => place == imported_place(modified_ms, rank),
-            VersionId::Stamp(place) if place >= imported_place(modified_ms, rank) => {
+            VersionId::Stamp(position) if row.kind == VersionKind::Tombstone => {
+                position == imported_position(modified_ms, rank)
+            }
+            VersionId::Stamp(position) if position >= imported_position(modified_ms, rank) => {
                 named(row).is_none() && row.body().map(|body| body.etag.as_str()) == etag
             }
             _ => false,

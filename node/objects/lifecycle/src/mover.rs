@@ -134,7 +134,7 @@ impl Pass<'_> {
             let outcomes: Vec<_> = stream::iter(moves).buffer_unordered(MOVES_IN_FLIGHT_MAX).collect().await;
             outcomes.into_iter().collect::<Result<(), _>>()?;
             let Some(last) = page.versions.last().filter(|_| page.truncated) else { break };
-            after = Some((last.key.as_str().to_owned(), Some(last.row.place())));
+            after = Some((last.key.as_str().to_owned(), Some(last.row.position())));
             tokio::time::sleep(PAGE_PAUSE).await;
         }
         Ok(())

@@ -92,10 +92,10 @@ impl KeyWalk {
         match (seen.is_latest, newer_unix_ms) {
             (true, _) => self.visit_current(seen, rules, clock, actions),
             (false, Some(since_unix_ms)) => {
-                let place = self.noncurrent;
+                let position = self.noncurrent;
                 self.noncurrent = self.noncurrent.saturating_add(1);
                 let may_go = self.has_safe_successor && clock.is_up_to_date;
-                if may_go && rules.iter().any(|rule| is_noncurrent_due(rule, seen, since_unix_ms, place, clock)) {
+                if may_go && rules.iter().any(|rule| is_noncurrent_due(rule, seen, since_unix_ms, position, clock)) {
                     let (key, version, stamp) = (seen.key.clone(), seen.version, seen.stamp);
                     actions.push(Action::Remove { key, version, stamp });
                 }
@@ -141,15 +141,15 @@ pub(crate) fn is_expired(seen: &Seen, rules: &[LifecycleRule], clock: &Clock) ->
     by_rules.chain(seen.expires_unix_ms).any(|due| clock.is_due(seen.stamp, due))
 }
 
-/// `place` is the number of newer noncurrent versions.
-fn is_noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, place: u32, clock: &Clock) -> bool {
+/// `position` is the number of newer noncurrent versions.
+fn is_noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, position: u32, clock: &Clock) -> bool {
     let Some(noncurrent) = rule.noncurrent else { return false };
     let covers = match &seen.object {
         Some((size, tags)) => rule.filter.covers(&seen.key, *size, tags),
         None => seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object(),
     };
     let due = due_unix_ms(since_unix_ms, noncurrent.days, clock.day_ms);
-    covers && place >= noncurrent.keep && clock.is_due(seen.stamp, due)
+    covers && position >= noncurrent.keep && clock.is_due(seen.stamp, due)
 }
 
 #[cfg(test)]

@@ -219,7 +219,7 @@ impl Lifecycle {
             tokio::time::sleep(PAGE_PAUSE).await;
             drop(turn);
             match page.versions.last().filter(|_| page.truncated) {
-                Some(last) => query.after = Some((last.key.as_str().to_owned(), Some(last.row.place()))),
+                Some(last) => query.after = Some((last.key.as_str().to_owned(), Some(last.row.position()))),
                 None => break,
             }
             if !self.rows.meta().serving(partition) {

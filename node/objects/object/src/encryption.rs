@@ -178,7 +178,7 @@ impl DataKeys {
         let data_key = DataKey::new(random);
         random.zeroize();
         let sealed_key = sealer.seal(&sealing_context(bucket.id, key, &method), &data_key);
-        let encryption = Box::new(Encryption { method, sealed_key, places: Vec::new() });
+        let encryption = Box::new(Encryption { method, sealed_key, positions: Vec::new() });
         Ok(Some(NewEncryption { encryption, key: Arc::new(data_key) }))
     }
 
@@ -285,7 +285,7 @@ impl DataKeys {
         let Some((name, version)) = named(&method) else { return Ok(None) };
         let Some(data_key) = self.data_key(from_bucket, from, attributes, None).await? else { return Ok(None) };
         let sealed_key = self.sealer(name, version).await?.seal(&sealing_context(bucket, to, &method), &data_key);
-        Ok(Some(Encryption { method, sealed_key, places: encryption.places.clone() }))
+        Ok(Some(Encryption { method, sealed_key, positions: encryption.positions.clone() }))
     }
 
     async fn sealer(&self, name: &str, version: u32) -> Result<Sealer, ObjectError> {
@@ -407,8 +407,8 @@ mod tests {
             sealing_context(BucketId([1; 16]), &key("a"), &kms(None)),
             sealing_context(BucketId([1; 16]), &key("a"), &kms(Some("a"))),
         ];
-        for (place, context) in contexts.iter().enumerate() {
-            assert!(!contexts[..place].contains(context), "{context:?}");
+        for (position, context) in contexts.iter().enumerate() {
+            assert!(!contexts[..position].contains(context), "{context:?}");
         }
     }
 

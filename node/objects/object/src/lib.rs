@@ -77,7 +77,7 @@ pub use meridian_index::{
     Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,
     ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, RemoteRow, Retention, RetentionMode,
     STANDARD_CLASS, SettingChange, SettingName, Standing, Stored, UploadChecksum, Usage, UserChange, UserRefusal,
-    UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
+    UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_position, is_class_name, present,
 };
 pub use meridian_index::{
     BucketKind, Capability, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule, VdiskBucket, VdiskLabel,

@@ -11,7 +11,7 @@ mod refusals;
 mod request_trace;
 mod rows;
 mod version_name;
-mod written_places;
+mod written_positions;
 
 pub use authorized_read::AuthorizedRead;
 pub use error::{ObjectError, index_error, meta_error, refusal, require, unexpected};
@@ -24,4 +24,4 @@ pub use request_trace::{ACK_HEADER, AFTER_HEADER, Ack, BudgetOf, RequestSender, 
 pub use rows::propose::Proposed;
 pub use rows::{Rows, on_blocking_thread};
 pub use version_name::VersionName;
-pub use written_places::{WRITTEN_HEADER, WrittenPositions, WrittenPositionsError};
+pub use written_positions::{WRITTEN_HEADER, WrittenPositions, WrittenPositionsError};

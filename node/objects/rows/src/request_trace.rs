@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::authorized_read::AuthorizedRead;
 use crate::error::ObjectError;
 use crate::version_name::VersionName;
-use crate::written_places::WrittenPositions;
+use crate::written_positions::WrittenPositions;
 
 /// The request header that contains a causal token. The request waits until this datacenter has the writes that the
 /// token names.
@@ -60,7 +60,7 @@ struct Record {
     written: Written,
     /// The partitions that the request has written or read. They are recorded only for requests that another datacenter
     /// has forwarded.
-    places: Option<WrittenPositions>,
+    positions: Option<WrittenPositions>,
     /// The objects on which the authorisation of the request depends: its target and its source.
     authorized: Vec<AuthorizedRead>,
     requester: Option<Box<Requester>>,
@@ -88,15 +88,15 @@ impl RequestTrace {
     /// Makes the trace also record the partitions that the request writes or reads. This is for requests that another
     /// datacenter has forwarded.
     #[must_use]
-    pub fn with_places(self) -> Self {
-        self.record(|record| record.places = Some(WrittenPositions::default()));
+    pub fn with_positions(self) -> Self {
+        self.record(|record| record.positions = Some(WrittenPositions::default()));
         self
     }
 
     /// The partitions in which the request has written or read log entries. Only entries that originate in this
-    /// datacenter count. `None` unless `with_places` was called.
-    pub fn places(&self) -> Option<WrittenPositions> {
-        self.0.as_ref()?.record.lock().places.clone()
+    /// datacenter count. `None` unless `with_positions` was called.
+    pub fn positions(&self) -> Option<WrittenPositions> {
+        self.0.as_ref()?.record.lock().positions.clone()
     }
 
     /// The acknowledgement that the request's client waits for.
@@ -199,12 +199,12 @@ impl RequestTrace {
     }
 
     /// Adds the stamp of a log entry to the token. If the stamp belongs to datacenter `own`, the entry's partition and
-    /// timestamp are also recorded in `places`.
+    /// timestamp are also recorded in `positions`.
     pub fn note_entry(&self, partition: PartitionId, stamp: Stamp, own: DatacenterId) {
         self.record(|record| {
             record.seen.note(stamp);
-            if let Some(places) = record.places.as_mut().filter(|_| stamp.datacenter == own) {
-                places.note(partition, stamp.timestamp);
+            if let Some(positions) = record.positions.as_mut().filter(|_| stamp.datacenter == own) {
+                positions.note(partition, stamp.timestamp);
             }
         });
     }
@@ -326,13 +326,13 @@ mod tests {
         let trace = RequestTrace::new(Ack::Remote);
         trace.clone().note_unstamped();
         assert!(trace.written().unstamped && trace.token_text().is_none());
-        assert_eq!(trace.places(), None);
+        assert_eq!(trace.positions(), None);
         let (own, other) = (DatacenterId::new(1).unwrap(), DatacenterId::new(2).unwrap());
-        let forwarded = RequestTrace::new(Ack::Local).with_places();
+        let forwarded = RequestTrace::new(Ack::Local).with_positions();
         let stamp = |raw, datacenter| Stamp::new(meridian_types::Timestamp::from_raw(raw), datacenter);
         forwarded.note_entry(PartitionId(3), stamp(5, own), own);
         forwarded.note_entry(PartitionId(4), stamp(6, other), own);
-        assert_eq!(forwarded.places().map(|places| places.to_string()).as_deref(), Some("3:5"));
+        assert_eq!(forwarded.positions().map(|positions| positions.to_string()).as_deref(), Some("3:5"));
         let none = RequestTrace::default();
         none.note_unstamped();
         assert_eq!((none.written(), none.ack()), (Written::default(), Ack::Local));

@@ -51,12 +51,12 @@ const FALL_BACKS_AT_ONCE: usize = 64;
 
 /// A position in the search for lost writes: a partition, and the last row that was read in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Cursor {
     pub partition: PartitionId,
     pub row: Option<Vec<u8>>,
 }
 
-impl Place {
+impl Cursor {
     /// The place at which a request continues.
     pub fn after(token: Option<&String>) -> Result<Self, ReplicationError> {
         match token {
@@ -218,15 +218,15 @@ impl Datacenters {
         request: &DepartureRequest,
     ) -> Result<(Vec<LostWriteRow>, Option<String>), ReplicationError> {
         let (row, _) = self.row_of(&request.name).await?;
-        let (mut place, mut found) = (Place::after(request.after.as_ref())?, Vec::new());
-        while place.partition.0 < self.local.meta.partition_count() {
+        let (mut cursor, mut found) = (Cursor::after(request.after.as_ref())?, Vec::new());
+        while cursor.partition.0 < self.local.meta.partition_count() {
             let room = WRITES_IN_PAGE - found.len();
             if room == 0 {
-                return Ok((found, Some(place.to_text())));
+                return Ok((found, Some(cursor.to_text())));
             }
-            let page = query::RevertedWrites { lost_with: row.id, after: place.row.clone(), limit: room };
-            let rows = self.local.query(place.partition, "read a partition", page).await?;
-            place = place.next(rows.last().filter(|_| rows.len() == room).map(|(key, _)| key.clone()));
+            let page = query::RevertedWrites { lost_with: row.id, after: cursor.row.clone(), limit: room };
+            let rows = self.local.query(cursor.partition, "read a partition", page).await?;
+            cursor = cursor.next(rows.last().filter(|_| rows.len() == room).map(|(key, _)| key.clone()));
             found.extend(rows.into_iter().map(|(_, lost)| lost));
         }
         Ok((found, None))
@@ -462,15 +462,15 @@ impl Datacenters {
         step: impl Fn(Option<Vec<u8>>) -> Q,
         after: Option<&String>,
     ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
-        let mut place = Place::after(after)?;
+        let mut cursor = Cursor::after(after)?;
         let (until, mut found) = (Instant::now() + PAGE_TIME, Vec::new());
-        while place.partition.0 < self.local.meta.partition_count() {
+        while cursor.partition.0 < self.local.meta.partition_count() {
             if found.len() >= WRITES_IN_PAGE || Instant::now() >= until {
-                return Ok((found, Some(place.to_text())));
+                return Ok((found, Some(cursor.to_text())));
             }
-            let page = self.local.query(place.partition, "read a partition", step(place.row.clone())).await?;
-            found.extend(page.versions.into_iter().map(|lost| (place.partition, lost)));
-            place = place.next(page.next);
+            let page = self.local.query(cursor.partition, "read a partition", step(cursor.row.clone())).await?;
+            found.extend(page.versions.into_iter().map(|lost| (cursor.partition, lost)));
+            cursor = cursor.next(page.next);
         }
         Ok((found, None))
     }
@@ -550,14 +550,14 @@ mod tests {
 
     #[test]
     fn page_tokens_round_trip_and_invalid_tokens_are_refused() {
-        for place in [
-            Place { partition: PartitionId(3), row: Some(vec![111, 0, 255]) },
-            Place { partition: PartitionId(0), row: None },
+        for cursor in [
+            Cursor { partition: PartitionId(3), row: Some(vec![111, 0, 255]) },
+            Cursor { partition: PartitionId(0), row: None },
         ] {
-            assert_eq!(Place::from_text(&place.to_text()), Some(place));
+            assert_eq!(Cursor::from_text(&cursor.to_text()), Some(cursor));
         }
         for wrong in ["", "3", "x:00", "3:0", "70000:"] {
-            assert_eq!(Place::from_text(wrong), None, "{wrong}");
+            assert_eq!(Cursor::from_text(wrong), None, "{wrong}");
         }
     }
 }

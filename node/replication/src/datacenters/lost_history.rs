@@ -16,7 +16,7 @@ use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Datacenters;
-use super::forgetting::{PAGE_TIME, Place, ROWS_IN_STEP};
+use super::forgetting::{Cursor, PAGE_TIME, ROWS_IN_STEP};
 use crate::error::ReplicationError;
 
 pub(super) const READ: &str = "read a partition";
@@ -88,7 +88,7 @@ impl Datacenters {
     /// One page of the holds that include lost writes. The fall-backs do not change it.
     pub(super) async fn lost_history(&self, request: &DepartureRequest) -> Result<LostWritePage, ReplicationError> {
         let (row, _) = self.row_of(&request.name).await?;
-        let (mut place, mut page) = (Place::after(request.after.as_ref())?, LostWritePage::default());
+        let (mut cursor, mut page) = (Cursor::after(request.after.as_ref())?, LostWritePage::default());
         let (beyond, mut keepers) = (self.holds_beyond_logs(row.id).await?, Vec::new());
         for (_, bucket) in self.local.query(PartitionId::CATALOG, READ, query::HeldBuckets {}).await? {
             let holds = self.local.query(PartitionId::CATALOG, READ, query::HoldsOf { bucket }).await?;
@@ -106,17 +106,17 @@ impl Datacenters {
             (self.lost_bytes(request, row.id).await?, self.undecodable_volumes(request, row.id).await);
         let first = query::LostHistory { from: None, rows_max: ROWS_IN_STEP, keepers, lost, volumes };
         let until = Instant::now() + PAGE_TIME;
-        while place.partition.0 < self.local.meta.partition_count() {
+        while cursor.partition.0 < self.local.meta.partition_count() {
             if Instant::now() >= until {
-                page.next = Some(place.to_text());
+                page.next = Some(cursor.to_text());
                 break;
             }
-            let step = query::LostHistory { from: place.row.clone(), ..first.clone() };
-            let found = self.local.query(place.partition, READ, step).await?;
+            let step = query::LostHistory { from: cursor.row.clone(), ..first.clone() };
+            let found = self.local.query(cursor.partition, READ, step).await?;
             for (position, listed) in page.history.iter_mut().enumerate() {
                 listed.objects += found.counts.get(&position).copied().unwrap_or(0);
             }
-            place = place.next(found.next);
+            cursor = cursor.next(found.next);
         }
         page.history.retain(|it| it.objects > 0 || it.unknown_writes);
         Ok(page)

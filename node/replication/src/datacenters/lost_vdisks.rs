@@ -155,8 +155,8 @@ impl Datacenters {
     ) -> Result<Option<Moment>, ReplicationError> {
         let key: ObjectKey = DESCRIPTOR_KEY.parse().expect("it is a valid key");
         let count = self.local.meta.partition_count();
-        let place = partition_of(bucket, &key, count);
-        let descriptor = self.local.query(place, READ, query::Object { bucket, key }).await?;
+        let number = partition_of(bucket, &key, count);
+        let descriptor = self.local.query(number, READ, query::Object { bucket, key }).await?;
         let body = descriptor.as_ref().and_then(|row| row.body());
         let owners = body.and_then(|body| Owners::read(&body.attributes.user_metadata));
         // After a move, the records of the new owner can survive without any of its descriptors.

@@ -29,12 +29,12 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// What a node needs for these spans.
 pub(crate) struct ArrivalTraces {
     tracer: OnceLock<Tracer>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Default for ArrivalTraces {
     fn default() -> Self {
-        Self { tracer: OnceLock::new(), places: Arc::new(Semaphore::new(WAITS_MAX)) }
+        Self { tracer: OnceLock::new(), permits: Arc::new(Semaphore::new(WAITS_MAX)) }
     }
 }
 
@@ -70,7 +70,7 @@ impl Arrivals {
     /// each write.
     pub fn applied(self, lanes: &Arc<Lanes>, source: &Arc<Source>, workers: &Workers) {
         for (span, written) in self.0 {
-            let Ok(place) = Arc::clone(&lanes.arrival_traces.places).try_acquire_owned() else { continue };
+            let Ok(permit) = Arc::clone(&lanes.arrival_traces.permits).try_acquire_owned() else { continue };
             let bytes = span.parent().child("bytes arrive");
             let (lanes, source) = (Arc::clone(lanes), Arc::clone(source));
             workers.task("span of arriving bytes", async move {
@@ -82,7 +82,7 @@ impl Arrivals {
                     }
                     tokio::time::sleep(LOOK_INTERVAL).await;
                 }
-                drop((bytes, place));
+                drop((bytes, permit));
             });
         }
     }

@@ -11,7 +11,7 @@
 
 pub(crate) mod ack;
 pub(crate) mod causal_token;
-pub(crate) mod written_places;
+pub(crate) mod written_positions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

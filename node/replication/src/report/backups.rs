@@ -35,7 +35,8 @@ pub(super) async fn backlogs(local: &Local, peers: &Peers) -> Option<String> {
     asked.first()?;
     let partitions = local.meta.partitions().filter(|partition| !partition.is_catalog());
     let replies = try_join_all(partitions.map(|partition| local.meta.query(partition, asked.clone()))).await.ok()?;
-    let sum = |place: usize| replies.iter().map(|it| it[place].clone()).fold(Default::default(), BackupBacklog::join);
-    let sums = asked.iter().enumerate().map(|(place, it)| (it.scope.id, (it.scope.requests, sum(place))));
+    let sum =
+        |position: usize| replies.iter().map(|it| it[position].clone()).fold(Default::default(), BackupBacklog::join);
+    let sums = asked.iter().enumerate().map(|(position, it)| (it.scope.id, (it.scope.requests, sum(position))));
     serde_json::to_string(&sums.collect::<Backlogs>()).ok()
 }

@@ -22,7 +22,7 @@ use crate::status::conflicts::token_of;
 use crate::status::{ConflictQuery, Inspection};
 
 /// Identifies a conflict: the loser's stamp, the bucket, the key, and the kind of the lost write.
-type Place = (Stamp, String, String, String);
+type ConflictKey = (Stamp, String, String, String);
 
 /// A conflict with the stamps of its loser and its winner.
 type Stamped = (Stamp, Stamp, Conflict);
@@ -30,7 +30,7 @@ type Stamped = (Stamp, Stamp, Conflict);
 /// The merged conflicts of several datacenters.
 #[derive(Default)]
 struct Merged {
-    found: BTreeMap<Place, (Stamp, Conflict)>,
+    found: BTreeMap<ConflictKey, (Stamp, Conflict)>,
     /// The merged list is complete up to this stamp. A datacenter that has more pages has reported its conflicts only
     /// up to the last stamp of its page. This field is the smallest of those stamps, or `None` if no datacenter has
     /// more pages.
@@ -44,14 +44,14 @@ impl Merged {
             self.complete_through = Some(self.complete_through.map_or(*last, |through| through.min(*last)));
         }
         for (loser, winner, conflict) in conflicts {
-            let place = (loser, conflict.bucket.clone(), conflict.key.clone(), conflict.lost.clone());
-            match self.found.get(&place) {
+            let conflict_key = (loser, conflict.bucket.clone(), conflict.key.clone(), conflict.lost.clone());
+            match self.found.get(&conflict_key) {
                 Some((known, _)) if *known >= winner => {}
                 known => {
                     // The restore id is the argument of `meridian replication restore`. Only local records have one, so
                     // keep the id when a remote record replaces a local record.
                     let restore_id = conflict.restore_id.clone().or_else(|| known?.1.restore_id.clone());
-                    self.found.insert(place, (winner, Conflict { restore_id, ..conflict }));
+                    self.found.insert(conflict_key, (winner, Conflict { restore_id, ..conflict }));
                 }
             }
         }

@@ -36,8 +36,8 @@ pub fn stamp_of_id(token: &str) -> Option<Stamp> {
         return None;
     }
     let mut stamp = [0; Stamp::LENGTH];
-    for (place, digits) in stamp.iter_mut().zip(bytes.chunks_exact(2)) {
-        *place = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
+    for (byte, digits) in stamp.iter_mut().zip(bytes.chunks_exact(2)) {
+        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
     }
     Stamp::from_bytes(stamp).ok()
 }
@@ -209,7 +209,7 @@ async fn wanted_rows(
         wanted.extend(rows.into_iter().filter(is_wanted));
         let beyond = wanted.get(limit - 1).and_then(|last| wanted.iter().position(|row| row.loser() > last.loser()));
         if is_last || beyond.is_some() {
-            wanted.truncate(beyond.map_or(usize::MAX, |place| place + 1));
+            wanted.truncate(beyond.map_or(usize::MAX, |position| position + 1));
             return Ok(wanted);
         }
     }

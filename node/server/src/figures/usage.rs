@@ -53,8 +53,8 @@ type Series = Vec<(Vec<Label>, f64)>;
 /// Returns the series for bytes and the series for object counts. At most `named_max` buckets get their own series.
 fn series(buckets: &[BucketRow], usage: &HashMap<BucketId, Usage>, named_max: usize) -> (Series, Series) {
     let mut shown: BTreeMap<(&str, &str), Usage> = BTreeMap::new();
-    for (place, bucket) in buckets.iter().enumerate() {
-        let name = if place < named_max { (bucket.name.as_str(), bucket.owner.as_str()) } else { (OTHERS, "") };
+    for (position, bucket) in buckets.iter().enumerate() {
+        let name = if position < named_max { (bucket.name.as_str(), bucket.owner.as_str()) } else { (OTHERS, "") };
         let sum = shown.entry(name).or_default();
         *sum = *sum + usage.get(&bucket.id).copied().unwrap_or_default();
     }

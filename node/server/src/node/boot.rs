@@ -163,7 +163,7 @@ fn bootstrap(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Bootstra
     let begun = reports.bootstraps.values().copied().max();
     let remembered = match (reports.remembered, begun) {
         // All nodes must use the same new incarnation, which no node has used before. If another node has already begun
-        // the bootstrap, use its incarnation. `Identity::found_again` adds 1 to the value that is chosen here.
+        // the bootstrap, use its incarnation. `Identity::bootstrap_again` adds 1 to the value that is chosen here.
         (Some(boot), begun) => {
             let last = boot.incarnation.max(reports.incarnation);
             let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
@@ -248,7 +248,7 @@ pub async fn confirm(
         };
         let renewal = match bootstrap {
             Bootstrap::No => identity.judge(&reports, config.datacenter.nodes.len())?,
-            Bootstrap::Again(remembered) if awaited.is_empty() => identity.found_again(remembered)?,
+            Bootstrap::Again(remembered) if awaited.is_empty() => identity.bootstrap_again(remembered)?,
             Bootstrap::Again(_) | Bootstrap::Awaits(_) => None,
         };
         // A node that was added to a running datacenter never creates raft groups. It waits until it has the cluster

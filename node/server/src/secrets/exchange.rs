@@ -216,8 +216,8 @@ impl SecretExchange {
     }
 
     /// Asks each of the given nodes to generate a key pair for its next certificate. Returns the public keys.
-    pub async fn next_keys(&self, places: Vec<NodeRef>) -> Responses<Vec<u8>> {
-        self.each(places, |exchange, datacenter, node, is_own| async move {
+    pub async fn next_keys(&self, targets: Vec<NodeRef>) -> Responses<Vec<u8>> {
+        self.each(targets, |exchange, datacenter, node, is_own| async move {
             if is_own {
                 return exchange.0.certificate.make_key().map_err(|error| format!("{error:#}"));
             }
@@ -234,7 +234,7 @@ impl SecretExchange {
     pub async fn install(&self, authorities_pem: &str, certificates: &BTreeMap<NodeRef, String>) -> Responses<()> {
         self.each(certificates.keys().cloned().collect(), |exchange, datacenter, node, is_own| {
             let authorities_pem = authorities_pem.to_owned();
-            let certificate_pem = certificates.get(&place(&datacenter, &node)).cloned().unwrap_or_default();
+            let certificate_pem = certificates.get(&node_ref(&datacenter, &node)).cloned().unwrap_or_default();
             async move {
                 if is_own {
                     let installed = exchange.install_here(authorities_pem, certificate_pem).await;
@@ -262,24 +262,24 @@ impl SecretExchange {
     }
 
     fn places(&self) -> Vec<NodeRef> {
-        self.nodes().iter().map(|(datacenter, node, _)| place(datacenter, node)).collect()
+        self.nodes().iter().map(|(datacenter, node, _)| node_ref(datacenter, node)).collect()
     }
 
     /// Sends a request to each of these nodes concurrently.
     async fn each<T, F: Future<Output = Result<T, String>>>(
         &self,
-        places: Vec<NodeRef>,
+        targets: Vec<NodeRef>,
         send: impl Fn(Self, Arc<Datacenter>, Member, bool) -> F,
     ) -> Responses<T> {
         let mut nodes: BTreeMap<NodeRef, _> =
-            self.nodes().into_iter().map(|node| (place(&node.0, &node.1), node)).collect();
-        let requests = places.into_iter().map(|place| {
-            let found = nodes.remove(&place);
+            self.nodes().into_iter().map(|node| (node_ref(&node.0, &node.1), node)).collect();
+        let requests = targets.into_iter().map(|target| {
+            let found = nodes.remove(&target);
             let response = found.map(|(datacenter, node, is_own)| send(self.clone(), datacenter, node, is_own));
             async move {
                 match response {
-                    Some(response) => (place, response.await),
-                    None => (place, Err("there is no such node".to_owned())),
+                    Some(response) => (target, response.await),
+                    None => (target, Err("there is no such node".to_owned())),
                 }
             }
         });
@@ -390,7 +390,7 @@ impl Secrets for SecretExchange {
     }
 }
 
-fn place(datacenter: &Datacenter, node: &Member) -> NodeRef {
+fn node_ref(datacenter: &Datacenter, node: &Member) -> NodeRef {
     NodeRef { datacenter: datacenter.name.to_string(), node: node.name.to_string() }
 }
 

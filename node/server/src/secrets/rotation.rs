@@ -35,9 +35,9 @@ pub async fn list(exchange: &SecretExchange) -> SecretsListing {
         all.into_iter().map(move |version| (kind, version))
     });
     let versions = versions.map(|version| version_listing(&own, &responses, version, now)).collect();
-    let nodes = responses.iter().map(|(place, response)| NodeSecrets {
-        node: place.node.clone(),
-        datacenter: place.datacenter.clone(),
+    let nodes = responses.iter().map(|(target, response)| NodeSecrets {
+        node: target.node.clone(),
+        datacenter: target.datacenter.clone(),
         problem: response.as_ref().err().cloned(),
         certificate_expires_unix_ms: response.as_ref().ok().and_then(|state| state.certificate_expires_unix_ms),
         certificate_issued_unix_ms: response
@@ -66,7 +66,7 @@ fn version_listing(
     let without = |has: &dyn Fn(&Versions) -> bool| -> Vec<String> {
         let without =
             responses.iter().filter(|(_, response)| !response.as_ref().is_ok_and(|state| has(&state.versions)));
-        without.map(|(place, _)| place.node.clone()).collect()
+        without.map(|(target, _)| target.node.clone()).collect()
     };
     VersionListing {
         kind,
@@ -114,10 +114,10 @@ pub async fn change(
         }
         SecretsStep::NextKeys { nodes } => {
             let mut report = StepReport::default();
-            for (place, response) in exchange.next_keys(nodes).await {
+            for (target, response) in exchange.next_keys(nodes).await {
                 match response {
-                    Ok(key) => report.keys.push((place, hex::encode(key))),
-                    Err(reason) => report.problems.push((place, reason)),
+                    Ok(key) => report.keys.push((target, hex::encode(key))),
+                    Err(reason) => report.problems.push((target, reason)),
                 }
             }
             report
@@ -127,7 +127,7 @@ pub async fn change(
             let certificates = certificates.into_iter().map(|new| (new.place, new.certificate_pem.unwrap_or_default()));
             let responses = exchange.install(&authorities_pem, &certificates.collect()).await;
             let problems: Vec<(NodeRef, String)> =
-                responses.into_iter().filter_map(|(place, response)| Some((place, response.err()?))).collect();
+                responses.into_iter().filter_map(|(target, response)| Some((target, response.err()?))).collect();
             StepReport { problems, ..StepReport::default() }
         }
         SecretsStep::Retire { end_sessions } => retire(exchange, write_ms_max, end_sessions).await?,
@@ -171,11 +171,11 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
 async fn revoke(exchange: &SecretExchange, issued_before_unix_ms: u64, without: &[NodeRef]) -> Result<StepReport> {
     let is_renewed = |state: &NodeState| state.certificate_issued_unix_ms >= issued_before_unix_ms;
     let locked_out = failing(exchange.exchange_all().await, without, is_renewed, "it has an old certificate");
-    if let Some((place, reason)) = locked_out.first() {
-        bail!("{}: {reason}; the old certificates stay valid; run the command again", place.node);
+    if let Some((target, reason)) = locked_out.first() {
+        bail!("{}: {reason}; the old certificates stay valid; run the command again", target.node);
     }
     let name =
-        |place: &NodeRef| -> Result<String> { Ok(server_name(&place.node.parse()?, &place.datacenter.parse()?)) };
+        |target: &NodeRef| -> Result<String> { Ok(server_name(&target.node.parse()?, &target.datacenter.parse()?)) };
     let revocation = Revocation { issued_before_unix_ms, except: without.iter().map(name).collect::<Result<_>>()? };
     let stored = revocation.clone();
     store(exchange, move |versions| versions.revoke(new_version(), &stored)).await?;
@@ -191,11 +191,11 @@ fn failing(
     is_met: impl Fn(&NodeState) -> bool,
     unmet: &str,
 ) -> Vec<(NodeRef, String)> {
-    let failing = responses.into_iter().filter_map(|(place, response)| match response {
-        _ if without.contains(&place) => None,
+    let failing = responses.into_iter().filter_map(|(target, response)| match response {
+        _ if without.contains(&target) => None,
         Ok(state) if is_met(&state) => None,
-        Ok(_) => Some((place, unmet.to_owned())),
-        Err(reason) => Some((place, reason)),
+        Ok(_) => Some((target, unmet.to_owned())),
+        Err(reason) => Some((target, reason)),
     });
     failing.collect()
 }
@@ -243,7 +243,7 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
 fn may_seal_under(responses: &Responses<NodeState>, version: u32) -> Vec<String> {
     let uses_another = |state: &NodeState| state.versions.in_use(SecretKind::ClusterKey) != version;
     let behind = responses.iter().filter(|(_, response)| !response.as_ref().is_ok_and(uses_another));
-    behind.map(|(place, _)| place.node.clone()).collect()
+    behind.map(|(target, _)| target.node.clone()).collect()
 }
 
 /// Returns the reason why a version that was replaced at `replaced_unix_ms` can't be retired yet, or `None` if it can.
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_key_is_not_retired_while_a_node_may_use_it() {
-        let place = |node: &str| NodeRef { node: node.to_owned(), datacenter: "dc-a".to_owned() };
+        let node_ref = |node: &str| NodeRef { node: node.to_owned(), datacenter: "dc-a".to_owned() };
         let state = |versions: Versions| {
             Ok(NodeState { versions, certificate_expires_unix_ms: None, certificate_issued_unix_ms: 0 })
         };
@@ -311,10 +311,11 @@ mod tests {
         let mut rotated = Versions::default();
         rotated.merge([secret]);
         rotated.use_version(SecretKind::ClusterKey, new, 10, None);
-        let mut responses = BTreeMap::from([(place("a-1"), state(rotated.clone())), (place("a-2"), state(rotated))]);
+        let mut responses =
+            BTreeMap::from([(node_ref("a-1"), state(rotated.clone())), (node_ref("a-2"), state(rotated))]);
         assert!(may_seal_under(&responses, 0).is_empty());
-        responses.insert(place("a-3"), state(Versions::default()));
-        responses.insert(place("a-4"), Err("it does not respond".to_owned()));
+        responses.insert(node_ref("a-3"), state(Versions::default()));
+        responses.insert(node_ref("a-4"), Err("it does not respond".to_owned()));
         assert_eq!(may_seal_under(&responses, 0), ["a-3", "a-4"]);
     }
 }

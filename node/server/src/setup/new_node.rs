@@ -23,7 +23,7 @@ use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
 
 /// The addresses of the new node. Missing values are derived from the existing nodes.
 #[derive(Debug, Clone, Default)]
-pub struct Place {
+pub struct NewAddresses {
     /// The host at which other nodes reach the new node.
     pub address: Option<String>,
     /// The host for connections from other datacenters, if it differs from `address`.
@@ -173,7 +173,7 @@ impl ClusterDirectory {
     ///
     /// # Errors
     /// `UsageError` if each node has its own host, and no host is given for the new node.
-    pub fn entry(&self, name: &str, rack: &str, place: &Place) -> Result<NodeEntry> {
+    pub fn entry(&self, name: &str, rack: &str, place: &NewAddresses) -> Result<NodeEntry> {
         let datacenter = self.datacenter();
         let all = || self.model.datacenters.iter().flat_map(|dc| &dc.nodes);
         let named = self.model.datacenters.iter().filter(|dc| dc.name == datacenter).flat_map(|dc| &dc.nodes);
@@ -219,7 +219,7 @@ impl ClusterDirectory {
     ///
     /// # Errors
     /// If the node's directory already contains a `node.toml`, or can't be written.
-    pub fn write(mut self, added: &AddedNode, place: &Place, replaced: Option<&str>) -> Result<PathBuf> {
+    pub fn write(mut self, added: &AddedNode, place: &NewAddresses, replaced: Option<&str>) -> Result<PathBuf> {
         let node = added.nodes.iter().find(|node| node.id == added.id).context("the response omits the new node")?;
         let (datacenter, home) = (self.datacenter().to_owned(), self.home(&node.name));
         let config = home.join("node.toml");

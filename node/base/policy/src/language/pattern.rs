@@ -117,9 +117,9 @@ fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
         return false;
     }
     let words = wanted.len() / WORD_BITS + 1;
-    let bits = |places: &[usize]| {
+    let bits = |positions: &[usize]| {
         let mut bits = vec![0u64; words];
-        places.iter().for_each(|place| bits[place / WORD_BITS] |= 1 << (place % WORD_BITS));
+        positions.iter().for_each(|position| bits[position / WORD_BITS] |= 1 << (position % WORD_BITS));
         bits
     };
     let letters = Letters::new(&wanted, words);
@@ -131,7 +131,7 @@ fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
             return true;
         }
         let mut carry = 0;
-        for ((reached, taken), loops) in reached.iter_mut().zip(letters.places(letter)).zip(&loops) {
+        for ((reached, taken), loops) in reached.iter_mut().zip(letters.positions(letter)).zip(&loops) {
             let moved = *reached & taken;
             *reached = (moved << 1) | carry | (*reached & loops);
             carry = moved >> (WORD_BITS - 1);
@@ -144,39 +144,39 @@ fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
 struct Letters {
     words: usize,
     /// One row of `words` words per character. Row 0 is shared by all characters that the pattern does not contain.
-    places: Vec<u64>,
-    /// The row in `places` of each ASCII character. `others` has the rows of all other characters.
+    positions: Vec<u64>,
+    /// The row in `positions` of each ASCII character. `others` has the rows of all other characters.
     ascii: [u32; ASCII],
     others: BTreeMap<char, u32>,
 }
 
 impl Letters {
     fn new(wanted: &[Token], words: usize) -> Self {
-        let mut letters = Self { words, places: vec![0; words], ascii: [0; ASCII], others: BTreeMap::new() };
-        for (place, token) in wanted.iter().enumerate().filter(|(_, token)| **token == Token::One) {
+        let mut letters = Self { words, positions: vec![0; words], ascii: [0; ASCII], others: BTreeMap::new() };
+        for (position, token) in wanted.iter().enumerate().filter(|(_, token)| **token == Token::One) {
             debug_assert!(token.takes(Some('x')), "any letter");
-            letters.places[place / WORD_BITS] |= 1 << (place % WORD_BITS);
+            letters.positions[position / WORD_BITS] |= 1 << (position % WORD_BITS);
         }
-        for (place, token) in wanted.iter().enumerate() {
+        for (position, token) in wanted.iter().enumerate() {
             let Token::Literal(letter) = *token else { continue };
-            let rows = u32::try_from(letters.places.len() / words).unwrap_or(u32::MAX);
+            let rows = u32::try_from(letters.positions.len() / words).unwrap_or(u32::MAX);
             let row = match letters.ascii.get_mut(letter as usize) {
                 Some(row) => row,
                 None => letters.others.entry(letter).or_default(),
             };
             if *row == 0 {
                 *row = rows;
-                letters.places.extend_from_within(..words);
+                letters.positions.extend_from_within(..words);
             }
             let start = *row as usize * words;
-            letters.places[start + place / WORD_BITS] |= 1 << (place % WORD_BITS);
+            letters.positions[start + position / WORD_BITS] |= 1 << (position % WORD_BITS);
         }
         letters
     }
 
-    fn places(&self, letter: char) -> &[u64] {
+    fn positions(&self, letter: char) -> &[u64] {
         let row = self.ascii.get(letter as usize).or_else(|| self.others.get(&letter)).copied().unwrap_or(0);
-        &self.places[row as usize * self.words..][..self.words]
+        &self.positions[row as usize * self.words..][..self.words]
     }
 }
 

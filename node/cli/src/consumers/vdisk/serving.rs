@@ -28,8 +28,8 @@ enum Target {
 }
 
 pub async fn serve(connection: &ConnectionArgs, site: &Site, args: &ServeArgs, mode: Mode) -> Result<ExitCode> {
-    let (target, kind, place) = prepare(args).await?;
-    let host = site.host(&args.host.clone().map_or_else(|| default_host(&place), Ok)?, &args.data);
+    let (target, kind, address) = prepare(args).await?;
+    let host = site.host(&args.host.clone().map_or_else(|| default_host(&address), Ok)?, &args.data);
     let described = site.admin.show(&args.name).await?;
     refuse_unfinished(&described)?;
     let (name, id) = (&described.name, &described.id);
@@ -56,10 +56,10 @@ pub async fn serve(connection: &ConnectionArgs, site: &Site, args: &ServeArgs, m
             disk
         }
     };
-    let announce = |place: &str| {
+    let announce = |address: &str| {
         let generation = attached.as_ref().map(Attached::generation);
-        let mut line = json!({ "name": name, "size": disk.size(), "generation": generation, kind: place });
-        let mut text = format!("attached: {name} ({}) at {place}", short_bytes(disk.size()));
+        let mut line = json!({ "name": name, "size": disk.size(), "generation": generation, kind: address });
+        let mut text = format!("attached: {name} ({}) at {address}", short_bytes(disk.size()));
         if let Some(pause_ms) = pause_ms {
             line["pause_ms"] = pause_ms.into();
             text += &format!(", after a pause of {pause_ms:.0} ms");
@@ -93,22 +93,22 @@ async fn prepare(args: &ServeArgs) -> Result<(Target, &'static str, String)> {
             return Ok((Target::Device(choice), "device", device));
         }
     };
-    let place = listener.address();
-    Ok((Target::Listener(listener), kind, place))
+    let location = listener.address();
+    Ok((Target::Listener(listener), kind, location))
 }
 
 /// Only one process at a time can have a socket or a device. So a restart has the same name, and no other command has.
-fn default_host(place: &str) -> Result<String> {
+fn default_host(address: &str) -> Result<String> {
     let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").context("find the host name; give --host")?;
-    let place = if place == "auto" { &std::process::id().to_string() } else { place };
+    let address = if address == "auto" { &std::process::id().to_string() } else { address };
     let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    Ok(host_name(machine.trim(), id.trim(), place))
+    Ok(host_name(machine.trim(), id.trim(), address))
 }
 
 /// The id tells machines of one name apart. It is confidential, so only a short hash of it is shown.
-fn host_name(machine: &str, id: &str, place: &str) -> String {
+fn host_name(machine: &str, id: &str, address: &str) -> String {
     let hash = id.bytes().fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    if id.is_empty() { format!("{machine}:{place}") } else { format!("{machine}-{hash:08x}:{place}") }
+    if id.is_empty() { format!("{machine}:{address}") } else { format!("{machine}-{hash:08x}:{address}") }
 }
 
 async fn serve_until_stopped(

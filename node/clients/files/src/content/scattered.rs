@@ -104,9 +104,10 @@ impl ScatteredWrites {
             while at < written.end {
                 let start = at % self.page_size;
                 let length = (self.page_size - start).min(written.end - at);
-                let place = (at - range.start) as usize;
+                let position = (at - range.start) as usize;
                 let page = &self.pages[&(at / self.page_size)];
-                bytes[place..place + length as usize].copy_from_slice(&page[start as usize..(start + length) as usize]);
+                bytes[position..position + length as usize]
+                    .copy_from_slice(&page[start as usize..(start + length) as usize]);
                 at += length;
             }
         }

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use meridian_cipher::stored_length;
-use meridian_index::{ChunkRef, KeyPlace};
+use meridian_index::{ChunkRef, KeyPosition};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey};
 
@@ -41,7 +41,7 @@ impl Runs {
         store: &ChunkStore,
         index: usize,
         range: Range<u64>,
-    ) -> Result<(ChunkRef, KeyPlace), ChunkError> {
+    ) -> Result<(ChunkRef, KeyPosition), ChunkError> {
         let span = &self.0.spans.as_slice()[index];
         let (first, last) =
             ((range.start - span.start) / u64::from(WHOLE), (range.end - 1 - span.start) / u64::from(WHOLE));
@@ -52,6 +52,6 @@ impl Runs {
             None => (stored_length(WHOLE).filter(|_| self.0.is_sealed).unwrap_or(WHOLE), None),
         };
         let chunk = ChunkRef { fid: fid(first), whole_before: (last - first) as u8, length, compressed, ..span.chunk };
-        Ok((chunk, KeyPlace { offset: range.start, part: span.part, index: span.index + first as u32 }))
+        Ok((chunk, KeyPosition { offset: range.start, part: span.part, index: span.index + first as u32 }))
     }
 }

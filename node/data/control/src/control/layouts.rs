@@ -30,9 +30,9 @@ impl Control {
 
     /// The nodes as they are now. One that gossip misses counts as `Missed`.
     pub fn segment_nodes(&self) -> SegmentNodes {
-        let (registry, place) = (self.inner.proposing.registry(), &self.inner.place);
-        let standing = |node| if place.is_live(node) { Standing::Live } else { Standing::Missed };
-        segment_nodes(&registry, &repair_nodes(&registry, place, standing))
+        let (registry, placement) = (self.inner.proposing.registry(), &self.inner.placement);
+        let standing = |node| if placement.is_live(node) { Standing::Live } else { Standing::Missed };
+        segment_nodes(&registry, &repair_nodes(&registry, placement, standing))
     }
 
     /// Commits the changes. The caller reads the records afterwards to see which of them had an effect.

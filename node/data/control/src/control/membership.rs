@@ -186,14 +186,14 @@ impl Control {
 
     /// Replaces the datacenters of the cluster.
     pub fn set_datacenters(&self, known: KnownDatacenters) {
-        self.inner.place.set_datacenters(known);
+        self.inner.placement.set_datacenters(known);
         self.inner.wake.notify_one(); // open volumes may have the wrong mirrors now
     }
 
     /// Whether `datacenter` is part of the cluster. The local datacenter counts, and so does a datacenter that is
     /// joining or leaving.
     pub fn is_in_cluster(&self, datacenter: DatacenterId) -> bool {
-        self.inner.place.datacenters().all.contains(&datacenter)
+        self.inner.placement.datacenters().all.contains(&datacenter)
     }
 
     fn check_map(&self) -> Result<(), ControlError> {
@@ -214,7 +214,7 @@ impl Control {
             node: node.id,
             rack: node.addresses.info.rack.clone(),
             standing: match standing(node.state) {
-                GroupStanding::Member | GroupStanding::Leaving if self.inner.place.is_away(node.id) => {
+                GroupStanding::Member | GroupStanding::Leaving if self.inner.placement.is_away(node.id) => {
                     GroupStanding::Away
                 }
                 other => other,
@@ -244,7 +244,7 @@ impl Control {
         let is_strong_layout = |record: &LayoutRecord| {
             record.coded().any(|(it, coding)| !it.layout.id.is_shared() && coding.ratio.parity() >= 2)
         };
-        let classes = self.inner.place.classes().unwrap_or_default();
+        let classes = self.inner.placement.classes().unwrap_or_default();
         registry.nodes.len() >= PARTITION_REPLICAS_MAX
             && !Planted::MetadataStaysAsItIs.is_enabled()
             && (is_strong_code(self.inner.config.code)

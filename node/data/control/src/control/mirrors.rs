@@ -163,20 +163,20 @@ impl Mirroring<'_> {
     /// The mirrors that a volume of this datacenter should have. `has_replica` says whether it has a complete replica
     /// here. `None` if it is dropped, or its class is not known here yet.
     pub fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {
-        self.control.inner.place.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
+        self.control.inner.placement.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
     }
 
     /// The number of datacenters that should store a forgotten datacenter's volume with this code, and those that get
     /// it only if that number can't be reached without them.
     pub fn inherited_copies(&self, code: ReplicaCode) -> (usize, BTreeSet<DatacenterId>) {
         let (known, (default, _)) =
-            (self.control.inner.place.datacenters(), self.control.inner.place.default_mirrors(code));
+            (self.control.inner.placement.datacenters(), self.control.inner.placement.default_mirrors(code));
         // Its header does not say whether it had the default code, and an old default may have had fewer mirrors.
         let may_be_default =
             code.other_datacenters() >= self.control.inner.config.code.other_datacenters() || code.class().is_some();
         let is_own_spared = known.without_copies.contains(&self.control.inner.config.datacenter);
         let default = if may_be_default { default.saturating_sub(is_own_spared.into()) } else { 0 };
-        let named = self.control.inner.place.classes().and_then(|it| Some(it.of(code)?.settings.datacenters.len()));
+        let named = self.control.inner.placement.classes().and_then(|it| Some(it.of(code)?.settings.datacenters.len()));
         let copies = named.filter(|count| *count > 0).unwrap_or(1 + usize::from(code.other_datacenters().max(default)));
         (copies, known.without_copies.clone())
     }

@@ -171,11 +171,11 @@ impl Repairs<'_> {
     /// `Placement` when too few nodes are running to meet a replica code, and the errors of any control command. The
     /// call is safe to retry after any error.
     pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
-        let place = &self.control.inner.place;
-        let members = place.datacenters().all.clone();
+        let placement = &self.control.inner.placement;
+        let members = placement.datacenters().all.clone();
         for kept in kept.chunks(MIRRORS_IN_COMMAND_MAX) {
             let codes: Vec<_> = kept.iter().map(|kept| kept.code).collect();
-            let sets = place.share_out(&self.control.inner.proposing.registry(), &codes)?;
+            let sets = placement.share_out(&self.control.inner.proposing.registry(), &codes)?;
             let records = kept.iter().zip(sets);
             let records = records.map(|(kept, set)| kept.record(&members, set.primary, set.secondaries));
             self.control.inner.proposing.commit_repair(Command::AdoptVolumes { volumes: records.collect() }).await?;

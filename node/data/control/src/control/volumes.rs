@@ -26,23 +26,23 @@ impl Control {
     /// # Errors
     /// `Placement` says what is missing.
     pub fn check_code(&self, code: ReplicaCode) -> Result<(), ControlError> {
-        Ok(self.inner.place.check(&self.inner.proposing.registry(), code)?)
+        Ok(self.inner.placement.check(&self.inner.proposing.registry(), code)?)
     }
 
     /// The replica code of the buckets that have none of their own. It is the configured one, with more mirrors if
     /// datacenters have joined, or if the standard class asks for them.
     pub fn default_code(&self) -> ReplicaCode {
-        self.inner.place.default_code()
+        self.inner.placement.default_code()
     }
 
     /// Whether only full disks prevent a new volume with the default replica code.
     pub fn is_too_full_for_volumes(&self) -> bool {
-        self.inner.place.is_too_full(&self.inner.proposing.registry(), self.inner.config.code)
+        self.inner.placement.is_too_full(&self.inner.proposing.registry(), self.inner.config.code)
     }
 
     /// Sets where the storage classes are looked up. Until then, volumes with a class get no new mirrors.
     pub fn attach_classes(&self, classes: impl Fn() -> Arc<meridian_index::ClassList> + Send + Sync + 'static) {
-        self.inner.place.attach_classes(Box::new(classes));
+        self.inner.placement.attach_classes(Box::new(classes));
     }
 
     /// Returns an open volume with this replica code that this node can write to. Normally needs no round trip.

@@ -130,11 +130,11 @@ pub enum Command {
     /// All disks of this datacenter were lost, and its raft groups were created again. The counters for volume ids and
     /// needle keys jump past any value that an earlier incarnation can have issued. No volume is created until this
     /// datacenter knows which of its old volumes have mirrors in other datacenters. Takes effect once per incarnation.
-    FoundAgain { incarnation: Incarnation, began: Timestamp },
+    BootstrapAgain { incarnation: Incarnation, began: Timestamp },
     /// Registers volumes that survive only as mirrors in other datacenters. Each is sealed at the length of its longest
     /// mirror. Refused once the rebuild has passed `RebuildStage::Volumes`.
     AdoptVolumes { volumes: Vec<VolumeRecord> },
-    /// The rebuild that `FoundAgain` began has reached this stage. The stage never goes back.
+    /// The rebuild that `BootstrapAgain` began has reached this stage. The stage never goes back.
     AdvanceRebuild { incarnation: Incarnation, to: RebuildStage },
     /// Sets, for each listed volume, the datacenters that mirror it.
     SetMirrors { volumes: Vec<MirrorSet> },

@@ -246,7 +246,9 @@ impl ControlMachine {
             Command::SetGroups { version, groups } => {
                 cluster_map::set_groups(view, state, (self.datacenter, version, groups))
             }
-            Command::FoundAgain { incarnation, began } => rebuild::found_again(view, state, (incarnation, began)),
+            Command::BootstrapAgain { incarnation, began } => {
+                rebuild::bootstrap_again(view, state, (incarnation, began))
+            }
             Command::AdoptVolumes { volumes } => rebuild::adopt(view, state, (self.datacenter, volumes)),
             Command::AdvanceRebuild { incarnation, to } => rebuild::advance(view, state, (incarnation, to)),
             Command::Layouts(changes) => layout_rows::change_layouts(view, state, self.datacenter, changes),

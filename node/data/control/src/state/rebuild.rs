@@ -37,7 +37,7 @@ pub enum RebuildStage {
 pub struct RebuildRecord {
     /// The first incarnation of the datacenter's logs since the loss.
     pub incarnation: Incarnation,
-    /// When the datacenter was bootstrapped again, according to the clock of the node that proposed `FoundAgain`.
+    /// When the datacenter was bootstrapped again, according to the clock of the node that proposed `BootstrapAgain`.
     pub began: Timestamp,
     pub stage: RebuildStage,
 }
@@ -61,7 +61,7 @@ impl Renewal {
     pub(crate) fn command(self, node: NodeId, now: Timestamp) -> Command {
         match self {
             Self::WentBack(incarnation) => Command::Renew { node, incarnation },
-            Self::BootstrappedAgain(incarnation) => Command::FoundAgain { incarnation, began: now },
+            Self::BootstrappedAgain(incarnation) => Command::BootstrapAgain { incarnation, began: now },
         }
     }
 }
@@ -69,7 +69,7 @@ impl Renewal {
 /// Records that the datacenter was bootstrapped again, and skips the ids of earlier incarnations. Every node sends this
 /// command, but it takes effect once per incarnation. If the nodes send different incarnations, the greatest
 /// incarnation is used.
-pub(crate) fn found_again(
+pub(crate) fn bootstrap_again(
     view: &mut Overlay<'_>,
     mut state: ControlState,
     (incarnation, began): (Incarnation, Timestamp),
@@ -194,7 +194,7 @@ mod tests {
         let session = RequestId([1; 16]);
         commit(&mut kv, Command::RegisterNode { node: NodeId(1), info, boot_counter: 9, session });
         let (incarnation, began) = (Incarnation(incarnation), Timestamp::from_raw(7));
-        assert_eq!(commit(&mut kv, Command::FoundAgain { incarnation, began }), Response::Renewed);
+        assert_eq!(commit(&mut kv, Command::BootstrapAgain { incarnation, began }), Response::Renewed);
         kv
     }
 
@@ -255,7 +255,7 @@ mod tests {
         advance(&mut kv, 1, RebuildStage::Copying);
         assert_eq!(advance(&mut kv, 2, RebuildStage::Complete), Response::Refused(Refusal::StalePlan));
         // Another node of the datacenter remembers a later incarnation.
-        commit(&mut kv, Command::FoundAgain { incarnation: Incarnation(2), began: Timestamp::from_raw(8) });
+        commit(&mut kv, Command::BootstrapAgain { incarnation: Incarnation(2), began: Timestamp::from_raw(8) });
         advance(&mut kv, 2, RebuildStage::Volumes);
         let record = Registry::load(&kv).unwrap().rebuild.unwrap();
         assert_eq!((record.incarnation, record.stage), (Incarnation(2), RebuildStage::Copying));

@@ -97,13 +97,13 @@ impl ReplicaDirectory for Directory {
     }
 
     fn is_live(&self, node: NodeId) -> bool {
-        self.writable.upgrade().is_none_or(|writable| writable.place.is_live(node))
+        self.writable.upgrade().is_none_or(|writable| writable.placement.is_live(node))
     }
 
     fn can_do_without(&self, placement: &Placement, node: NodeId) -> bool {
-        self.writable
-            .upgrade()
-            .is_some_and(|writable| writable.place.can_do_without(&writable.proposing.registry(), placement.code, node))
+        self.writable.upgrade().is_some_and(|writable| {
+            writable.placement.can_do_without(&writable.proposing.registry(), placement.code, node)
+        })
     }
 
     async fn report_failed(&self, volume: VolumeId, reason: &str) {

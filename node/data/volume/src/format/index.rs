@@ -56,10 +56,10 @@ pub(crate) struct Total {
 }
 
 impl Total {
-    pub(crate) fn add(&mut self, place: NeedleLocation) {
+    pub(crate) fn add(&mut self, location: NeedleLocation) {
         self.needles += 1;
-        self.bytes += u64::from(place.length);
-        self.span += span(place.length);
+        self.bytes += u64::from(location.length);
+        self.span += span(location.length);
     }
 
     fn subtract(&mut self, other: Self) {
@@ -68,9 +68,9 @@ impl Total {
         self.span -= other.span;
     }
 
-    pub(crate) fn of(places: impl Iterator<Item = NeedleLocation>) -> Self {
+    pub(crate) fn of(locations: impl Iterator<Item = NeedleLocation>) -> Self {
         let mut total = Self::default();
-        places.for_each(|place| total.add(place));
+        locations.for_each(|location| total.add(location));
         total
     }
 }
@@ -108,32 +108,32 @@ impl Index {
     /// The caller holds the lock of the index while the sorted file is read, which may delay other users of the volume.
     /// For that reason, frequent lookups use `Volume::locate`.
     pub(crate) fn is_at(&self, key: NeedleKey, offset: u64) -> bool {
-        let place = match (self.in_memory(key), self.sorted()) {
+        let location = match (self.in_memory(key), self.sorted()) {
             (None, Some(sorted)) => match sorted.get(key) {
-                Ok(place) => place,
+                Ok(location) => location,
                 Err(_) => return true,
             },
-            (place, _) => place,
+            (location, _) => location,
         };
-        place.is_some_and(|place| place.offset() == offset)
+        location.is_some_and(|location| location.offset() == offset)
     }
 
     /// Adds a repaired needle, unless its key is in the index already.
-    pub(crate) fn restore(&mut self, key: NeedleKey, place: NeedleLocation) {
+    pub(crate) fn restore(&mut self, key: NeedleKey, location: NeedleLocation) {
         let is_sorted = |sorted: &Arc<SortedIndex>| sorted.get(key).is_ok_and(|found| found.is_some());
         if self.in_memory(key).is_none() && !self.sorted().is_some_and(is_sorted) {
-            self.insert(key, place);
+            self.insert(key, location);
         }
     }
 
     /// Adds a needle; a later needle replaces an earlier one with the same key. A needle is not added if its delete has
     /// arrived before it.
-    pub(crate) fn insert(&mut self, key: NeedleKey, place: NeedleLocation) {
-        if !self.early.is_empty() && self.early.remove(&(key.0, place.offset())) {
+    pub(crate) fn insert(&mut self, key: NeedleKey, location: NeedleLocation) {
+        if !self.early.is_empty() && self.early.remove(&(key.0, location.offset())) {
             return;
         }
-        self.total.add(place);
-        if let Some(before) = self.in_memory.insert(key.0, place) {
+        self.total.add(location);
+        if let Some(before) = self.in_memory.insert(key.0, location) {
             self.total.subtract(Total::of([before].into_iter()));
         }
     }
@@ -145,9 +145,9 @@ impl Index {
         self.total.subtract(in_file);
         for (key, offset) in deletes {
             match self.in_memory(*key) {
-                Some(place) if place.offset() == *offset => {
+                Some(location) if location.offset() == *offset => {
                     self.in_memory.remove(&key.0);
-                    self.total.subtract(Total::of([place].into_iter()));
+                    self.total.subtract(Total::of([location].into_iter()));
                 }
                 _ if *offset >= committed => {
                     self.early.insert((key.0, *offset));
@@ -177,10 +177,10 @@ impl Index {
             self.total.subtract(sorted.cut(end)?);
         }
         let mut removed = Total::default();
-        self.in_memory.retain(|_, place| {
-            let stays = place.offset() < end;
+        self.in_memory.retain(|_, location| {
+            let stays = location.offset() < end;
             if !stays {
-                removed.add(*place);
+                removed.add(*location);
             }
             stays
         });
@@ -209,8 +209,8 @@ impl Index {
 
     /// Returns the needles in memory whose offset is below `through`, in no particular order.
     pub(crate) fn in_memory_before(&self, through: u64) -> Vec<Entry> {
-        let before = self.in_memory.iter().filter(|(_, place)| place.offset() < through);
-        before.map(|(key, place)| (NeedleKey(*key), *place)).collect()
+        let before = self.in_memory.iter().filter(|(_, location)| location.offset() < through);
+        before.map(|(key, location)| (NeedleKey(*key), *location)).collect()
     }
 
     /// Switches to a new sorted file. Some needles in that file may have been deleted after the file was written.
@@ -222,8 +222,8 @@ impl Index {
         index.total.subtract(deleted);
         index.early = std::mem::take(&mut self.early);
         if through < committed {
-            let later = self.in_memory.iter().filter(|(_, place)| place.offset() >= through);
-            later.for_each(|(key, place)| index.insert(NeedleKey(*key), *place));
+            let later = self.in_memory.iter().filter(|(_, location)| location.offset() >= through);
+            later.for_each(|(key, location)| index.insert(NeedleKey(*key), *location));
         }
         std::mem::replace(self, index)
     }
@@ -236,8 +236,8 @@ impl Index {
     /// The memory that the index uses, in bytes. Fixed overhead is not counted.
     pub(crate) fn memory(&self) -> u64 {
         // The table is at most 7/8 full, and the number of its slots is a power of two.
-        let places = (self.in_memory.capacity() as u64 * 8 / 7).next_power_of_two();
-        let in_memory = if self.in_memory.capacity() == 0 { 0 } else { places * (size_of::<Entry>() as u64 + 1) };
+        let slots = (self.in_memory.capacity() as u64 * 8 / 7).next_power_of_two();
+        let in_memory = if self.in_memory.capacity() == 0 { 0 } else { slots * (size_of::<Entry>() as u64 + 1) };
         in_memory + self.early.capacity() as u64 * 17 + self.sorted().map_or(0, |sorted| sorted.memory())
     }
 }

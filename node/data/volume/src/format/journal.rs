@@ -66,8 +66,8 @@ pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
 }
 
 /// The range of an entry, if it is a gap.
-pub(crate) fn as_gap((key, place): &Entry) -> Option<Range<u64>> {
-    (*key == GAP_KEY).then(|| place.offset()..place.offset() + u64::from(place.length) * ALIGNMENT)
+pub(crate) fn as_gap((key, position): &Entry) -> Option<Range<u64>> {
+    (*key == GAP_KEY).then(|| position.offset()..position.offset() + u64::from(position.length) * ALIGNMENT)
 }
 
 /// A position between two blocks of the journal, and what the blocks before it cover.
@@ -212,10 +212,10 @@ impl IndexJournal {
         let mut rest = self.pending.as_slice();
         while from < to {
             let (block, behind) = rest.split_at(rest.len().min(BLOCK_ENTRIES_MAX));
-            let block_to = behind.first().map_or(to, |(_, place)| place.offset());
+            let block_to = behind.first().map_or(to, |(_, position)| position.offset());
             let bytes: Vec<u8> = block.iter().flat_map(encode_needle).collect();
-            let place = self.end.position + blocks.len() as u64;
-            blocks.extend(self.encode_block(KIND_NEEDLES, block.len(), place, (from, block_to), stamp, &bytes));
+            let position = self.end.position + blocks.len() as u64;
+            blocks.extend(self.encode_block(KIND_NEEDLES, block.len(), position, (from, block_to), stamp, &bytes));
             (from, rest) = (block_to, behind);
         }
         match self.file.write_at(&[IoSlice::new(&blocks)], self.end.position) {
@@ -277,7 +277,7 @@ impl IndexJournal {
         &self,
         kind: u8,
         count: usize,
-        place: u64,
+        position: u64,
         (from, to): (u64, u64),
         stamp: Timestamp,
         entries: &[u8],
@@ -292,7 +292,7 @@ impl IndexJournal {
         block.extend_from_slice(&to.to_le_bytes());
         block.extend_from_slice(&stamp.raw().to_le_bytes());
         block.extend_from_slice(entries);
-        let crc = checksum(&[&self.identity.place(place), &block[4..]]);
+        let crc = checksum(&[&self.identity.place(position), &block[4..]]);
         block[..4].copy_from_slice(&crc.to_le_bytes());
         block
     }
@@ -395,9 +395,9 @@ impl Block {
     }
 }
 
-pub(crate) fn encode_needle((key, place): &Entry) -> Vec<u8> {
-    let unit = u32::try_from(place.offset() / ALIGNMENT).expect("a needle's offset divided by 8 fits into u32");
-    [&key.0.to_le_bytes()[..], &unit.to_le_bytes(), &place.length.to_le_bytes()].concat()
+pub(crate) fn encode_needle((key, position): &Entry) -> Vec<u8> {
+    let unit = u32::try_from(position.offset() / ALIGNMENT).expect("a needle's offset divided by 8 fits into u32");
+    [&key.0.to_le_bytes()[..], &unit.to_le_bytes(), &position.length.to_le_bytes()].concat()
 }
 
 pub(crate) fn decode_needle(bytes: &[u8]) -> Entry {

@@ -59,7 +59,7 @@ impl Scan {
         let mut entries: Vec<Entry> = needles.collect();
         if !self.gaps.is_empty() {
             entries.extend(self.gaps.iter().map(gap_entry));
-            entries.sort_unstable_by_key(|(_, place)| place.offset());
+            entries.sort_unstable_by_key(|(_, location)| location.offset());
         }
         entries
     }

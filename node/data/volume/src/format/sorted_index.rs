@@ -135,7 +135,7 @@ impl SortedIndex {
     /// `FileSystem`, also for damage.
     pub(crate) fn get(&self, key: NeedleKey) -> Result<Option<NeedleLocation>, DiskError> {
         let Some(number) = self.page_of(key) else { return Ok(None) };
-        Ok(self.search(number, &self.read(number)?, key).map(|(_, place)| place))
+        Ok(self.search(number, &self.read(number)?, key).map(|(_, location)| location))
     }
 
     /// Like `get`, but returns `None` instead of waiting for the device.
@@ -144,7 +144,7 @@ impl SortedIndex {
         let mut page = [0; PAGE_SIZE];
         let is_read = self.file.read_cached_at(&mut page, position_of(number)).unwrap_or(false);
         let is_whole = is_read && is_valid(self.identity, position_of(number), &page);
-        is_whole.then(|| self.search(number, &page, key).map(|(_, place)| place))
+        is_whole.then(|| self.search(number, &page, key).map(|(_, location)| location))
     }
 
     /// Used only for the table of a packed file (see `packed_file`). Each entry of that table describes a run, which is
@@ -162,12 +162,12 @@ impl SortedIndex {
                 return Err(invalid(&self.path, DAMAGED));
             }
             for entry in self.entries(number, &page) {
-                let (start, place) = decode_needle(entry);
+                let (start, location) = decode_needle(entry);
                 if start.0 <= range.start {
                     found.clear();
                 }
-                found.push((start, place));
-                if start.0 + u64::from(place.length) >= range.end {
+                found.push((start, location));
+                if start.0 + u64::from(location.length) >= range.end {
                     return Ok(Some(found));
                 }
             }
@@ -187,11 +187,11 @@ impl SortedIndex {
                 Some((of, page)) if of == number => page,
                 _ => self.read(number)?,
             };
-            if let Some((at, place)) = self.search(number, &page, key)
-                && place.offset() == offset
+            if let Some((at, location)) = self.search(number, &page, key)
+                && location.offset() == offset
             {
                 self.mark(at);
-                removed.add(place);
+                removed.add(location);
             }
             current = Some((number, page));
         }
@@ -202,9 +202,10 @@ impl SortedIndex {
     pub(crate) fn cut(&self, end: u64) -> Result<Total, DiskError> {
         let mut removed = Total::default();
         for number in 0..self.firsts.len() {
-            for (at, (_, place)) in self.live(number, &self.read(number)?).filter(|(_, (_, it))| it.offset() >= end) {
+            for (at, (_, location)) in self.live(number, &self.read(number)?).filter(|(_, (_, it))| it.offset() >= end)
+            {
                 self.mark(at);
-                removed.add(place);
+                removed.add(location);
             }
         }
         Ok(removed)

@@ -190,13 +190,13 @@ impl VolumeCheck {
         let mut window = Window::from_device(volume.data.clone(), committed);
         let mut part = CheckedPart { offset: start, read_bytes: 0, damaged: 0 };
         for _ in 0..ENTRIES_IN_STEP_MAX {
-            let Some((key, place)) = self.next_entry(committed)? else { break };
-            let (offset, size) = (place.offset(), span(place.length));
+            let Some((key, location)) = self.next_entry(committed)? else { break };
+            let (offset, size) = (location.offset(), span(location.length));
             let is_live = || volume.is_live(key, offset);
             if is_live() {
                 // Call `is_live` again after a failed check. The needle may have been deleted during the read, and its
                 // space returned to the file system.
-                if !is_whole(&volume, &mut window, key, place)? && is_live() {
+                if !is_whole(&volume, &mut window, key, location)? && is_live() {
                     let range = DamagedRange { offset, length: size, key: Some(key) };
                     part.damaged += u64::from(volume.note_damage(range));
                 }
@@ -257,22 +257,28 @@ fn open_journal(volume: &Volume) -> Result<Option<JournalReader>, VolumeError> {
 }
 
 /// Whether a needle's bytes are as they were written. Returns false for bytes that can't be read.
-fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleLocation) -> Result<bool, VolumeError> {
-    let size = span(place.length) as usize;
+fn is_whole(
+    volume: &Volume,
+    window: &mut Window,
+    key: NeedleKey,
+    location: NeedleLocation,
+) -> Result<bool, VolumeError> {
+    let size = span(location.length) as usize;
     let is_valid = |bytes: &[u8]| {
-        let header = verify(volume.identity, place.offset(), bytes);
-        header.is_ok_and(|header| (header.key, header.length) == (key, place.length))
+        let header = verify(volume.identity, location.offset(), bytes);
+        header.is_ok_and(|header| (header.key, header.length) == (key, location.length))
     };
-    if let Ok(bytes) = window.get(place.offset(), size) {
+    if let Ok(bytes) = window.get(location.offset(), size) {
         return Ok(is_valid(bytes));
     }
     // The window reads ahead, so the unreadable bytes may be after this needle.
     let mut bytes = vec![0; size];
-    match volume.data.read_at(&mut bytes, place.offset()) {
+    match volume.data.read_at(&mut bytes, location.offset()) {
         Ok(read) => Ok(is_valid(&bytes[..read])),
         Err(error) if error.is_not_found() => Err(VolumeError::FileMissing(volume.id())),
         Err(error) => {
-            tracing::error!(volume = %volume.id(), offset = place.offset(), %error, "bytes of a volume can't be read");
+            let offset = location.offset();
+            tracing::error!(volume = %volume.id(), offset, %error, "bytes of a volume can't be read");
             Ok(false)
         }
     }

@@ -45,7 +45,7 @@ impl VolumeSet {
             }
             let mut found = Vec::with_capacity(keys.len());
             for key in keys {
-                found.extend(volume.locate(key)?.map(|place| (key, place.offset())));
+                found.extend(volume.locate(key)?.map(|location| (key, location.offset())));
             }
             if found.is_empty() { Ok(()) } else { volume.delete(found) }
         })

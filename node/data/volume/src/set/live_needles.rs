@@ -106,11 +106,11 @@ fn visit_live(
     let mut goes_on = true;
     volume.visit_entries(&mut |entry| {
         let is_gap = as_gap(&entry).is_some();
-        let (key, place) = entry;
-        let offset = place.offset();
-        let is_in_part = part.contains(&offset) && !is_gap && offset + span(place.length) <= through;
+        let (key, location) = entry;
+        let offset = location.offset();
+        let is_in_part = part.contains(&offset) && !is_gap && offset + span(location.length) <= through;
         if goes_on && is_in_part && volume.is_live(key, offset) {
-            goes_on = visit(key, offset, place.length);
+            goes_on = visit(key, offset, location.length);
         }
     })?;
     Ok(())

@@ -221,11 +221,11 @@ impl Stubs<'_> {
     /// `NoSuchVolume`, `NoSuchNeedle`, `Disk`.
     pub async fn find_needle(&self, fid: Fid) -> Result<(NeedleKey, u64), VolumeError> {
         let volume = self.set.opened(fid.volume)?;
-        let place = match volume.find_cached(fid) {
+        let location = match volume.find_cached(fid) {
             Some(found) => found?,
             None => blocking(move || volume.find(fid)).await?,
         };
-        Ok((fid.key, place.offset()))
+        Ok((fid.key, location.offset()))
     }
 
     /// Whether the local file of a volume is a stub.

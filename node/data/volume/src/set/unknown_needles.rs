@@ -57,15 +57,15 @@ impl VolumeSet {
         blocking(move || {
             let (committed, mut left, mut end) = (volume.committed(), Vec::new(), from);
             volume.visit_entries(&mut |entry| {
-                let (gap, (key, place)) = (as_gap(&entry), entry);
-                let behind = gap.as_ref().map_or_else(|| place.offset() + span(place.length), |gap| gap.end);
-                if place.offset() < from || behind > committed {
+                let (gap, (key, location)) = (as_gap(&entry), entry);
+                let behind = gap.as_ref().map_or_else(|| location.offset() + span(location.length), |gap| gap.end);
+                if location.offset() < from || behind > committed {
                     return;
                 }
                 end = end.max(behind);
                 let is_unknown = gap.is_none() && known.binary_search(&key).is_err();
-                if is_unknown && volume.is_live(key, place.offset()) {
-                    left.push((key, place));
+                if is_unknown && volume.is_live(key, location.offset()) {
+                    left.push((key, location));
                 }
             })?;
             left.reverse();
@@ -85,8 +85,12 @@ impl UnknownNeedles {
     /// segments. They are empty if there are no more.
     pub fn step_in_stub(&mut self) -> Option<Vec<(NeedleKey, std::ops::Range<u64>)>> {
         let count = self.volume.disk.is_stub.then(|| self.left.len().saturating_sub(NEEDLES_IN_STEP))?;
-        let places = self.left.split_off(count).into_iter().rev();
-        Some(places.map(|(key, place)| (key, place.offset()..place.offset() + span(place.length))).collect())
+        let locations = self.left.split_off(count).into_iter().rev();
+        Some(
+            locations
+                .map(|(key, location)| (key, location.offset()..location.offset() + span(location.length)))
+                .collect(),
+        )
     }
 
     /// Reads the next needles; `None` if there are no more.
@@ -97,10 +101,10 @@ impl UnknownNeedles {
         if self.left.is_empty() {
             return Ok(None);
         }
-        let places = self.left.split_off(self.left.len().saturating_sub(NEEDLES_IN_STEP));
+        let locations = self.left.split_off(self.left.len().saturating_sub(NEEDLES_IN_STEP));
         let (volume, first_size) = (Arc::clone(&self.volume), self.first_size);
         blocking(move || {
-            let read = places.into_iter().rev().map(|(key, place)| read(&volume, key, place, first_size));
+            let read = locations.into_iter().rev().map(|(key, location)| read(&volume, key, location, first_size));
             Ok(Some(read.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect()))
         })
         .await
@@ -111,21 +115,21 @@ impl UnknownNeedles {
 fn read(
     volume: &Volume,
     key: NeedleKey,
-    place: NeedleLocation,
+    location: NeedleLocation,
     first_size: usize,
 ) -> Result<Option<UnknownNeedle>, VolumeError> {
-    let (offset, length, front_size) = (place.offset(), place.length as usize, front_size(place.length));
+    let (offset, length, front_size) = (location.offset(), location.length as usize, front_size(location.length));
     let mut bytes = Vec::new();
     volume.data.append_at(&mut bytes, front_size + length.min(BLOCK_SIZE), offset)?;
     let Some((front, data)) = bytes.split_at_checked(front_size) else { return Ok(None) };
     let header = verify_front(volume.identity, offset, &bytes).ok();
-    let header = header.filter(|header| (header.key, header.length) == (key, place.length));
+    let header = header.filter(|header| (header.key, header.length) == (key, location.length));
     let header = header.filter(|_| data.len() == length.min(BLOCK_SIZE) && verify_blocks(front, 0, data).is_ok());
     Ok(header.map(|header| UnknownNeedle {
         key,
         stamp: header.stamp,
         offset,
-        end_offset: offset + span(place.length),
+        end_offset: offset + span(location.length),
         first: data[..data.len().min(first_size)].to_vec(),
     }))
 }

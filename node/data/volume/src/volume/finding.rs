@@ -41,28 +41,28 @@ impl Volume {
 
     /// Like `find`, but returns `None` if the lookup would have to read from the disk.
     pub(crate) fn find_cached(&self, fid: Fid) -> Option<Result<NeedleLocation, VolumeError>> {
-        let place = match self.look_up(fid.key) {
-            Lookup::Found(place) => Some(place),
+        let location = match self.look_up(fid.key) {
+            Lookup::Found(location) => Some(location),
             Lookup::Missing => None,
             Lookup::Sorted(sorted) => match sorted.get_cached(fid.key)? {
                 // The sorted index was replaced during the lookup, so the miss proves nothing.
                 None if !self.uses(&sorted) => return None,
-                place => place,
+                location => location,
             },
         };
-        Some(place.ok_or_else(|| self.missing(fid)))
+        Some(location.ok_or_else(|| self.missing(fid)))
     }
 
     /// Where the live needle with this key is. Blocks.
     pub(crate) fn locate(&self, key: NeedleKey) -> Result<Option<NeedleLocation>, VolumeError> {
         loop {
             let sorted = match self.look_up(key) {
-                Lookup::Found(place) => return Ok(Some(place)),
+                Lookup::Found(location) => return Ok(Some(location)),
                 Lookup::Missing => return Ok(None),
                 Lookup::Sorted(sorted) => sorted,
             };
             match sorted.get(key) {
-                Ok(Some(place)) => return Ok(Some(place)),
+                Ok(Some(location)) => return Ok(Some(location)),
                 Ok(None) if self.uses(&sorted) => return Ok(None),
                 // The sorted index was replaced during the lookup, so look again.
                 Ok(None) => {}
@@ -74,13 +74,13 @@ impl Volume {
     /// Whether the needle with this key at `offset` is live, which means that this node knows of no delete for it.
     /// Returns true if the lookup fails. Blocks.
     pub(crate) fn is_live(&self, key: NeedleKey, offset: u64) -> bool {
-        self.locate(key).map_or(true, |found| found.is_some_and(|place| place.offset() == offset))
+        self.locate(key).map_or(true, |found| found.is_some_and(|location| location.offset() == offset))
     }
 
     fn look_up(&self, key: NeedleKey) -> Lookup {
         let index = self.index.read();
         match (index.in_memory(key), index.sorted()) {
-            (Some(place), _) => Lookup::Found(place),
+            (Some(location), _) => Lookup::Found(location),
             (None, Some(sorted)) => Lookup::Sorted(Arc::clone(sorted)),
             (None, None) => Lookup::Missing,
         }

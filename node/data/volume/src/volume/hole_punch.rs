@@ -169,8 +169,8 @@ pub(crate) fn deleted_runs(volume: &Volume) -> Result<Vec<Range<u64>>, VolumeErr
     deletes.sort_unstable();
     let (mut runs, mut end) = (Vec::new(), VOLUME_HEADER_SIZE);
     volume.visit_entries(&mut |entry| {
-        let (gap, (key, place)) = (as_gap(&entry), entry);
-        let range = gap.clone().unwrap_or_else(|| place.offset()..place.offset() + span(place.length));
+        let (gap, (key, location)) = (as_gap(&entry), entry);
+        let range = gap.clone().unwrap_or_else(|| location.offset()..location.offset() + span(location.length));
         if range.start < end || range.end > committed {
             return;
         }

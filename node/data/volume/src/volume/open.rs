@@ -311,15 +311,15 @@ impl Recovery<'_> {
                 if as_gap(&entry).is_some() {
                     return;
                 }
-                let (key, place) = entry;
-                newest = newest.max(place.offset());
-                let end = place.offset() + span(place.length);
+                let (key, location) = entry;
+                newest = newest.max(location.offset());
+                let end = location.offset() + span(location.length);
                 if sealed.is_none_or(|sealed| end <= sealed) {
-                    index.insert(key, place);
+                    index.insert(key, location);
                     if end > present && !self.disk.is_stub {
                         missing.push(DamagedRange {
-                            offset: place.offset(),
-                            length: end - place.offset(),
+                            offset: location.offset(),
+                            length: end - location.offset(),
                             key: Some(key),
                         });
                     }
@@ -441,8 +441,8 @@ impl Recovery<'_> {
 /// Adds the needles to the index. Returns the entries for the index journal, ordered by offset.
 fn insert(index: &mut Index, scan: &Scan) -> Vec<Entry> {
     let entries = scan.entries();
-    for (key, place) in entries.iter().filter(|entry| as_gap(entry).is_none()) {
-        index.insert(*key, *place);
+    for (key, location) in entries.iter().filter(|entry| as_gap(entry).is_none()) {
+        index.insert(*key, *location);
     }
     entries
 }

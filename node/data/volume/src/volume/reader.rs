@@ -38,14 +38,14 @@ type Read<'a> = &'a dyn Fn(usize, u64) -> Result<Option<Vec<u8>>, DiskError>;
 #[derive(Debug, Clone)]
 struct NeedleRead {
     fid: Fid,
-    place: NeedleLocation,
+    location: NeedleLocation,
     range: Range<u32>,
 }
 
 /// Returns the data `range` of a needle.
 pub(crate) async fn read(volume: Arc<Volume>, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
-    let place = find(&volume, fid).await?;
-    read_at(volume, fid, place, range).await
+    let location = find(&volume, fid).await?;
+    read_at(volume, fid, location, range).await
 }
 
 async fn find(volume: &Arc<Volume>, fid: Fid) -> Result<NeedleLocation, VolumeError> {
@@ -59,18 +59,18 @@ async fn find(volume: &Arc<Volume>, fid: Fid) -> Result<NeedleLocation, VolumeEr
 async fn read_at(
     volume: Arc<Volume>,
     fid: Fid,
-    place: NeedleLocation,
+    location: NeedleLocation,
     range: Range<u32>,
 ) -> Result<Bytes, VolumeError> {
     volume.check_has_bytes()?;
-    if range.start > range.end || range.end > place.length {
+    if range.start > range.end || range.end > location.length {
         let Range { start, end } = range;
         let checked = volume.clone();
         // Check the cookie first, because the error below reveals the needle's size.
         volume.disk.current().read(move || size(&checked, fid)).await?;
-        return Err(VolumeError::RangeOutside { start, end, size: place.length });
+        return Err(VolumeError::RangeOutside { start, end, size: location.length });
     }
-    let read = NeedleRead { fid, place, range };
+    let read = NeedleRead { fid, location, range };
     if read.cost() <= INLINE_READ_SIZE_MAX {
         let inline = |size, offset| {
             let mut buffer = vec![0; size];
@@ -85,9 +85,9 @@ async fn read_at(
 
 /// Returns up to `size_max` bytes from the start of a needle's data, and the total length of the data.
 pub(crate) async fn read_prefix(volume: Arc<Volume>, fid: Fid, size_max: u32) -> Result<(Bytes, u32), VolumeError> {
-    let place = find(&volume, fid).await?;
-    let bytes = read_at(volume, fid, place, 0..place.length.min(size_max)).await?;
-    Ok((bytes, place.length))
+    let location = find(&volume, fid).await?;
+    let bytes = read_at(volume, fid, location, 0..location.length.min(size_max)).await?;
+    Ok((bytes, location.length))
 }
 
 /// The size of a needle's data, after checking its cookie. May wait for the device.
@@ -97,10 +97,10 @@ pub(crate) fn size(volume: &Volume, fid: Fid) -> Result<u32, VolumeError> {
 
 /// The location of a needle, after checking its cookie. May wait for the device.
 pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, VolumeError> {
-    let place = volume.find(fid)?;
+    let location = volume.find(fid)?;
     volume.check_has_bytes()?;
-    NeedleRead { fid, place, range: 0..0 }.run_blocking(volume)?;
-    Ok(place)
+    NeedleRead { fid, location, range: 0..0 }.run_blocking(volume)?;
+    Ok(location)
 }
 
 /// Returns bytes of the volume file without verifying them; the caller must verify them. Returns fewer than `size_max`
@@ -158,9 +158,9 @@ fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
 impl NeedleRead {
     /// Bytes to read from the file.
     fn cost(&self) -> u64 {
-        match table_size(self.place.length) {
-            0 => span(self.place.length),
-            _ => (front_size(self.place.length) + self.blocks().len() * BLOCK_SIZE) as u64,
+        match table_size(self.location.length) {
+            0 => span(self.location.length),
+            _ => (front_size(self.location.length) + self.blocks().len() * BLOCK_SIZE) as u64,
         }
     }
 
@@ -183,18 +183,18 @@ impl NeedleRead {
 
     /// Reads and verifies the requested data. Returns `None` if `read` returns `None`.
     fn run(&self, volume: &Volume, read: Read<'_>) -> Result<Option<Bytes>, VolumeError> {
-        let length = self.place.length as usize;
-        let front_size = front_size(self.place.length);
+        let length = self.location.length as usize;
+        let front_size = front_size(self.location.length);
         let range = self.range.start as usize..self.range.end as usize;
-        if table_size(self.place.length) == 0 {
-            let Some(whole) = read(front_size + length, self.place.offset())? else { return Ok(None) };
+        if table_size(self.location.length) == 0 {
+            let Some(whole) = read(front_size + length, self.location.offset())? else { return Ok(None) };
             self.check_front(volume, &whole)?;
             return Ok(Some(Bytes::from(whole).slice(front_size + range.start..front_size + range.end)));
         }
         let blocks = self.blocks();
         let data = blocks.start * BLOCK_SIZE..(blocks.end * BLOCK_SIZE).min(length);
-        let data_offset = self.place.offset() + (front_size + data.start) as u64;
-        let Some(front) = read(front_size, self.place.offset())? else { return Ok(None) };
+        let data_offset = self.location.offset() + (front_size + data.start) as u64;
+        let Some(front) = read(front_size, self.location.offset())? else { return Ok(None) };
         let Some(bytes) = read(data.len(), data_offset)? else { return Ok(None) };
         self.check_front(volume, &front)?;
         verify_blocks(&front, blocks.start, &bytes).map_err(|_| self.corrupt(volume))?;
@@ -206,8 +206,8 @@ impl NeedleRead {
 
     fn check_front(&self, volume: &Volume, bytes: &[u8]) -> Result<(), VolumeError> {
         let header: NeedleHeader =
-            verify_front(volume.identity, self.place.offset(), bytes).map_err(|_| self.corrupt(volume))?;
-        if (header.key, header.length) != (self.fid.key, self.place.length) {
+            verify_front(volume.identity, self.location.offset(), bytes).map_err(|_| self.corrupt(volume))?;
+        if (header.key, header.length) != (self.fid.key, self.location.length) {
             return Err(self.corrupt(volume)); // the index is wrong: an error is better than another needle's data
         }
         if header.cookie != self.fid.cookie {
@@ -217,11 +217,11 @@ impl NeedleRead {
     }
 
     fn corrupt(&self, volume: &Volume) -> VolumeError {
-        let offset = self.place.offset();
+        let offset = self.location.offset();
         if !volume.is_live(self.fid.key, offset) {
             return VolumeError::NoSuchNeedle(self.fid); // the needle was deleted meanwhile, and its space freed
         }
-        volume.note_damage(DamagedRange { offset, length: span(self.place.length), key: Some(self.fid.key) });
+        volume.note_damage(DamagedRange { offset, length: span(self.location.length), key: Some(self.fid.key) });
         VolumeError::CorruptNeedle { volume: volume.id(), offset }
     }
 }

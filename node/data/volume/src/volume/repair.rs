@@ -106,12 +106,12 @@ pub(crate) fn repair(volume: &Volume, offset: u64, data: &Bytes) -> Result<(), V
 /// range unidentifiable. These needles are now added to the index. Deleted needles stay deleted.
 fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLocation)>) {
     let unknown: Vec<DamagedRange> = volume.tail.lock().damaged.clone();
-    for (key, place) in needles {
+    for (key, location) in needles {
         let hidden = unknown.iter().any(|range| {
-            range.key.is_none() && range.offset <= place.offset() && place.offset() < range.offset + range.length
+            range.key.is_none() && range.offset <= location.offset() && location.offset() < range.offset + range.length
         });
-        if hidden && !volume.deletes.holds(key, place.offset()) {
-            volume.index.write().restore(key, place);
+        if hidden && !volume.deletes.holds(key, location.offset()) {
+            volume.index.write().restore(key, location);
         }
     }
     let is_damaged = |range: &DamagedRange| range.offset < intact.start || range.offset + range.length > intact.end;

@@ -1,6 +1,6 @@
 //! Finds the file of a handle or of a name (`handles-survive`).
 //!
-//! Invariants: a place from a handle or a record counts only if the entry there has the wanted number. A handle is
+//! Invariants: a location from a handle or a record counts only if the entry there has the wanted number. A handle is
 //! stale only if the store has responded to every request of the search.
 
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl Export {
         let handle = self.key.decode(handle).ok_or(nfsstat3::NFS3ERR_STALE)?;
         let node = match self.by_number(handle.number).await? {
             Some(node) => node,
-            None => self.at_first_place(&handle).await?.ok_or(nfsstat3::NFS3ERR_STALE)?,
+            None => self.at_first_location(&handle).await?.ok_or(nfsstat3::NFS3ERR_STALE)?,
         };
         self.refresh(&node).await?;
         Ok(node)
@@ -51,23 +51,23 @@ impl Export {
         if let Some(node) = self.cached(number) {
             return Ok(Some(node));
         }
-        // The files that wait for a directory, each with the places that are left to try.
-        let mut waiting = vec![(number, self.whereabouts(number).await?.places)];
+        // The files that wait for a directory, each with the locations that are left to try.
+        let mut waiting = vec![(number, self.whereabouts(number).await?.locations)];
         let (mut read, mut last) = (vec![number], None);
-        while let Some((wanted, places)) = waiting.last_mut() {
-            let Some((parent, name)) = places.first().cloned() else {
+        while let Some((wanted, locations)) = waiting.last_mut() {
+            let Some((parent, name)) = locations.first().cloned() else {
                 waiting.pop();
                 continue;
             };
             let directory = self.cached(parent);
             if directory.is_none() && !read.contains(&parent) && read.len() < RECORDS_MAX {
                 read.push(parent);
-                waiting.push((parent, self.whereabouts(parent).await?.places));
+                waiting.push((parent, self.whereabouts(parent).await?.locations));
                 continue;
             }
-            places.remove(0);
+            locations.remove(0);
             if let Some(directory) = directory
-                && let Some(node) = self.at_place(&directory, &name, *wanted).await?
+                && let Some(node) = self.at_location(&directory, &name, *wanted).await?
             {
                 node.state.lock().is_recorded = true;
                 last = Some(node);
@@ -77,19 +77,19 @@ impl Export {
         Ok(last.filter(|node| node.number() == number))
     }
 
-    async fn at_place(&self, directory: &Arc<Node>, name: &str, number: u64) -> Outcome<Option<Arc<Node>>> {
+    async fn at_location(&self, directory: &Arc<Node>, name: &str, number: u64) -> Outcome<Option<Arc<Node>>> {
         let entry = self.entry(directory, name).await?.filter(|(handle, _)| handle.number == number);
         Ok(entry.map(|(handle, found)| self.remember(directory, name, handle, found, Some(Instant::now()))))
     }
 
-    async fn at_first_place(&self, handle: &Handle) -> Outcome<Option<Arc<Node>>> {
+    async fn at_first_location(&self, handle: &Handle) -> Outcome<Option<Arc<Node>>> {
         let directory = match self.by_number(handle.parent).await? {
             None => self.follow(handle.parent, &handle.trail).await?,
             known => known,
         };
         let Some(directory) = directory else { return Ok(None) };
         if !handle.is_cut() {
-            return self.at_place(&directory, &handle.name, handle.number).await;
+            return self.at_location(&directory, &handle.name, handle.number).await;
         }
         Ok(self.search(&directory, &handle.name, &|entry, _| entry.number == handle.number).await?.pop())
     }
@@ -174,11 +174,11 @@ impl Export {
         Err(Failure::Outdated)
     }
 
-    /// Stores the place of a directory. Call this before a client gets the handle of one of its entries.
+    /// Stores the location of a directory. Call this before a client gets the handle of one of its entries.
     pub(super) async fn record(&self, directory: &Node) -> Outcome<()> {
         let is_needed = self.is_writable() && !directory.state.lock().is_recorded;
-        let Some((parent, name)) = directory.place().filter(|_| is_needed) else { return Ok(()) };
-        let record = Whereabouts { places: vec![(parent.number(), name)], request: 0 };
+        let Some((parent, name)) = directory.location().filter(|_| is_needed) else { return Ok(()) };
+        let record = Whereabouts { locations: vec![(parent.number(), name)], request: 0 };
         match self.records.write(&directory.number().to_string(), &record).await {
             Ok(()) => directory.state.lock().is_recorded = true,
             Err(FileError::NoSpace(_)) => {} // reading and deleting must go on, and the trail finds the directory
@@ -231,9 +231,9 @@ impl Export {
         Ok(())
     }
 
-    /// Reads the file of a node, and forgets the node if that has left its place. The caller has its turn.
+    /// Reads the file of a node, and forgets the node if that has left its location. The caller has its turn.
     pub(super) async fn confirm(&self, node: &Node) -> Outcome<Found> {
-        let entry = match node.place() {
+        let entry = match node.location() {
             Some((directory, name)) => self.entry(&directory, &name).await?,
             None => Some((Handle::root(), self.tree_of("").find("").await?)),
         };
@@ -246,7 +246,7 @@ impl Export {
 
     /// Like `confirm` for a file, but usually without a listing, which asks every partition.
     pub(super) async fn confirm_file(&self, node: &Node) -> Outcome<Found> {
-        match (self.config.tree.find_file(&node.path()).await, node.place()) {
+        match (self.config.tree.find_file(&node.path()).await, node.location()) {
             (Ok(found), Some((directory, name)))
                 if self.key.handle_of(&directory.handle, &name, &found.attributes).number == node.number() =>
             {
@@ -257,7 +257,7 @@ impl Export {
         }
     }
 
-    /// Drops a node whose file is no longer at its place. The caller has its turn.
+    /// Drops a node whose file is no longer at its location. The caller has its turn.
     pub(super) async fn forget(&self, node: &Node) {
         debug_assert_ne!(node.number(), ROOT);
         self.discard(node).await;

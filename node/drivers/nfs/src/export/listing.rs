@@ -72,7 +72,7 @@ impl Export {
                 None => entry,
             }
         };
-        let parent = directory.place().map_or(directory.number(), |(parent, _)| parent.number());
+        let parent = directory.location().map_or(directory.number(), |(parent, _)| parent.number());
         let dots = [(1, ".", directory.number()), (2, "..", parent)].into_iter().filter(|dot| dot.0 > after);
         let named = listing.entries.range((Bound::Excluded(after), Bound::Unbounded)).map(|(cookie, entry)| {
             let handle = self.key.handle_of(&directory.handle, &entry.name, &entry.found.attributes);

@@ -25,7 +25,7 @@ use crate::wire::{Change, Writer, transition};
 impl Export {
     pub(super) async fn look_up(&self, caller: &Caller, directory: &Arc<Node>, name: &[u8]) -> Outcome<Arc<Node>> {
         check_directory(caller, directory, EXECUTE)?;
-        let node = match (name, directory.place()) {
+        let node = match (name, directory.location()) {
             (b".", _) | (b"..", None) => Arc::clone(directory),
             (b"..", Some((parent, _))) => return self.resolve(&self.key.encode(&parent.handle)).await,
             _ => {
@@ -148,7 +148,7 @@ impl Export {
     /// Call this before an entry leaves a directory. Without a marker, it would be missing after its last entry.
     async fn keep_directory(&self, directory: &Node) -> Outcome<()> {
         let has_marker = directory.state.lock().found.attributes.changed_ns != 0;
-        if has_marker || directory.place().is_none() {
+        if has_marker || directory.location().is_none() {
             return Ok(());
         }
         match self.config.tree.mark_directory(&directory.path()).await {
@@ -192,10 +192,10 @@ impl Export {
         check_directory(caller, to, WRITE | EXECUTE)?;
         require(new_name.len() <= NAME_LENGTH_MAX, nfsstat3::NFS3ERR_NAMETOOLONG)?;
         let (name, new_name) = (name_of(name)?, name_of(new_name)?);
-        let places = [(to.number(), new_name), (from.number(), name)];
+        let locations = [(to.number(), new_name), (from.number(), name)];
         let (old, new) = (path_below(&from.path(), name), path_below(&to.path(), new_name));
         tree.key(&new)?;
-        let _locks = self.lock_names(&places).await;
+        let _locks = self.lock_names(&locations).await;
         let target = self.child(to, new_name).await?;
         if let Some(target) = &target
             && (old == new || self.whereabouts(target.number()).await?.request == call.token)
@@ -218,7 +218,7 @@ impl Export {
             target.doubt();
         }
         self.record(to).await?;
-        self.keep_handle(&node, places, call.token).await?;
+        self.keep_handle(&node, locations, call.token).await?;
         if !stays {
             self.keep_directory(from).await?;
         }
@@ -230,7 +230,7 @@ impl Export {
             Err(FileError::NotFound | FileError::Exists) => return Err(Failure::Outdated),
             renamed => renamed?,
         }
-        node.state.lock().place = Some((Arc::clone(to), new_name.to_owned()));
+        node.state.lock().location = Some((Arc::clone(to), new_name.to_owned()));
         let mut added = found.fingerprint(new_name);
         if let Some(target) = &target {
             added ^= self.removed(target, new_name).await;
@@ -239,17 +239,17 @@ impl Export {
     }
 
     /// Closes a file, and makes its handle valid at both places: the new one and the old one.
-    async fn keep_handle(&self, node: &Node, places: [(u64, &str); 2], request: u64) -> Outcome<()> {
+    async fn keep_handle(&self, node: &Node, locations: [(u64, &str); 2], request: u64) -> Outcome<()> {
         if !self.close(node).await {
             // A file whose bytes the store refuses must not replace another one.
             return Err(node.state.lock().unreported.unwrap_or(Failure::Outdated));
         }
         self.reload(node).await?;
         let mut found = node.shown();
-        found.attributes.origin = self.key.origin(&node.handle, places[0], places[1]);
+        found.attributes.origin = self.key.origin(&node.handle, locations[0], locations[1]);
         found.attributes.changed_ns = self.now_ns();
-        let places = places.map(|(directory, name)| (directory, name.to_owned())).to_vec();
-        self.records.write(&node.number().to_string(), &Whereabouts { places, request }).await?;
+        let locations = locations.map(|(directory, name)| (directory, name.to_owned())).to_vec();
+        self.records.write(&node.number().to_string(), &Whereabouts { locations, request }).await?;
         node.state.lock().is_recorded = true;
         node.doubt();
         match self.config.tree.set_attributes(&node.path(), &found).await {
@@ -295,9 +295,9 @@ impl Export {
         Ok(())
     }
 
-    async fn lock_names(&self, places: &[(u64, &str)]) -> Vec<MutexGuard<'_, ()>> {
+    async fn lock_names(&self, locations: &[(u64, &str)]) -> Vec<MutexGuard<'_, ()>> {
         let (mut indexes, mut locks) = (BTreeSet::new(), Vec::new());
-        for (directory, name) in places {
+        for (directory, name) in locations {
             indexes.insert(self.key.hash(&[b"lock", &directory.to_be_bytes(), name.as_bytes()]) as usize % NAME_LOCKS);
         }
         for index in indexes {

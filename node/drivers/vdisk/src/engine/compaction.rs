@@ -158,7 +158,7 @@ impl Compaction<'_> {
         let bodies: BTreeMap<Name, Bytes> = stream::iter(requests).buffered(REQUESTS_MAX).try_collect().await?;
         let heads = bodies.iter().filter_map(|(name, body)| Head::decode(*name, body, 0).ok());
         let mut written: Vec<Entry> = heads.flat_map(|head| head.entries).collect();
-        written.retain(|entry| entry.place.is_some());
+        written.retain(|entry| entry.location.is_some());
         written.sort_by_key(|entry| entry.start);
         let mut live = Vec::new();
         let map = Map { bucket, recent: &draft.changes, runs: &draft.checkpoint.runs };
@@ -170,7 +170,7 @@ impl Compaction<'_> {
         let frame_blocks = FRAME_BYTES as u64 / BLOCK;
         let length = |blocks: &std::ops::Range<u64>| ((blocks.end - blocks.start) * BLOCK) as usize;
         for entry in &live {
-            let Some(body) = entry.place.and_then(|place| bodies.get(&place.object)) else { continue };
+            let Some(body) = entry.location.and_then(|location| bodies.get(&location.object)) else { continue };
             let mut next = entry.start;
             while next < entry.end() {
                 if next != blocks.end || length(&blocks) == FRAME_BYTES {
@@ -255,9 +255,9 @@ impl Draft {
 
 /// Changes the live weight of the entry's object.
 fn count(objects: &mut BTreeMap<Name, Usage>, entry: Entry, by: fn(u32, u32) -> Option<u32>) -> Result<(), DiskError> {
-    let Some(place) = entry.place else { return Ok(()) };
-    let wrong = || place.object.damaged("is counted wrongly in the checkpoint");
-    let usage = objects.get_mut(&place.object).ok_or_else(wrong)?;
+    let Some(location) = entry.location else { return Ok(()) };
+    let wrong = || location.object.damaged("is counted wrongly in the checkpoint");
+    let usage = objects.get_mut(&location.object).ok_or_else(wrong)?;
     usage.live = by(usage.live, entry.weight() as u32).ok_or_else(wrong)?;
     Ok(())
 }

@@ -87,16 +87,16 @@ impl Name {
     }
 }
 
-/// Says where consecutive blocks are. Without a place, they are zeros.
+/// Says where consecutive blocks are. Without a location, they are zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub start: u64,
     pub blocks: u64,
-    pub place: Option<Place>,
+    pub location: Option<Location>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Location {
     pub object: Name,
     pub offset: u32,
     pub frame: Option<Frame>,
@@ -113,7 +113,7 @@ pub struct Frame {
 
 impl Entry {
     pub fn hole(blocks: Range<u64>) -> Self {
-        Self { start: blocks.start, blocks: blocks.end - blocks.start, place: None }
+        Self { start: blocks.start, blocks: blocks.end - blocks.start, location: None }
     }
 
     pub fn end(&self) -> u64 {
@@ -128,27 +128,27 @@ impl Entry {
     pub fn clip(&self, blocks: Range<u64>) -> Option<Self> {
         let (start, end) = (self.start.max(blocks.start), self.end().min(blocks.end));
         (start < end).then(|| {
-            let mut place = self.place;
-            match &mut place {
-                Some(Place { frame: Some(frame), .. }) => frame.skipped += (start - self.start) as u8,
-                Some(Place { offset, .. }) => *offset += ((start - self.start) * UNIT_BYTES) as u32,
+            let mut location = self.location;
+            match &mut location {
+                Some(Location { frame: Some(frame), .. }) => frame.skipped += (start - self.start) as u8,
+                Some(Location { offset, .. }) => *offset += ((start - self.start) * UNIT_BYTES) as u32,
                 None => {}
             }
-            Self { start, blocks: end - start, place }
+            Self { start, blocks: end - start, location }
         })
     }
 
     /// The object, and those of its bytes that `decode` needs.
     pub fn span(&self) -> Option<(Name, Range<u64>)> {
-        let place = self.place?;
-        let length = place.frame.map_or(self.blocks * UNIT_BYTES, |frame| frame.bytes.into());
-        Some((place.object, place.offset.into()..u64::from(place.offset) + length))
+        let location = self.location?;
+        let length = location.frame.map_or(self.blocks * UNIT_BYTES, |frame| frame.bytes.into());
+        Some((location.object, location.offset.into()..u64::from(location.offset) + length))
     }
 
     /// The entry's share of the stored bytes. It is positive for data, and the weights of parts add up exactly.
     pub fn weight(&self) -> u64 {
         let of_frame = |frame: Frame| u64::from(frame.bytes).div_ceil(frame.blocks.max(1).into());
-        self.place.map_or(0, |place| self.blocks * place.frame.map_or(UNIT_BYTES, of_frame))
+        self.location.map_or(0, |location| self.blocks * location.frame.map_or(UNIT_BYTES, of_frame))
     }
 
     /// Verifies the blocks, and copies them to `output`. `stored` has the object's bytes from the offset `from` on.
@@ -158,7 +158,7 @@ impl Entry {
             return Ok(());
         };
         let stored = part(name, stored, span.start - from..span.end - from)?;
-        if let Some(frame) = self.place.and_then(|place| place.frame) {
+        if let Some(frame) = self.location.and_then(|location| location.frame) {
             let packed = verify(name, span.start, stored)?;
             let plain = DECOMPRESSOR.with_borrow_mut(|zstd| zstd.decompress(packed, FRAME_BYTES));
             let plain = plain.map_err(|_| name.damaged("has an invalid frame"))?;
@@ -237,7 +237,7 @@ pub struct Usage {
 impl Usage {
     /// A new object that the map does not show yet.
     pub fn new(bytes: u64, entries: &[Entry]) -> Self {
-        let blocks: u64 = entries.iter().filter(|entry| entry.place.is_some()).map(|entry| entry.blocks).sum();
+        let blocks: u64 = entries.iter().filter(|entry| entry.location.is_some()).map(|entry| entry.blocks).sum();
         let weight: u64 = entries.iter().map(Entry::weight).sum();
         Self { bytes: bytes as u32, blocks: blocks as u32, weight: weight as u32, live: 0 }
     }
@@ -303,7 +303,11 @@ impl Builder {
             self.body.extend_from_slice(&checksum);
         }
         let frame = packed.map(|packed| Frame { bytes: (packed.len() + CHECKSUM_BYTES) as u16, blocks, skipped: 0 });
-        self.push(Entry { start, blocks: blocks.into(), place: Some(Place { object: self.name, offset, frame }) });
+        self.push(Entry {
+            start,
+            blocks: blocks.into(),
+            location: Some(Location { object: self.name, offset, frame }),
+        });
     }
 
     /// Adds an entry, or extends the last one by it.
@@ -327,7 +331,7 @@ impl Builder {
     }
 }
 
-/// Appends `value` to the body of an object, and returns its place there.
+/// Appends `value` to the body of an object, and returns its location there.
 pub fn seal<T: Serialize + ?Sized>(name: Name, value: &T, body: &mut Vec<u8>) -> Range<u64> {
     let start = body.len();
     body.push(VERSION);

@@ -112,7 +112,8 @@ impl MapWriter<'_> {
             while runs[depth].len() > tables_max {
                 // The densest table tends to overlap the least of the next run.
                 let spread = |table: &Table| (table.blocks.end - table.blocks.start) / table.entries.max(1);
-                let densest = (0..runs[depth].len()).min_by_key(|place| spread(&runs[depth][*place])).unwrap_or(0);
+                let densest =
+                    (0..runs[depth].len()).min_by_key(|position| spread(&runs[depth][*position])).unwrap_or(0);
                 let moved = self.load(&runs[depth].remove(densest)).await?;
                 self.merge(runs, depth + 1, moved).await?;
             }
@@ -125,22 +126,22 @@ impl MapWriter<'_> {
         runs.resize(runs.len().max(depth + 1), Vec::new());
         let keeps_holes = runs[depth + 1..].iter().any(|run| !run.is_empty());
         let (old, mut start) = (std::mem::take(&mut runs[depth]), 0);
-        for place in 0..old.len().max(1) {
-            let end = old.get(place + 1).map_or(u64::MAX, |next| next.blocks.start);
+        for position in 0..old.len().max(1) {
+            let end = old.get(position + 1).map_or(u64::MAX, |next| next.blocks.start);
             let blocks = std::mem::replace(&mut start, end)..end;
             if changes.within(blocks.clone()).next().is_none() {
-                runs[depth].extend(old.get(place).cloned());
+                runs[depth].extend(old.get(position).cloned());
                 continue;
             }
             let mut entries = {
-                let mut merged = match old.get(place) {
+                let mut merged = match old.get(position) {
                     Some(table) => self.load(table).await?,
                     None => Overlay::default(),
                 };
                 changes.within(blocks).for_each(|entry| merged.insert(entry));
                 merged.entries()
             };
-            entries.retain(|entry| keeps_holes || entry.place.is_some());
+            entries.retain(|entry| keeps_holes || entry.location.is_some());
             let tables = entries.len().div_ceil(self.tuning.table_entries).max(1);
             for entries in entries.chunks(entries.len().div_ceil(tables).max(1)) {
                 runs[depth].push(self.store(entries).await?);

@@ -52,8 +52,8 @@ pub async fn extents(shared: &Shared, offset: u64, length: u64) -> Result<Vec<Ex
     for entry in resolve(shared, offset / BLOCK..end.div_ceil(BLOCK)).await?.1 {
         let length = end.min(entry.end() * BLOCK) - offset.max(entry.start * BLOCK);
         match extents.last_mut() {
-            Some(last) if last.is_data == entry.place.is_some() => last.length += length,
-            _ if length > 0 => extents.push(Extent { length, is_data: entry.place.is_some() }),
+            Some(last) if last.is_data == entry.location.is_some() => last.length += length,
+            _ if length > 0 => extents.push(Extent { length, is_data: entry.location.is_some() }),
             _ => {}
         }
     }

@@ -26,7 +26,7 @@ pub struct Caller(Arc<Known>);
 struct Known {
     request_id: String,
     limits: Arc<KeyLimits>,
-    place: OnceLock<Arc<KeyPermit>>,
+    permit: OnceLock<Arc<KeyPermit>>,
 }
 
 /// Too many requests are running, either for this access key or in total.
@@ -44,7 +44,7 @@ impl TooMany {
 
 impl Caller {
     pub fn new(limits: &Arc<KeyLimits>, request_id: String) -> Self {
-        Self(Arc::new(Known { request_id, limits: Arc::clone(limits), place: OnceLock::new() }))
+        Self(Arc::new(Known { request_id, limits: Arc::clone(limits), permit: OnceLock::new() }))
     }
 
     pub fn request_id(&self) -> &str {
@@ -55,20 +55,20 @@ impl Caller {
     ///
     /// # Errors
     /// `TooMany`.
-    pub fn take_place(parts: &Parts, access_key: &str) -> Result<(), TooMany> {
-        Self::take_place_as(parts, access_key, None)
+    pub fn take_permit(parts: &Parts, access_key: &str) -> Result<(), TooMany> {
+        Self::take_permit_as(parts, access_key, None)
     }
 
-    /// Like `take_place`, for any user. An administrator has no `account`.
+    /// Like `take_permit`, for any user. An administrator has no `account`.
     ///
     /// # Errors
     /// `TooMany`.
-    pub fn take_place_as(parts: &Parts, access_key: &str, account: Option<&str>) -> Result<(), TooMany> {
+    pub fn take_permit_as(parts: &Parts, access_key: &str, account: Option<&str>) -> Result<(), TooMany> {
         // Only tests that run without a listener have no `Caller`.
         let Some(Self(known)) = parts.extensions.get::<Self>() else { return Ok(()) };
         Self::authenticated(parts, account)?;
         let permit = known.limits.acquire(access_key, account).ok_or(TooMany)?;
-        let _ = known.place.set(Arc::new(permit));
+        let _ = known.permit.set(Arc::new(permit));
         Ok(())
     }
 
@@ -86,14 +86,14 @@ impl Caller {
     pub fn note(&self, is_logged: bool, response: &mut Response) {
         let header = HeaderValue::from_str(self.request_id()).expect("an id is hex digits");
         response.headers_mut().insert(REQUEST_ID_HEADER, header);
-        let place = self.0.place.get();
-        if !is_logged && place.is_none() {
+        let permit = self.0.permit.get();
+        if !is_logged && permit.is_none() {
             return;
         }
         response.extensions_mut().insert(AccessNote {
             request_id: self.0.request_id.clone(),
-            access_key: place.map(|place| place.access_key().to_owned()),
-            held: place.map(|place| Arc::clone(place) as Arc<dyn Any + Send + Sync>),
+            access_key: permit.map(|permit| permit.access_key().to_owned()),
+            held: permit.map(|permit| Arc::clone(permit) as Arc<dyn Any + Send + Sync>),
             ..AccessNote::default()
         });
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::linger::UnreadBody;
 
-use crate::places::Place;
+use crate::slots::ClientSlot;
 
 /// Each request carries this value in its extensions. The default value is for requests that did not arrive through a
 /// client port.
@@ -13,12 +13,12 @@ use crate::places::Place;
 pub struct Connection {
     /// Set when a response leaves its request's body unread.
     pub unread_body: UnreadBody,
-    place: Option<Arc<Place>>,
+    slot: Option<Arc<ClientSlot>>,
 }
 
 impl Connection {
-    pub(crate) fn new(unread_body: UnreadBody, place: Arc<Place>) -> Self {
-        Self { unread_body, place: Some(place) }
+    pub(crate) fn new(unread_body: UnreadBody, slot: Arc<ClientSlot>) -> Self {
+        Self { unread_body, slot: Some(slot) }
     }
 
     /// Call this when a request on this connection was authenticated. From then on, the server does not close this
@@ -28,6 +28,6 @@ impl Connection {
     /// Returns false if no such connection is left for this `account`. An administrator has none.
     #[must_use]
     pub fn authenticated(&self, account: Option<&str>) -> bool {
-        self.place.as_ref().is_none_or(|place| place.keep(account))
+        self.slot.as_ref().is_none_or(|slot| slot.keep(account))
     }
 }

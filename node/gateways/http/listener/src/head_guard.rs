@@ -18,7 +18,7 @@ use meridian_http_framing::Framing;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use crate::places::Place;
+use crate::slots::ClientSlot;
 
 /// Passed to hyper after a violation. These bytes make hyper refuse the request, because no header name may contain
 /// NUL.
@@ -34,16 +34,16 @@ pub(crate) struct HeadGuard<S> {
     /// hyper detects whether the connection uses HTTP/1 or HTTP/2.
     first_head: Option<Pin<Box<Sleep>>>,
     write_stall: Stall,
-    /// The connection's slot in the pool that limits unauthenticated connections (see `places`). The bytes of an
+    /// The connection's slot in the pool that limits unauthenticated connections (see `slots`). The bytes of an
     /// incomplete request head count against the pool's byte limit.
-    place: Arc<Place>,
+    slot: Arc<ClientSlot>,
     held: usize,
 }
 
 impl<S> HeadGuard<S> {
-    pub fn new(stream: S, place: Arc<Place>, first_head_timeout: Duration, write_stall_timeout: Duration) -> Self {
+    pub fn new(stream: S, slot: Arc<ClientSlot>, first_head_timeout: Duration, write_stall_timeout: Duration) -> Self {
         Self {
-            place,
+            slot,
             held: 0,
             stream,
             framing: Framing::new(),
@@ -75,7 +75,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadGuard<S> {
         if unfinished != this.held {
             this.held = unfinished;
             // The result can be ignored: if the pool has evicted this connection, the listener closes it.
-            this.place.hold(unfinished);
+            this.slot.hold(unfinished);
         }
         if this.framing.heads() > 0 {
             this.first_head = None;
@@ -164,15 +164,15 @@ impl Stall {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::places::Places;
+    use crate::slots::ClientSlots;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const LONG: Duration = Duration::from_secs(3600);
     const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
     fn guard<S>(stream: S, first_head_timeout: Duration, write_stall_timeout: Duration) -> HeadGuard<S> {
-        let (place, _) = Places::of_requests().enter().unwrap();
-        HeadGuard::new(stream, Arc::new(place), first_head_timeout, write_stall_timeout)
+        let (slot, _) = ClientSlots::of_requests().enter().unwrap();
+        HeadGuard::new(stream, Arc::new(slot), first_head_timeout, write_stall_timeout)
     }
 
     async fn through(bytes: &[u8], read_size: usize) -> Vec<u8> {

@@ -36,9 +36,9 @@ use crate::connection::Connection;
 use crate::counts::{ListenerCounts, Open, add_one};
 use crate::head_guard::HeadGuard;
 use crate::peer::{Peer, TlsVersion};
-use crate::places::{Place, PlaceLimits, Places};
 use crate::proxies::TrustedProxies;
 use crate::requests::{Entry, RequestBody};
+use crate::slots::{ClientSlot, ClientSlots, SlotLimits};
 use crate::tls::ClientTls;
 
 /// The pause after a failed accept (out of descriptors), to avoid a busy loop.
@@ -124,7 +124,7 @@ pub struct Listener {
 struct Shared<H> {
     listener: Listener,
     handler: H,
-    handshakes: Arc<Places>,
+    handshakes: Arc<ClientSlots>,
     stopping: watch::Receiver<bool>,
 }
 
@@ -140,10 +140,11 @@ impl Listener {
     {
         let (name, shutdown_timeout, counts) = (self.name, self.limits.shutdown_timeout, Arc::clone(&self.counts));
         let max = self.limits.connections_max;
-        let connections = Places::new(PlaceLimits { max, bytes_max: HEADS_SIZE_MAX, reserved: max / RESERVED_PART });
+        let connections =
+            ClientSlots::new(SlotLimits { max, bytes_max: HEADS_SIZE_MAX, reserved: max / RESERVED_PART });
         // With a limit of zero, no TLS client could connect.
         let handshakes_max = self.limits.handshakes_max.max(1);
-        let handshakes = Places::new(PlaceLimits { max: handshakes_max, bytes_max: 0, reserved: 0 });
+        let handshakes = ClientSlots::new(SlotLimits { max: handshakes_max, bytes_max: 0, reserved: 0 });
         let (stop, stopping) = watch::channel(false);
         let (tls, refusal) = (self.tls.is_some(), self.refusal);
         let shared = Arc::new(Shared { listener: self, handler, handshakes, stopping });
@@ -160,14 +161,14 @@ impl Listener {
             };
             match accepted {
                 Ok((mut stream, address)) => match connections.enter() {
-                    Some((place, eviction)) => {
+                    Some((slot, eviction)) => {
                         let (shared, watcher) = (Arc::clone(&shared), graceful.watcher());
                         let open = Open::new(Arc::clone(&counts));
                         tasks.spawn(contain_panics(async move {
                             let counts = Arc::clone(&shared.listener.counts);
                             tokio::select! {
                                 biased;
-                                () = shared.connection(stream, address, Arc::new(place), watcher) => {}
+                                () = shared.connection(stream, address, Arc::new(slot), watcher) => {}
                                 () = eviction.evicted() => add_one(&counts.connections_evicted),
                             }
                             drop(open);
@@ -209,7 +210,7 @@ where
         self: Arc<Self>,
         mut stream: TcpStream,
         mut address: SocketAddr,
-        place: Arc<Place>,
+        slot: Arc<ClientSlot>,
         watcher: Watcher,
     ) {
         if let Err(failure) = stream.limit_unsent(UNSENT_BYTES) {
@@ -229,10 +230,10 @@ where
             }
         }
         let Some(tls) = self.listener.tls.clone() else {
-            return self.serve_http(stream, Peer { address, tls: None }, place, watcher).await;
+            return self.serve_http(stream, Peer { address, tls: None }, slot, watcher).await;
         };
         if let Some((stream, version)) = self.handshake(stream, &tls).await {
-            self.serve_http(stream, Peer { address, tls: Some(version) }, place, watcher).await;
+            self.serve_http(stream, Peer { address, tls: Some(version) }, slot, watcher).await;
         }
     }
 
@@ -287,13 +288,13 @@ where
         self: &Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         peer: Peer,
-        place: Arc<Place>,
+        slot: Arc<ClientSlot>,
         watcher: Watcher,
     ) {
         let limits = &self.listener.limits;
-        let connection = Connection::new(UnreadBody::default(), Arc::clone(&place));
+        let connection = Connection::new(UnreadBody::default(), Arc::clone(&slot));
         let stream = Linger::new(stream, connection.unread_body.clone());
-        let stream = HeadGuard::new(stream, place, limits.header_timeout, limits.write_stall_timeout);
+        let stream = HeadGuard::new(stream, slot, limits.header_timeout, limits.write_stall_timeout);
         let shared = Arc::clone(self);
         let service = service_fn(move |mut request: Request<Incoming>| {
             name_host(&mut request);

@@ -329,7 +329,7 @@ mod tests {
             let name = ServerName::try_from(name.to_owned()).unwrap();
             identities.iter().position(|identity| is_for(identity, &name))
         };
-        for (name, place) in [
+        for (name, position) in [
             ("localhost", Some(0)),
             ("s3.a.test", Some(1)),
             ("photos.s3.a.test", Some(1)),
@@ -339,7 +339,7 @@ mod tests {
             ("127.0.0.1", Some(2)),
             ("c.test", None),
         ] {
-            assert_eq!(chosen(name), place, "{name}");
+            assert_eq!(chosen(name), position, "{name}");
         }
         let files = Files::new();
         let too_many = ClientTls::open(files.identity(), vec![files.identity(); IDENTITIES_MAX]);

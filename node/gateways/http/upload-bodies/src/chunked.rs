@@ -126,7 +126,7 @@ impl ChunkFrames {
             trailers.push((name.to_ascii_lowercase(), value.trim_matches([' ', '\t']).to_owned()));
         }
         let signature = trailers.iter().position(|(name, _)| name == TRAILER_SIGNATURE);
-        let signature = signature.map(|place| trailers.remove(place).1);
+        let signature = signature.map(|position| trailers.remove(position).1);
         trailers.sort();
         // Verify the signature even if it is the only trailer. If a line break was altered, the other trailers may have
         // been parsed as part of the signature's value. Without the check, they would be dropped unnoticed.

@@ -98,7 +98,7 @@ impl BlobState {
                 Unverified::UsersUnavailable(reason) => NotAllowed::UsersUnavailable(reason),
             }
         })?;
-        Caller::take_place(parts, &access_key)?;
+        Caller::take_permit(parts, &access_key)?;
         Ok(authority)
     }
 

@@ -242,7 +242,7 @@ fn own_statements(
 fn statements(policy: &str, applied: Vec<meridian_policy::AppliedStatement>) -> Vec<AccessStatement> {
     let statement = |one: meridian_policy::AppliedStatement| AccessStatement {
         policy: policy.to_owned(),
-        statement: one.id.unwrap_or_else(|| format!("statement {}", one.place)),
+        statement: one.id.unwrap_or_else(|| format!("statement {}", one.position)),
         effect: if one.effect == Effect::Allow { "allow" } else { "deny" }.to_owned(),
     };
     applied.into_iter().map(statement).collect()

@@ -99,7 +99,7 @@ impl Authentication {
         let chunks = chunks.map_err(|failure| refused(&failure, parts))?;
         let token = session_token(&parts.headers, &parts.uri);
         let principal = holder.principal(&*self.credentials, access_key, token.as_deref()).await?;
-        if !context.take_place(&self.keys, access_key, &principal) {
+        if !context.take_permit(&self.keys, access_key, &principal) {
             return Err(key_is_busy());
         }
         match matches!(parts.method, http::Method::GET | http::Method::HEAD) {

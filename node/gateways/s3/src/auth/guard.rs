@@ -558,7 +558,7 @@ impl Guard {
             return Err(malformed_xml());
         }
         let mut denied = HashSet::new();
-        for (place, object) in delete.objects.iter().enumerate() {
+        for (position, object) in delete.objects.iter().enumerate() {
             let version = object.version_id.as_deref();
             let Some(rule) = rule_of(Operation::DeleteObject, version.is_some()) else { return Err(access_denied()) };
             let versioned = version.map(|version| with_version(keys, Some(version)));
@@ -567,7 +567,7 @@ impl Guard {
             let is_allowed = self.may_use_object(caller, rule, row, named, keys, access, false).await?
                 && (!names_etag || self.may_test_etag(caller, row, &object.key, keys, access).await?);
             if !is_allowed || !may_bypass(request, caller, row, &object.key, keys, access) {
-                denied.insert(place);
+                denied.insert(position);
             }
             // Policies and the list of keys can be long: let other tasks run in between.
             tokio::task::yield_now().await;

@@ -188,8 +188,8 @@ fn nearest_action(action: &str) -> Option<String> {
 /// The number of letters to insert, remove or replace to turn one text into the other (Levenshtein).
 fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (place, letter) in one.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], place + 1);
+    for (position, letter) in one.bytes().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], position + 1);
         for (column, wanted) in other.bytes().enumerate() {
             let replaced = diagonal + usize::from(letter != wanted);
             diagonal = row[column + 1];

@@ -119,7 +119,7 @@ impl ControlTags {
         })?;
         let token = session_token(&parts.headers, &parts.uri);
         let principal = holder.principal(&*self.credentials, claim.access_key(), token.as_deref()).await?;
-        if !context.take_place(&self.keys, claim.access_key(), &principal) {
+        if !context.take_permit(&self.keys, claim.access_key(), &principal) {
             return Err(key_is_busy());
         }
         context.set_operation(operation.name());

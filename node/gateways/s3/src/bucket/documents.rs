@@ -263,7 +263,7 @@ pub(crate) fn check_tag_texts(tags: &[(String, String)], count_max: usize) -> S3
     if tags.len() > count_max {
         return invalid(&format!("There can be at most {count_max} tags"));
     }
-    for (place, (name, value)) in tags.iter().enumerate() {
+    for (position, (name, value)) in tags.iter().enumerate() {
         if name.is_empty() || name.chars().count() > TAG_NAME_LENGTH_MAX || !name.chars().all(is_tag_char) {
             return invalid("The TagKey you have provided is invalid");
         }
@@ -273,7 +273,7 @@ pub(crate) fn check_tag_texts(tags: &[(String, String)], count_max: usize) -> S3
         if name.starts_with("aws:") {
             return invalid("System tags cannot be added/updated by requester");
         }
-        if tags[..place].iter().any(|(other, _)| other == name) {
+        if tags[..position].iter().any(|(other, _)| other == name) {
             return invalid("Cannot provide multiple Tags with the same key");
         }
     }

@@ -43,14 +43,14 @@ pub(super) struct Versions {
     pub known: BTreeMap<u32, Version>,
     /// The name of the register that stores each version. The default version may have no register, because its
     /// document is also in the row's profile.
-    places: BTreeMap<u32, String>,
+    slots: BTreeMap<u32, String>,
 }
 
 impl Versions {
     /// The only version of a built-in policy.
     pub fn single(document: &str, created_unix_ms: u64) -> Self {
         let version = Version { document: document.to_owned(), created_unix_ms };
-        Self { default: 1, last: 1, known: [(1, version)].into(), places: BTreeMap::new() }
+        Self { default: 1, last: 1, known: [(1, version)].into(), slots: BTreeMap::new() }
     }
 
     pub fn of(row: &UserRow) -> Self {
@@ -61,13 +61,13 @@ impl Versions {
         let (Ok(default), Ok(last)) = (default.parse(), last.parse()) else { return found };
         (found.default, found.last) = (default, last);
         found.known.clear();
-        for (place, register) in &row.policies {
-            let text = register.value.as_deref().filter(|_| place != DEFAULT);
+        for (slot, register) in &row.policies {
+            let text = register.value.as_deref().filter(|_| slot != DEFAULT);
             let Some((number, document)) = text.and_then(|text| text.split_once(' ')) else { continue };
             let Ok(number) = number.parse() else { continue };
             let created_unix_ms = register.changed.timestamp.unix_ms();
             found.known.insert(number, Version { document: document.to_owned(), created_unix_ms });
-            found.places.insert(number, place.clone());
+            found.slots.insert(number, slot.clone());
         }
         let in_force = found.known.entry(default);
         let created_unix_ms = row.profile.created_unix_ms;
@@ -76,9 +76,9 @@ impl Versions {
     }
 
     /// Returns the name of an unused register, for a new version.
-    fn free_place(&self) -> Option<String> {
-        let mut places = (0..VERSIONS_MAX).map(|place| place.to_string());
-        places.find(|place| !self.places.values().any(|taken| taken == place))
+    fn free_slot(&self) -> Option<String> {
+        let mut slots = (0..VERSIONS_MAX).map(|slot| slot.to_string());
+        slots.find(|slot| !self.slots.values().any(|taken| taken == slot))
     }
 
     fn named(&self, id: &str) -> Option<(u32, &Version)> {
@@ -133,9 +133,8 @@ impl Call<'_> {
         }
         self.keep_default(&row, &mut versions).await?;
         let number = versions.last + 1;
-        let place =
-            versions.free_place().ok_or_else(|| IamError::limit("A managed policy has no room for versions."))?;
-        self.set(&row, &place, Some(format!("{number} {document}"))).await?;
+        let slot = versions.free_slot().ok_or_else(|| IamError::limit("A managed policy has no room for versions."))?;
+        self.set(&row, &slot, Some(format!("{number} {document}"))).await?;
         let is_default = self.form.text("SetAsDefault") == Some("true");
         let default = if is_default { number } else { versions.default };
         if is_default {
@@ -171,8 +170,8 @@ impl Call<'_> {
         if number == versions.default {
             return Err(IamError::conflict("Cannot delete the default version of a policy."));
         }
-        match versions.places.get(&number) {
-            Some(place) => self.set(&row, place, None).await.map(|()| String::new()),
+        match versions.slots.get(&number) {
+            Some(slot) => self.set(&row, slot, None).await.map(|()| String::new()),
             // This is not expected: only the default version can be without a register, and a request to delete the
             // default version was refused above.
             None => Err(no_such_policy(id)),
@@ -182,12 +181,12 @@ impl Call<'_> {
     /// Copies the version in force to a register of its own, so that another version can become the default.
     async fn keep_default(&self, row: &UserRow, versions: &mut Versions) -> Result<(), IamError> {
         let number = versions.default;
-        if versions.places.contains_key(&number) {
+        if versions.slots.contains_key(&number) {
             return Ok(());
         }
-        let (Some(place), Some(version)) = (versions.free_place(), versions.known.get(&number)) else { return Ok(()) };
-        self.set(row, &place, Some(format!("{number} {}", version.document))).await?;
-        versions.places.insert(number, place);
+        let (Some(slot), Some(version)) = (versions.free_slot(), versions.known.get(&number)) else { return Ok(()) };
+        self.set(row, &slot, Some(format!("{number} {}", version.document))).await?;
+        versions.slots.insert(number, slot);
         Ok(())
     }
 
@@ -196,9 +195,9 @@ impl Call<'_> {
         self.change(row, UserChange::Profile(profile)).await
     }
 
-    async fn set(&self, row: &UserRow, place: &str, text: Option<String>) -> Result<(), IamError> {
+    async fn set(&self, row: &UserRow, slot: &str, text: Option<String>) -> Result<(), IamError> {
         debug_assert_eq!(row.profile.kind, MemberKind::Policy, "only the row of a managed policy has versions");
-        self.change(row, UserChange::Policy { name: place.to_owned(), document: text }).await
+        self.change(row, UserChange::Policy { name: slot.to_owned(), document: text }).await
     }
 }
 

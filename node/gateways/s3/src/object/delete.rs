@@ -70,9 +70,9 @@ impl ObjectGateway {
         let quiet = input.delete.quiet == Some(true);
         let bypass_governance = input.bypass_governance_retention == Some(true);
         let context = context_of(&extensions).map(AsRef::as_ref);
-        let allowed = |(place, object)| {
+        let allowed = |(position, object)| {
             let (named, item) = parse(object, bypass_governance, &row.settings);
-            let denied = context.is_some_and(|context| context.granted.is_denied(place));
+            let denied = context.is_some_and(|context| context.granted.is_denied(position));
             (named, if denied { Err(access_denied()) } else { item })
         };
         let parsed: Vec<(Named, S3Result<DeleteItem>)> =

@@ -101,7 +101,7 @@ impl Forms {
         let key = key_of(&mut form)?;
         let objects = &gateway.objects;
         if let Some((access_key, principal)) = signer(&form.fields, &*self.credentials, self.signature_v2).await? {
-            if !context.take_place(&self.keys, access_key, &principal) {
+            if !context.take_permit(&self.keys, access_key, &principal) {
                 return Err(key_is_busy());
             }
             check_own_headers(&form, &parts.headers)?;

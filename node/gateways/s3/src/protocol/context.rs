@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http::Extensions;
 use meridian_events::AuditEntry;
-use meridian_http_listener::{Connection, KeyLimits, KeyPermit, Peer, Place};
+use meridian_http_listener::{ClientSlot, Connection, KeyLimits, KeyPermit, Peer};
 use meridian_object::{Attributes, BucketRow, RequestTrace};
 use meridian_types::{DatacenterId, TraceParent};
 use meridian_upload_bodies::{ChunkedError, Trailers};
@@ -147,35 +147,35 @@ impl RequestContext {
     }
 
     /// The request's slot in the concurrency limit of its access key, once its signature was verified.
-    pub fn place(&self) -> Option<&Arc<KeyPermit>> {
-        self.slots.place.get()
+    pub fn key_permit(&self) -> Option<&Arc<KeyPermit>> {
+        self.slots.permit.get()
     }
 
     /// Acquires a slot in the concurrency limit of an access key, after the request's signature was verified. Returns
     /// false if the access key has no free slot, or if the port's remaining connection slots are reserved for
     /// administrators.
-    pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, principal: &Principal) -> bool {
+    pub fn take_permit(&self, limits: &Arc<KeyLimits>, access_key: &str, principal: &Principal) -> bool {
         let account = (!principal.is_admin()).then(|| principal.owner());
         if !self.connection.authenticated(account) {
             return false;
         }
         let Some(permit) = limits.acquire(access_key, account) else { return false };
-        let _ = self.slots.place.set(Arc::new(permit));
-        if let Some(place) = self.slots.unauthenticated.get() {
-            place.leave();
+        let _ = self.slots.permit.set(Arc::new(permit));
+        if let Some(slot) = self.slots.unauthenticated.get() {
+            slot.leave();
         }
         true
     }
 
     /// Stores the request's slot in the concurrency limit for requests that are not authenticated yet.
-    pub fn set_unauthenticated(&self, place: Place) {
-        let _ = self.slots.unauthenticated.set(place);
+    pub fn set_unauthenticated(&self, slot: ClientSlot) {
+        let _ = self.slots.unauthenticated.set(slot);
     }
 
     /// Records how many bytes of an unauthenticated body are in memory. Returns false if there is no room for these
     /// bytes.
     pub fn hold(&self, bytes: usize) -> bool {
-        self.slots.unauthenticated.get().is_some_and(|place| place.hold(bytes))
+        self.slots.unauthenticated.get().is_some_and(|slot| slot.hold(bytes))
     }
 }
 
@@ -270,8 +270,8 @@ impl Granted {
     }
 
     /// Whether the key at this position of a DeleteObjects may not be deleted.
-    pub fn is_denied(&self, place: usize) -> bool {
-        self.denied.get().is_some_and(|denied| denied.contains(&place))
+    pub fn is_denied(&self, position: usize) -> bool {
+        self.denied.get().is_some_and(|denied| denied.contains(&position))
     }
 
     pub fn set_denied(&self, places: HashSet<usize>) {
@@ -405,9 +405,9 @@ impl Outcome {
 #[derive(Debug, Default)]
 struct Slots {
     /// The request's slot in the concurrency limit of the access key that signed it.
-    place: OnceLock<Arc<KeyPermit>>,
+    permit: OnceLock<Arc<KeyPermit>>,
     /// The request's slot in the concurrency limit for requests that are not authenticated yet, if it has such a slot.
-    unauthenticated: OnceLock<Place>,
+    unauthenticated: OnceLock<ClientSlot>,
 }
 
 /// The context that `server::respond` attached to the request.

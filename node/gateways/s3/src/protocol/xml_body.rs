@@ -319,7 +319,7 @@ mod tests {
             read.err().unwrap().code().as_str().to_owned()
         };
         assert_eq!(read().await, "SlowDown", "a request without a slot must be refused");
-        let (place, _eviction) = meridian_http_listener::Places::of_requests().enter().unwrap();
+        let (place, _eviction) = meridian_http_listener::ClientSlots::of_requests().enter().unwrap();
         context.set_unauthenticated(place);
         assert_eq!(read().await, "RequestTimeout");
     }

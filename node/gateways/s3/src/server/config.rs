@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_events::Audit;
-use meridian_http_listener::{AccessLog, ClientTls, KeyLimits, ListenerCounts, Places, TrustedProxies};
+use meridian_http_listener::{AccessLog, ClientSlots, ClientTls, KeyLimits, ListenerCounts, TrustedProxies};
 use meridian_traces::Tracer;
 
 use crate::auth::credentials::CredentialsProvider;
@@ -44,7 +44,7 @@ pub struct S3Config {
     /// The limit of simultaneous requests of one access key.
     pub key_limits: Arc<KeyLimits>,
     /// The limits for requests that are not authenticated yet.
-    pub unauthenticated: Arc<Places>,
+    pub unauthenticated: Arc<ClientSlots>,
     /// How long the lines of a bucket's access log are buffered before they are written.
     pub bucket_logs_interval: Duration,
     /// Records the spans of sampled requests.
@@ -78,7 +78,7 @@ impl S3Config {
             door: ForwardedRequests::default(),
             access: None,
             key_limits: Arc::default(),
-            unauthenticated: Places::of_requests(),
+            unauthenticated: ClientSlots::of_requests(),
             bucket_logs_interval: BUCKET_LOGS_INTERVAL,
             tracer: Tracer::default(),
             proxies: None,

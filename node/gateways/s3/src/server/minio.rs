@@ -176,7 +176,7 @@ impl Listener {
     async fn check(&self) -> S3Result<()> {
         let (api, Parts { uri, headers, .. }, context) = (&self.slot.0, &self.parts, &self.context);
         let (access_key, token) =
-            (context.place().ok_or_else(access_denied)?.access_key(), session_token(headers, uri));
+            (context.key_permit().ok_or_else(access_denied)?.access_key(), session_token(headers, uri));
         let holder = KeyHolder::of(&*api.credentials, access_key).await?;
         let principal = holder.principal(&*api.credentials, access_key, token.as_deref()).await?;
         let request = PolicyRequest::new(Operation::ListObjects, uri, headers, context, api.guard.now_unix_ms());

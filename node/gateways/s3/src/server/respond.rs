@@ -21,7 +21,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
-use meridian_http_listener::{AccessNote, Connection, Peer, Places, RequestBody, RequestIds};
+use meridian_http_listener::{AccessNote, ClientSlots, Connection, Peer, RequestBody, RequestIds};
 use meridian_object::{AFTER_HEADER, Ack, AckTurn, Objects, RequestTrace, WRITTEN_HEADER};
 use meridian_traces::{Instrument, Span, Traced, Tracer};
 use meridian_types::{DatacenterId, TraceParent};
@@ -76,7 +76,7 @@ pub(crate) struct Responder {
     pub ids: RequestIds,
     /// Limits the number of concurrent requests whose sender is not authenticated yet. Each such request holds one
     /// slot.
-    pub unauthenticated: Arc<Places>,
+    pub unauthenticated: Arc<ClientSlots>,
     /// If copying an object or completing an upload takes longer than this, the response head is sent early.
     pub keep_alive_interval: Duration,
     pub observer: Option<Arc<dyn RequestObserver>>,
@@ -135,7 +135,7 @@ impl Responder {
         let requested = requested_ack(self.objects(), &method, request.headers());
         let span = self.begin_span(request.headers(), &method, context);
         let trace = RequestTrace::below(requested.as_ref().map_or(Ack::Local, AckTurn::ack), span.parent());
-        let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_places() } else { trace };
+        let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_positions() } else { trace };
         context.set_trace(trace.clone());
         // Only a limited number of writes may wait for other datacenters at a time. `_turn` holds this write's slot
         // until the response is ready.
@@ -174,9 +174,9 @@ impl Responder {
             response.headers_mut().insert(TRACEPARENT_HEADER, parent);
         }
         end_span(&span, context, response.status());
-        if let Some(places) = trace.places() {
-            let places = HeaderValue::from_str(&places.to_string()).expect("places are digits and separators");
-            response.headers_mut().insert(WRITTEN_HEADER, places);
+        if let Some(positions) = trace.positions() {
+            let positions = HeaderValue::from_str(&positions.to_string()).expect("positions are digits and separators");
+            response.headers_mut().insert(WRITTEN_HEADER, positions);
         }
         if method != Method::OPTIONS {
             self.add_cross_origin(cross_origin, context, response.headers_mut());
@@ -268,8 +268,8 @@ impl Responder {
         context: &Arc<RequestContext>,
     ) -> S3Result<Response<Body>> {
         let refused = || slow_down("Please reduce your request rate: too many unsigned requests are running.");
-        let (place, eviction) = self.unauthenticated.enter().ok_or_else(refused)?;
-        context.set_unauthenticated(place);
+        let (slot, eviction) = self.unauthenticated.enter().ok_or_else(refused)?;
+        context.set_unauthenticated(slot);
         tokio::select! {
             biased;
             outcome = self.run(request, context) => outcome,
@@ -463,8 +463,8 @@ impl Responder {
     /// the fields of the log line.
     pub(crate) fn note_of(&self, context: &RequestContext, response: &mut Response<Body>) -> AccessNote {
         let error_code = response.extensions_mut().remove::<ErrorCode>().map(|ErrorCode(code)| code);
-        let place = context.place();
-        let held = place.map(|place| Arc::clone(place) as Arc<dyn Any + Send + Sync>);
+        let permit = context.key_permit();
+        let held = permit.map(|permit| Arc::clone(permit) as Arc<dyn Any + Send + Sync>);
         if !self.has_access_log {
             return AccessNote { error_code, held, ..AccessNote::default() };
         }
@@ -473,7 +473,7 @@ impl Responder {
         AccessNote {
             request_id: id.to_owned(),
             operation: Some(context.operation()).filter(|operation| *operation != "-"),
-            access_key: place.map(|place| place.access_key().to_owned()),
+            access_key: permit.map(|permit| permit.access_key().to_owned()),
             bucket: context.target.bucket().map(str::to_owned),
             key: Some(context.target.key().to_owned()).filter(|key| !key.is_empty()),
             error_code,

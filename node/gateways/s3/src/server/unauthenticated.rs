@@ -3,7 +3,7 @@
 //! Most requests have a signature in the request head. The server verifies this signature before it waits for the body.
 //! That is not possible for anonymous requests, which have no signature. It is also not possible for browser forms and
 //! for calls to IAM, STS and S3 Control, because their signature is in the body or covers the body. Each of these
-//! requests acquires one of a limited number of slots (`Places`). The slots also limit the memory for the request
+//! requests acquires one of a limited number of slots (`ClientSlots`). The slots also limit the memory for the request
 //! bodies. When all slots are in use, a new request takes the slot of the oldest request.
 //!
 //! Invariant: the server waits for the body of such a request only if the request has a slot.

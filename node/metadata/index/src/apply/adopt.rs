@@ -229,74 +229,76 @@ fn begin_log_behind(apply: &mut Apply<'_, '_>, log: &CopiedLog) {
 /// Decodes a row, and checks that it is valid for this raft group. The row comes from another datacenter, so it is
 /// not trusted.
 fn copied(apply: &Apply<'_, '_>, row: &CopiedRow) -> Result<Copied, String> {
-    let CopiedRow { key: place, value } = row;
-    let misplaced = || format!("an invalid row with the key {}", hex::encode(&place[..place.len().min(40)]));
-    let prefix = place.get(..1).ok_or_else(misplaced)?;
+    let CopiedRow { key: row_key, value } = row;
+    let misplaced = || format!("an invalid row with the key {}", hex::encode(&row_key[..row_key.len().min(40)]));
+    let prefix = row_key.get(..1).ok_or_else(misplaced)?;
     if !copied_prefixes(apply.machine.partition.is_catalog()).any(|known| known == prefix) {
         return Err(format!("{} does not belong to partition {}", misplaced(), apply.machine.partition));
     }
     match prefix {
         keys::OBJECTS | keys::TOMBSTONES => {
-            let object_row = keys::object_of_tombstone(place);
+            let object_row = keys::object_of_tombstone(row_key);
             let (bucket, key) = keys::parse_object_name(&object_row).ok_or_else(misplaced)?;
             let row: ObjectVersion = decoded(value)?;
             let is_there = keys::object_row(bucket, &key, row.version) == object_row;
             is_there.then(|| Copied::Version { bucket, key, row: Box::new(row) }).ok_or_else(misplaced)
         }
         keys::RECLAIM => {
-            let (superseding, bucket, key) = keys::parse_reclaim(place).ok_or_else(misplaced)?;
+            let (superseding, bucket, key) = keys::parse_reclaim(row_key).ok_or_else(misplaced)?;
             match decoded(value)? {
                 ReclaimRow::Version(row) => {
-                    let is_there = keys::reclaim_version(superseding, bucket, &key, row.stamp) == place[..];
+                    let is_there = keys::reclaim_version(superseding, bucket, &key, row.stamp) == row_key[..];
                     let copied = Copied::Superseded { bucket, key, superseding, row: Box::new(row) };
                     is_there.then_some(copied).ok_or_else(misplaced)
                 }
                 ReclaimRow::Part { .. } => Err("parts of uploads can't be copied".to_owned()),
             }
         }
-        keys::CHANGES | keys::RETIRED => CopiedHistory::parse(place, value).map(Copied::History).ok_or_else(misplaced),
+        keys::CHANGES | keys::RETIRED => {
+            CopiedHistory::parse(row_key, value).map(Copied::History).ok_or_else(misplaced)
+        }
         keys::CONFLICTS => {
-            let (bucket, key) = keys::parse_conflict(place).ok_or_else(misplaced)?;
+            let (bucket, key) = keys::parse_conflict(row_key).ok_or_else(misplaced)?;
             Ok(Copied::Conflict { bucket, key, row: decoded(value)? })
         }
         keys::WRITE_FREEZES => {
-            let bucket = keys::parse_write_freeze(place).ok_or_else(misplaced)?;
+            let bucket = keys::parse_write_freeze(row_key).ok_or_else(misplaced)?;
             Ok(Copied::WriteFreeze { bucket, row: decoded(value)? })
         }
         keys::MOVED => {
-            let (bucket, key, version) = keys::parse_moved(place).ok_or_else(misplaced)?;
+            let (bucket, key, version) = keys::parse_moved(row_key).ok_or_else(misplaced)?;
             Ok(Copied::Moved { bucket, key, version, row: decoded(value)? })
         }
         keys::RENAMES => {
-            let (stamp, row): (_, RenameRow) = (keys::parse_rename(place).ok_or_else(misplaced)?, decoded(value)?);
+            let (stamp, row): (_, RenameRow) = (keys::parse_rename(row_key).ok_or_else(misplaced)?, decoded(value)?);
             are_valid(&row.old_names, stamp).then_some(Copied::Rename { stamp, row }).ok_or_else(misplaced)
         }
         keys::BUCKETS => {
             let stored: StoredBucket = decoded(value)?;
-            let is_there = keys::bucket(&stored.row.name) == place[..];
+            let is_there = keys::bucket(&stored.row.name) == row_key[..];
             (stored.row.is_valid() && is_there).then(|| Copied::Bucket(Box::new(stored))).ok_or_else(misplaced)
         }
         keys::BUCKET_NAMES => {
-            keys::parse_bucket_name(place).map(|_| Copied::BucketName(place.clone())).ok_or_else(misplaced)
+            keys::parse_bucket_name(row_key).map(|_| Copied::BucketName(row_key.clone())).ok_or_else(misplaced)
         }
         keys::HOLDS => {
             let row: HoldRow = decoded(value)?;
             row.is_valid().then(|| Copied::Hold(Box::new(row))).ok_or_else(misplaced)
         }
         _ => {
-            let row = TableRow::decode(place, value).map_err(|error| error.to_string())?;
+            let row = TableRow::decode(row_key, value).map_err(|error| error.to_string())?;
             row.is_valid().then_some(Copied::Table(row)).ok_or_else(misplaced)
         }
     }
 }
 
 /// Gives the local copies of a version the annotations that it had when it was superseded at the source. Their log
-/// entries may never arrive, and a lock can bring the version back. `place` is its key in the reclaim queue.
+/// entries may never arrive, and a lock can bring the version back. `row_key` is its key in the reclaim queue.
 fn join_superseded(
     apply: &mut Apply<'_, '_>,
     bucket: BucketId,
     key: &ObjectKey,
-    place: &[u8],
+    row_key: &[u8],
     copied: &ObjectVersion,
 ) -> Result<(), MachineError> {
     if copied.body().is_none_or(|body| body.annotations.is_none()) {
@@ -307,14 +309,14 @@ fn join_superseded(
     {
         apply.place(bucket, key, *joined, Some(live))?;
     }
-    if let Some(ReclaimRow::Version(mut queued)) = read(apply.view, place)?
+    if let Some(ReclaimRow::Version(mut queued)) = read(apply.view, row_key)?
         && let Merge::Joined(_) = merge(Some(&queued), copied)
         && let VersionKind::Object(body) = &mut queued.kind
         && let Some(new) = copied.body().and_then(|body| body.annotations.as_deref())
     {
         body.annotations.get_or_insert_default().join(new);
         body.adopt_sealed_key();
-        apply.view.put(place.to_vec(), ReclaimRow::Version(queued).to_record());
+        apply.view.put(row_key.to_vec(), ReclaimRow::Version(queued).to_record());
     }
     Ok(())
 }
@@ -348,11 +350,11 @@ fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), Machine
             // the superseding write is stamped at or below that time, the version is already in the local reclaim
             // queue, or was already reclaimed here. In that case, skip the row.
             let is_due = superseding.timestamp > partition::stable(apply.view)?.data;
-            let place = keys::reclaim_version(superseding, bucket, &key, row.stamp);
+            let row_key = keys::reclaim_version(superseding, bucket, &key, row.stamp);
             apply.mark_guarded(bucket, &row)?;
-            join_superseded(apply, bucket, &key, &place, &row)?;
+            join_superseded(apply, bucket, &key, &row_key, &row)?;
             apply.merge_copied_list((bucket, &key), &row)?;
-            if !is_due || apply.view.get(&place)?.is_some() {
+            if !is_due || apply.view.get(&row_key)?.is_some() {
                 return Ok(());
             }
             // The stored row may not have seen its lock, so it competes as its log entry would.
@@ -362,7 +364,7 @@ fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), Machine
             {
                 return apply.place(bucket, &key, *row, Some(live));
             }
-            apply.view.put(place, ReclaimRow::Version(*row).to_record());
+            apply.view.put(row_key, ReclaimRow::Version(*row).to_record());
             Ok(())
         }
         Copied::History(row) => apply.merge_copied_history(row),
@@ -377,8 +379,8 @@ fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), Machine
         }
         Copied::WriteFreeze { bucket, row } => write_freezes::merge_write_freeze(apply, bucket, &row),
         Copied::Bucket(stored) => buckets::place_bucket(apply, *stored),
-        Copied::BucketName(place) => {
-            apply.view.put(place.to_vec(), Vec::new());
+        Copied::BucketName(row_key) => {
+            apply.view.put(row_key.to_vec(), Vec::new());
             Ok(())
         }
         Copied::Table(row) => Ok(row.place(apply.view)?),

@@ -125,12 +125,12 @@ fn next_bucket_id(apply: &Apply<'_, '_>, name: &BucketName) -> Result<BucketId, 
 }
 
 fn setting_stamp(apply: &Apply<'_, '_>, stamp: Stamp) -> SettingStamp {
-    SettingStamp { stamp, origin: apply.next_place(), cursors: apply.state.cursors.clone() }
+    SettingStamp { stamp, origin: apply.next_position(), cursors: apply.state.cursors.clone() }
 }
 
 /// Stores a bucket row that was changed locally, and appends it to the log. The entry's stamp is `row.updated`.
 fn change_bucket(apply: &mut Apply<'_, '_>, row: BucketRow) -> Result<(), MachineError> {
-    let (stamp, origin, cursors) = (row.updated, apply.next_place(), apply.state.cursors.clone());
+    let (stamp, origin, cursors) = (row.updated, apply.next_position(), apply.state.cursors.clone());
     let mutation = Mutation::Bucket(row.into_stored());
     apply.append_log(stamp, mutation.encode());
     let Mutation::Bucket(row) = mutation else { unreachable!("made above") };

@@ -30,21 +30,21 @@ pub(super) fn correct(apply: &mut Apply<'_, '_>, corrections: Vec<Correction>) -
     let is_catalog = apply.machine.partition.is_catalog();
     let corrections = corrections.into_iter().filter(|correction| correction.row.is_of_catalog() == is_catalog);
     for Correction { row, settled } in corrections {
-        let place = row.row_key();
-        let value = match apply.view.get(&place)? {
-            None if place.starts_with(keys::OBJECTS) => apply.view.get(&keys::tombstone(&place))?,
+        let row_key = row.row_key();
+        let value = match apply.view.get(&row_key)? {
+            None if row_key.starts_with(keys::OBJECTS) => apply.view.get(&keys::tombstone(&row_key))?,
             value => value,
         };
-        let stored = Stored::read(&place, value.as_ref());
+        let stored = Stored::read(&row_key, value.as_ref());
         if is_catalog && stored == Stored::Damaged {
-            apply.view.delete(place.clone());
+            apply.view.delete(row_key.clone());
         }
         match row {
             ComparedRow::Version { bucket, key, version } => {
-                correct_version(apply, &place, bucket, &key, *version, stored, settled)?;
+                correct_version(apply, &row_key, bucket, &key, *version, stored, settled)?;
             }
             ComparedRow::Bucket(stored) => buckets::place_bucket(apply, *stored)?,
-            ComparedRow::Hold(row) if stored == Stored::Damaged => apply.view.put(place, row.to_record()),
+            ComparedRow::Hold(row) if stored == Stored::Damaged => apply.view.put(row_key, row.to_record()),
             ComparedRow::Hold(row) => holds::place_hold(apply, *row)?,
             ComparedRow::Table(row) => row.place(apply.view)?,
         }
@@ -54,7 +54,7 @@ pub(super) fn correct(apply: &mut Apply<'_, '_>, corrections: Vec<Correction>) -
 
 fn correct_version(
     apply: &mut Apply<'_, '_>,
-    place: &[u8],
+    row_key: &[u8],
     bucket: BucketId,
     key: &ObjectKey,
     mut right: ObjectVersion,
@@ -83,9 +83,9 @@ fn correct_version(
             // tombstones only while the count is above zero. A count that is too high therefore costs only a
             // look-up, but a count that is too low can make a write miss a tombstone.
             apply.state.tombstones += u64::from(may_leave_tombstone);
-            apply.view.delete(place.to_vec());
-            apply.view.delete(keys::tombstone(place));
-            apply.write_version(place, &right, None);
+            apply.view.delete(row_key.to_vec());
+            apply.view.delete(keys::tombstone(row_key));
+            apply.write_version(row_key, &right, None);
         }
         Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
             if let Merge::Joined(joined) = merge(Some(&right), &known) {
@@ -95,7 +95,7 @@ fn correct_version(
             }
             right.cursors.clone_from(&known.cursors);
             apply.state.tombstones += u64::from(may_leave_tombstone && known.kind != VersionKind::Tombstone);
-            apply.write_version(place, &right, Some(&known));
+            apply.write_version(row_key, &right, Some(&known));
         }
         Stored::Row(ComparedRow::Version { version: known, .. }) => {
             // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries the
@@ -110,9 +110,9 @@ fn correct_version(
         }
     }
     if may_leave_tombstone {
-        let left = versions::place_and_version(apply.view, place.to_vec())?;
-        if let Some((place, _)) = left.filter(|(_, version)| is_settled(version)) {
-            apply.view.delete(place);
+        let left = versions::position_and_version(apply.view, row_key.to_vec())?;
+        if let Some((row_key, _)) = left.filter(|(_, version)| is_settled(version)) {
+            apply.view.delete(row_key);
             apply.state.tombstones = apply.state.tombstones.saturating_sub(1);
         }
     }

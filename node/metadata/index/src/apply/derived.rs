@@ -13,7 +13,7 @@ use crate::apply::machine::MachineError;
 use crate::apply::objects::{self, New};
 use crate::apply::{Apply, fall_backs, moves, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
-use crate::ids::{IMPORTED_PLACES_END, VersionId};
+use crate::ids::{IMPORTED_POSITIONS_END, VersionId};
 use crate::keys;
 use crate::kv::KvRead;
 use crate::log::mutations::Mutation;
@@ -220,7 +220,7 @@ pub(super) fn restore_copied_name(
         apply.append_log(stamp, Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode());
         fall_backs::place_whole(apply, bucket, &key, row, Some(removal))?;
     } else {
-        let (origin, cursors, kind) = (apply.next_place(), apply.state.cursors.clone(), VersionKind::Tombstone);
+        let (origin, cursors, kind) = (apply.next_position(), apply.state.cursors.clone(), VersionKind::Tombstone);
         apply.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: after }.encode());
         let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
         apply.place(bucket, &key, tombstone, Some(removal))?;
@@ -275,7 +275,7 @@ pub(super) fn place_derived(
     }
     let replaced = existing.as_ref().filter(|_| row.version == VersionId::Null).map(|it| (it.stamp, it.order()));
     apply.place(bucket, key, row, existing)?;
-    // `place` has queued the replaced version under an old stamp, so its bytes could be deleted at once. A version
+    // `row_key` has queued the replaced version under an old stamp, so its bytes could be deleted at once. A version
     // with a mark is held back by the mark, and a fall-back looks for it under the stamp of its successor.
     let superseding = if mark.is_some() { position } else { logged };
     if let Some((replaced, order)) = replaced {
@@ -287,12 +287,12 @@ pub(super) fn place_derived(
     }
     let Some(chunks) = mark else { return Ok(()) };
     // A version is renamed a second time if its delete marker was removed, or if two datacenters rename it.
-    let place = keys::moved(bucket, key, position);
-    if let Some(known) = read::<MovedRow>(apply.view, &place)? {
+    let row_key = keys::moved(bucket, key, position);
+    if let Some(known) = read::<MovedRow>(apply.view, &row_key)? {
         if known.moved >= logged {
             return Ok(());
         }
-        apply.view.delete(keys::moved_at(known.moved, &place));
+        apply.view.delete(keys::moved_at(known.moved, &row_key));
     }
     moves::put_moved(apply, bucket, key, position, &MovedRow { moved: logged, chunks });
     Ok(())
@@ -320,10 +320,10 @@ pub(super) fn write_derived(
 pub(super) fn removal(apply: &Apply<'_, '_>, stamp: Stamp, after: Stamp, mode: VersionMode) -> ObjectVersion {
     // The row's stamp names no datacenter, so its cursors must show that it has seen this datacenter's own writes.
     let mut cursors = apply.state.cursors.clone();
-    cursors.advance(apply.datacenter(), apply.next_place());
+    cursors.advance(apply.datacenter(), apply.next_position());
     // The position after an imported version shows no time. An import that writes deletes back to its source
     // compares the time of the marker with that of the source's object.
-    let original = (mode == VersionMode::Suspended && after.timestamp == IMPORTED_PLACES_END).then(|| {
+    let original = (mode == VersionMode::Suspended && after.timestamp == IMPORTED_POSITIONS_END).then(|| {
         Box::new(Original { modified_ms: Some(stamp.timestamp.unix_ms()), version_id: None, restored_at: None })
     });
     let (stamp, version, kind) = match mode {
@@ -331,7 +331,7 @@ pub(super) fn removal(apply: &Apply<'_, '_>, stamp: Stamp, after: Stamp, mode: V
         VersionMode::Suspended => (after, VersionId::Null, VersionKind::DeleteMarker),
         VersionMode::Versioned | VersionMode::At(_) => (stamp, VersionId::Stamp(after), VersionKind::DeleteMarker),
     };
-    let origin = if version == VersionId::Null { OriginCursor::ZERO } else { apply.next_place() };
+    let origin = if version == VersionId::Null { OriginCursor::ZERO } else { apply.next_position() };
     ObjectVersion { stamp, version, original, kind, origin, cursors }
 }
 

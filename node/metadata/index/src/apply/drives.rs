@@ -13,7 +13,7 @@ use crate::apply::machine::MachineError;
 use crate::apply::{Apply, derived, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::drives::row::DriveStep;
-use crate::ids::IMPORTED_PLACES_END;
+use crate::ids::IMPORTED_POSITIONS_END;
 use crate::log::mutations::Mutation;
 use crate::objects::attributes::{RemoteCopy, Stamped};
 use crate::objects::derived::{derived_at, directly_after};
@@ -54,7 +54,7 @@ pub(super) fn drive_step(
     }
     let times = partition::stable(apply.view)?;
     // No client has written this early, so the time serves until the first stable time is known.
-    let settled = times.settled.max(IMPORTED_PLACES_END);
+    let settled = times.settled.max(IMPORTED_POSITIONS_END);
     let first = || derived_at(Timestamp::from_unix_ms(settled.unix_ms() - ROOM_MS));
     let mut position = existing.as_ref().map_or_else(first, directly_after);
     let is_in_time = match &step {

@@ -119,7 +119,7 @@ pub(super) fn fall_back(
     };
     let outcome = Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: true });
     if let VersionId::Stamp(removed) = version {
-        let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+        let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
         apply.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: removed }.encode());
         let kind = VersionKind::Tombstone;
         let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
@@ -157,8 +157,8 @@ pub(super) fn revert_lost(
     };
     let outcome = fall_back(apply, stamp, (bucket, key.clone()), (version, lost), to)?;
     if let (Outcome::Object(ObjectOutcome::Stored { replaced: true, .. }), Some(existing)) = (&outcome, existing) {
-        let place = keys::lost_write(lost_with, lost, bucket, &key);
-        apply.view.put(place, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
+        let row_key = keys::lost_write(lost_with, lost, bucket, &key);
+        apply.view.put(row_key, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
     }
     Ok(outcome)
 }

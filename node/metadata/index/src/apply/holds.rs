@@ -124,16 +124,16 @@ fn change_holds(
 
 /// Merges a row of another datacenter. If it is missing although its creation was applied, it was purged.
 pub(super) fn place_hold(apply: &mut Apply<'_, '_>, incoming: HoldRow) -> Result<(), MachineError> {
-    let place = keys::hold(incoming.bucket, incoming.id);
+    let row_key = keys::hold(incoming.bucket, incoming.id);
     let Stamp { timestamp: created, datacenter } = incoming.created;
     let is_purged = !apply.state.is_incomplete
         && incoming.created != incoming.updated
         && created <= partition::stable(apply.view)?.settled
         && passed(apply.view, apply.datacenter())?.get(&datacenter) >= Some(&created);
-    match read::<HoldRow>(apply.view, &place)? {
-        Some(existing) => apply.view.put(place, existing.merged(&incoming).to_record()),
+    match read::<HoldRow>(apply.view, &row_key)? {
+        Some(existing) => apply.view.put(row_key, existing.merged(&incoming).to_record()),
         None if is_purged => {}
-        None => apply.view.put(place, incoming.to_record()),
+        None => apply.view.put(row_key, incoming.to_record()),
     }
     Ok(())
 }

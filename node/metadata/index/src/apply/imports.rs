@@ -68,7 +68,7 @@ pub(super) fn remove_imported(
     }
     let (existed, marker) = (existing.kind.is_visible(), existing.kind == VersionKind::DeleteMarker);
     let (mode, kind) = (mode_of(version), VersionKind::Tombstone);
-    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
     let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
     apply.append_log(stamp, mutation.encode());
     let kind = VersionKind::Tombstone;
@@ -119,7 +119,7 @@ pub(super) fn withdraw_row(
             return Ok(Outcome::Refused(Refusal::Locked));
         }
         let (mode, kind, original) = (mode_of(version), VersionKind::Tombstone, Box::new(Original::withdrawn()));
-        let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+        let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
         let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
         apply.append_log(stamp, mutation.encode());
         let (kind, original) = (VersionKind::Tombstone, Some(original));

@@ -104,15 +104,16 @@ impl Apply<'_, '_> {
         // The row can show a lock before the lock's own log entry has arrived, because every change of annotations
         // carries the whole row. A removal would lose against that lock, even if it has been lifted. So refuse it.
         !body.locks().allow_removal(stamp.timestamp.unix_ms(), bypass)
-            || row.has_unseen_lock(stamp, self.next_place(), &self.state.cursors)
+            || row.has_unseen_lock(stamp, self.next_position(), &self.state.cursors)
     }
 
-    /// Merges `incoming` into the row `place`, if a lock is involved. Returns false if none is; nothing is merged then.
+    /// Merges `incoming` into the row `row_key`, if a lock is involved. Returns false if none is; nothing is merged
+    /// then.
     pub(super) fn place_under_locks(
         &mut self,
         bucket: BucketId,
         key: &ObjectKey,
-        place: &[u8],
+        row_key: &[u8],
         incoming: &ObjectVersion,
         existing: Option<&ObjectVersion>,
     ) -> Result<bool, MachineError> {
@@ -139,7 +140,7 @@ impl Apply<'_, '_> {
             return Ok(false);
         }
         if id == VersionId::Null {
-            rivals.add_beaten(self.locks_after(place, partition::stable(self.view)?.settled)?);
+            rivals.add_beaten(self.locks_after(row_key, partition::stable(self.view)?.settled)?);
         }
         let winner = rivals.winner();
         if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_move(row, winner.stamp)) {
@@ -147,23 +148,23 @@ impl Apply<'_, '_> {
         }
         if is_same(winner, existing) {
             if winner != existing {
-                self.view.put(place.to_vec(), winner.encode());
+                self.view.put(row_key.to_vec(), winner.encode());
             }
         } else {
-            self.replace_version(bucket, key, place, winner, Some(existing))?;
+            self.replace_version(bucket, key, row_key, winner, Some(existing))?;
             if !is_same(winner, incoming) {
-                log_cut::save_tombstone(self, winner.stamp, place)?;
+                log_cut::save_tombstone(self, winner.stamp, row_key)?;
             }
         }
         self.requeue(bucket, key, &rivals, &queued, [existing.stamp, incoming.stamp])?;
         Ok(true)
     }
 
-    /// The locked versions among the later changes of the row `place`.
-    fn locks_after(&self, place: &[u8], time: Timestamp) -> Result<Vec<ObjectVersion>, MachineError> {
-        let end = row_keys::changes_through(place, time);
-        Ok(collect(self.view, &row_keys::changes(place).0, &end, usize::MAX, |place, value| {
-            Ok(Some(decode::<ChangeRow>(place, value)?.version).filter(ObjectVersion::has_guards))
+    /// The locked versions among the later changes of the row `row_key`.
+    fn locks_after(&self, row_key: &[u8], time: Timestamp) -> Result<Vec<ObjectVersion>, MachineError> {
+        let end = row_keys::changes_through(row_key, time);
+        Ok(collect(self.view, &row_keys::changes(row_key).0, &end, usize::MAX, |row_key, value| {
+            Ok(Some(decode::<ChangeRow>(row_key, value)?.version).filter(ObjectVersion::has_guards))
         })?)
     }
 
@@ -195,8 +196,8 @@ impl Apply<'_, '_> {
         if loser.body().is_none() {
             return Ok(loser);
         }
-        let place = keys::reclaim_version(winner.max(loser.order()), bucket, key, loser.stamp);
-        let Some(ReclaimRow::Version(queued)) = read(self.view, &place)? else { return Ok(loser) };
+        let row_key = keys::reclaim_version(winner.max(loser.order()), bucket, key, loser.stamp);
+        let Some(ReclaimRow::Version(queued)) = read(self.view, &row_key)? else { return Ok(loser) };
         Ok(match merge(Some(&loser), &queued) {
             Merge::Joined(joined) => *joined,
             Merge::Incoming { .. } | Merge::Existing { .. } | Merge::Same => loser,

@@ -86,7 +86,7 @@ pub(super) fn remove_entries(
 /// Marks a tombstone that no log entry refers to, so that it is still released later. Does nothing unless the
 /// object's row has a tombstone with this stamp.
 pub(super) fn save_tombstone(apply: &mut Apply<'_, '_>, stamp: Stamp, object_row: &[u8]) -> Result<(), MachineError> {
-    let found = versions::place_and_version(apply.view, object_row.to_vec())?;
+    let found = versions::position_and_version(apply.view, object_row.to_vec())?;
     let is_there = found.is_some_and(|(_, row)| row.stamp == stamp && row.kind == VersionKind::Tombstone);
     // A tombstone can replace a version that was lost with a datacenter. Such a tombstone has the timestamp of the
     // lost write, although it was logged later. So the timestamp does not show whether every member has the

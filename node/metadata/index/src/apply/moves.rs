@@ -221,9 +221,9 @@ pub(super) fn place_moved(
 }
 
 pub(super) fn put_moved(apply: &mut Apply<'_, '_>, bucket: BucketId, key: &ObjectKey, version: Stamp, row: &MovedRow) {
-    let place = keys::moved(bucket, key, version);
-    apply.view.put(keys::moved_at(row.moved, &place), Vec::new());
-    apply.view.put(place, row.to_record());
+    let row_key = keys::moved(bucket, key, version);
+    apply.view.put(keys::moved_at(row.moved, &row_key), Vec::new());
+    apply.view.put(row_key, row.to_record());
 }
 
 /// Removes up to `limit` rows of old moves: move decisions, and the marks that `put_moved` wrote. Returns the
@@ -245,24 +245,24 @@ pub(super) fn put_moved(apply: &mut Apply<'_, '_>, bucket: BucketId, key: &Objec
 pub(super) fn forget_moves(apply: &mut Apply<'_, '_>, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
     let OldMoves { marks_end, decisions_end } = OldMoves::read(apply.view, settled)?;
     let marks = collect(apply.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
-        let (at, place) = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
-        let (bucket, key, version) = keys::parse_moved(place).ok_or_else(|| IndexError::key(row))?;
+        let (at, row_key) = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
+        let (bucket, key, version) = keys::parse_moved(row_key).ok_or_else(|| IndexError::key(row))?;
         let is_second = at.datacenter.get() == FALL_BACK_DATACENTER;
-        Ok(Some((row.to_vec(), is_second, place.to_vec(), keys::object_null(bucket, &key), end_of_move(version))))
+        Ok(Some((row.to_vec(), is_second, row_key.to_vec(), keys::object_null(bucket, &key), end_of_move(version))))
     })?;
     let decisions =
         collect(apply.view, keys::DECISIONS, &decisions_end, limit - marks.len(), |row, _| Ok(Some(row.to_vec())))?;
     let count = marks.len() + decisions.len();
     let queue = (keys::RECLAIM, keys::successor(keys::RECLAIM.to_vec()));
     let is_queued = count > 0 && !collect(apply.view, queue.0, &queue.1, 1, |_, _| Ok(Some(())))?.is_empty();
-    for (row, is_second, place, object_row, tombstone) in marks {
+    for (row, is_second, row_key, object_row, tombstone) in marks {
         apply.view.delete(row);
         if is_queued && !is_second {
             let again = Stamp::new(apply.state.greatest, tombstone.datacenter);
-            apply.view.put(keys::moved_at(again, &place), Vec::new());
+            apply.view.put(keys::moved_at(again, &row_key), Vec::new());
             continue;
         }
-        apply.view.delete(place);
+        apply.view.delete(row_key);
         // Allow the old key's tombstone to be removed. Usually this has already happened, when every datacenter had
         // applied the tombstone's log entry. But a tombstone has no log entry if it arrived in a full copy of
         // another datacenter's partition.

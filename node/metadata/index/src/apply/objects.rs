@@ -226,7 +226,7 @@ pub(super) fn delete_version(
             }
         }
     }
-    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
     let mutation = match version {
         VersionId::Null => {
             Mutation::Object { bucket, key: key.clone(), mode: VersionMode::Null, kind: VersionKind::Tombstone }
@@ -286,7 +286,7 @@ pub(super) fn annotate(
         annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
     }
     let annotations = body.annotations.get_or_insert_default();
-    annotations.guards.record(stamp, apply.next_place(), &change);
+    annotations.guards.record(stamp, apply.next_position(), &change);
     if matches!(change, Change::Retention(Some(_)) | Change::LegalHold(true)) {
         annotations.lock_metadata(stamp);
     }
@@ -360,7 +360,7 @@ pub(super) fn store_named(
     if let VersionKind::Object(body) = &mut kind
         && body.attributes.has_lock()
     {
-        body.guard_written_locks(stamp, apply.next_place());
+        body.guard_written_locks(stamp, apply.next_position());
     }
     let mutation = match (original, kind, source) {
         (None, VersionKind::Object(body), Source::Copied(from)) => {
@@ -376,7 +376,7 @@ pub(super) fn store_named(
     if encoded.len() > MUTATION_SIZE_MAX {
         return Ok(Some(Outcome::Refused(Refusal::TooLarge)));
     }
-    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
     apply.append_log(stamp, encoded);
     let (key, kind, original) = match mutation {
         Mutation::Object { key, kind, .. } => (key, kind, None),

@@ -13,7 +13,7 @@ use crate::apply::{Apply, moves, reclaim, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::error::IndexError;
 use crate::history::owns_chunks;
-use crate::ids::{IMPORTED_PLACES_END, VersionId};
+use crate::ids::{IMPORTED_POSITIONS_END, VersionId};
 use crate::objects::derived::derived_at;
 use crate::objects::locks::Bypass;
 use crate::objects::operations::ObjectOutcome;
@@ -108,7 +108,7 @@ fn restore_key(apply: &mut Apply<'_, '_>, stamp: Stamp, write: RestoreWrite) -> 
         return Ok(Outcome::Refused(Refusal::TookTooLong)); // the next attempt has a greater stamp
     }
     let kind = if mode == VersionMode::Null { VersionKind::Tombstone } else { VersionKind::DeleteMarker };
-    let (origin, cursors) = (apply.next_place(), apply.state.cursors.clone());
+    let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
     let mut row = ObjectVersion { stamp, version, original: Some(Original::restored(position)), kind, origin, cursors };
     if let Some((class, list, body)) = object {
         let (attributes, chunks) = (body.restored_attributes(), list.chunks.clone());
@@ -166,7 +166,7 @@ fn restored_position(
     }
     let after = match current.filter(|current| !current.is_imported()) {
         Some(current) => current.version.stamp().unwrap_or(current.order()).timestamp,
-        None => IMPORTED_PLACES_END,
+        None => IMPORTED_POSITIONS_END,
     };
     if mode != VersionMode::Versioned {
         return Ok((VersionId::Null, derived_at(after.max(floor))));

@@ -140,13 +140,13 @@ fn release(apply: &mut Apply<'_, '_>, stamp: Stamp, target: Target) -> Result<()
 }
 
 /// Releases the version in an object's row, if the row still has this stamp.
-pub(super) fn release_version(apply: &mut Apply<'_, '_>, stamp: Stamp, place: Vec<u8>) -> Result<(), MachineError> {
-    let found = match versions::place_and_version(apply.view, place) {
+pub(super) fn release_version(apply: &mut Apply<'_, '_>, stamp: Stamp, row_key: Vec<u8>) -> Result<(), MachineError> {
+    let found = match versions::position_and_version(apply.view, row_key) {
         // Skip a damaged row. A comparison with another datacenter will replace it.
         Err(IndexError::Row { .. }) => None,
         found => found?,
     };
-    let Some((place, mut version)) = found else { return Ok(()) };
+    let Some((row_key, mut version)) = found else { return Ok(()) };
     if version.stamp != stamp {
         return Ok(());
     }
@@ -155,19 +155,19 @@ pub(super) fn release_version(apply: &mut Apply<'_, '_>, stamp: Stamp, place: Ve
         return Ok(());
     }
     if version.kind == VersionKind::Tombstone {
-        apply.view.delete(place);
+        apply.view.delete(row_key);
         apply.state.tombstones = apply.state.tombstones.saturating_sub(1);
-    } else if !version.cursors.is_empty() && !may_meet_locks(apply, &place, &version)? {
+    } else if !version.cursors.is_empty() && !may_meet_locks(apply, &row_key, &version)? {
         version.cursors = Default::default();
-        apply.view.put(place, version.encode());
+        apply.view.put(row_key, version.encode());
     }
     Ok(())
 }
 
 /// Whether the row may be compared with a locked version that it has replaced. Only its cursors show that it has
 /// seen the lock.
-fn may_meet_locks(apply: &Apply<'_, '_>, place: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
-    match keys::parse_bucket(place).filter(|_| version.version == VersionId::Null) {
+fn may_meet_locks(apply: &Apply<'_, '_>, row_key: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
+    match keys::parse_bucket(row_key).filter(|_| version.version == VersionId::Null) {
         Some(bucket) if apply.state.versioned_buckets > 0 => {
             Ok(apply.view.get(&keys::guarded_nulls(bucket))?.is_some())
         }

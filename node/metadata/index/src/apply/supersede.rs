@@ -116,11 +116,11 @@ impl Apply<'_, '_> {
     /// Writes a version to its row. A tombstone is stored outside the key range that listings scan.
     pub(super) fn write_version(&mut self, row: &[u8], version: &ObjectVersion, replaced: Option<&ObjectVersion>) {
         let is_tombstone = |version: &ObjectVersion| version.kind == VersionKind::Tombstone;
-        let place = |version| if is_tombstone(version) { keys::tombstone(row) } else { row.to_vec() };
+        let row_key = |version| if is_tombstone(version) { keys::tombstone(row) } else { row.to_vec() };
         if let Some(replaced) = replaced.filter(|replaced| is_tombstone(replaced) != is_tombstone(version)) {
-            self.view.delete(place(replaced));
+            self.view.delete(row_key(replaced));
         }
-        self.view.put(place(version), version.encode());
+        self.view.put(row_key(version), version.encode());
     }
 
     /// Records that the bucket has a version with an id of its own. `has_name` is true if the version was imported, and

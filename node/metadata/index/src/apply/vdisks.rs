@@ -36,8 +36,8 @@ pub(super) fn change_vdisk(
             buckets::create_bucket(apply, stamp, own_name, settings.without_home(), owner)
         }
         VdiskOperation::Fence { bucket, generation, writer } => {
-            let (place, new) = (keys::vdisk_fence(bucket), fence_of(apply, generation, writer));
-            if let Some(old) = read::<VdiskFence>(apply.view, &place)? {
+            let (row_key, new) = (keys::vdisk_fence(bucket), fence_of(apply, generation, writer));
+            if let Some(old) = read::<VdiskFence>(apply.view, &row_key)? {
                 // Writes of the host may have been lost with the old incarnation. A node repeats its work.
                 let least =
                     if old.incarnation == new.incarnation { old.writer } else { old.writer.max(VdiskWriter::Node) };
@@ -45,7 +45,7 @@ pub(super) fn change_vdisk(
                     return Ok(Outcome::Refused(Refusal::GenerationEnded));
                 }
             }
-            apply.view.put(place, new.to_record());
+            apply.view.put(row_key, new.to_record());
             apply.stamped(stamp);
             Ok(Outcome::VdiskFenced { stamp })
         }

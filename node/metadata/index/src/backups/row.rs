@@ -5,7 +5,7 @@ use meridian_replicator::CursorVector;
 use meridian_types::{Incarnation, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::IMPORTED_PLACES_END;
+use crate::ids::IMPORTED_POSITIONS_END;
 use crate::objects::row::is_derived;
 use crate::record::row;
 
@@ -89,7 +89,7 @@ impl BackupRemoval {
     /// Whether the removed object is later than the write at `written`.
     pub fn is_of_later_write(self, written: Stamp) -> bool {
         let directly_after = match written.timestamp {
-            time if time < IMPORTED_PLACES_END => IMPORTED_PLACES_END,
+            time if time < IMPORTED_POSITIONS_END => IMPORTED_POSITIONS_END,
             time if is_derived(written) => time.next(),
             time => time,
         };

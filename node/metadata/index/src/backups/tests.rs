@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::backups::planning::{BackupAttempt, BackupNews, BackupScope};
-use crate::testing::{BUCKET, Group, dc, key, place, put};
+use crate::testing::{BUCKET, Group, dc, key, origin_at, put};
 use crate::{Command, Operation, RecoveryOperation, Response};
 
 fn scope() -> BackupScope {
@@ -74,8 +74,9 @@ fn a_gap_is_compared_page_by_page_and_a_dropped_backup_confirms_nothing() {
     let mut group = Group::new(1);
     run(&mut group, 0, Vec::new());
     (0..1200).for_each(|number| drop(group.propose(put(&format!("k{number}"), number))));
-    while group.apply(&Command::CutLog { origin: dc(1), through: place(1199) }) == (Response::Progress { more: true }) {
-    }
+    while group.apply(&Command::CutLog { origin: dc(1), through: origin_at(1199) })
+        == (Response::Progress { more: true })
+    {}
     assert_eq!(backlog(&group.kv, &scope()).unwrap().oldest_ms, Some(0));
     let (mut attempts, mut seen) = (run(&mut group, 0, Vec::new()), std::collections::BTreeSet::new());
     while !attempts.is_empty() {
@@ -97,7 +98,7 @@ fn a_gap_is_listed_as_a_miss_if_objects_may_have_expired_in_it() {
         let mut group = Group::new(1);
         run(&mut group, 0, Vec::new());
         (0..3).for_each(|number| drop(group.propose(put("a", number))));
-        group.apply(&Command::CutLog { origin: dc(1), through: place(2) });
+        group.apply(&Command::CutLog { origin: dc(1), through: origin_at(2) });
         let step = BackupScope { has_rules, ..scope() }.plan(&group.kv, BackupNews::default()).unwrap().map(Box::new);
         group.apply(&Command::StepBackup { backup: 7, step });
         assert_eq!(backlog(&group.kv, &scope()).unwrap().counts[BackupState::Missed as usize], u64::from(has_rules));

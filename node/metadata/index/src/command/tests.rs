@@ -20,8 +20,8 @@ use crate::recovery::operations::RecoveryOperation;
 use crate::renames::moves::{MoveDecision, MoveName};
 use crate::renames::operations::{MoveOutcome, RenameOperation};
 use crate::testing::{
-    self, BUCKET, annotate, attempt, body, create_upload, dc, delete, home, key, place, put, put_if, remove, request,
-    stamp, time, upload_id, version,
+    self, BUCKET, annotate, attempt, body, create_upload, dc, delete, home, key, origin_at, put, put_if, remove,
+    request, stamp, time, upload_id, version,
 };
 use crate::uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
 
@@ -75,7 +75,7 @@ fn commands() -> Vec<Command> {
                 },
             ],
         },
-        Command::TrimLog { origin: dc(2), through: place(300) },
+        Command::TrimLog { origin: dc(2), through: origin_at(300) },
         Command::RaiseHorizon { to: time(300) },
         Command::StartCopy { reason: CopyReason::DisksLost, began: time(300), again: false },
         Command::Adopt(Box::new(CopiedPart {
@@ -86,7 +86,7 @@ fn commands() -> Vec<Command> {
             logs: vec![CopiedLog { cursor: Cursor::start(dc(2)), last: time(300) }],
         })),
         Command::EndCopyPhase { began: time(300), phase: CopyPhase::Rows },
-        Command::CutLog { origin: dc(2), through: place(300) },
+        Command::CutLog { origin: dc(2), through: origin_at(300) },
     ]
 }
 
@@ -198,7 +198,7 @@ fn recorded_fall_backs_have_fixed_bytes() {
 
 #[test]
 fn the_progress_of_webhooks_has_fixed_bytes() {
-    let progress = DeliveryProgress { through: place(300), accepted: 7, refused: 1, missed: 0 };
+    let progress = DeliveryProgress { through: origin_at(300), accepted: 7, refused: 1, missed: 0 };
     let target = EventTarget { bucket: BUCKET, id: "a".to_owned() };
     let command = Command::MoveEvents { moves: vec![EventMove { target, progress: Some(progress) }] };
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
@@ -266,7 +266,7 @@ const GOLDEN_OLD_NAMES: [&str; 3] = [
 #[test]
 fn old_names_have_fixed_bytes() {
     let (bucket, prepared) = (BUCKET, MoveName { from: PartitionId(3), reserved: stamp(300, 1) });
-    let name = crate::OldName { key: key("a"), version: stamp(200, 1), origin: crate::testing::place(7) };
+    let name = crate::OldName { key: key("a"), version: stamp(200, 1), origin: crate::testing::origin_at(7) };
     let (empty, old_names, condition) = (Box::<crate::ObjectBody>::default(), vec![name.clone()], Condition::Absent);
     let renamed = Mutation::Renamed { bucket, key: key("b"), body: empty.clone(), old_names: old_names.clone() };
     assert_eq!(Mutation::decode(&renamed.encode()), Ok(renamed.clone()));
@@ -294,7 +294,8 @@ fn derived_changes_have_fixed_bytes() {
     let (bucket, mode, read, prepared) = (BUCKET, VersionMode::Suspended, stamp(7, 1), stamp(9, 1));
     let (name, condition, body) =
         (MoveName { from: PartitionId(3), reserved: prepared }, Condition::Absent, Box::default);
-    let from = || Box::new((bucket, crate::OldName { key: key("b"), version: read, origin: crate::testing::place(7) }));
+    let from =
+        || Box::new((bucket, crate::OldName { key: key("b"), version: read, origin: crate::testing::origin_at(7) }));
     let operations = [
         Operation::Object(ObjectOperation::DeleteRead { bucket, key: key("a"), mode, read }),
         Operation::Object(ObjectOperation::RemoveRead { bucket, key: key("a"), version: VersionId::Null, read }),

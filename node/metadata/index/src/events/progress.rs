@@ -87,13 +87,13 @@ mod tests {
     use meridian_types::Incarnation;
 
     use super::*;
-    use crate::testing::place;
+    use crate::testing::origin_at;
 
     #[test]
     fn the_log_keeps_a_limited_number_of_entries_for_a_webhook() {
-        let hold = |received| EventHold { received: place(received), limit: Sequence(100) };
-        assert!(hold(150).keeps(place(151)) && !hold(150).keeps(place(150)));
-        assert!(!hold(50).keeps(place(100)) && hold(50).keeps(place(101)));
+        let hold = |received| EventHold { received: origin_at(received), limit: Sequence(100) };
+        assert!(hold(150).keeps(origin_at(151)) && !hold(150).keeps(origin_at(150)));
+        assert!(!hold(50).keeps(origin_at(100)) && hold(50).keeps(origin_at(101)));
         assert_eq!((hold(150).removable(), hold(50).removable()), (Sequence(150), Sequence(100)));
         let later = OriginCursor { incarnation: Incarnation(1), sequence: Sequence(120) };
         assert!(hold(150).keeps(later), "a later incarnation begins at an earlier sequence after a restore");

@@ -68,9 +68,9 @@ impl<'m> Fold<'m> {
     }
 
     /// Like `add`, but decodes the change only if that is needed.
-    pub fn add_stored(&mut self, logged: Stamp, place: &[u8], value: &[u8]) -> Result<(), IndexError> {
+    pub fn add_stored(&mut self, logged: Stamp, row_key: &[u8], value: &[u8]) -> Result<(), IndexError> {
         if counts(self.moment, logged, logged) {
-            self.add(logged, decode(place, value)?);
+            self.add(logged, decode(row_key, value)?);
         }
         Ok(())
     }
@@ -141,12 +141,12 @@ pub(crate) fn shown(
     has_guarded_nulls: bool,
 ) -> Result<Option<ObjectVersion>, IndexError> {
     let mut fold = Fold::of_row(moment, row, has_guarded_nulls);
-    scan(kv, &row_keys::changes_through(row, moment.latest()), &row_keys::changes(row).1, |place, value| {
-        let (_, logged) = row_keys::parse_change(place).ok_or_else(|| IndexError::key(place))?;
+    scan(kv, &row_keys::changes_through(row, moment.latest()), &row_keys::changes(row).1, |row_key, value| {
+        let (_, logged) = row_keys::parse_change(row_key).ok_or_else(|| IndexError::key(row_key))?;
         if fold.ends_before(logged) {
             return Ok(Step::Stop);
         }
-        fold.add_stored(logged, place, value).map(|()| Step::Next)
+        fold.add_stored(logged, row_key, value).map(|()| Step::Next)
     })?;
     Ok(fold.finish().map(|shown| shown.version))
 }

@@ -342,10 +342,10 @@ fn may_be_in_changes(kv: &dyn KvRead, row: &Reclaimable) -> Result<bool, IndexEr
     };
     let needles: BTreeSet<_> = queued.chunks().iter().flat_map(ChunkRef::needles).collect();
     let ((start, end), mut count) = (row_keys::changes(&row_keys::rows_of(row.bucket, &row.key)), 0);
-    let found = collect(kv, &start, &end, 1, |place, value| {
+    let found = collect(kv, &start, &end, 1, |row_key, value| {
         count += 1;
         // A damaged change is reported by the garbage collection, and must not stop the queue.
-        let is_other = history::change(place, value).is_ok_and(|(_, change)| {
+        let is_other = history::change(row_key, value).is_ok_and(|(_, change)| {
             change.version.stamp != queued.stamp
                 && !change.version.chunks().iter().flat_map(ChunkRef::needles).any(|it| needles.contains(&it))
         });

@@ -61,8 +61,8 @@ impl Changes {
     ) -> Result<(), IndexError> {
         let (start, end) = row_keys::changes(&row_keys::rows_of(bucket, key));
         let mut current: Option<Self> = None;
-        scan(kv, &start, &end, |place, value| {
-            let (logged, ChangeRow { role, version }) = change(place, value)?;
+        scan(kv, &start, &end, |row_key, value| {
+            let (logged, ChangeRow { role, version }) = change(row_key, value)?;
             current.take_if(|row| row.version != version.version).map_or(Ok(()), &mut visit)?;
             each(&version);
             let (old, next, moved, has_locks) = Default::default();

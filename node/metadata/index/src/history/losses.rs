@@ -56,17 +56,17 @@ pub fn count_lost(
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<LostCounts, IndexError> {
     let (mut page, mut rows) = (LostCounts::default(), 0);
-    scan_with_changes(kv, from.unwrap_or_default(), |place, version| {
+    scan_with_changes(kv, from.unwrap_or_default(), |row_key, version| {
         if rows >= rows_max {
-            page.next = Some(place.to_vec());
+            page.next = Some(row_key.to_vec());
             return Ok(Step::Stop);
         }
         rows += 1;
-        let (version, is_live) = (version?, place.starts_with(keys::OBJECTS));
-        if !version.chunks().iter().any(is_lost) || (is_live && has_changes(kv, place)?) {
+        let (version, is_live) = (version?, row_key.starts_with(keys::OBJECTS));
+        if !version.chunks().iter().any(is_lost) || (is_live && has_changes(kv, row_key)?) {
             return Ok(Step::Next);
         }
-        let (bucket, key) = keys::parse_object_name(place).ok_or_else(|| IndexError::key(place))?;
+        let (bucket, key) = keys::parse_object_name(row_key).ok_or_else(|| IndexError::key(row_key))?;
         for (position, keeper) in keepers.iter().enumerate().filter(|(_, keeper)| keeper.bucket == bucket) {
             rows += 1;
             if keeper.keeps(kv, (&key, version.version), is_lost)? {
@@ -118,7 +118,7 @@ mod tests {
     fn a_version_that_only_history_has_keeps_its_key_and_is_verified_and_named() {
         let (mut group, mut body) = (Group::new(1), body(1));
         let method = EncryptionMethod::Managed { version: 1 };
-        body.attributes.encryption = Some(Box::new(Encryption { method, sealed_key: vec![7], places: Vec::new() }));
+        body.attributes.encryption = Some(Box::new(Encryption { method, sealed_key: vec![7], positions: Vec::new() }));
         let (mode, condition) = (VersionMode::Null, Condition::None);
         group.propose(ObjectOperation::Put { bucket: BUCKET, key: key("k"), mode, body, condition });
         group.propose(put("k", 2));

@@ -79,8 +79,8 @@ impl<'v> PastView<'v> {
             false => keys::successor(keys::CHANGES.to_vec()),
         };
         let (mut current, mut steps, mut has_ended) = (None::<(Vec<u8>, Fold<'_>)>, 0, false);
-        scan(self.kv, &as_change(start), &as_change(end), |place, value| {
-            let (slot, logged) = row_keys::parse_change(place).ok_or_else(|| IndexError::key(place))?;
+        scan(self.kv, &as_change(start), &as_change(end), |row_key, value| {
+            let (slot, logged) = row_keys::parse_change(row_key).ok_or_else(|| IndexError::key(row_key))?;
             if current.as_ref().is_some_and(|(row, _)| row[1..] != slot[1..])
                 && let Some((row, fold)) = current.take()
             {
@@ -109,7 +109,7 @@ impl<'v> PastView<'v> {
             if logged.timestamp > latest && steps > STEPS_MAX {
                 return Ok(Step::Seek(row_keys::changes_through(row, latest)));
             }
-            fold.add_stored(logged, place, value).map(|()| Step::Next)
+            fold.add_stored(logged, row_key, value).map(|()| Step::Next)
         })?;
         if let Some((row, fold)) = current {
             out.changed(&row, fold);

@@ -122,8 +122,8 @@ impl HeldSpace {
         let add_row = |changes: Changes| {
             let kept = changes.keeping(of, None, &[]).kept;
             let (start, end) = row_keys::changes(&keys::object_row(name.0, name.1, changes.version));
-            scan(kv, &start, &end, |place, value| {
-                let (logged, change) = change(place, value)?;
+            scan(kv, &start, &end, |row_key, value| {
+                let (logged, change) = change(row_key, value)?;
                 let (window, holds) = kept.get(&logged).map_or((false, &[][..]), |it| (it.window, &it.holds));
                 let window = of.window_ms > 0 && (window || logged.timestamp > of.floor);
                 if changes.moved.contains(&change.version.stamp.timestamp) || (!window && holds.is_empty()) {

@@ -221,7 +221,7 @@ pub struct RemoteCopy {
 mod tests {
     use super::*;
     use crate::objects::attributes::RemoteCopy;
-    use crate::testing::{place, stamp};
+    use crate::testing::{origin_at, stamp};
 
     #[test]
     fn annotations_have_fixed_bytes() {
@@ -237,7 +237,7 @@ mod tests {
         let retention = Change::Retention(Some(Retention { mode: RetentionMode::Compliance, until_unix_ms: 9 }));
         let changes = [Change::Tags(pairs.clone()), retention, Change::LegalHold(false), Change::Acl(None)];
         for change in changes.into_iter().chain([Change::Metadata(pairs), Change::SealedKey(vec![7])]) {
-            all.guards.record(at, place(7), &change);
+            all.guards.record(at, origin_at(7), &change);
             all.set(at, change);
         }
         all.lock_metadata(at);

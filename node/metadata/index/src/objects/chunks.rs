@@ -60,7 +60,7 @@ impl ChunkRef {
     /// The needles, in the order of their bytes.
     pub fn fids(&self) -> impl Iterator<Item = Fid> + use<> {
         let first = self.fid;
-        (0..=u64::from(self.whole_before)).map(move |place| Fid { key: NeedleKey(first.key.0 + place), ..first })
+        (0..=u64::from(self.whole_before)).map(move |position| Fid { key: NeedleKey(first.key.0 + position), ..first })
     }
 
     /// Like `fids`, without the cookie.
@@ -117,10 +117,10 @@ mod tests {
 
     const WHOLE: u32 = CHUNK_SIZE_MAX as u32;
 
-    /// A chunk whose needle key is the needle key of `first` plus `place`.
-    fn follower(first: &ChunkRef, place: u64, length: u32) -> ChunkRef {
-        let fid = Fid { key: NeedleKey(first.fid.key.0 + place), ..first.fid };
-        ChunkRef { fid, length, end_offset: first.end_offset + 100 - place, ..*first }
+    /// A chunk whose needle key is the needle key of `first` plus `position`.
+    fn follower(first: &ChunkRef, position: u64, length: u32) -> ChunkRef {
+        let fid = Fid { key: NeedleKey(first.fid.key.0 + position), ..first.fid };
+        ChunkRef { fid, length, end_offset: first.end_offset + 100 - position, ..*first }
     }
 
     #[test]
@@ -150,8 +150,8 @@ mod tests {
         assert!(first.stamp <= horizon && horizon.ms_since(first.stamp) < 1 << HORIZON_STEP_BITS);
         assert_eq!(horizon_before(horizon.next()), horizon);
         let mut chunks = Vec::new();
-        for (place, stamp) in [(0, first.stamp), (1, horizon), (2, horizon.next()), (3, horizon.plus_ms(9))] {
-            ChunkRef { stamp, ..follower(&first, place, WHOLE) }.append_to(&mut chunks, WHOLE);
+        for (position, stamp) in [(0, first.stamp), (1, horizon), (2, horizon.next()), (3, horizon.plus_ms(9))] {
+            ChunkRef { stamp, ..follower(&first, position, WHOLE) }.append_to(&mut chunks, WHOLE);
         }
         assert_eq!(
             chunks.iter().map(|run| (run.count(), run.stamp <= horizon)).collect::<Vec<_>>(),
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn compressed_chunks_form_runs_of_their_own_and_have_fixed_bytes() {
         let (first, mut chunks) = (chunk(5, WHOLE), Vec::new());
-        for (place, compressed) in [(0, None), (1, Some(900)), (2, Some(800))] {
-            ChunkRef { compressed, ..follower(&first, place, WHOLE) }.append_to(&mut chunks, WHOLE);
+        for (position, compressed) in [(0, None), (1, Some(900)), (2, Some(800))] {
+            ChunkRef { compressed, ..follower(&first, position, WHOLE) }.append_to(&mut chunks, WHOLE);
         }
         let [_, run] = chunks[..] else { panic!("{chunks:?}") };
         let bytes = postcard::to_allocvec(&run).unwrap();
@@ -175,8 +175,8 @@ mod tests {
     fn a_chunk_run_has_a_maximum_length() {
         let first = chunk(5, WHOLE);
         let mut chunks = Vec::new();
-        for place in 0..CHUNKS_IN_RUN_MAX as u64 + 3 {
-            let fid = Fid { key: NeedleKey(first.fid.key.0 + place), ..first.fid };
+        for position in 0..CHUNKS_IN_RUN_MAX as u64 + 3 {
+            let fid = Fid { key: NeedleKey(first.fid.key.0 + position), ..first.fid };
             ChunkRef { fid, ..first }.append_to(&mut chunks, WHOLE);
         }
         assert_eq!(chunks.iter().map(ChunkRef::count).collect::<Vec<_>>(), [CHUNKS_IN_RUN_MAX, 3]);

@@ -21,14 +21,14 @@
 
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 
-use crate::ids::{IMPORTED_PLACES_END, VersionId};
+use crate::ids::{IMPORTED_POSITIONS_END, VersionId};
 use crate::objects::row::{FALL_BACK_DATACENTER, ObjectVersion, VersionKind, is_derived};
 
 /// The stamp that sorts above `version` and below every later write. For an imported version, it sorts above all
 /// imported versions and below all writes of clients (import-yields).
 pub fn directly_after(version: &ObjectVersion) -> Stamp {
     let timestamp = match version.order() {
-        _ if version.is_imported() => IMPORTED_PLACES_END,
+        _ if version.is_imported() => IMPORTED_POSITIONS_END,
         // No datacenter id is greater than this one, so the timestamp must increase.
         stamp if is_derived(stamp) => stamp.timestamp.next(),
         stamp => stamp.timestamp,

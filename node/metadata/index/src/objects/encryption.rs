@@ -18,7 +18,7 @@ pub struct Encryption {
     /// The sealed data key. It is bound to the bucket, the object's name and `method` (docs/formats/sealed.md).
     pub sealed_key: Vec<u8>,
     /// Sorted by offset. Empty unless an edit has put together chunks of several writes.
-    pub places: Vec<KeyPlace>,
+    pub positions: Vec<KeyPosition>,
 }
 
 /// The key that seals the data key. Discriminants are on disk: never reuse one.
@@ -43,7 +43,7 @@ pub enum EncryptionMethod {
 
 /// The part number and the index with which the chunk at `offset` was encrypted. The following chunks count on from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyPlace {
+pub struct KeyPosition {
     /// In the object's plaintext. A reference begins there.
     pub offset: u64,
     pub part: u16,
@@ -52,8 +52,8 @@ pub struct KeyPlace {
 
 impl Attributes {
     /// See `Encryption::places`.
-    pub fn key_places(&self) -> &[KeyPlace] {
-        self.encryption.as_ref().map_or(&[], |encryption| &encryption.places)
+    pub fn key_positions(&self) -> &[KeyPosition] {
+        self.encryption.as_ref().map_or(&[], |encryption| &encryption.positions)
     }
 }
 
@@ -64,13 +64,13 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let kms = EncryptionMethod::Kms { key_id: "k".to_owned(), version: 3, context: None, bucket_key: true };
-        let places = vec![KeyPlace { offset: 300, part: 4, index: 5 }];
-        for (method, places, golden) in [
+        let positions = vec![KeyPosition { offset: 300, part: 4, index: 5 }];
+        for (method, positions, golden) in [
             (EncryptionMethod::Managed { version: 2 }, Vec::new(), "0002010900"),
             (kms, Vec::new(), "01016b030001010900"),
-            (EncryptionMethod::Customer, places, "02010901ac020405"),
+            (EncryptionMethod::Customer, positions, "02010901ac020405"),
         ] {
-            let encryption = Encryption { method, sealed_key: vec![9], places };
+            let encryption = Encryption { method, sealed_key: vec![9], positions };
             let bytes = postcard::to_allocvec(&encryption).unwrap();
             assert_eq!(hex::encode(&bytes), golden);
             assert_eq!(postcard::from_bytes::<Encryption>(&bytes).unwrap(), encryption);

@@ -96,7 +96,7 @@ fn list_versioned(kv: &dyn KvRead, start: &[u8], end: &[u8], listing: &mut Listi
             pending = Some((parse(key)?, version));
             return Ok(Step::Next);
         }
-        let rival = rival.filter(|rival| rival.place > version.place);
+        let rival = rival.filter(|rival| rival.position > version.position);
         let current = rival.unwrap_or(version);
         Ok(match listing.take(key, current)? {
             // Skip the older versions of this key.
@@ -126,7 +126,7 @@ fn parse(key: &str) -> Result<ObjectKey, IndexError> {
 
 /// A candidate for the current version of a key; for an object, it holds everything that a listing returns.
 pub(super) struct Current {
-    place: Stamp,
+    position: Stamp,
     pub(super) kind: CurrentKind,
 }
 
@@ -139,7 +139,7 @@ pub(super) enum CurrentKind {
 impl Current {
     pub(super) fn of(row: &[u8], value: &[u8]) -> Result<Self, IndexError> {
         let version = ListedVersion::from_row(value).map_err(|error| IndexError::row(row, error))?;
-        let (modified_ms, place) = (version.modified_ms(), version.place());
+        let (modified_ms, position) = (version.modified_ms(), version.position());
         let kind = match version.kind {
             ListedKind::Object(body) => {
                 let (key, _) = keys::parse_object(row).ok_or_else(|| IndexError::key(row))?;
@@ -148,7 +148,7 @@ impl Current {
             // Tombstones are stored outside the range that is scanned.
             ListedKind::DeleteMarker | ListedKind::Tombstone => CurrentKind::DeleteMarker,
         };
-        Ok(Self { place, kind })
+        Ok(Self { position, kind })
     }
 }
 

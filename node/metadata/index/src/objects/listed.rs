@@ -18,7 +18,7 @@ use crate::ids::VersionId;
 use crate::objects::attributes::{Annotations, Retention};
 use crate::objects::chunks::ChunkRef;
 use crate::objects::encryption::Encryption;
-use crate::objects::row::{ChecksumAlgorithm, ObjectVersion, place_of};
+use crate::objects::row::{ChecksumAlgorithm, ObjectVersion, position_of};
 use crate::record::Row;
 
 /// An object as returned by a listing.
@@ -159,11 +159,11 @@ impl<'r> ListedVersion<'r> {
         original.unwrap_or_else(|| self.stamp.timestamp.unix_ms())
     }
 
-    /// As `ObjectVersion::place`.
-    pub(crate) fn place(&self) -> Stamp {
+    /// As `ObjectVersion::position`.
+    pub(crate) fn position(&self) -> Stamp {
         let original = self.original.as_ref();
         let order = original.and_then(|original| original.restored_at).unwrap_or(self.stamp);
-        place_of(order, self.version, original.and_then(|original| original.modified_ms))
+        position_of(order, self.version, original.and_then(|original| original.modified_ms))
     }
 }
 

@@ -250,7 +250,7 @@ impl ObjectVersion {
 mod tests {
     use super::*;
     use crate::objects::attributes::RetentionMode::{Compliance, Governance};
-    use crate::testing::{place, stamp};
+    use crate::testing::{origin_at, stamp};
 
     fn retention(mode: RetentionMode, until_unix_ms: u64) -> Option<Retention> {
         Some(Retention { mode, until_unix_ms })
@@ -263,7 +263,7 @@ mod tests {
     /// The annotations after these changes by one datacenter.
     fn changed(mut annotations: Annotations, datacenter: u8, changes: &[(u64, Change)]) -> Annotations {
         for (at, change) in changes {
-            annotations.guards.record(stamp(*at, datacenter), place(*at), change);
+            annotations.guards.record(stamp(*at, datacenter), origin_at(*at), change);
             annotations.set(stamp(*at, datacenter), change.clone());
         }
         annotations

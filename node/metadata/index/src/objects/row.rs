@@ -8,7 +8,7 @@ use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_types::{DatacenterId, RecordError, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{VersionId, imported_place};
+use crate::ids::{VersionId, imported_position};
 use crate::objects::attributes::{Annotations, Attributes};
 use crate::objects::chunks::ChunkRef;
 use crate::record::{Row, row};
@@ -99,8 +99,8 @@ pub enum VersionMode {
     /// Like `Null`, but a delete replaces the null version with a delete marker. Used in buckets whose versioning is
     /// suspended.
     Suspended,
-    /// An imported version. The stamp is its place (sort position) among the versions of its key. The place of any
-    /// other version is the stamp (the timestamp) of its write.
+    /// An imported version. The stamp is its position among the versions of its key. The position of
+    /// any other version is the stamp (the timestamp) of its write.
     At(Stamp),
 }
 
@@ -199,9 +199,9 @@ impl ObjectVersion {
 
     /// The version's sort position among the versions of its key. The version with the greatest place is the newest.
     /// Imported versions sort below all versions that clients have written to Meridian (import-yields).
-    pub fn place(&self) -> Stamp {
+    pub fn position(&self) -> Stamp {
         let original = self.original.as_ref().and_then(|original| original.modified_ms);
-        place_of(self.order(), self.version, original)
+        position_of(self.order(), self.version, original)
     }
 
     /// The position of a row that a restore wrote. It is below the row's stamp (`restores-yield`).
@@ -248,12 +248,12 @@ impl ObjectVersion {
     }
 }
 
-/// Computes `ObjectVersion::place` from the fields that it depends on. The row key of a null version contains no place,
-/// so the place of an imported null version is computed from its modification time at the source.
-pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64>) -> Stamp {
+/// Computes `ObjectVersion::position` from the fields that it depends on. The row key of a null version contains no
+/// position, so the position of an imported null version is computed from its modification time at the source.
+pub(crate) fn position_of(stamp: Stamp, version: VersionId, original_ms: Option<u64>) -> Stamp {
     match (version, original_ms) {
         (VersionId::Stamp(place), _) => place,
-        (VersionId::Null, Some(modified_ms)) => imported_place(modified_ms, 0),
+        (VersionId::Null, Some(modified_ms)) => imported_position(modified_ms, 0),
         (VersionId::Null, None) => stamp,
     }
 }

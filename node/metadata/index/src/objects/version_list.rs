@@ -1,5 +1,5 @@
 //! Lists all versions in one partition, ordered by key bytes and then newest first. The null version (the one with the
-//! version id `null`) is sorted among the others by its sort position, `ObjectVersion::place`. Delete markers are
+//! version id `null`) is sorted among the others by its sort position, `ObjectVersion::position`. Delete markers are
 //! listed; removed versions are not.
 //!
 //! Invariants: at most one version of a key is marked as the latest, and a read without a version id finds that
@@ -25,9 +25,9 @@ pub struct VersionListQuery {
     /// same as `None`.
     pub delimiter: Option<String>,
     /// The pagination marker, after which the page starts: a key, and optionally the sort position
-    /// (`ObjectVersion::place`) of one of its versions. The page lists the keys and common prefixes that sort after the
-    /// marker's key. If a position is given, the page begins with the versions of the marker's key that are older than
-    /// that position.
+    /// (`ObjectVersion::position`) of one of its versions. The page lists the keys and common prefixes that sort after
+    /// the marker's key. If a position is given, the page begins with the versions of the marker's key that are older
+    /// than that position.
     pub after: Option<(String, Option<Stamp>)>,
     /// The maximum number of items in the page, counting both versions and common prefixes. Zero gives an empty page
     /// that is not truncated.
@@ -112,12 +112,12 @@ impl Listing<'_> {
             return Ok(Some(keys::objects_after(self.bucket, after)));
         }
         let current = versions::object_row(kv, self.bucket, &key)?;
-        if current.is_some_and(|current| current.place() >= stamp) {
+        if current.is_some_and(|current| current.position() >= stamp) {
             self.latest = Some(after.clone());
         }
         let null = versions::null_version(kv, self.bucket, &key)?;
         self.null = null
-            .filter(|null| null.place() < stamp && null.kind != VersionKind::Tombstone)
+            .filter(|null| null.position() < stamp && null.kind != VersionKind::Tombstone)
             .map(|null| (after.clone(), null));
         let mut start = keys::object_version(self.bucket, &key, stamp);
         start.push(0); // the marker's own version is not listed again
@@ -130,7 +130,8 @@ impl Listing<'_> {
     }
 
     fn visit(&mut self, row: &[u8], key: &str, is_null: bool, version: ObjectVersion) -> Result<Step, IndexError> {
-        let is_behind = |(null_key, null): &(String, ObjectVersion)| null_key != key || null.place() > version.place();
+        let is_behind =
+            |(null_key, null): &(String, ObjectVersion)| null_key != key || null.position() > version.position();
         if self.null.as_ref().is_some_and(|null| is_null || is_behind(null))
             && let Some((null_key, null)) = self.null.take()
         {

@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use meridian_types::{BucketId, ObjectKey};
 
 use crate::error::IndexError;
-use crate::ids::{VersionId, imported_place};
+use crate::ids::{VersionId, imported_position};
 use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::locks::SHARES_CHUNKS;
@@ -30,7 +30,7 @@ fn stored_version(kv: &dyn KvRead, row: &[u8]) -> Result<Option<ObjectVersion>, 
 }
 
 /// Like `stored_version`, but also returns the key under which the version is stored.
-pub(crate) fn place_and_version(
+pub(crate) fn position_and_version(
     kv: &dyn KvRead,
     mut row: Vec<u8>,
 ) -> Result<Option<(Vec<u8>, ObjectVersion)>, IndexError> {
@@ -92,12 +92,12 @@ pub(crate) fn newest_version_without(
 }
 
 /// Chooses the current version: the null version or the newest other version, whichever is newer according to
-/// `ObjectVersion::place`. If the null version is a tombstone, the other version always wins.
+/// `ObjectVersion::position`. If the null version is a tombstone, the other version always wins.
 pub(crate) fn current<V: Borrow<ObjectVersion>>(null: Option<V>, newest: Option<V>) -> Option<V> {
     match (null, newest) {
         (Some(null), Some(newest)) => {
             let is_gone = null.borrow().kind == VersionKind::Tombstone;
-            Some(if is_gone || newest.borrow().place() > null.borrow().place() { newest } else { null })
+            Some(if is_gone || newest.borrow().position() > null.borrow().position() { newest } else { null })
         }
         (null, newest) => null.or(newest),
     }
@@ -171,9 +171,9 @@ pub fn imported_at(
     key: &ObjectKey,
     modified_ms: u64,
 ) -> Result<Vec<ObjectVersion>, IndexError> {
-    // Versions are stored newest first, so the range starts at the greatest sort position (`imported_place`).
-    let start = keys::object_version(bucket, key, imported_place(modified_ms, u16::MAX));
-    let end = keys::object_version(bucket, key, imported_place(modified_ms, 0));
+    // Versions are stored newest first, so the range starts at the greatest sort position (`imported_position`).
+    let start = keys::object_version(bucket, key, imported_position(modified_ms, u16::MAX));
+    let end = keys::object_version(bucket, key, imported_position(modified_ms, 0));
     let mut found = collect(kv, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?;
     let (start, end) = (keys::tombstone(&start), keys::tombstone(&end));
     found.extend(collect(kv, &start, &end, usize::MAX, |row, value| decode::<ObjectVersion>(row, value).map(Some))?);

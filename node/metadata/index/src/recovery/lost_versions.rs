@@ -199,8 +199,8 @@ fn visit_superseded(
     while let Some(superseding) = waiting.pop() {
         let start = keys::reclaim_version(superseding, bucket, key, first);
         let end = keys::successor(start[..start.len() - Stamp::LENGTH].to_vec());
-        scan(kv, &start, &end, |place, value| {
-            let row: ReclaimRow = decode(place, value)?;
+        scan(kv, &start, &end, |row_key, value| {
+            let row: ReclaimRow = decode(row_key, value)?;
             let stamp = match &row {
                 ReclaimRow::Version(version) if version.version == id => version.stamp,
                 _ => return Ok(Step::Next),

@@ -258,7 +258,7 @@ pub(crate) fn decisions_forgotten(horizon: Timestamp) -> Timestamp {
 mod tests {
     use super::*;
     use crate::record::Row;
-    use crate::testing::{chunk, key, place, stamp};
+    use crate::testing::{chunk, key, origin_at, stamp};
 
     const GOLDEN: [&str; 4] = [
         "5b01ac0201016200070181068180c0c4e78a8d09a18695bb0800e90700818080804480808080e0f39f800500f631c0fa",
@@ -270,8 +270,13 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let chunks = vec![chunk(1, 1001)];
-        let prepared =
-            PreparedRow { reserved: stamp(300, 1), to: key("b"), origin: place(7), chunks: chunks.clone(), copy: None };
+        let prepared = PreparedRow {
+            reserved: stamp(300, 1),
+            to: key("b"),
+            origin: origin_at(7),
+            chunks: chunks.clone(),
+            copy: None,
+        };
         let moved = MovedRow { moved: stamp(300, 1), chunks };
         let [taken, not_taken] = [Some(stamp(300, 1)), None].map(|taken| DecisionRow { taken });
         assert_eq!(PreparedRow::from_record(&prepared.to_record()).unwrap(), prepared);

@@ -203,11 +203,11 @@ pub fn removed_names(
 mod tests {
     use super::*;
     use crate::record::Row;
-    use crate::testing::{BUCKET, chunk, key, place, stamp};
+    use crate::testing::{BUCKET, chunk, key, origin_at, stamp};
 
     #[test]
     fn golden_bytes() {
-        let old_names = vec![OldName { key: key("a"), version: stamp(200, 1), origin: place(7) }];
+        let old_names = vec![OldName { key: key("a"), version: stamp(200, 1), origin: origin_at(7) }];
         let row = RenameRow { incarnation: Incarnation(2), bucket: BUCKET, old_names, chunks: vec![chunk(1, 1001)] };
         assert_eq!(RenameRow::from_record(&row.to_record()).unwrap(), row);
         let record = row.to_record();

@@ -89,7 +89,8 @@ mod tests {
             let Operation::Object(ObjectOperation::Put { bucket, key, mode, condition, .. }) = put(name, number) else {
                 unreachable!()
             };
-            let encryption = Some(Box::new(Encryption { method, sealed_key: vec![number as u8], places: Vec::new() }));
+            let encryption =
+                Some(Box::new(Encryption { method, sealed_key: vec![number as u8], positions: Vec::new() }));
             let body = ObjectBody { attributes: Attributes { encryption, ..Attributes::default() }, ..body(number) };
             group.propose(ObjectOperation::Put { bucket, key, mode, body, condition });
         };

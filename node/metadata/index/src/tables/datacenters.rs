@@ -232,7 +232,7 @@ mod tests {
 
     use super::*;
     use crate::record::Row;
-    use crate::testing::{dc, place, stamp};
+    use crate::testing::{dc, origin_at, stamp};
 
     /// Derives a row from its stamp. Real stamps are unique, so equal stamps must give equal rows.
     fn row_at(raw: u64, by: u8) -> DatacenterRow {
@@ -244,7 +244,7 @@ mod tests {
             _ => DatacenterState::Leaving,
         };
         let forgotten = (state == DatacenterState::Forgotten)
-            .then(|| ForgottenAt { incarnation: Incarnation(1), ends: [(PartitionId(3), place(raw))].into() });
+            .then(|| ForgottenAt { incarnation: Incarnation(1), ends: [(PartitionId(3), origin_at(raw))].into() });
         let node = DatacenterNode {
             id: NodeId(7),
             name: "dc-d-1".parse().unwrap(),

@@ -169,7 +169,7 @@ impl OpenBlob {
             stamp: Timestamp::ZERO,
         };
         let range = range.start + head_size..range.end + head_size;
-        let source = Source { chunks: &[needle], first_fids: &[], places: &[], parts: &[], key: None };
+        let source = Source { chunks: &[needle], first_fids: &[], positions: &[], parts: &[], key: None };
         Ok(BlobBody::Stream(chunks.open_stream(&source, range, None).await?))
     }
 }

@@ -13,7 +13,7 @@ use meridian_backup::Drive;
 use meridian_backup::format::{LOST, attributes_of, request_path};
 use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::{
-    ObjectBody, ObjectVersion, Original, RemoteCopy, Stamped, VersionId, VersionKind, imported_place,
+    ObjectBody, ObjectVersion, Original, RemoteCopy, Stamped, VersionId, VersionKind, imported_position,
 };
 use meridian_remote::object_store::list::{PaginatedListOptions, PaginatedListResult};
 use meridian_remote::object_store::path::Path;
@@ -68,7 +68,7 @@ impl Found {
 
     /// A row that describes the object, and is not stored.
     pub(crate) fn into_row(self) -> ObjectVersion {
-        let (mut body, stamp) = (self.body, imported_place(self.modified_ms, 0));
+        let (mut body, stamp) = (self.body, imported_position(self.modified_ms, 0));
         let value = RemoteCopy { etag: body.etag.clone(), ..RemoteCopy::default() };
         body.annotations.get_or_insert_default().remote = Some(Stamped { stamp, value });
         ObjectVersion {

@@ -1,7 +1,7 @@
 //! Tests how a local listing page is merged with a page of the source store. The source store is the source of an
 //! import.
 
-use meridian_index::{ListedObject, imported_place};
+use meridian_index::{ListedObject, imported_position};
 use meridian_types::{DatacenterId, Timestamp};
 
 use super::*;
@@ -70,7 +70,7 @@ fn a_merged_page_ends_no_later_than_a_truncated_input_page() {
 }
 
 fn version(key: &str, modified_ms: u64) -> VersionInfo {
-    let place = imported_place(modified_ms, 1);
+    let place = imported_position(modified_ms, 1);
     let (key, id) = (key.parse().unwrap(), VersionId::Stamp(place));
     source_version(key, id, place, VersionName::Own(id), modified_ms, None)
 }
@@ -98,7 +98,7 @@ fn versions_of_both_stores_are_merged_in_order() {
     let there = VersionsPage { next_key: Some("b".to_owned()), ..versions(Vec::new(), true) };
     let merged = merge_version_pages(here, there, 10, None);
     assert_eq!((seen(&merged).len(), merged.next_key.as_deref()), (3, Some("b")));
-    assert_eq!(merged.next_version, Some(VersionId::Stamp(imported_place(0, 0))));
+    assert_eq!(merged.next_version, Some(VersionId::Stamp(imported_position(0, 0))));
     let continued = versions(vec![version("a", 5)], false);
     let merged = merge_version_pages(continued, versions(Vec::new(), false), 10, Some("a"));
     assert_eq!(seen(&merged), [("a".to_owned(), 5, false)], "a continued key must have no latest version");

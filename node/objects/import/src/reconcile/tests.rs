@@ -1,7 +1,7 @@
 //! Tests of `reconcile` with arbitrary version histories at the source (the store that is imported) and in Meridian
 //! ("here").
 
-use meridian_object::imported_place;
+use meridian_object::imported_position;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 
 use super::*;
@@ -22,7 +22,7 @@ fn written(modified_ms: u64, etag: Option<&str>) -> HereVersion {
     HereVersion { version: VersionId::Null, modified_ms, etag, size: 7, is_imported: false, id: None }
 }
 
-/// Applies the steps of an import to the local versions, as `Objects::import_version` and `remove_import` do.
+/// Applies the steps of an import to the local versions, as `import_version` and `remove_import` do.
 fn perform(here: &mut Vec<HereVersion>, steps: &[Step]) {
     for step in steps {
         match step {
@@ -46,8 +46,8 @@ fn perform(here: &mut Vec<HereVersion>, steps: &[Step]) {
     here.sort_by_key(|version| {
         let place = match version.version {
             VersionId::Stamp(place) => place,
-            VersionId::Null if version.is_imported => imported_place(version.modified_ms, 0),
-            VersionId::Null => imported_place(u64::MAX, u16::MAX),
+            VersionId::Null if version.is_imported => imported_position(version.modified_ms, 0),
+            VersionId::Null => imported_position(u64::MAX, u16::MAX),
         };
         std::cmp::Reverse(place)
     });

@@ -141,9 +141,9 @@ impl Worker for FormerHomes {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         self.follow_catalog()?;
-        for place in (0..self.open.len()).rev() {
-            if self.step_down(self.open[place]).await? {
-                self.open.swap_remove(place);
+        for position in (0..self.open.len()).rev() {
+            if self.step_down(self.open[position]).await? {
+                self.open.swap_remove(position);
             }
         }
         Ok(Next::After(ROUND_INTERVAL))

@@ -53,9 +53,9 @@ pub trait Base: Send + Sync {
     async fn prepare_write(
         &self,
         objects: &Objects,
-        place: VersionRef<'_>,
+        wanted: VersionRef<'_>,
     ) -> Result<Option<ObjectVersion>, ObjectError> {
-        self.copy_up(objects, place).await.map(|()| None)
+        self.copy_up(objects, wanted).await.map(|()| None)
     }
 
     /// What to propose for the condition of a client. It is called just before the proposal.
@@ -110,9 +110,9 @@ impl Objects {
     }
 
     /// See `Base::prepare_write`.
-    pub(super) async fn prepare_write(&self, place: VersionRef<'_>) -> Result<Option<ObjectVersion>, ObjectError> {
-        let Some(base) = self.base_of(place.0) else { return Ok(None) };
-        base.prepare_write(self, place).await
+    pub(super) async fn prepare_write(&self, wanted: VersionRef<'_>) -> Result<Option<ObjectVersion>, ObjectError> {
+        let Some(base) = self.base_of(wanted.0) else { return Ok(None) };
+        base.prepare_write(self, wanted).await
     }
 
     /// See `Base::copy_up`.
@@ -185,7 +185,7 @@ impl ListPage {
         let version = |info: ObjectInfo| VersionInfo {
             key: info.key.clone(),
             version: VersionId::Null,
-            place: info.stamp,
+            position: info.stamp,
             is_imported: false,
             shown_version: VersionName::Own(VersionId::Null),
             is_latest: true,

@@ -17,7 +17,7 @@ use meridian_cipher::DataKey;
 use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Capability, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
-    EncryptionMethod, KeyPlace, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
+    EncryptionMethod, KeyPosition, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
 };
 use meridian_rows::{FailedCondition, ObjectError, RefusalCode};
 use meridian_types::limits::{OBJECT_SIZE_MAX, PART_SIZE_MAX};
@@ -294,21 +294,21 @@ impl Edits<'_> {
             new.map(|new| (new.encryption, new.key)).unzip()
         };
         attributes.encryption = encryption;
-        let (mut content, mut places) = (Content { is_shared, ..Content::default() }, Vec::new());
+        let (mut content, mut positions) = (Content { is_shared, ..Content::default() }, Vec::new());
         for (range, step) in steps {
             let offset = range.start;
             content.size = range.end;
             match step {
                 EditStep::Keep(index) => {
-                    let (chunk, place) = runs.cut(store, index, range).await?;
+                    let (chunk, position) = runs.cut(store, index, range).await?;
                     content.chunks.push(chunk);
-                    places.push(place);
+                    positions.push(position);
                 }
                 EditStep::Adopt(index) => {
                     let (number, part) = &patches.parts[index];
                     content.chunks.extend_from_slice(&part.chunks);
                     content.adopted.push(*number);
-                    places.push(KeyPlace { offset, part: *number, index: 0 });
+                    positions.push(KeyPosition { offset, part: *number, index: 0 });
                 }
                 EditStep::Write => {
                     let length = (is_exact || range.end < size).then_some(range.end - offset);
@@ -321,7 +321,7 @@ impl Edits<'_> {
                     content.size = offset + stored.size;
                     content.chunks.extend_from_slice(stored.chunks.references());
                     content.stored.push(stored.chunks);
-                    places.push(KeyPlace { offset, part: 0, index: 0 });
+                    positions.push(KeyPosition { offset, part: 0, index: 0 });
                 }
             }
         }
@@ -334,7 +334,7 @@ impl Edits<'_> {
             }
         }
         if let Some(encryption) = attributes.encryption.as_mut().filter(|_| is_shared) {
-            encryption.places = places;
+            encryption.positions = positions;
         }
         Ok(content)
     }

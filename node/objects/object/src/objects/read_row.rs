@@ -42,8 +42,8 @@ impl ReadRow {
 
     /// Describes where the object's bytes are stored. `key` is the data key, if they are encrypted.
     pub(super) fn source(&self, key: Option<Arc<DataKey>>) -> Source<'_> {
-        let places = self.info.attributes.key_places();
-        Source { chunks: &self.chunks, first_fids: &self.first_fids, places, parts: &self.info.parts, key }
+        let positions = self.info.attributes.key_positions();
+        Source { chunks: &self.chunks, first_fids: &self.first_fids, positions, parts: &self.info.parts, key }
     }
 
     /// Fetches the part sizes from the base, if the object exists only there and the request has a part number.

@@ -53,7 +53,7 @@ impl SealedTexts<'_> {
                 }
                 try_join_all(changes).await?;
                 let Some(last) = page.versions.last().filter(|_| page.truncated) else { break };
-                query.after = Some((last.key.to_string(), Some(last.row.place())));
+                query.after = Some((last.key.to_string(), Some(last.row.position())));
             }
         }
         Ok(())

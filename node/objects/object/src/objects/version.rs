@@ -44,7 +44,7 @@ pub struct VersionInfo {
     pub key: ObjectKey,
     pub version: VersionId,
     /// The position among the versions of its key. The newest version has the greatest position.
-    pub place: Stamp,
+    pub position: Stamp,
     /// The version was imported from another S3 store, and no client has written or deleted it here.
     pub is_imported: bool,
     /// The id that clients see.
@@ -112,7 +112,7 @@ pub fn with_default_lock(
 
 /// The sort key in a page of versions: first the object key, then the version's position, newest first. A common prefix
 /// has no position.
-type Place = (String, Option<Reverse<Stamp>>);
+type SortKey = (String, Option<Reverse<Stamp>>);
 
 impl Objects {
     /// Returns one page of a bucket's versions, merged from all partitions.
@@ -154,16 +154,16 @@ impl Objects {
             (Some(key), None) => Some((key, None)),
             (Some(key), Some(VersionName::Own(VersionId::Stamp(stamp)))) => Some((key, Some(stamp))),
             (Some(key), Some(version)) => {
-                let place = match at.cloned().zip(key.parse::<ObjectKey>().ok()) {
+                let position = match at.cloned().zip(key.parse::<ObjectKey>().ok()) {
                     Some((moment, key)) => {
                         let (partition, which) =
                             (self.rows.partition(bucket, &key), VersionName::which(Some(&version)));
                         let row = self.rows.query(partition, query::RowAt { bucket, key, which, moment }).await?;
-                        row.map(|row| row.place())
+                        row.map(|row| row.position())
                     }
-                    None => self.place_of(bucket, &key, &version).await?,
+                    None => self.position_of(bucket, &key, &version).await?,
                 };
-                Some((key, place))
+                Some((key, position))
             }
         };
 
@@ -188,19 +188,19 @@ impl Objects {
     }
 
     /// The position of a version among the versions of its key.
-    pub async fn place_of(
+    pub async fn position_of(
         &self,
         bucket: BucketId,
         key: &str,
         version: &VersionName,
     ) -> Result<Option<Stamp>, ObjectError> {
         let Ok(key) = key.parse::<ObjectKey>() else { return Ok(None) };
-        Ok(self.rows.version(bucket, &key, version).await?.map(|row| row.place()))
+        Ok(self.rows.version(bucket, &key, version).await?.map(|row| row.position()))
     }
 }
 
 /// The items of a page. Moves `query` behind them.
-fn advanced(query: &mut VersionListQuery, page: VersionListPage) -> Fetched<Place, VersionInfo> {
+fn advanced(query: &mut VersionListQuery, page: VersionListPage) -> Fetched<SortKey, VersionInfo> {
     let (items, more) = items_of(page);
     if let Some(last) = items.last() {
         query.after = Some((last.at.0.clone(), last.at.1.map(|Reverse(stamp)| stamp)));
@@ -208,7 +208,7 @@ fn advanced(query: &mut VersionListQuery, page: VersionListPage) -> Fetched<Plac
     (items, more)
 }
 
-fn page_of(items: Vec<Item<Place, VersionInfo>>, truncated: bool) -> VersionsPage {
+fn page_of(items: Vec<Item<SortKey, VersionInfo>>, truncated: bool) -> VersionsPage {
     let (next_key, next_version) = match items.last().filter(|_| truncated) {
         Some(last) => (Some(last.at.0.clone()), last.value.as_ref().map(|info| info.version)),
         None => (None, None),
@@ -224,19 +224,28 @@ fn page_of(items: Vec<Item<Place, VersionInfo>>, truncated: bool) -> VersionsPag
 }
 
 /// A partition's versions and common prefixes in one ordered list.
-fn items_of(page: VersionListPage) -> Fetched<Place, VersionInfo> {
-    let mut items: Vec<Item<Place, VersionInfo>> = Vec::with_capacity(page.versions.len() + page.common_prefixes.len());
+fn items_of(page: VersionListPage) -> Fetched<SortKey, VersionInfo> {
+    let mut items: Vec<Item<SortKey, VersionInfo>> =
+        Vec::with_capacity(page.versions.len() + page.common_prefixes.len());
     for listed in page.versions {
-        let (place, version, is_latest) = (listed.row.place(), listed.row.version, listed.is_latest);
-        let at = (listed.key.as_str().to_owned(), Some(Reverse(place)));
+        let (position, version, is_latest) = (listed.row.position(), listed.row.version, listed.is_latest);
+        let at = (listed.key.as_str().to_owned(), Some(Reverse(position)));
         let is_marker = listed.row.kind == VersionKind::DeleteMarker;
         let is_imported = listed.row.is_imported();
         let (shown_version, last_modified_unix_ms) = (VersionName::of(&listed.row), listed.row.modified_ms());
         let object = read_row(listed.key.clone(), listed.row).map(|row| row.info);
         debug_assert_eq!(object.is_none(), is_marker, "tombstones are not listed");
         let key = listed.key;
-        let info =
-            VersionInfo { key, version, place, is_imported, shown_version, is_latest, last_modified_unix_ms, object };
+        let info = VersionInfo {
+            key,
+            version,
+            position,
+            is_imported,
+            shown_version,
+            is_latest,
+            last_modified_unix_ms,
+            object,
+        };
         items.push(Item { at, value: Some(info) });
     }
     items.extend(page.common_prefixes.into_iter().map(|prefix| Item { at: (prefix, None), value: None }));

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use meridian_import::base::{self, Here, OldObject, SourceStore, There};
 use meridian_import::document;
 use meridian_import::versions::{self, ImportOutcome, ImportedSlot, ImportedVersion};
-use meridian_index::{BucketRow, imported_place};
+use meridian_index::{BucketRow, imported_position};
 use meridian_object::{
     Attributes, BaseBytes, ByteStream, Condition, CopiedBody, DefaultMethod, DeleteItem, GetRequest, ListPage,
     ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, Objects, PartSize, PutRequest, VersionId, VersionName,
@@ -121,7 +121,7 @@ async fn a_version_that_a_client_removes_does_not_return() {
     let import =
         async || versions::import_version(&stack.objects, &row, version("a", slot, MODIFIED_MS, b"x")).await.unwrap();
     assert_eq!(import().await, ImportOutcome::Stored);
-    assert_eq!(slot.version_id(MODIFIED_MS), VersionId::Stamp(imported_place(MODIFIED_MS, 1)));
+    assert_eq!(slot.version_id(MODIFIED_MS), VersionId::Stamp(imported_position(MODIFIED_MS, 1)));
     let removal = DeleteItem { version: Some(VersionName::Original(ID.to_owned())), ..delete_item("a") };
     assert!(stack.objects.delete(&bucket, removal.clone()).await.unwrap().existed);
     assert!(!stack.objects.delete(&bucket, removal).await.unwrap().existed);
@@ -219,7 +219,7 @@ impl SourceStore for Fake {
                     size: 5,
                     etag: "e".to_owned(),
                     attributes: Attributes::default(),
-                    stamp: imported_place(MODIFIED_MS, 0),
+                    stamp: imported_position(MODIFIED_MS, 0),
                     version: VersionId::Null,
                     shown_version: None,
                     last_modified_unix_ms: MODIFIED_MS,

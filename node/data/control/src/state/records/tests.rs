@@ -194,7 +194,7 @@ fn commands() -> Vec<Command> {
         Command::SetNodeState { node: id, state: NodeState::Leaving },
         Command::SetGroups { version: 7, groups: map().groups },
         Command::DropExpired { volumes: vec![volume_id], at: Timestamp::from_raw(300) },
-        Command::FoundAgain { incarnation: Incarnation(3), began: Timestamp::from_raw(201) },
+        Command::BootstrapAgain { incarnation: Incarnation(3), began: Timestamp::from_raw(201) },
         Command::AdoptVolumes { volumes: vec![sealed] },
         Command::AdvanceRebuild { incarnation: Incarnation(3), to: RebuildStage::Copying },
         Command::SetMirrors {

@@ -1,7 +1,7 @@
 //! The stored bytes, and what happens when they are damaged or missing.
 
 use super::*;
-use crate::engine::format::{Entry, Frame, Name, Place};
+use crate::engine::format::{Entry, Frame, Location, Name};
 
 const SIZE: usize = 64 * 4096;
 
@@ -22,8 +22,8 @@ async fn golden_bytes() {
     assert_eq!(found, expected.map(|(key, body)| (key.to_owned(), body.to_owned())));
 
     let object = Name::parse("s/0000000000000005-0000000000000006").unwrap();
-    let place = Some(Place { object, offset: 7, frame: Some(Frame { bytes: 9, blocks: 8, skipped: 4 }) });
-    let entry = postcard::to_stdvec(&Entry { start: 2, blocks: 3, place }).unwrap();
+    let location = Some(Location { object, offset: 7, frame: Some(Frame { bytes: 9, blocks: 8, skipped: 4 }) });
+    let entry = postcard::to_stdvec(&Entry { start: 2, blocks: 3, location }).unwrap();
     assert_eq!(hex::encode(entry), "0203010105060701090804");
 }
 

@@ -43,7 +43,7 @@ impl Guard {
             request_id: context.id.clone(),
             principal: context.principal().map(|it| it.identity.arn()),
             user: context.principal().map(|it| it.identity.audited_name().to_owned()),
-            access_key: context.place().map(|place| place.access_key().to_owned()),
+            access_key: context.key_permit().map(|permit| permit.access_key().to_owned()),
             address: context.peer.map(|address| address.to_canonical()),
             service: if matches!(operation, Operation::Iam(_)) { "iam" } else { "s3" },
             action: operation.name().to_owned(),

@@ -38,21 +38,21 @@ pub(super) fn form_response(
 ) -> S3Result<Response<Body>> {
     let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
     let etag = format!("\"{}\"", stored.outcome.etag);
-    let place = location(stored.is_secure, request, uri, stored.bucket, stored.key);
+    let address = location(stored.is_secure, request, uri, stored.bucket, stored.key);
     let redirect = field("success_action_redirect").or(field("redirect")).filter(|url| is_url(url));
-    let (status, place, body) = match (redirect, field("success_action_status")) {
+    let (status, address, body) = match (redirect, field("success_action_status")) {
         (Some(url), _) => (StatusCode::SEE_OTHER, with_query(url, stored, &etag), None),
-        (None, Some("200")) => (StatusCode::OK, place, None),
+        (None, Some("200")) => (StatusCode::OK, address, None),
         (None, Some("201")) => {
-            let document = document(stored, &place, &etag);
-            (StatusCode::CREATED, place, Some(document))
+            let document = document(stored, &address, &etag);
+            (StatusCode::CREATED, address, Some(document))
         }
-        (None, _) => (StatusCode::NO_CONTENT, place, None),
+        (None, _) => (StatusCode::NO_CONTENT, address, None),
     };
     let odd = |_| invalid_argument("success_action_redirect", "is not a valid header value");
     let mut encrypted = with_encryption(S3Response::new(()), stored.outcome.encryption.as_deref(), fields_as_headers);
     let headers = &mut encrypted.headers;
-    headers.insert(LOCATION, HeaderValue::try_from(place).map_err(odd)?);
+    headers.insert(LOCATION, HeaderValue::try_from(address).map_err(odd)?);
     headers.insert(ETAG, HeaderValue::try_from(etag).map_err(odd)?);
     if let Some(version) = written_version(stored.outcome.version) {
         headers.insert("x-amz-version-id", HeaderValue::try_from(version).map_err(odd)?);
@@ -84,9 +84,9 @@ fn with_query(url: &str, stored: &Stored<'_>, etag: &str) -> String {
     format!("{url}{joint}bucket={}&key={}&etag={}{fragment}", stored.bucket, encode(stored.key), encode(etag))
 }
 
-fn document(stored: &Stored<'_>, place: &str, etag: &str) -> Bytes {
+fn document(stored: &Stored<'_>, location: &str, etag: &str) -> Bytes {
     let Document(document) = Document::bare("PostResponse", |xml| {
-        xml.text("Location", place);
+        xml.text("Location", location);
         xml.text("Bucket", stored.bucket);
         xml.text("Key", stored.key);
         xml.text("ETag", etag);
@@ -117,18 +117,18 @@ mod tests {
         form_response(&stored, &fields, &HeaderMap::new(), &request, &Uri::from_static("/photos")).unwrap()
     }
 
-    fn place(response: &Response<Body>) -> (u16, &str) {
+    fn destination(response: &Response<Body>) -> (u16, &str) {
         (response.status().as_u16(), response.headers()[LOCATION].to_str().unwrap())
     }
 
     #[test]
     fn success_action_status_selects_the_response() {
         let here = "http://h:9000/photos/a/b%26c";
-        assert_eq!(place(&response_to(&[])), (204, here));
-        assert_eq!(place(&response_to(&[("success_action_status", "200")])), (200, here));
-        assert_eq!(place(&response_to(&[("success_action_status", "404")])), (204, here));
+        assert_eq!(destination(&response_to(&[])), (204, here));
+        assert_eq!(destination(&response_to(&[("success_action_status", "200")])), (200, here));
+        assert_eq!(destination(&response_to(&[("success_action_status", "404")])), (204, here));
         let created = response_to(&[("success_action_status", "201")]);
-        assert_eq!((place(&created), created.headers()[ETAG].to_str().unwrap()), ((201, here), "\"e\""));
+        assert_eq!((destination(&created), created.headers()[ETAG].to_str().unwrap()), ((201, here), "\"e\""));
         let text = String::from_utf8(created.body().bytes().unwrap().to_vec()).unwrap();
         assert!(text.contains("<Bucket>photos</Bucket><Key>a/b&amp;c</Key><ETag>\"e\"</ETag>"), "{text}");
     }
@@ -136,12 +136,12 @@ mod tests {
     #[test]
     fn a_redirect_adds_bucket_key_and_etag_and_requires_a_valid_url() {
         let query = "bucket=photos&key=a%2Fb%26c&etag=%22e%22";
-        let to = |url: &str| place(&response_to(&[("success_action_redirect", url)])).1.to_owned();
+        let to = |url: &str| destination(&response_to(&[("success_action_redirect", url)])).1.to_owned();
         assert_eq!(to("http://x/done"), format!("http://x/done?{query}"));
         assert_eq!(to("https://x/done?a=b#part"), format!("https://x/done?a=b&{query}#part"));
-        assert_eq!(place(&response_to(&[("redirect", "http://x/"), ("success_action_status", "201")])).0, 303);
+        assert_eq!(destination(&response_to(&[("redirect", "http://x/"), ("success_action_status", "201")])).0, 303);
         for odd in ["nowhere", "/done", "javascript:alert(1)", "http:///"] {
-            assert_eq!(place(&response_to(&[("success_action_redirect", odd)])).0, 204, "{odd}");
+            assert_eq!(destination(&response_to(&[("success_action_redirect", odd)])).0, 204, "{odd}");
         }
     }
 }

@@ -91,7 +91,7 @@ fn reads_accept_no_encryption_headers_except_a_customer_key() {
 #[test]
 fn responses_show_the_encryption() {
     let added = |method, request: &HeaderMap| {
-        let encryption = Encryption { method, sealed_key: vec![1], places: Vec::new() };
+        let encryption = Encryption { method, sealed_key: vec![1], positions: Vec::new() };
         with_encryption(S3Response::new(()), Some(&encryption), request).headers
     };
     let none = HeaderMap::new();

@@ -30,14 +30,14 @@ pub(in crate::apply) enum CopiedHistory {
 
 impl CopiedHistory {
     /// `None` if the row is invalid.
-    pub(in crate::apply) fn parse(place: &[u8], value: &[u8]) -> Option<Self> {
-        let (bucket, key) = keys::parse_object_name(place)?;
-        if place.starts_with(keys::RETIRED) {
+    pub(in crate::apply) fn parse(row_key: &[u8], value: &[u8]) -> Option<Self> {
+        let (bucket, key) = keys::parse_object_name(row_key)?;
+        if row_key.starts_with(keys::RETIRED) {
             let chunk = ChunkRef::from_record(value).ok()?;
-            return (row_keys::retired(bucket, &key, &chunk) == place).then_some(Self::Retired(bucket, key, chunk));
+            return (row_keys::retired(bucket, &key, &chunk) == row_key).then_some(Self::Retired(bucket, key, chunk));
         }
-        let (change, (_, logged)) = (ChangeRow::from_record(value).ok()?, row_keys::parse_change(place)?);
-        let is_there = row_keys::change(&keys::object_row(bucket, &key, change.version.version), logged) == place;
+        let (change, (_, logged)) = (ChangeRow::from_record(value).ok()?, row_keys::parse_change(row_key)?);
+        let is_there = row_keys::change(&keys::object_row(bucket, &key, change.version.version), logged) == row_key;
         is_there.then(|| Self::Change(bucket, key, logged, Box::new(change)))
     }
 }
@@ -86,11 +86,11 @@ impl Apply<'_, '_> {
     /// Drops the provisional change that has stood in for the log entry `logged`, which has brought `version`.
     fn drop_provisional(&mut self, row: &[u8], logged: Stamp, version: &ObjectVersion) -> Result<(), MachineError> {
         if logged != version.stamp {
-            let place = row_keys::change(row, version.stamp);
-            if let Some(ChangeRow { role: Role::Provisional { .. }, version: known }) = read(self.view, &place)?
+            let row_key = row_keys::change(row, version.stamp);
+            if let Some(ChangeRow { role: Role::Provisional { .. }, version: known }) = read(self.view, &row_key)?
                 && merge(Some(&known), version) == Merge::Same
             {
-                self.view.delete(place);
+                self.view.delete(row_key);
             }
         }
         Ok(())
@@ -99,8 +99,8 @@ impl Apply<'_, '_> {
     /// Whether a later log entry that has contributed to `version` is recorded, so that it needs no provisional change.
     fn is_dated(&self, row: &[u8], version: &ObjectVersion) -> Result<bool, MachineError> {
         let (start, end) = (row_keys::changes(row).0, row_keys::change(row, version.stamp));
-        let found = collect(self.view, &start, &end, 1, |place, value| {
-            Ok((merge(Some(version), &decode::<ChangeRow>(place, value)?.version) == Merge::Same).then_some(()))
+        let found = collect(self.view, &start, &end, 1, |row_key, value| {
+            Ok((merge(Some(version), &decode::<ChangeRow>(row_key, value)?.version) == Merge::Same).then_some(()))
         })?;
         Ok(!found.is_empty())
     }
@@ -136,11 +136,11 @@ impl Apply<'_, '_> {
     }
 
     fn put_change(&mut self, row: &[u8], logged: Stamp, role: Role, version: ObjectVersion) {
-        let place = row_keys::change(row, logged);
+        let row_key = row_keys::change(row, logged);
         if role == (Role::NewName { ended: None }) {
-            self.view.put(row_keys::open_rename(logged), place.clone());
+            self.view.put(row_keys::open_rename(logged), row_key.clone());
         }
-        self.view.put(place, ChangeRow { role, version }.to_record());
+        self.view.put(row_key, ChangeRow { role, version }.to_record());
     }
 
     fn head_of(&self, (bucket, key): Name<'_>) -> Result<HistoryHead, MachineError> {
@@ -201,11 +201,11 @@ impl Apply<'_, '_> {
     }
 
     fn end_rename(&mut self, stamp: Stamp, ended: Timestamp) -> Result<(), MachineError> {
-        let Some(place) = self.view.get(&row_keys::open_rename(stamp))? else { return Ok(()) };
+        let Some(row_key) = self.view.get(&row_keys::open_rename(stamp))? else { return Ok(()) };
         self.view.delete(row_keys::open_rename(stamp));
-        if let Some(ChangeRow { version, .. }) = read(self.view, &place)? {
+        if let Some(ChangeRow { version, .. }) = read(self.view, &row_key)? {
             let role = Role::NewName { ended: Some(ended) };
-            self.view.put(place.to_vec(), ChangeRow { role, version }.to_record());
+            self.view.put(row_key.to_vec(), ChangeRow { role, version }.to_record());
         }
         Ok(())
     }
@@ -235,9 +235,10 @@ impl Apply<'_, '_> {
                     return Ok(());
                 }
                 let (start, end) = row_keys::changes(&row);
-                let places = collect(self.view, &start, &end, usize::MAX, |place, _| Ok(Some(place.to_vec())))?;
-                if places.first() >= Some(&row_keys::changes_through(&row, through)) {
-                    places.into_iter().for_each(|place| self.view.delete(place));
+                let stored_keys =
+                    collect(self.view, &start, &end, usize::MAX, |row_key, _| Ok(Some(row_key.to_vec())))?;
+                if stored_keys.first() >= Some(&row_keys::changes_through(&row, through)) {
+                    stored_keys.into_iter().for_each(|row_key| self.view.delete(row_key));
                 }
             }
             HistoryEdit::EndRename { stamp, ended } => self.end_rename(stamp, ended)?,

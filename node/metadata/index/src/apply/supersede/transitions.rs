@@ -199,9 +199,9 @@ impl Apply<'_, '_> {
         let superseding = if Planted::EarlierListReclaimedAtOnce.is_enabled() { copy.stamp } else { stamp };
         // After concurrent transitions, the place may be taken. It is not in the datacenter that made the losing copy
         // and has to delete it, because that copy was the stored list there.
-        let place = keys::reclaim_version(superseding, bucket, key, replaced.stamp);
-        if !replaced.chunks().is_empty() && replaced.chunks() != copy.chunks() && self.view.get(&place)?.is_none() {
-            self.view.put(place, ReclaimRow::Version(replaced).to_record());
+        let row_key = keys::reclaim_version(superseding, bucket, key, replaced.stamp);
+        if !replaced.chunks().is_empty() && replaced.chunks() != copy.chunks() && self.view.get(&row_key)?.is_none() {
+            self.view.put(row_key, ReclaimRow::Version(replaced).to_record());
         }
         Ok(true)
     }

@@ -10,7 +10,7 @@ use crate::buckets::{names, write_freezes};
 use crate::partition::{self, copy};
 use crate::tables::members;
 use crate::testing::{
-    BUCKET, Group, attempt, dc, delete, delete_in, home, key, place, put, put_in, remove, time, upload_id,
+    BUCKET, Group, attempt, dc, delete, delete_in, home, key, origin_at, put, put_in, remove, time, upload_id,
 };
 use crate::{
     BucketOperation, BucketOutcome, BucketSettings, COPY_END, CatalogOperation, Command, CopiedPart, CopiedRow,
@@ -61,7 +61,7 @@ pub(super) fn copy(group: &mut Group, source: &Group, reason: CopyReason) {
 }
 
 fn cut(group: &mut Group, origin: u8, through: u64) {
-    let command = Command::CutLog { origin: dc(origin), through: place(through) };
+    let command = Command::CutLog { origin: dc(origin), through: origin_at(through) };
     while group.apply(&command) == (Response::Progress { more: true }) {}
 }
 

@@ -115,7 +115,7 @@ fn the_marker_of_an_expiry_has_the_time_of_the_expiry_and_can_be_removed() {
         a.propose(remove("k", marker.version));
         assert_eq!(shown(&a, "k"), Some(1));
     }
-    let events = crate::events_behind(&a.kv, dc(1), crate::testing::place(1), 1, &|_| true).unwrap().events;
+    let events = crate::events_behind(&a.kv, dc(1), crate::testing::origin_at(1), 1, &|_| true).unwrap().events;
     assert_eq!(events[0].kind, EventKind::Marked);
 }
 

@@ -4,7 +4,7 @@ use meridian_replicator::StableTimes;
 use meridian_types::Timestamp;
 
 use crate::objects::versions;
-use crate::testing::{BUCKET, Group, body, delete_in, key, place, put_in, stamp, time};
+use crate::testing::{BUCKET, Group, body, delete_in, key, origin_at, put_in, stamp, time};
 use crate::{Command, DriveStep, ObjectBody, ObjectVersion, Operation, Outcome, RemoteCopy, VersionMode};
 
 fn group() -> Group {
@@ -50,7 +50,9 @@ fn only_a_confirmed_and_stable_write_is_evicted_and_clients_notice_nothing() {
     let evicted = row.body().unwrap();
     assert_eq!((row.modified_ms(), &evicted.etag, evicted.chunks.len()), (written_ms, &body(2).etag, 0));
     assert!(step(&mut group, DriveStep::Forget));
-    assert!(crate::events_behind(&group.kv, crate::testing::dc(1), place(2), 9, &|_| true).unwrap().events.is_empty());
+    assert!(
+        crate::events_behind(&group.kv, crate::testing::dc(1), origin_at(2), 9, &|_| true).unwrap().events.is_empty()
+    );
 }
 
 #[test]

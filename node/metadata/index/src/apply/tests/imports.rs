@@ -1,6 +1,6 @@
 //! Imports that run concurrently with the writes of clients.
 
-use crate::ids::imported_place;
+use crate::ids::imported_position;
 use crate::objects::{version_list, versions};
 use crate::testing::{BUCKET, Group, annotate, body, delete_in, key, put_in, time};
 use crate::{
@@ -27,7 +27,7 @@ fn import(mode: VersionMode, number: u64, modified_ms: u64) -> Operation {
 }
 
 fn at(modified_ms: u64, rank: u16) -> VersionMode {
-    VersionMode::At(imported_place(modified_ms, rank))
+    VersionMode::At(imported_position(modified_ms, rank))
 }
 
 /// The numbers of the listed versions, the newest first.
@@ -39,7 +39,7 @@ fn listed(group: &Group) -> Vec<Option<u64>> {
 }
 
 /// A partition whose clock is advanced to a realistic time. This time is later than the stamps by which imported
-/// versions are sorted (see `imported_place`).
+/// versions are sorted (see `imported_position`).
 fn group(datacenter: u8) -> Group {
     let mut group = Group::new(datacenter);
     group.apply(&Command::Close(time(1 << 60)));
@@ -119,7 +119,7 @@ fn a_write_in_another_datacenter_wins_over_a_later_import() {
 fn a_version_that_a_client_removed_is_never_imported_again() {
     let (mut one, mut two) = (group(1), group(2));
     let mode = at(MODIFIED_MS, 1);
-    let version = VersionId::Stamp(imported_place(MODIFIED_MS, 1));
+    let version = VersionId::Stamp(imported_position(MODIFIED_MS, 1));
     one.propose(import(mode, 1, MODIFIED_MS));
     let (bucket, key_a, condition) = (BUCKET, key("a"), Condition::None);
     let remove =
@@ -220,7 +220,7 @@ fn imported_at_finds_all_versions_with_the_same_modification_time() {
     for (rank, time) in [(1, 5), (2, 5), (1, 6)] {
         one.propose(import(at(MODIFIED_MS + time, rank), u64::from(rank), MODIFIED_MS + time));
     }
-    let version = VersionId::Stamp(imported_place(MODIFIED_MS + 5, 1));
+    let version = VersionId::Stamp(imported_position(MODIFIED_MS + 5, 1));
     let (bucket, key_a, condition) = (BUCKET, key("a"), Condition::None);
     one.propose(ImportOperation::Remove { bucket, key: key_a, version, condition, bypass_governance: false });
     let found = versions::imported_at(&one.kv, BUCKET, &key("a"), MODIFIED_MS + 5).unwrap();
@@ -232,7 +232,7 @@ fn imported_at_finds_all_versions_with_the_same_modification_time() {
 #[test]
 fn imported_places_are_ordered_by_modification_time_and_rank() {
     let places = [(0, 1), (MODIFIED_MS, 0), (MODIFIED_MS, 1), (MODIFIED_MS, u16::MAX), (MODIFIED_MS + 1, 0)];
-    let places: Vec<_> = places.into_iter().map(|(modified_ms, rank)| imported_place(modified_ms, rank)).collect();
+    let places: Vec<_> = places.into_iter().map(|(modified_ms, rank)| imported_position(modified_ms, rank)).collect();
     assert!(places.is_sorted_by(|one, other| one < other), "{places:?}");
-    assert!(imported_place(u64::MAX, u16::MAX).timestamp.unix_ms() < 1_722_500_000_000, "later than August 2024");
+    assert!(imported_position(u64::MAX, u16::MAX).timestamp.unix_ms() < 1_722_500_000_000, "later than August 2024");
 }

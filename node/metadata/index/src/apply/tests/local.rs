@@ -10,7 +10,7 @@ use crate::kv::{KvRead, WriteSet};
 use crate::objects::versions;
 use crate::record::Row;
 use crate::testing::{
-    BUCKET, Group, attempt, body, chunk, dc, delete, key, place, put, put_if, request, seen, stamp, time,
+    BUCKET, Group, attempt, body, chunk, dc, delete, key, origin_at, put, put_if, request, seen, stamp, time,
 };
 use crate::{
     BucketOperation, Command, Condition, Draft, Mutation, ObjectOperation, ObjectOutcome, Operation, Outcome, Proposal,
@@ -32,7 +32,7 @@ fn a_put_is_readable_and_logged() {
         Outcome::Object(ObjectOutcome::Stored { stamp: stamp(1, 1), version: VersionId::Null, replaced: false });
     assert_eq!(group.propose(put("a", 1)), stored);
     let row = group.object("a").unwrap();
-    assert_eq!((row.body().unwrap(), row.origin, &row.cursors), (&body(1), place(1), &seen(&[])));
+    assert_eq!((row.body().unwrap(), row.origin, &row.cursors), (&body(1), origin_at(1), &seen(&[])));
 
     let head = partition::log_head(&group.kv, dc(1)).unwrap();
     let entries = partition::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(1), 9, 1).unwrap();

@@ -8,7 +8,7 @@ use meridian_types::{Incarnation, Sequence};
 use crate::objects::list;
 use crate::reclaim::{self, ENTRIES_TRIMMED_MAX, Reclaimable};
 use crate::testing::{
-    BUCKET, Group, body, create_upload, dc, delete, key, place, put, put_in, remove, time, upload_id,
+    BUCKET, Group, body, create_upload, dc, delete, key, origin_at, put, put_in, remove, time, upload_id,
 };
 use crate::{
     Command, Condition, ListQuery, ObjectOperation, ObjectOutcome, Operation, Outcome, PartChoice, Refusal, Response,
@@ -21,7 +21,7 @@ fn stable(group: &mut Group, through: u64) {
 }
 
 fn trim(group: &mut Group, origin: u8, through: u64) -> bool {
-    match group.apply(&Command::TrimLog { origin: dc(origin), through: place(through) }) {
+    match group.apply(&Command::TrimLog { origin: dc(origin), through: origin_at(through) }) {
         Response::Progress { more } => more,
         other => panic!("unexpected response to TrimLog: {other:?}"),
     }
@@ -149,7 +149,7 @@ fn one_command_trims_a_bounded_number_of_entries() {
         group.propose(put("a", number));
     }
     stable(&mut group, u64::MAX >> 1);
-    assert_eq!(reclaim::trimmable(&group.kv, dc(1), 10).unwrap(), [(dc(1), place(ENTRIES_TRIMMED_MAX as u64 - 8))]);
+    assert_eq!(reclaim::trimmable(&group.kv, dc(1), 10).unwrap(), [(dc(1), origin_at(ENTRIES_TRIMMED_MAX as u64 - 8))]);
     assert!(trim(&mut group, 1, u64::MAX));
     assert!(!trim(&mut group, 1, u64::MAX));
     assert_eq!(group.rows_of(b'l').len(), 1);

@@ -9,7 +9,7 @@ use crate::objects::encryption::{Encryption, EncryptionMethod};
 use crate::objects::listed::{ListedKind, ListedVersion};
 use crate::objects::row::{Checksum, ChecksumAlgorithm, ObjectBody, ObjectVersion, Original, PartSize, VersionKind};
 use crate::record::Row;
-use crate::testing::{chunk, key, place, seen, stamp};
+use crate::testing::{chunk, key, origin_at, seen, stamp};
 
 fn text() -> impl Strategy<Value = Option<String>> {
     proptest::option::of("[a-zé]{0,6}")
@@ -39,7 +39,7 @@ fn attributes() -> impl Strategy<Value = Attributes> {
         legal_hold: more.4,
         encryption: more.5.then(|| {
             let method = EncryptionMethod::Managed { version: 3 };
-            Box::new(Encryption { method, sealed_key: vec![5; 61], places: Vec::new() })
+            Box::new(Encryption { method, sealed_key: vec![5; 61], positions: Vec::new() })
         }),
     })
 }
@@ -82,7 +82,7 @@ fn version() -> impl Strategy<Value = ObjectVersion> {
     (any::<u32>(), any::<bool>(), proptest::option::of(original), kind).prop_map(|(raw, is_null, original, kind)| {
         let stamp = stamp(u64::from(raw), 2);
         let version = if is_null { VersionId::Null } else { VersionId::Stamp(stamp) };
-        ObjectVersion { stamp, version, original, kind, origin: place(3), cursors: seen(&[(1, 2)]) }
+        ObjectVersion { stamp, version, original, kind, origin: origin_at(3), cursors: seen(&[(1, 2)]) }
     })
 }
 
@@ -92,7 +92,7 @@ proptest! {
         let row = version.to_record();
         let front = ListedVersion::from_row(&row).unwrap();
         prop_assert_eq!((front.stamp, front.modified_ms()), (version.stamp, version.modified_ms()));
-        prop_assert_eq!(front.place(), version.place());
+        prop_assert_eq!(front.position(), version.position());
         match (front.kind, &version.kind) {
             (ListedKind::Object(front), VersionKind::Object(body)) => {
                 let listed_object = front.into_listed(key("k"), version.stamp, version.modified_ms());

@@ -13,7 +13,7 @@ use crate::objects::row::{ObjectVersion, Original, VersionKind};
 use crate::tables::users::{
     AccessKey, GroupRow, Profile, Register, Registers, Secret, UserRow, UserState, merge_group, merge_user,
 };
-use crate::testing::{body, place, seen, stamp, version};
+use crate::testing::{body, origin_at, seen, stamp, version};
 
 /// Derives each version from its stamp. Real stamps are unique, so equal stamps must give equal versions.
 fn any_version() -> impl Strategy<Value = ObjectVersion> {
@@ -83,7 +83,7 @@ fn any_bucket() -> impl Strategy<Value = StoredBucket> {
                 settings: settings_of(updated),
                 changes: changes_of(updated),
             };
-            StoredBucket { row, origin: place(updated.timestamp.raw()), cursors: seen(&[(3 - changer, later)]) }
+            StoredBucket { row, origin: origin_at(updated.timestamp.raw()), cursors: seen(&[(3 - changer, later)]) }
         },
     )
 }
@@ -106,7 +106,7 @@ fn settings_of(updated: Stamp) -> BucketSettings {
 /// Derives from the stamp `updated` which settings were changed, so that the tests merge rows with different settings.
 fn changes_of(updated: Stamp) -> std::collections::BTreeMap<SettingName, SettingStamp> {
     let raw = updated.timestamp.raw();
-    let change = SettingStamp { stamp: updated, origin: place(raw), cursors: seen(&[]) };
+    let change = SettingStamp { stamp: updated, origin: origin_at(raw), cursors: seen(&[]) };
     let mut names = vec![SettingName::Versioning, SettingName::Code];
     if raw.is_multiple_of(3) || raw.is_multiple_of(5) {
         // If `raw` is not a multiple of 3, the settings have no policy, so this change is a removal.
@@ -119,7 +119,7 @@ fn changes_of(updated: Stamp) -> std::collections::BTreeMap<SettingName, Setting
 /// equal stamps can have different log positions.
 fn join_buckets(existing: StoredBucket, incoming: &StoredBucket) -> StoredBucket {
     let mut merged = merge_bucket(Some(&existing), incoming).merged;
-    (merged.origin, merged.cursors) = (place(merged.row.updated.timestamp.raw()), seen(&[]));
+    (merged.origin, merged.cursors) = (origin_at(merged.row.updated.timestamp.raw()), seen(&[]));
     merged
 }
 

@@ -18,7 +18,7 @@ use crate::partition::{PartitionState, StableRow};
 use crate::reclaim::ReclaimRow;
 use crate::record::Row;
 use crate::tables::users::{AccessKey, GroupRow, MemberKind, Profile, Register, Secret, Standing, UserRow, UserState};
-use crate::testing::{BUCKET, attempt, body, chunk, home, key, place, seen, stamp, time, upload_id, version};
+use crate::testing::{BUCKET, attempt, body, chunk, home, key, origin_at, seen, stamp, time, upload_id, version};
 use crate::uploads::{Part, UploadChecksum, UploadRow};
 use crate::usage::{Stored, Usage};
 
@@ -40,12 +40,12 @@ fn full_object() -> ObjectVersion {
     body.annotations.get_or_insert_default().set(stamp(1 << 60, 3), Change::LegalHold(true));
     let (key_id, context) = ("reports".to_owned(), Some("e30=".to_owned()));
     let method = EncryptionMethod::Kms { key_id, version: 2, context, bucket_key: true };
-    body.attributes.encryption = Some(Box::new(Encryption { method, sealed_key: vec![5; 61], places: Vec::new() }));
+    body.attributes.encryption = Some(Box::new(Encryption { method, sealed_key: vec![5; 61], positions: Vec::new() }));
     body.checksums = vec![Checksum { algorithm: ChecksumAlgorithm::Crc64Nvme, value: vec![1; 8], composite: true }];
     let stamp = stamp(1 << 60, 254);
     let version = VersionId::Stamp(stamp);
     let kind = VersionKind::Object(body);
-    ObjectVersion { stamp, version, original: None, kind, origin: place(3), cursors: seen(&[(1, 2)]) }
+    ObjectVersion { stamp, version, original: None, kind, origin: origin_at(3), cursors: seen(&[(1, 2)]) }
 }
 
 fn imported_marker() -> ObjectVersion {
@@ -71,7 +71,7 @@ fn bucket_row() -> BucketRow {
         documents: [(DocumentKind::Policy, "{}".to_owned())].into(),
         home: Some(crate::testing::dc(2)),
     };
-    let change = SettingStamp { stamp: stamp(9, 2), origin: place(3), cursors: seen(&[(1, 7)]) };
+    let change = SettingStamp { stamp: stamp(9, 2), origin: origin_at(3), cursors: seen(&[(1, 7)]) };
     let changes = [(SettingName::Document(DocumentKind::Policy), change)].into();
     let (id, state) = (BucketId::derive(&name, 1), BucketState::Active);
     let (created, updated, owner) = (stamp(4, 1), stamp(9, 2), "alice".to_owned());
@@ -153,7 +153,7 @@ fn golden_bytes() {
         (PartitionState { greatest: time(9), ..PartitionState::default() }.to_record(), GOLDEN_STATE),
         (WriteFreezeRow { attempts: vec![attempt(2, 9)], home: Some(home(300, 1, Some(2))) }.to_record(), GOLDEN_FENCE),
         (stable_row().to_record(), GOLDEN_STABLE),
-        (StoredBucket { row: bucket_row(), origin: place(3), cursors: seen(&[(2, 7)]) }.to_record(), GOLDEN_BUCKET),
+        (StoredBucket { row: bucket_row(), origin: origin_at(3), cursors: seen(&[(2, 7)]) }.to_record(), GOLDEN_BUCKET),
         (user_row().to_record(), GOLDEN_USER),
         (group_row().to_record(), GOLDEN_GROUP),
         (usage().to_record(), GOLDEN_USAGE),
@@ -227,7 +227,7 @@ fn rows_round_trip_and_corruption_is_rejected() {
     check_round_trip(&stable_row());
     check_round_trip(&PartitionState { cursors: seen(&[(2, 5)]), ..PartitionState::default() });
     check_round_trip(&PartitionState { is_incomplete: true, ..PartitionState::default() });
-    check_round_trip(&StoredBucket { row: bucket_row(), origin: place(1), cursors: seen(&[]) });
+    check_round_trip(&StoredBucket { row: bucket_row(), origin: origin_at(1), cursors: seen(&[]) });
     check_round_trip(&user_row());
     check_round_trip(&group_row());
     check_round_trip(&usage());

@@ -96,7 +96,7 @@ impl Patches {
             let (store, key) = (Arc::clone(store), self.key.clone());
             streams.push(opened_later(async move {
                 let parts = [PartSize { number, size, checksum: None }];
-                let source = Source { chunks: &chunks, first_fids: &[], places: &[], parts: &parts, key };
+                let source = Source { chunks: &chunks, first_fids: &[], positions: &[], parts: &parts, key };
                 store.open_stream(&source, 0..size, None).await.map_err(ObjectError::from)
             }));
         }

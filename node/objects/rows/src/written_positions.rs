@@ -8,7 +8,7 @@
 //! partition takes only a round trip.
 //!
 //! Invariants: each stamp belongs to an entry of this datacenter's own log in that partition. The text form has at most
-//! `TEXT_LENGTH_MAX` bytes, because a list of more than `PLACES_MAX` partitions is replaced by the word `many`.
+//! `TEXT_LENGTH_MAX` bytes, because a list of more than `POSITIONS_MAX` partitions is replaced by the word `many`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,11 +20,11 @@ use meridian_types::{PartitionId, Timestamp};
 pub const WRITTEN_HEADER: &str = "meridian-written";
 
 /// The maximum number of partitions that are listed individually.
-const PLACES_MAX: usize = 64;
+const POSITIONS_MAX: usize = 64;
 /// The longest accepted text. Each item of the list takes at most 5 digits for the partition, 16 for the stamp, and two
 /// separators.
-const TEXT_LENGTH_MAX: usize = PLACES_MAX * (5 + 16 + 2);
-/// The text that replaces the list if there are more than `PLACES_MAX` partitions.
+const TEXT_LENGTH_MAX: usize = POSITIONS_MAX * (5 + 16 + 2);
+/// The text that replaces the list if there are more than `POSITIONS_MAX` partitions.
 const MANY: &str = "many";
 
 /// The partitions and stamps that identify entries in one datacenter's logs.
@@ -32,7 +32,7 @@ const MANY: &str = "many";
 pub enum WrittenPositions {
     /// The greatest stamp in each partition.
     Named(BTreeMap<PartitionId, Timestamp>),
-    /// The entries are in more than `PLACES_MAX` partitions.
+    /// The entries are in more than `POSITIONS_MAX` partitions.
     Many,
 }
 
@@ -50,12 +50,12 @@ impl Default for WrittenPositions {
 impl WrittenPositions {
     /// Notes an entry of this datacenter's log.
     pub fn note(&mut self, partition: PartitionId, stamp: Timestamp) {
-        let Self::Named(places) = self else { return };
-        if places.len() == PLACES_MAX && !places.contains_key(&partition) {
+        let Self::Named(positions) = self else { return };
+        if positions.len() == POSITIONS_MAX && !positions.contains_key(&partition) {
             *self = Self::Many;
             return;
         }
-        let known = places.entry(partition).or_insert(Timestamp::ZERO);
+        let known = positions.entry(partition).or_insert(Timestamp::ZERO);
         *known = stamp.max(*known);
     }
 }
@@ -63,8 +63,8 @@ impl WrittenPositions {
 /// The text form is `PARTITION:STAMP,…` with hexadecimal stamps, or `many`.
 impl fmt::Display for WrittenPositions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Named(places) = self else { return f.write_str(MANY) };
-        for (index, (partition, stamp)) in places.iter().enumerate() {
+        let Self::Named(positions) = self else { return f.write_str(MANY) };
+        for (index, (partition, stamp)) in positions.iter().enumerate() {
             let separator = if index > 0 { "," } else { "" };
             write!(f, "{separator}{}:{:x}", partition.0, stamp.raw())?;
         }
@@ -82,13 +82,13 @@ impl FromStr for WrittenPositions {
         if text.len() > TEXT_LENGTH_MAX {
             return Err(WrittenPositionsError);
         }
-        let place = |text: &str| {
+        let position = |text: &str| {
             let (partition, stamp) = text.split_once(':')?;
             Some((PartitionId(partition.parse().ok()?), Timestamp::from_raw(u64::from_str_radix(stamp, 16).ok()?)))
         };
         let texts = text.split(',').filter(|text| !text.is_empty());
-        let places: Option<BTreeMap<_, _>> = texts.map(place).collect();
-        places.map(Self::Named).ok_or(WrittenPositionsError)
+        let positions: Option<BTreeMap<_, _>> = texts.map(position).collect();
+        positions.map(Self::Named).ok_or(WrittenPositionsError)
     }
 }
 
@@ -98,13 +98,13 @@ mod tests {
 
     #[test]
     fn places_round_trip_as_text() {
-        let mut places = WrittenPositions::default();
-        assert_eq!((places.to_string().as_str(), "".parse()), ("", Ok(places.clone())));
-        places.note(PartitionId(7), Timestamp::from_raw(0x2a));
-        places.note(PartitionId::CATALOG, Timestamp::MAX);
-        places.note(PartitionId(7), Timestamp::from_raw(0x1a));
-        assert!(places.to_string().starts_with("7:2a,"), "{places}");
-        assert_eq!(places.to_string().parse(), Ok(places));
+        let mut positions = WrittenPositions::default();
+        assert_eq!((positions.to_string().as_str(), "".parse()), ("", Ok(positions.clone())));
+        positions.note(PartitionId(7), Timestamp::from_raw(0x2a));
+        positions.note(PartitionId::CATALOG, Timestamp::MAX);
+        positions.note(PartitionId(7), Timestamp::from_raw(0x1a));
+        assert!(positions.to_string().starts_with("7:2a,"), "{positions}");
+        assert_eq!(positions.to_string().parse(), Ok(positions));
         for wrong in ["7", "7:", "7:zz", "70000:1", "7:1;8:2"] {
             assert_eq!(wrong.parse::<WrittenPositions>(), Err(WrittenPositionsError), "{wrong}");
         }
@@ -112,13 +112,13 @@ mod tests {
 
     #[test]
     fn the_number_of_named_partitions_is_limited() {
-        let mut places = WrittenPositions::default();
-        (0..PLACES_MAX as u16).for_each(|partition| places.note(PartitionId(partition), Timestamp::MAX));
-        let text = places.to_string();
-        assert!(text.len() <= TEXT_LENGTH_MAX && text.parse() == Ok(places.clone()), "{}", text.len());
-        places.note(PartitionId(0), Timestamp::MAX);
-        assert_ne!(places, WrittenPositions::Many);
-        places.note(PartitionId(999), Timestamp::MAX);
-        assert_eq!((places.to_string().parse(), &places), (Ok(WrittenPositions::Many), &WrittenPositions::Many));
+        let mut positions = WrittenPositions::default();
+        (0..POSITIONS_MAX as u16).for_each(|partition| positions.note(PartitionId(partition), Timestamp::MAX));
+        let text = positions.to_string();
+        assert!(text.len() <= TEXT_LENGTH_MAX && text.parse() == Ok(positions.clone()), "{}", text.len());
+        positions.note(PartitionId(0), Timestamp::MAX);
+        assert_ne!(positions, WrittenPositions::Many);
+        positions.note(PartitionId(999), Timestamp::MAX);
+        assert_eq!((positions.to_string().parse(), &positions), (Ok(WrittenPositions::Many), &WrittenPositions::Many));
     }
 }
