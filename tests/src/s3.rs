@@ -110,7 +110,8 @@ impl S3 {
         method: Method,
         path: &str,
         headers: &[(&str, &str)],
-        (length, hash): (usize, &PayloadHash),
+        length: usize,
+        hash: &PayloadHash,
     ) -> Result<Vec<u8>> {
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.endpoint));
         for (name, value) in headers.iter().chain([&("host", self.address())]) {

@@ -178,7 +178,7 @@ impl ConvertedVolume<'_> {
         if present == Some(&Conversion::Inside(ratio)) {
             return Conversion::Inside(ratio);
         }
-        match place_inside(nodes, self.tolerance(ratio), ratio, (0, 0)) {
+        match place_inside(nodes, self.tolerance(ratio), ratio, 0, 0) {
             Ok(_) => Conversion::Inside(ratio),
             Err(reason) => Conversion::Held(reason),
         }
@@ -198,7 +198,8 @@ pub fn place_inside(
     nodes: &SegmentNodes,
     tolerance: Tolerance,
     ratio: Ratio,
-    (size_bytes, turn): (u64, u32),
+    size_bytes: u64,
+    turn: u32,
 ) -> Result<Vec<meridian_types::NodeId>, String> {
     let count = ratio.segments();
     let mut roomy = nodes.clone();

@@ -517,7 +517,7 @@ fn check_owners(partitions: &[Group; PARTITIONS]) -> Checked {
 }
 
 fn open_renames(group: &Group, through: Timestamp) -> Checked<Vec<OpenRename>> {
-    queries::open_renames(&group.kv, own(), (Timestamp::ZERO, through), usize::MAX).map_err(unreadable)
+    queries::open_renames(&group.kv, own(), Timestamp::ZERO, through, usize::MAX).map_err(unreadable)
 }
 
 /// Drops the record of each rename whose old names are removed in both datacenters.

@@ -52,7 +52,9 @@ impl Comparisons {
     pub(crate) fn new(
         replication: &Replication,
         objects: Arc<NeedleObjects>,
-        (layout, needles, checks): (Arc<Layouts>, NeedleLists, FileChecks),
+        layout: Arc<Layouts>,
+        needles: NeedleLists,
+        checks: FileChecks,
         state: Arc<ComparisonState>,
     ) -> Arc<Self> {
         let Replication { local, peers, remote, reporter, .. } = replication.clone();

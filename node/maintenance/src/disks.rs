@@ -54,7 +54,8 @@ pub fn is_disk_full(disk: &DiskInfo) -> bool {
 impl Disks {
     /// `smart_reports` is the directory with the output of `smartctl`.
     pub(crate) fn start(
-        (local, peers): (&Arc<Local>, &Arc<Peers>),
+        local: &Arc<Local>,
+        peers: &Arc<Peers>,
         volumes: &Arc<VolumeSet>,
         smart_reports: PathBuf,
         workers: &Workers,

@@ -64,7 +64,9 @@ impl Maintenance {
         let comparisons = Comparisons::new(
             replication,
             objects,
-            (replicas.layouts().clone(), needles.clone(), checks),
+            replicas.layouts().clone(),
+            needles.clone(),
+            checks,
             Arc::clone(&compared),
         );
         let repair = Repair::new(local, peers, reporter, nodes, &scrub);
@@ -77,15 +79,18 @@ impl Maintenance {
         workers.spawn(UnusedNeedles::new(local, replicas.clone(), needles, Arc::clone(&reclaim)));
         workers.spawn(ScrubWorker::new(&scrub, replicas.clone(), config.verification));
         workers.spawn(ComparisonWorker::new(&comparisons, config.comparison));
-        let disks = Disks::start((local, peers), volumes, config.smart_reports, workers);
+        let disks = Disks::start(local, peers, volumes, config.smart_reports, workers);
         let responder = Arc::clone(&disks);
         replication_service
             .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));
         workers.spawn(crate::lost_volumes::LostVolumes(Arc::clone(local)));
         let conversions = Conversions::start(
             replication,
-            (replicas, volumes),
-            (config.coded_bytes_min, config.remote_delete_ms, config.protected_move_ms),
+            replicas,
+            volumes,
+            config.coded_bytes_min,
+            config.remote_delete_ms,
+            config.protected_move_ms,
             workers,
         );
         Self { reclaim, scrub, comparisons, repair, disks, conversions, health: Arc::new(HealthLog(Arc::clone(local))) }

@@ -82,8 +82,11 @@ pub struct Conversions {
 impl Conversions {
     pub(crate) fn start(
         replication: &Replication,
-        (replicas, volumes): (&Replicas, &Arc<VolumeSet>),
-        (coded_bytes_min, remote_delete_ms, protected_move_ms): (u64, u64, u64),
+        replicas: &Replicas,
+        volumes: &Arc<VolumeSet>,
+        coded_bytes_min: u64,
+        remote_delete_ms: u64,
+        protected_move_ms: u64,
         workers: &Workers,
     ) -> Arc<Self> {
         let Replication { local, peers, layouts: shared, .. } = replication.clone();

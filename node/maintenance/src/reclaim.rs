@@ -157,7 +157,7 @@ impl Batch {
             }
             if has_conflicts
                 && let Superseded::Version(stamp) = row.name().superseded
-                && queries::kept_loser(view, (row.bucket, &row.key), stamp, now)?.is_some()
+                && queries::kept_loser(view, row.bucket, &row.key, stamp, now)?.is_some()
             {
                 batch.kept += 1;
                 continue;

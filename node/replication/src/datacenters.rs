@@ -90,7 +90,8 @@ impl Datacenters {
         full_copy: &Arc<FullCopy>,
         reporter: &Arc<Reporter>,
         inspection: &Arc<Inspection>,
-        (renames, layouts): (Arc<Renames>, Arc<SharedLayouts>),
+        renames: Arc<Renames>,
+        layouts: Arc<SharedLayouts>,
     ) -> Arc<Self> {
         let Progress { closing, watermarks, stable, waits, .. } = progress.clone();
         let (local, peers, full_copy) = (Arc::clone(local), Arc::clone(peers), Arc::clone(full_copy));

@@ -75,7 +75,7 @@ impl Renames {
         for origin in origins {
             let mut after = Timestamp::ZERO;
             loop {
-                let renames = queries::open_renames(&view()?, origin, (after, settled), RENAMES_IN_BATCH);
+                let renames = queries::open_renames(&view()?, origin, after, settled, RENAMES_IN_BATCH);
                 let renames = renames.map_err(in_words)?;
                 let Some(last) = renames.last() else { break };
                 after = last.stamp.timestamp;

@@ -114,7 +114,7 @@ impl RunningNode {
         free_space::watch(serving, &storage.room);
         serving.spawn(damaged_store::Verifier::new(storage.store.clone()));
         let (consensus, parts) =
-            Consensus::start(&config, identity, &storage, (for_nodes, recovery.clone()), &workers).await?;
+            Consensus::start(&config, identity, &storage, for_nodes, recovery.clone(), &workers).await?;
         damaged_store::announce(serving, &consensus.gossip, &storage);
         workers::announce(serving, &consensus.gossip);
         let identity = Arc::clone(&parts.identity);
@@ -124,7 +124,7 @@ impl RunningNode {
         joining::begin(&replication).await?;
         serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
         let view =
-            clients::serve(config, ports, (&storage, &consensus, &replication, &maintenance), for_clients, &workers)?;
+            clients::serve(config, ports, &storage, &consensus, &replication, &maintenance, for_clients, &workers)?;
         Ok(Self { view, replication, consensus, storage, workers, recovery, _identity: identity })
     }
 

@@ -91,7 +91,7 @@ async fn work(client: usize, s3: &[S3], stop: &AtomicBool, counts: &Counts) -> R
             break;
         }
         let (key, round) = (client * KEYS + step % KEYS, step);
-        put(s3, step, (key, round), counts).await?;
+        put(s3, step, key, round, counts).await?;
         written.insert(key, round);
         counts.writes.fetch_add(1, Ordering::Relaxed);
         let (key, round) = written
@@ -99,14 +99,14 @@ async fn work(client: usize, s3: &[S3], stop: &AtomicBool, counts: &Counts) -> R
             .nth(step * 7 % written.len())
             .map(|(key, round)| (*key, *round))
             .context("nothing written")?;
-        get(s3, step, (key, round), counts).await?;
+        get(s3, step, key, round, counts).await?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(written)
 }
 
 /// Retries a failed write at the next node. This is safe, because every attempt has the same content.
-async fn put(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Counts) -> Result<()> {
+async fn put(s3: &[S3], step: usize, key: usize, round: usize, counts: &Counts) -> Result<()> {
     let until = Instant::now() + WRITE_PATIENCE;
     for attempt in 0.. {
         match s3[(step + attempt) % s3.len()].put(BUCKET, &key.to_string(), body(key, round)).await {
@@ -121,7 +121,7 @@ async fn put(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Coun
 }
 
 /// Reads a key and checks its content. Retries a failed read at the other nodes in turn, as a load balancer does.
-async fn get(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Counts) -> Result<()> {
+async fn get(s3: &[S3], step: usize, key: usize, round: usize, counts: &Counts) -> Result<()> {
     let mut failed = None;
     for attempt in 0..=s3.len() {
         match s3[(step + attempt) % s3.len()].get(BUCKET, &key.to_string()).await {
@@ -300,7 +300,7 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
     let written: BTreeMap<usize, usize> = (0..120).map(|key| (key, 0)).collect();
     let nodes = cluster.nodes();
     for key in written.keys() {
-        put(&[cluster.s3(&nodes[key % nodes.len()])], 0, (*key, 0), &Counts::default()).await?;
+        put(&[cluster.s3(&nodes[key % nodes.len()])], 0, *key, 0, &Counts::default()).await?;
     }
     cluster.wait_replicated("dc-a,dc-b", &[])?;
     let names = ["dc-a-2", "dc-a-3", "dc-a-1"];

@@ -76,7 +76,7 @@ impl Targets {
                 self.basic
             ),
             // The signature does not cover the prefix.
-            6 => String::from_utf8(self.s3.signed_head(method, path, PLAIN, (length, hash))?)?
+            6 => String::from_utf8(self.s3.signed_head(method, path, PLAIN, length, hash)?)?
                 .replacen(" /", " /ui/s3/", 1),
             _ => return Ok(None),
         };
@@ -97,7 +97,7 @@ impl Targets {
             3 => (&self.rest, self.blob.clone(), PLAIN),
             _ => (&self.rest, format!("/buckets{film}"), PLAIN),
         };
-        let head = client.signed_head(Method::GET, &path, headers, (0, &PayloadHash::of(b"")))?;
+        let head = client.signed_head(Method::GET, &path, headers, 0, &PayloadHash::of(b""))?;
         Ok(SlowRequest { address: client.address().to_owned(), head, body_size: 0, bytes_per_second: READ_RATE })
     }
 
@@ -116,7 +116,7 @@ impl Targets {
             3 => (&self.rest, assigned(&self.rest).await?, PLAIN),
             _ => (&self.rest, format!("/buckets/slow/file-{number}"), PLAIN),
         };
-        let head = client.signed_head(Method::PUT, &path, headers, (UPLOAD_SIZE, &self.hash))?;
+        let head = client.signed_head(Method::PUT, &path, headers, UPLOAD_SIZE, &self.hash)?;
         let address = client.address().to_owned();
         Ok(SlowRequest { address, head, body_size: UPLOAD_SIZE, bytes_per_second: WRITE_RATE })
     }

@@ -94,7 +94,8 @@ impl Bucket {
     fn judge(
         &self,
         cluster: &Cluster,
-        (number, read): (&str, &Response),
+        number: &str,
+        read: &Response,
         check: impl FnOnce(&History<'_>) -> Result<(), String>,
     ) -> Result<()> {
         cluster.journal.count(&format!("check {number}"));
@@ -143,7 +144,7 @@ impl Moment {
         let state = noted_listing(cluster, read);
         let first = self.state.get_or_init(|| state.clone());
         check!(cluster, "C20", SUBJECT, state == *first, "{} lists {state:?} after {first:?}", described(read));
-        self.bucket.judge(cluster, ("C20", read), |history| history.check(&state, self.bounds))
+        self.bucket.judge(cluster, "C20", read, |history| history.check(&state, self.bounds))
     }
 }
 
@@ -198,7 +199,7 @@ impl Moments {
         let path = format!("/{}/{key}", bucket.name);
         let read = Request::s3("GET", &path).send(cluster, node).await;
         let Some(found) = self.found(cluster, &read)? else { return Ok(()) };
-        bucket.judge(cluster, ("C21", &read), |history| history.explain(key, found, live(&read)).map(drop))?;
+        bucket.judge(cluster, "C21", &read, |history| history.explain(key, found, live(&read)).map(drop))?;
         let Some(Value(size)) = found else { return Ok(()) };
         if key != target && random.chance(500) {
             let (old, new) = (bucket.begin(cluster, &[(key, None)]), bucket.begin(cluster, &[(target, found)]));
@@ -299,7 +300,7 @@ impl Model for Moments {
                 }
                 let (state, all) =
                     (noted_listing(cluster, &listing), Bounds { covers: Duration::MAX, ..live(&listing) });
-                bucket.judge(cluster, ("C21", &listing), |history| history.check(&state, all))?;
+                bucket.judge(cluster, "C21", &listing, |history| history.check(&state, all))?;
                 for key in KEYS {
                     self.compare(
                         cluster,
@@ -320,7 +321,7 @@ async fn list(cluster: &Cluster, node: &Node, bucket: &Bucket) -> Result<()> {
     if !read.call.is_done() {
         return Ok(());
     }
-    bucket.judge(cluster, ("C21", &read), |history| history.check(&noted_listing(cluster, &read), live(&read)))
+    bucket.judge(cluster, "C21", &read, |history| history.check(&noted_listing(cluster, &read), live(&read)))
 }
 
 /// If `is_kept`, the bucket must exist, and the read must succeed in the end.

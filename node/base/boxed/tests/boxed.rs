@@ -12,7 +12,8 @@ struct Text<'t>(&'t str);
 #[boxed]
 pub(crate) async fn sum(
     mut sum: u32,
-    (a, b): (&u32, &'static u32),
+    a: &u32,
+    b: &'static u32,
     text: Text<'_>,
 ) -> Result<u32, std::num::ParseIntError> {
     sum += a + b;
@@ -31,8 +32,8 @@ fn poll<T>(mut future: Pin<Box<dyn Future<Output = T> + Send + '_>>) -> Poll<T> 
 #[test]
 fn arguments_may_borrow() {
     let (two, four) = (2, "4".to_owned());
-    assert_eq!(poll(sum(1, (&two, &3), Text(&four))), Poll::Ready(Ok(10)));
-    assert!(matches!(poll(sum(1, (&two, &3), Text("x"))), Poll::Ready(Err(_))));
+    assert_eq!(poll(sum(1, &two, &3, Text(&four))), Poll::Ready(Ok(10)));
+    assert!(matches!(poll(sum(1, &two, &3, Text("x"))), Poll::Ready(Err(_))));
 }
 
 #[test]

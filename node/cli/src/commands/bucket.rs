@@ -97,7 +97,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
                     Some(bucket) => bucket.quota,
                     None => client.get::<BucketInfo>(&path).await?.quota,
                 };
-                changed = Some(usage::set_quota(&client, &path, known, (quota, quota_objects)).await?);
+                changed = Some(usage::set_quota(&client, &path, known, quota, quota_objects).await?);
             }
             if let Some(Limit(max_loss_ms)) = max_loss {
                 let request = LossBudgetInfo { max_loss_ms, when_unreachable };

@@ -49,15 +49,17 @@ pub async fn add(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<Exit
     let directory = open(connection, args)?;
     let client = client(connection, &directory)?;
     let nodes: Vec<NodeListing> = client.get("/admin/v1/nodes").await?;
-    join(connection, args, (directory, &client), (&nodes[..], None)).await
+    join(connection, args, directory, &client, &nodes[..], None).await
 }
 
 /// Adds a node. If a previously removed node is given, the new node takes its place.
 async fn join(
     connection: &ConnectionArgs,
     args: &NewNodeArgs,
-    (directory, client): (ClusterDirectory, &AdminClient),
-    (nodes, removed): (&[NodeListing], Option<&str>),
+    directory: ClusterDirectory,
+    client: &AdminClient,
+    nodes: &[NodeListing],
+    removed: Option<&str>,
 ) -> Result<ExitCode> {
     let present: Vec<&NodeListing> = nodes.iter().filter(|node| node.state != "removed").collect();
     let bytes = present.iter().map(|node| node.bytes).sum::<u64>() / (present.len() as u64 + 1);
@@ -86,7 +88,7 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     let nodes: Vec<NodeListing> = client.get("/admin/v1/nodes").await?;
     let is_removed = |node: &NodeListing| node.state == "removed";
     if nodes.iter().find(|node| node.name == args.old).map_or_else(|| directory.names(&args.old), is_removed) {
-        return join(connection, &args.new, (directory, &client), (&nodes[..], Some(args.old.as_str()))).await;
+        return join(connection, &args.new, directory, &client, &nodes[..], Some(args.old.as_str())).await;
     }
     let old = nodes.iter().find(|node| node.name == args.old).ok_or_else(|| {
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();

@@ -27,7 +27,8 @@ pub(super) async fn set_quota<T: DeserializeOwned>(
     client: &AdminClient,
     path: &str,
     known: QuotaInfo,
-    (bytes, objects): (Option<Limit>, Option<Limit>),
+    bytes: Option<Limit>,
+    objects: Option<Limit>,
 ) -> Result<T> {
     let request = QuotaInfo {
         bytes: bytes.map_or(known.bytes, |Limit(limit)| limit),

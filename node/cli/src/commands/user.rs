@@ -57,7 +57,7 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
         UserCommand::Set { name, quota, quota_objects } => {
             let path = user_path(&name);
             let known = client.get::<UserInfo>(&path).await?.quota;
-            let user: UserInfo = usage::set_quota(&client, &path, known, (quota, quota_objects)).await?;
+            let user: UserInfo = usage::set_quota(&client, &path, known, quota, quota_objects).await?;
             show(connection, &user, || one_user(&user))
         }
         UserCommand::Disable { name } => {

@@ -194,7 +194,8 @@ impl Client {
         &self,
         (bucket, key): (&str, &str),
         metadata: &[(String, String)],
-        (body, edit): (Bytes, Option<Edit<'_>>),
+        body: Bytes,
+        edit: Option<Edit<'_>>,
         base: Option<&str>,
     ) -> Result<String, FileError> {
         let headers = attribute_header(key, base.is_some()).into_iter().chain(conditions(base, metadata)).collect();
@@ -502,7 +503,8 @@ impl Client {
         (bucket, key): (&str, &str),
         upload: &str,
         parts: impl Iterator<Item = (u32, String)>,
-        (base, metadata): (Option<&str>, &[(String, String)]),
+        base: Option<&str>,
+        metadata: &[(String, String)],
     ) -> Result<String, FileError> {
         let mut document = "<CompleteMultipartUpload>".to_owned();
         for (number, etag) in parts {
@@ -515,7 +517,7 @@ impl Client {
         Ok(xml::text(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
-    pub(crate) async fn abort_upload(&self, (bucket, key): (&str, &str), upload: &str) -> Result<(), FileError> {
+    pub(crate) async fn abort_upload(&self, bucket: &str, key: &str, upload: &str) -> Result<(), FileError> {
         let path = format!("{}?uploadId={}", path_of(bucket, key), percent_encoded(upload, ""));
         match self.call(Method::DELETE, &path, &[], Bytes::new()).await {
             Ok(_) | Err(FileError::NotFound) => Ok(()),

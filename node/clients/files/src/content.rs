@@ -275,7 +275,7 @@ impl FileContent {
             self.commit_locked(&mut state).await?;
         }
         if let Some(stored) = state.stored.as_ref().filter(|_| range.end < state.stored_end) {
-            let reader = self.config.cache.reader(&self.config.client, (&self.config.bucket, &state.key), stored);
+            let reader = self.config.cache.reader(&self.config.client, &self.config.bucket, &state.key, stored);
             reader.read_ahead(&mut state.ahead, range.clone());
         }
         if !state.has_parts() && range.end <= state.stored_end {
@@ -618,7 +618,7 @@ impl FileContent {
     }
 
     async fn read_stored(&self, key: &str, stored: &StoredVersion, range: Range<u64>) -> Result<Bytes, FileError> {
-        self.config.cache.reader(&self.config.client, (&self.config.bucket, key), stored).read(range).await
+        self.config.cache.reader(&self.config.client, &self.config.bucket, key, stored).read(range).await
     }
 
     /// Marks the file as failed, discards its uncommitted writes and aborts its upload.
@@ -637,7 +637,7 @@ impl FileContent {
             drop(sent.await); // wait until the task has ended: it then sends nothing and holds no memory
         }
         let id = upload.id.clone();
-        let ending = self.config.client.abort_upload((&self.config.bucket, key), &id);
+        let ending = self.config.client.abort_upload(&self.config.bucket, key, &id);
         if !matches!(tokio::time::timeout(ABORT_DEADLINE, ending).await, Ok(Ok(()))) {
             tracing::debug!(key, "an upload was not aborted; a lifecycle rule can remove it");
         }

@@ -101,7 +101,7 @@ impl ReadCache {
     }
 
     /// Returns a reader that reads one version of an object through this cache.
-    pub(crate) fn reader(&self, client: &Client, (bucket, key): (&str, &str), version: &StoredVersion) -> CachedReader {
+    pub(crate) fn reader(&self, client: &Client, bucket: &str, key: &str, version: &StoredVersion) -> CachedReader {
         CachedReader {
             cache: self.clone(),
             client: client.clone(),
@@ -259,7 +259,7 @@ mod tests {
     async fn stored(store: &Arc<Store>, cache: &ReadCache, key: &str, mib: u32) -> (Bytes, CachedReader) {
         let content: Bytes = (0..(mib << 18) + 7).flat_map(u32::to_le_bytes).collect();
         let etag = store.client().put(("b", key), &[], content.clone(), None).await.unwrap();
-        let reader = cache.reader(&store.client(), ("b", key), &StoredVersion { etag, size: content.len() as u64 });
+        let reader = cache.reader(&store.client(), "b", key, &StoredVersion { etag, size: content.len() as u64 });
         (content, reader)
     }
 

@@ -207,7 +207,7 @@ impl FileTree {
         content: Bytes,
     ) -> Result<String, FileError> {
         let (key, metadata) = (self.key(path)?, attributes.metadata()?);
-        let stored = self.client.put_version((&self.bucket, &key), &metadata, (content, None), None).await;
+        let stored = self.client.put_version((&self.bucket, &key), &metadata, content, None, None).await;
         stored.map_err(|error| if error == FileError::Changed { FileError::Exists } else { error })
     }
 
@@ -327,7 +327,7 @@ impl FileTree {
         }
         let (target, metadata) = ((&*self.bucket, key.as_str()), attributes.metadata()?);
         let stored = match is_new {
-            true => self.client.put_version(target, &metadata, (Bytes::new(), None), None).await,
+            true => self.client.put_version(target, &metadata, Bytes::new(), None, None).await,
             false => self.client.replace_marker(target, &metadata).await,
         };
         match stored {

@@ -231,7 +231,7 @@ pub struct BodyCipher {
 
 impl BodyCipher {
     /// `length` is that of the plaintext.
-    fn seal(&self, fid: Fid, index: u32, data: &[u8], (length, is_compressed): (u32, bool)) -> Bytes {
+    fn seal(&self, fid: Fid, index: u32, data: &[u8], length: u32, is_compressed: bool) -> Bytes {
         let position = ChunkPosition { fid, part: self.part, index };
         Bytes::from(match is_compressed {
             true => compression::seal(data, length, &self.key, position),
@@ -294,7 +294,7 @@ pub(crate) async fn append_chunk(
         };
         let volume = fid.volume;
         let stored = match &cipher {
-            Some((cipher, index)) => cipher.seal(fid, *index, &data, (plain_length, is_compressed)),
+            Some((cipher, index)) => cipher.seal(fid, *index, &data, plain_length, is_compressed),
             None => data.clone(),
         };
         let length = u32::try_from(stored.len()).expect("a chunk is at most CHUNK_SIZE_MAX and its tags");

@@ -84,7 +84,7 @@ impl Control {
         let wait = Duration::from_millis(config.wait_ms_max);
         let machine =
             ControlMachine { datacenter, understood: config.liveness.feature_level(node).unwrap_or_default() };
-        let proposing = Arc::new(Proposing::start((machine, node), &config.members, &host, clock, wait).await?);
+        let proposing = Arc::new(Proposing::start(machine, node, &config.members, &host, clock, wait).await?);
         let members = config.mirrors_to.iter().copied().chain([datacenter]).collect();
         let placement = PlacementView::new(
             (datacenter, name.clone()),

@@ -63,7 +63,8 @@ pub(crate) struct Proposing {
 impl Proposing {
     /// Starts this node's member of the raft group. `wait` is the longest that a command waits for its outcome.
     pub(crate) async fn start(
-        (machine, node): (ControlMachine, NodeId),
+        machine: ControlMachine,
+        node: NodeId,
         members: &GroupMembers,
         host: &Arc<RaftHost>,
         clock: Arc<HybridClock>,

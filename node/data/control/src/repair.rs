@@ -133,7 +133,7 @@ impl RepairPlanner {
                         tracing::warn!(%volume, %replaces, %to, "a replica is copied to another node");
                     }
                     let began = self.proposing.clock().wall();
-                    copies.extend(begin_copy(&registry, (volume, began), (replaces, to, primary)));
+                    copies.extend(begin_copy(&registry, volume, began, replaces, to, primary));
                 }
             }
         }
@@ -276,8 +276,11 @@ fn remove_replica(
 /// (`steps-name-their-plan`).
 fn begin_copy(
     registry: &Registry,
-    (volume, began): (VolumeId, Timestamp),
-    (replaces, to, primary): (NodeId, NodeId, NodeId),
+    volume: VolumeId,
+    began: Timestamp,
+    replaces: NodeId,
+    to: NodeId,
+    primary: NodeId,
 ) -> Option<Command> {
     let record = registry.volume(volume)?;
     let (epoch, replicas) = (record.epoch, record.replicas().collect());

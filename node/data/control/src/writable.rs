@@ -498,7 +498,7 @@ impl Writable {
         let unknown = || ControlError::NoWritableVolume { code, reason: "its class is not known here yet".to_owned() };
         let known = self.placement.datacenters_of(code).ok_or_else(unknown)?;
         Policy::new(known.possible(code), 0).select_mirrors(&known.members, owner, 0)?;
-        let mirrors = known.choose(owner, (&[], &[]), code.other_datacenters().into(), registry.state.next_volume);
+        let mirrors = known.choose(owner, &[], &[], code.other_datacenters().into(), registry.state.next_volume);
         let is_default = code.other_datacenters() >= self.placement.default_mirrors(code).0;
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());

@@ -269,7 +269,7 @@ impl VolumeSet {
         }
         let disk =
             VolumeDisk::new(&self.data_disks().disk_for(header)?, &format!("{}-{}", header.volume, header.generation));
-        let volume = Arc::new(open::create(&disk, &header, (role, phase), &self.changes)?);
+        let volume = Arc::new(open::create(&disk, &header, role, phase, &self.changes)?);
         self.data_disks().note_written(std::slice::from_ref(&volume))?;
         self.add(volume)
     }

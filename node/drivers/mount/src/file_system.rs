@@ -354,7 +354,7 @@ impl Filesystem for FileSystem {
         respond!(
             self,
             reply,
-            |mounted| mounted.create((parent.0, &name), permissions, owner, wanted, access),
+            |mounted| mounted.create(parent.0, &name, permissions, owner, wanted, access),
             |(node, handle)| {
                 reply.created(&CACHED, &attr_of(&node), FIRST, FileHandle(handle), FopenFlags::empty())
             }

@@ -284,7 +284,8 @@ impl Mounted {
     /// existing file is truncated.
     pub async fn create(
         &self,
-        (parent, name): (u64, &str),
+        parent: u64,
+        name: &str,
         permissions: u32,
         owner: Owner,
         (is_new, is_cut): (bool, bool),

@@ -225,7 +225,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
                 };
                 parts.extensions.insert(permit);
                 parts.extensions.insert(SignedWith(secret));
-                let audited = match audit::begin(&state, &parts, &access_key, (session, is_admin)).await {
+                let audited = match audit::begin(&state, &parts, &access_key, session, is_admin).await {
                     Ok(entry) => Audited::new(entry),
                     Err(failure) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
                 };

@@ -143,7 +143,7 @@ impl Comparisons {
             let mut names = Vec::new();
             for (hold, keeper) in holds.keepers() {
                 if names.len() < KEEPERS_LISTED_MAX
-                    && keeper.keeps(&view, (&key, id), &|it| chunks.contains(it)).map_err(|it| it.to_string())?
+                    && keeper.keeps(&view, &key, id, &|it| chunks.contains(it)).map_err(|it| it.to_string())?
                 {
                     names.push(local.hold_name(hold));
                 }

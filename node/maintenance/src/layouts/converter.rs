@@ -429,7 +429,7 @@ impl Conversions {
             let is_up = |node: &NodeId| nodes.get(node).is_some_and(|it| it.node.standing == Standing::Live);
             Some(placed.places.iter().map(|place| place.node).collect::<Vec<_>>()).filter(|it| it.iter().all(is_up))
         };
-        place_inside(&nodes, tolerance, ratio, (size_bytes, volume.counter())).or_else(|reason| present().ok_or(reason))
+        place_inside(&nodes, tolerance, ratio, size_bytes, volume.counter()).or_else(|reason| present().ok_or(reason))
     }
 }
 

@@ -159,7 +159,8 @@ fn size_of(row: &ObjectVersion) -> u64 {
 /// Up to `limit` entries in one state, ordered by `at_ms` and key.
 pub(crate) fn entries(
     kv: &dyn KvRead,
-    (backup, state): (u64, BackupState),
+    backup: u64,
+    state: BackupState,
     after: Option<&(u64, ObjectKey)>,
     limit: usize,
 ) -> Result<Vec<(ObjectKey, BackupEntry)>, IndexError> {
@@ -185,8 +186,8 @@ pub(crate) fn backlog(kv: &dyn KvRead, scope: &BackupScope) -> Result<BackupBack
     let Some(progress) = progress else { return Ok(unknown((0, 0))) };
     let mut log = unread(kv, scope.own, scope.bucket, &progress.cursors)?;
     log.changes.retain(|change| scope.covers(&change.key, &change.row));
-    let first = entries(kv, (scope.id, BackupState::Waiting), None, 1)?.pop().map(|(_, entry)| entry.at_ms);
-    let failure = entries(kv, (scope.id, BackupState::Failed), None, 1)?.pop();
+    let first = entries(kv, scope.id, BackupState::Waiting, None, 1)?.pop().map(|(_, entry)| entry.at_ms);
+    let failure = entries(kv, scope.id, BackupState::Failed, None, 1)?.pop();
     let unseen: Option<BackupEntry> = read(kv, &keys::backup_entry(scope.id, UNKNOWN_MISSES))?;
     let mut known = BackupBacklog {
         counts: progress.counts,

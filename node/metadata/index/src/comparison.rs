@@ -313,7 +313,7 @@ impl Comparison {
                 if range.end < end && range.end > range.start {
                     self.differing.push(KeyRange { start: range.end.clone(), end });
                 }
-                return self.compare_rows(kv, (&position, &reply.position), &range, rows);
+                return self.compare_rows(kv, &position, &reply.position, &range, rows);
             }
             // Ignore a reply that does not match the request. The next comparison of the partition checks the range
             // again.
@@ -352,7 +352,8 @@ impl Comparison {
     fn compare_rows(
         &mut self,
         kv: &dyn KvRead,
-        (here, there): (&ReplicaPosition, &ReplicaPosition),
+        here: &ReplicaPosition,
+        there: &ReplicaPosition,
         range: &KeyRange,
         theirs: &[(Vec<u8>, Bytes)],
     ) -> Result<Vec<Difference>, IndexError> {
@@ -409,23 +410,23 @@ impl Comparison {
 /// Where a row is stored. Most rows are stored under their own key. Tombstones are stored in a separate key range,
 /// which listings do not scan.
 #[derive(Clone, Copy)]
-enum KeyRange {
+enum Section {
     Own,
     Tombstones,
 }
 
-/// Visits the rows of `range` that are stored in `row_key`. A tombstone is passed to `visit` under the key of its
+/// Visits the rows of `range` that are stored in `section`. A tombstone is passed to `visit` under the key of its
 /// object's row.
 fn visit_range(
     kv: &dyn KvRead,
     range: &KeyRange,
-    row_key: KeyRange,
+    section: Section,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<Step, IndexError>,
 ) -> Result<(), IndexError> {
-    match row_key {
-        KeyRange::Own => scan(kv, &range.start, &range.end, visit),
-        KeyRange::Tombstones if !range.start.starts_with(keys::OBJECTS) => Ok(()),
-        KeyRange::Tombstones => {
+    match section {
+        Section::Own => scan(kv, &range.start, &range.end, visit),
+        Section::Tombstones if !range.start.starts_with(keys::OBJECTS) => Ok(()),
+        Section::Tombstones => {
             let (start, end) = (keys::tombstone(&range.start), keys::tombstones_end(&range.end));
             scan(kv, &start, &end, |row, value| visit(&keys::object_of_tombstone(row), value))
         }
@@ -439,17 +440,17 @@ fn visit_rows(
     range: &KeyRange,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<Step, IndexError>,
 ) -> Result<(), IndexError> {
-    visit_range(kv, range, KeyRange::Own, &mut visit)?;
-    visit_range(kv, range, KeyRange::Tombstones, visit)
+    visit_range(kv, range, Section::Own, &mut visit)?;
+    visit_range(kv, range, Section::Tombstones, visit)
 }
 
 /// Returns the sorted keys of the first rows in `range`, at most `count_max` keys. Also returns the key up to which
 /// this list is complete.
 fn row_keys(kv: &dyn KvRead, range: &KeyRange, count_max: usize) -> Result<(Vec<Vec<u8>>, Vec<u8>), IndexError> {
     let (mut found, mut reached) = (BTreeSet::new(), range.end.clone());
-    for row_key in [KeyRange::Own, KeyRange::Tombstones] {
+    for section in [Section::Own, Section::Tombstones] {
         let mut count = 0;
-        visit_range(kv, range, row_key, |row, _| {
+        visit_range(kv, range, section, |row, _| {
             if count == count_max || row >= reached.as_slice() {
                 reached = reached.clone().min(row.to_vec());
                 return Ok(Step::Stop);
@@ -475,11 +476,11 @@ fn stored_rows(kv: &dyn KvRead, range: &KeyRange) -> Result<(StoredRows, Vec<u8>
     let (names, mut reached) = row_keys(kv, range, ROWS_IN_REPLY_MAX)?;
     let (mut rows, mut bytes) = (BTreeMap::new(), 0);
     for row in names {
-        let row_key = match kv.get(&row)? {
+        let stored = match kv.get(&row)? {
             None if row.starts_with(keys::OBJECTS) => kv.get(&keys::tombstone(&row))?,
             value => value,
         };
-        let Some(value) = row_key else { continue };
+        let Some(value) = stored else { continue };
         bytes += row.len() + value.len();
         if bytes > ROW_BYTES_IN_REPLY_MAX && !rows.is_empty() {
             reached = row;

@@ -29,7 +29,8 @@ const LOSERS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 /// `IndexError` when the store fails or a row is damaged.
 pub fn kept_loser(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     loser: Stamp,
     now: Timestamp,
 ) -> Result<Option<ObjectVersion>, IndexError> {
@@ -159,7 +160,7 @@ mod tests {
         b.pull(&a);
         let kept = |group: &Group, loser: Stamp, after_ms: u64| {
             let now = Timestamp::from_unix_ms(won.timestamp.unix_ms() + after_ms);
-            kept_loser(&group.kv, (BUCKET, &key("k")), loser, now).unwrap().map(|version| version.kind)
+            kept_loser(&group.kv, BUCKET, &key("k"), loser, now).unwrap().map(|version| version.kind)
         };
         for group in [&a, &b] {
             assert_eq!(kept(group, lost[1].stamp, 1), Some(lost[1].kind.clone()));

@@ -55,7 +55,9 @@ struct Inner {
 
 impl Group {
     pub(crate) fn new(
-        (id, raft, store): (GroupId, Raft, Store),
+        id: GroupId,
+        raft: Raft,
+        store: Store,
         leadership: watch::Receiver<Leadership>,
         applied: watch::Receiver<u64>,
         members: Arc<MemberPlan>,

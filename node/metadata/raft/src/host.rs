@@ -401,13 +401,13 @@ impl RaftHost {
         // Only membership changes can fail while the group runs, so the other tasks would just lengthen the list.
         workers.task(
             "leadership",
-            leadership::follow(raft.clone(), applied_term, publish, (lease.clone(), self.changed.clone())),
+            leadership::follow(raft.clone(), applied_term, publish, lease.clone(), self.changed.clone()),
         );
         workers
             .task("trimming of a raft log", trim::run(raft.clone(), size, copies.clone(), network, self.heartbeat()));
         workers.task("preferred leader", restore_preferred_leader);
         workers.run(format!("members of group {group}"), |health| {
-            member_changes::run((group, node), raft.clone(), plan.clone(), self.heartbeat(), leadership.clone(), health)
+            member_changes::run(group, node, raft.clone(), plan.clone(), self.heartbeat(), leadership.clone(), health)
         });
         // Register the group (below) before it starts an election, so that messages from peers find it.
         let initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
@@ -443,7 +443,7 @@ impl RaftHost {
             // No other node can lead: there is no reason to wait for an election timeout.
             raft.trigger().elect(false).await.map_err(|error| failed(&error))?;
         }
-        Ok(Group::new((group, raft, self.store.clone()), leadership, applied, plan, copies, lease))
+        Ok(Group::new(group, raft, self.store.clone(), leadership, applied, plan, copies, lease))
     }
 
     /// The gRPC service that the other nodes call; add it to the node's server.

@@ -55,7 +55,8 @@ pub(crate) fn reason_to_skip(body: &ObjectBody, source: &str) -> Option<&'static
 
 /// `row` is the current row of the key, and `source` identifies its bucket.
 pub(crate) fn decide(
-    (backup, source): (&Backup, &str),
+    backup: &Backup,
+    source: &str,
     row: Option<&ObjectVersion>,
     removal: Option<BackupRemoval>,
     there: Option<&There>,
@@ -143,7 +144,7 @@ mod tests {
                 let none = meridian_index::Attributes::default();
                 let attributes = headers(&none, &Mark::new(writer, same, "", &none), false).0;
                 let there = There { attributes, size: 0, etag: "other".to_owned(), modified_ms: 0 };
-                decide((&backup, "own"), row.as_ref(), removal, Some(&there))
+                decide(&backup, "own", row.as_ref(), removal, Some(&there))
             });
             assert_eq!(found, expected, "case {number}");
         }

@@ -60,7 +60,7 @@ impl ExpiryCheck {
             let mark = there.as_ref().and_then(|there| there.own_mark(&self.source));
             let has_bytes = mark.is_some_and(|mark| mark.stamp == row.order())
                 && there.as_ref().map(|there| there.size) == row.body().map(|body| body.size);
-            let decision = decide((backup, &self.source), Some(row), None, there.as_ref());
+            let decision = decide(backup, &self.source, Some(row), None, there.as_ref());
             if !has_bytes && matches!(decision, Decision::Upload | Decision::Fail(_)) {
                 return true;
             }

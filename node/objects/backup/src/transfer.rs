@@ -86,7 +86,7 @@ impl Transfers {
         let current = query::Row { bucket, key: key.clone(), which: query::Which::Current };
         let (row, source) = (rows.query(rows.partition(bucket, key), current).await?, source_of(&self.bucket));
         let (row, body) = (row.as_ref(), row.as_ref().and_then(|row| row.body()));
-        let decision = |there| decide((&self.backup, &source), row, entry.removal, there);
+        let decision = |there| decide(&self.backup, &source, row, entry.removal, there);
         let has_work = is_write_back || body.is_some() || decision(None) == Decision::Miss;
         let may_delete = self.backup.deletes && entry.removal.is_some();
         if !row.map_or(!is_write_back, |row| self.scope.covers(key, row)) || !(has_work || may_delete) {

@@ -61,7 +61,7 @@ impl Restores {
             false => (self.successor(bucket, &request, is_admin).await?, Some(bucket.clone())),
         };
         let locks = locks_in_words(&target);
-        Ok(RestoreReport { locks, ..self.spawn((target, source), request, is_admin).await? })
+        Ok(RestoreReport { locks, ..self.spawn(target, source, request, is_admin).await? })
     }
 
     /// The bucket that gets the objects of the deleted bucket `old`. It is created if it is missing.
@@ -108,14 +108,15 @@ impl Restores {
             Some(job) => return Ok(self.shown(job)),
             None => {}
         }
-        let report = self.spawn((disk.clone(), None), request, true).await?;
+        let report = self.spawn(disk.clone(), None, request, true).await?;
         Ok(failed.unwrap_or(report))
     }
 
     /// `source` is the deleted bucket whose past is restored, if there is one.
     async fn spawn(
         &self,
-        (bucket, source): (BucketRow, Option<BucketRow>),
+        bucket: BucketRow,
+        source: Option<BucketRow>,
         request: RestoreRequest,
         is_admin: bool,
     ) -> Result<RestoreReport, ObjectError> {

@@ -251,7 +251,7 @@ impl DataKeys {
             (Some(_), Some(_)) => {
                 return Err(invalid_request("The encryption parameters are not applicable to this object."));
             }
-            (Some((name, version)), None) => self.opener((sealed, wrapped), name, version).await?,
+            (Some((name, version)), None) => self.opener(sealed, wrapped, name, version).await?,
         };
         let context = sealing_context(bucket, key, &encryption.method);
         let opened = sealer.open(Purpose::DataKey, &context, sealed);
@@ -303,12 +303,7 @@ impl DataKeys {
     }
 
     /// Returns the key that unseals a sealed data key.
-    async fn opener(
-        &self,
-        (sealed, wrapped): (&[u8], &[u8]),
-        name: &str,
-        version: u32,
-    ) -> Result<ClusterKey, ObjectError> {
+    async fn opener(&self, sealed: &[u8], wrapped: &[u8], name: &str, version: u32) -> Result<ClusterKey, ObjectError> {
         self.kms.enabled_kms_key(name)?;
         let cluster_key = key_version(sealed).and_then(|version| self.cluster_keys.get(version));
         let cluster_key = cluster_key.map_err(|error| match error {

@@ -202,10 +202,12 @@ fn bootstrap(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Bootstra
 /// If the disk was restored from an older copy or replaced, if the node was removed from its datacenter, or if too few
 /// nodes respond within `JOIN_WAIT_MS_MAX`.
 pub async fn confirm(
-    (config, map): (&mut NodeConfig, &mut ClusterMap),
+    config: &mut NodeConfig,
+    map: &mut ClusterMap,
     (timings, tls, members): (LinkTimings, &TlsIdentity, &Members),
     clock: &HybridClock,
-    (identity, disk): (&mut Identity, &OwnDisk),
+    identity: &mut Identity,
+    disk: &OwnDisk,
 ) -> Result<ConfirmedBoot> {
     let began = Instant::now();
     let until = began + Duration::from_millis(JOIN_WAIT_MS_MAX);
@@ -263,7 +265,7 @@ pub async fn confirm(
             disk.learned(map.own().cloned(), identity.bootstrap());
             identity.confirm()?;
             forget_bootstrap(&config.bootstrap_mark);
-            let is_bootstrapped = (map.is_committed() || config.joins) && !identity.founds_again();
+            let is_bootstrapped = (map.is_committed() || config.joins) && !identity.bootstraps_again();
             return Ok(ConfirmedBoot { renewal, has_groups: is_bootstrapped || reports.has_committed_map });
         }
         let names = config.datacenter.nodes.iter().filter(|node| awaited.contains(&node.id));

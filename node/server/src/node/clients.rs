@@ -37,7 +37,10 @@ use crate::secrets::users::Users;
 pub(super) fn serve(
     config: NodeConfig,
     mut ports: ClientPorts,
-    (storage, consensus, replication, maintenance): (&Storage, &Consensus, &Replication, &Maintenance),
+    storage: &Storage,
+    consensus: &Consensus,
+    replication: &Replication,
+    maintenance: &Maintenance,
     listeners: ClientListeners,
     workers: &NodeWorkers,
 ) -> Result<Arc<View>> {

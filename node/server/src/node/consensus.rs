@@ -79,7 +79,8 @@ impl Consensus {
         config: &NodeConfig,
         mut identity: Identity,
         storage: &Storage,
-        (listeners, signal): (NodeListeners, recovery::Signal),
+        listeners: NodeListeners,
+        signal: recovery::Signal,
         workers: &NodeWorkers,
     ) -> Result<(Self, ReplicationParts)> {
         let Storage { clock, store, volumes, .. } = storage;
@@ -123,7 +124,7 @@ impl Consensus {
         });
         let links_to = (timings, &tls, &members);
         let ConfirmedBoot { renewal, has_groups } =
-            boot::confirm((&mut config, &mut map), links_to, clock, (&mut identity, &disk)).await?;
+            boot::confirm(&mut config, &mut map, links_to, clock, &mut identity, &disk).await?;
         let config = &config;
         links.set(&config.datacenter)?;
         if let Some(Renewal::WentBack(incarnation)) = renewal {

@@ -429,7 +429,7 @@ impl Recovery {
             let (mut head, mut returned) = (before, elsewhere.missing.get(&partition).copied().unwrap_or(0));
             if !is_trial {
                 self.step::<()>(origin.0, Step::Restart(partition, origin, incarnation)).await?;
-                head = self.take_back(others, (partition, origin.0), head, &mut report.problems).await?;
+                head = self.take_back(others, partition, origin.0, head, &mut report.problems).await?;
                 returned = head.position.sequence.0 - before.position.sequence.0;
             }
             restarted.insert(partition, origin.0);
@@ -472,7 +472,8 @@ impl Recovery {
     async fn take_back(
         &self,
         others: &Others,
-        (partition, node): (PartitionId, NodeId),
+        partition: PartitionId,
+        node: NodeId,
         mut head: LogHead,
         problems: &mut BTreeSet<String>,
     ) -> Result<LogHead> {
@@ -480,7 +481,7 @@ impl Recovery {
             let before = head;
             for (datacenter, name) in &others.asked {
                 // A refusal is already in `problems`, or another datacenter has the entries.
-                let Some(Ok(batch)) = others.behind((*datacenter, name), partition, head).await?.map(|log| log.batch)
+                let Some(Ok(batch)) = others.behind(*datacenter, name, partition, head).await?.map(|log| log.batch)
                 else {
                     continue;
                 };

@@ -141,7 +141,7 @@ impl ClusterFiles {
         let mut configs = Vec::new();
         for node in &entry.nodes {
             let home = self.home(&entry.name, &node.name);
-            write_identity(&authority, &home, (&node.name, &entry.name), secrets)?;
+            write_identity(&authority, &home, &node.name, &entry.name, secrets)?;
             if let Some(keys) = key_list {
                 write_atomically(&home.join(&model.encryption.keys), keys)?;
             }

@@ -93,7 +93,8 @@ pub fn load_authority(path: &Path, cluster_name: &str) -> Result<Authority> {
 pub fn write_identity(
     authority: &Authority,
     home: &Path,
-    (node, datacenter): (&str, &str),
+    node: &str,
+    datacenter: &str,
     secrets: &Secrets,
 ) -> Result<()> {
     write_certificate(authority, home, node, datacenter, Validity::from_now(VALID_DAYS))?;
@@ -173,13 +174,13 @@ impl ClusterDirectory {
     ///
     /// # Errors
     /// `UsageError` if each node has its own host, and no host is given for the new node.
-    pub fn entry(&self, name: &str, rack: &str, place: &NewAddresses) -> Result<NodeEntry> {
+    pub fn entry(&self, name: &str, rack: &str, given: &NewAddresses) -> Result<NodeEntry> {
         let datacenter = self.datacenter();
         let all = || self.model.datacenters.iter().flat_map(|dc| &dc.nodes);
         let named = self.model.datacenters.iter().filter(|dc| dc.name == datacenter).flat_map(|dc| &dc.nodes);
         let named: Vec<&MemberSection> = named.collect();
         let hosts: BTreeSet<String> = named.iter().map(|node| node.s3.host()).collect();
-        let host = match (&place.address, hosts.first()) {
+        let host = match (&given.address, hosts.first()) {
             (Some(host), _) => host.replace("{node}", name).replace("{datacenter}", datacenter),
             (None, Some(host)) if hosts.len() == 1 && (named.len() > 1 || host == "127.0.0.1") => host.clone(),
             _ => return Err(UsageError("give the new node's host with --address".to_owned()).into()),
@@ -191,9 +192,9 @@ impl ClusterDirectory {
         let first = named.iter().map(|node| node.s3.port()).min().unwrap_or(9000);
         let behind = (1..).map(|place: u16| first.saturating_add(place.saturating_mul(NODE_PORTS)));
         let mut free = behind.take(usize::from(u16::MAX / NODE_PORTS)).filter(|port| !taken.contains(port));
-        let base = place.port.or_else(|| if is_shared { free.next() } else { Some(first) });
+        let base = given.port.or_else(|| if is_shared { free.next() } else { Some(first) });
         let base = base.ok_or_else(|| UsageError("no ports are free; give the first one with --port".to_owned()))?;
-        let outside = place
+        let outside = given
             .wan_address
             .as_ref()
             .map_or_else(|| host.clone(), |host| host.replace("{node}", name).replace("{datacenter}", datacenter));
@@ -219,7 +220,7 @@ impl ClusterDirectory {
     ///
     /// # Errors
     /// If the node's directory already contains a `node.toml`, or can't be written.
-    pub fn write(mut self, added: &AddedNode, place: &NewAddresses, replaced: Option<&str>) -> Result<PathBuf> {
+    pub fn write(mut self, added: &AddedNode, given: &NewAddresses, replaced: Option<&str>) -> Result<PathBuf> {
         let node = added.nodes.iter().find(|node| node.id == added.id).context("the response omits the new node")?;
         let (datacenter, home) = (self.datacenter().to_owned(), self.home(&node.name));
         let config = home.join("node.toml");
@@ -227,7 +228,7 @@ impl ClusterDirectory {
             return Err(UsageError(format!("{} exists already", config.display())).into());
         }
         let authority = load_authority(&self.path, &self.model.cluster.name)?;
-        write_identity(&authority, &home, (&node.name, &datacenter), &self.secrets)?;
+        write_identity(&authority, &home, &node.name, &datacenter, &self.secrets)?;
         if let Some(keys) = &self.key_list {
             write_atomically(&home.join(&self.model.encryption.keys), keys)?;
         }
@@ -250,7 +251,7 @@ impl ClusterDirectory {
         for section in file.datacenters.iter_mut().filter(|section| section.name == datacenter) {
             *section = DatacenterSection { nodes: members.clone(), ..section.clone() };
         }
-        let public = place.public_address.as_ref();
+        let public = given.public_address.as_ref();
         file.client_tls = match &self.model.client_tls {
             Some(_) => Some(write_client_tls(&authority, &home, node, public)?),
             None => None,

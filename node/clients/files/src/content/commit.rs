@@ -215,10 +215,10 @@ impl FileContent {
         };
         let (client, target) = (&self.config.client, (&*self.config.bucket, state.key.as_str()));
         let Some(part) = part else {
-            return client.put_version(target, &metadata, (Bytes::new(), edit), state.etag()).await;
+            return client.put_version(target, &metadata, Bytes::new(), edit, state.etag()).await;
         };
         let Part { data, reservation, .. } = self.completed(state, range, part).await?;
-        let stored = client.put_version(target, &metadata, (Bytes::from(data), edit), state.etag()).await;
+        let stored = client.put_version(target, &metadata, Bytes::from(data), edit, state.etag()).await;
         drop(reservation);
         stored
     }
@@ -260,12 +260,12 @@ impl FileContent {
             let (edit, metadata) =
                 (Edit::Parts { size: state.size, upload: &id, changes: &ranges }, state.attributes.metadata()?);
             let etag =
-                self.config.client.put_version(target, &metadata, (Bytes::new(), Some(edit)), state.etag()).await?;
+                self.config.client.put_version(target, &metadata, Bytes::new(), Some(edit), state.etag()).await?;
             state.upload = None;
             return Ok(etag);
         }
         let named = parts.into_iter().map(|(index, part)| (index + 1, part.etag));
-        let etag = self.config.client.complete_upload(target, &id, named, (state.etag(), &metadata)).await?;
+        let etag = self.config.client.complete_upload(target, &id, named, state.etag(), &metadata).await?;
         state.upload = None;
         let current = state.attributes.metadata()?;
         if current == metadata {

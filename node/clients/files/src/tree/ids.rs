@@ -45,7 +45,7 @@ impl FileTree {
             async move {
                 for marker in unmarked {
                     let (target, id) = ((&*self.bucket, marker.as_str()), [id_pair(hashed(&marker))]);
-                    unless_changed(self.client.put_version(target, &id, (Bytes::new(), None), None).await)?;
+                    unless_changed(self.client.put_version(target, &id, Bytes::new(), None, None).await)?;
                 }
                 if has_id(&head) { Ok(0) } else { unless_changed(self.store_id(&key).await).map(|()| 1) }
             }

@@ -47,7 +47,7 @@ pub(super) struct Stripes<'a> {
 impl<'a> Stripes<'a> {
     pub(super) fn new(layouts: &'a Layouts, pending: &PlacedLayout, division: Division) -> Self {
         let Layout { volume, id, .. } = pending.layout;
-        let encoder = Some(SegmentEncoder::new((volume, id), coding_of(pending), division));
+        let encoder = Some(SegmentEncoder::new(volume, id, coding_of(pending), division));
         Self { layouts, volume, encoder, began: Instant::now(), done: 0 }
     }
 
@@ -172,7 +172,7 @@ impl Layouts {
             let stored = self.range(placed, target, range.clone()).await.map_err(text)?;
             for parity in coding.ratio.data()..coding.ratio.segments() {
                 let sources = ((1 << coding.ratio.data()) - 1) & !(1 << target) | 1 << parity;
-                if self.sum(placed, (sources, target), range.clone(), |_| true).await.map_err(text)? != stored {
+                if self.sum(placed, sources, target, range.clone(), |_| true).await.map_err(text)? != stored {
                     return Err(format!("a decode through segment {parity} differs from segment {target}"));
                 }
             }

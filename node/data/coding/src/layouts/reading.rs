@@ -344,14 +344,15 @@ impl Layouts {
         range: Range<u64>,
     ) -> Result<Bytes, SegmentRefusal> {
         let _turn = self.decodes.acquire().await;
-        self.sum(placed, (sources, target), range, |index| placed.place(index).is_some()).await
+        self.sum(placed, sources, target, range, |index| placed.place(index).is_some()).await
     }
 
     /// Adds the terms of those `sources` that are `included`.
     pub(super) async fn sum(
         &self,
         placed: &PlacedLayout,
-        (sources, target): (u32, u8),
+        sources: u32,
+        target: u8,
         range: Range<u64>,
         is_included: impl Fn(u8) -> bool,
     ) -> Result<Bytes, SegmentRefusal> {
@@ -465,7 +466,7 @@ impl Layouts {
         needles: &[IndexedNeedle],
         range: Range<u64>,
     ) -> Result<Bytes, String> {
-        let (mut part, needles) = StreamPart::new((placed.layout.volume, coding_of(placed)), needles, range);
+        let (mut part, needles) = StreamPart::new(placed.layout.volume, coding_of(placed), needles, range);
         for (needle, bytes) in needles.iter().zip(self.needle_bytes(placed, needles).await?) {
             part.put(needle.in_volume().start, &bytes);
         }

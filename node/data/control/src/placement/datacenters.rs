@@ -104,7 +104,8 @@ impl KnownDatacenters {
     pub(crate) fn choose(
         &self,
         own: DatacenterId,
-        (kept, preferred): (&[DatacenterId], &[DatacenterId]),
+        kept: &[DatacenterId],
+        preferred: &[DatacenterId],
         wanted: usize,
         turn: u32,
     ) -> Vec<DatacenterId> {
@@ -144,7 +145,7 @@ impl KnownDatacenters {
         // only one disk.
         let is_leaving = self.leaving.contains(&own);
         let wanted = if is_leaving { (usize::from(asked) + 1).max(MIRRORS_LEFT_MIN) } else { asked.into() };
-        let chosen = self.choose(own, (&kept, &record.filling), wanted, record.id.counter());
+        let chosen = self.choose(own, &kept, &record.filling, wanted, record.id.counter());
         if is_leaving || record.mirrors.iter().any(|id| self.leaving.contains(id)) {
             return MirrorPlan { asked, mirrors: chosen, missing: Vec::new(), wants_more };
         }

@@ -53,7 +53,7 @@ impl RepairRound {
             }
             RepairStep::Drop { volume, node } => Some(Command::DropFiles { node, volumes: vec![volume] }),
             RepairStep::Copy { volume, replaces, to, primary } => {
-                begin_copy(&self.0, (volume, began), (replaces, to, primary))
+                begin_copy(&self.0, volume, began, replaces, to, primary)
             }
         }
     }

@@ -188,7 +188,8 @@ fn committed(view: &mut Overlay<'_>, state: ControlState) -> Response {
 pub(crate) fn learn(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (own, mut map): (DatacenterId, DatacenterMap),
+    own: DatacenterId,
+    mut map: DatacenterMap,
 ) -> Result<Response, Failure> {
     let known = read_map(view, map.datacenter)?;
     if known.is_some_and(|known| map.datacenter == own || known.version >= map.version) {
@@ -210,7 +211,8 @@ pub(crate) fn learn(
 pub(crate) fn add_node(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (own, addresses): (DatacenterId, NodeAddresses),
+    own: DatacenterId,
+    addresses: NodeAddresses,
 ) -> Result<Response, Failure> {
     let Some(mut map) = read_map(view, own)? else { return Err(Refusal::NoMap.into()) };
     if let Some(known) = map.nodes.iter().find(|node| node.addresses.info.name == addresses.info.name) {
@@ -337,7 +339,9 @@ pub(crate) fn lose(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId) -> R
 pub(crate) fn set_groups(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (own, version, groups): (DatacenterId, u64, GroupMap),
+    own: DatacenterId,
+    version: u64,
+    groups: GroupMap,
 ) -> Result<Response, Failure> {
     let Some(map) = read_map(view, own)? else { return Err(Refusal::NoMap.into()) };
     if map.groups == groups {

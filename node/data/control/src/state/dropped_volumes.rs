@@ -37,7 +37,8 @@ pub struct EmptyVolume {
 pub(crate) fn report_empty(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (node, volumes): (NodeId, Vec<VolumeId>),
+    node: NodeId,
+    volumes: Vec<VolumeId>,
 ) -> Result<Response, Failure> {
     check_count(&volumes)?;
     for id in volumes {
@@ -87,7 +88,8 @@ pub(crate) fn drop_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
     own: DatacenterId,
-    (node, volumes): (NodeId, Vec<VolumeId>),
+    node: NodeId,
+    volumes: Vec<VolumeId>,
 ) -> Result<Response, Failure> {
     check_count(&volumes)?;
     if volumes.iter().any(|volume| volume.datacenter() == own) {

@@ -117,7 +117,8 @@ pub(crate) fn expiry_row(volume: &VolumeRecord, ttl_ms: u64) -> Row {
 pub(crate) fn drop_expired(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (volumes, at): (Vec<VolumeId>, Timestamp),
+    volumes: Vec<VolumeId>,
+    at: Timestamp,
 ) -> Result<Response, Failure> {
     check_count(&volumes)?;
     for id in volumes {

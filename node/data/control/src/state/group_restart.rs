@@ -87,7 +87,8 @@ pub struct RestartedControl {
 pub(crate) fn end_recovery(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (incarnation, shared): (Incarnation, BTreeSet<VolumeId>),
+    incarnation: Incarnation,
+    shared: BTreeSet<VolumeId>,
 ) -> Result<Response, Failure> {
     if let Some(Row::Recovery(record)) = Row::read(view, RECOVERY_KEY)?
         && record.incarnation == incarnation

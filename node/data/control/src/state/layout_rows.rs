@@ -149,7 +149,7 @@ pub(crate) fn change_layouts(
             continue;
         }
         if let LayoutChange::RemoveReplica { replicas, node, primary } = &change {
-            remove_replica(view, volume, replicas, (*node, *primary))?;
+            remove_replica(view, volume, replicas, *node, *primary)?;
         }
         apply(&mut record, own, change);
         let holders: Vec<NodeId> = match read_volume(view, volume) {
@@ -345,7 +345,8 @@ fn remove_replica(
     view: &mut Overlay<'_>,
     id: VolumeId,
     replicas: &[NodeId],
-    (node, primary): (NodeId, NodeId),
+    node: NodeId,
+    primary: NodeId,
 ) -> Result<(), Failure> {
     let Ok(mut volume) = read_volume(view, id) else { return Ok(()) };
     let is_as_planned = volume.state == VolumeState::Sealed && volume.replicas().eq(replicas.iter().copied());

@@ -127,7 +127,7 @@ impl ControlMachine {
                 Ok(Response::Keys { first: NeedleKey(first), count })
             }
             Command::CreateVolume { .. } => self.create_volume(view, state, command),
-            Command::DropExpired { volumes, at } => expiring_volumes::drop_expired(view, state, (volumes, at)),
+            Command::DropExpired { volumes, at } => expiring_volumes::drop_expired(view, state, volumes, at),
             Command::OpenVolume { volume } => {
                 let mut record = read_volume(view, volume)?;
                 match record.state {
@@ -227,29 +227,27 @@ impl ControlMachine {
             Command::CancelCopy { volume, to } => repair_rows::cancel_copy(view, state, volume, to),
             Command::DropFiles { node, volumes } => repair_rows::drop_files(view, state, node, volumes),
             Command::FilesDropped { node, volumes } => repair_rows::files_dropped(view, state, node, volumes),
-            Command::CompleteMirrors { node, volumes } => repair_rows::complete_mirrors(view, state, (node, volumes)),
-            Command::LoseNode { node } => repair_rows::lose_node(view, state, (self.datacenter, node)),
-            Command::ReportEmpty { node, volumes } => dropped_volumes::report_empty(view, state, (node, volumes)),
+            Command::CompleteMirrors { node, volumes } => repair_rows::complete_mirrors(view, state, node, volumes),
+            Command::LoseNode { node } => repair_rows::lose_node(view, state, self.datacenter, node),
+            Command::ReportEmpty { node, volumes } => dropped_volumes::report_empty(view, state, node, volumes),
             Command::DropMirrors { node, volumes } => {
-                dropped_volumes::drop_mirrors(view, state, self.datacenter, (node, volumes))
+                dropped_volumes::drop_mirrors(view, state, self.datacenter, node, volumes)
             }
             Command::SetMirrors { volumes } => set_mirrors(view, state, self.datacenter, volumes),
             Command::SetRepair(settings) => {
                 put(view, Row::Repair(settings));
                 Ok(Response::RepairCommitted)
             }
-            Command::LearnMap(map) => cluster_map::learn(view, state, (self.datacenter, map)),
-            Command::AddNode(addresses) => cluster_map::add_node(view, state, (self.datacenter, addresses)),
+            Command::LearnMap(map) => cluster_map::learn(view, state, self.datacenter, map),
+            Command::AddNode(addresses) => cluster_map::add_node(view, state, self.datacenter, addresses),
             Command::SetNodeState { node, state: to } => {
                 cluster_map::set_node_state(view, state, self.datacenter, node, to)
             }
             Command::SetGroups { version, groups } => {
-                cluster_map::set_groups(view, state, (self.datacenter, version, groups))
+                cluster_map::set_groups(view, state, self.datacenter, version, groups)
             }
-            Command::BootstrapAgain { incarnation, began } => {
-                rebuild::bootstrap_again(view, state, (incarnation, began))
-            }
-            Command::AdoptVolumes { volumes } => rebuild::adopt(view, state, (self.datacenter, volumes)),
+            Command::BootstrapAgain { incarnation, began } => rebuild::bootstrap_again(view, state, incarnation, began),
+            Command::AdoptVolumes { volumes } => rebuild::adopt(view, state, self.datacenter, volumes),
             Command::AdvanceRebuild { incarnation, to } => rebuild::advance(view, state, (incarnation, to)),
             Command::Layouts(changes) => layout_rows::change_layouts(view, state, self.datacenter, changes),
             Command::ReportDisks(disks) => {
@@ -267,7 +265,7 @@ impl ControlMachine {
                 Ok(repair_rows::committed(view, state))
             }
             Command::EndRecovery { incarnation, shared_volumes } => {
-                super::group_restart::end_recovery(view, state, (incarnation, shared_volumes))
+                super::group_restart::end_recovery(view, state, incarnation, shared_volumes)
             }
             Command::Compact { at } => layout_rows::compact(view, state, at),
         }

@@ -72,7 +72,8 @@ impl Renewal {
 pub(crate) fn bootstrap_again(
     view: &mut Overlay<'_>,
     mut state: ControlState,
-    (incarnation, began): (Incarnation, Timestamp),
+    incarnation: Incarnation,
+    began: Timestamp,
 ) -> Result<Response, Failure> {
     if incarnation <= state.renewed {
         return Ok(Response::Renewed);
@@ -98,7 +99,8 @@ pub(crate) fn bootstrap_again(
 pub(crate) fn adopt(
     view: &mut Overlay<'_>,
     mut state: ControlState,
-    (own, volumes): (DatacenterId, Vec<VolumeRecord>),
+    own: DatacenterId,
+    volumes: Vec<VolumeRecord>,
 ) -> Result<Response, Failure> {
     if volumes.len() > MIRRORS_IN_COMMAND_MAX {
         return Err(Refusal::TooManyMirrors.into());

@@ -206,7 +206,8 @@ pub(crate) fn files_dropped(
 pub(crate) fn complete_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (node, volumes): (NodeId, Vec<VolumeId>),
+    node: NodeId,
+    volumes: Vec<VolumeId>,
 ) -> Result<Response, Failure> {
     change_each(view, state, volumes, |view, volume| {
         if mirror_holder(view, volume)? == Some(node) {
@@ -241,7 +242,8 @@ pub(crate) fn mirror_holder(view: &Overlay<'_>, volume: VolumeId) -> Result<Opti
 pub(crate) fn lose_node(
     view: &mut Overlay<'_>,
     state: ControlState,
-    (own, node): (DatacenterId, NodeId),
+    own: DatacenterId,
+    node: NodeId,
 ) -> Result<Response, Failure> {
     if Row::read(view, &node_key(node))?.is_none() {
         return Err(Refusal::NoSuchNode(node).into());

@@ -118,7 +118,7 @@ pub struct SegmentEncoder {
 
 impl SegmentEncoder {
     /// The segments of `coding` must be those of `Division::planned`.
-    pub fn new((volume, layout): (VolumeId, LayoutId), coding: &Coding, division: Division) -> Self {
+    pub fn new(volume: VolumeId, layout: LayoutId, coding: &Coding, division: Division) -> Self {
         let (ratio, data) = (coding.ratio, (0..coding.ratio.data() as u8).collect::<Vec<_>>());
         let parity = (ratio.data()..ratio.segments()).map(|target| weights(ratio, &data, target as u8));
         let empty = |it: &Segment| (Segment { needles: 0, index_position: 0, length: 0, ..*it }, blake3::Hasher::new());

@@ -66,8 +66,8 @@ pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
 }
 
 /// The range of an entry, if it is a gap.
-pub(crate) fn as_gap((key, position): &Entry) -> Option<Range<u64>> {
-    (*key == GAP_KEY).then(|| position.offset()..position.offset() + u64::from(position.length) * ALIGNMENT)
+pub(crate) fn as_gap((key, location): &Entry) -> Option<Range<u64>> {
+    (*key == GAP_KEY).then(|| location.offset()..location.offset() + u64::from(location.length) * ALIGNMENT)
 }
 
 /// A position between two blocks of the journal, and what the blocks before it cover.
@@ -212,7 +212,7 @@ impl IndexJournal {
         let mut rest = self.pending.as_slice();
         while from < to {
             let (block, behind) = rest.split_at(rest.len().min(BLOCK_ENTRIES_MAX));
-            let block_to = behind.first().map_or(to, |(_, position)| position.offset());
+            let block_to = behind.first().map_or(to, |(_, location)| location.offset());
             let bytes: Vec<u8> = block.iter().flat_map(encode_needle).collect();
             let position = self.end.position + blocks.len() as u64;
             blocks.extend(self.encode_block(KIND_NEEDLES, block.len(), position, (from, block_to), stamp, &bytes));
@@ -262,7 +262,8 @@ impl IndexJournal {
         mut self,
         before: &mut Self,
         disk: &dyn FileSystem,
-        (draft, path): (&Path, &Path),
+        draft: &Path,
+        path: &Path,
     ) -> Result<(), DiskError> {
         self.sync()?;
         disk.rename(draft, path)?;
@@ -395,9 +396,9 @@ impl Block {
     }
 }
 
-pub(crate) fn encode_needle((key, position): &Entry) -> Vec<u8> {
-    let unit = u32::try_from(position.offset() / ALIGNMENT).expect("a needle's offset divided by 8 fits into u32");
-    [&key.0.to_le_bytes()[..], &unit.to_le_bytes(), &position.length.to_le_bytes()].concat()
+pub(crate) fn encode_needle((key, location): &Entry) -> Vec<u8> {
+    let unit = u32::try_from(location.offset() / ALIGNMENT).expect("a needle's offset divided by 8 fits into u32");
+    [&key.0.to_le_bytes()[..], &unit.to_le_bytes(), &location.length.to_le_bytes()].concat()
 }
 
 pub(crate) fn decode_needle(bytes: &[u8]) -> Entry {

@@ -328,7 +328,8 @@ impl StreamPart {
     /// Begins the bytes of `range`. `needles` are all needles of the volume by offset, and `coding` describes it.
     /// Returns the needles that overlap the range, each of which the caller must `put`.
     pub fn new<'a>(
-        (volume, coding): (VolumeId, &meridian_types::Coding),
+        volume: VolumeId,
+        coding: &meridian_types::Coding,
         needles: &'a [IndexedNeedle],
         range: Range<u64>,
     ) -> (Self, &'a [IndexedNeedle]) {

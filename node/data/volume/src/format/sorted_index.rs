@@ -219,7 +219,8 @@ impl SortedIndex {
         path: &Path,
         header: &FileHeader,
         covered: Covered,
-        (before, more): (Option<&Self>, Vec<Entry>),
+        before: Option<&Self>,
+        more: Vec<Entry>,
     ) -> Result<(), DiskError> {
         let mut writer = Writer::create(disk, path, header.identity)?;
         let mut more = more.into_iter().peekable();

@@ -99,7 +99,7 @@ impl Stubs<'_> {
             self.set.stubs.remove_files(&format!("{}.", disk.stem))?;
             self.set.unopened.lock().retain(|(other, stem, _)| *other != self.set.stubs.id || *stem != disk.stem);
         }
-        let volume = open::create(disk, header, (role, phase), &self.set.changes)?;
+        let volume = open::create(disk, header, role, phase, &self.set.changes)?;
         volume.delete_all(deletes).map(|()| volume)
     }
 

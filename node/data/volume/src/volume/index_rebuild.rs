@@ -40,7 +40,7 @@ pub(crate) fn rebuild_index(volume: &Volume) -> Result<(), VolumeError> {
     }
     let damaged = volume.tail.lock().damaged.clone();
     journal.append_damaged(&damaged)?;
-    journal.replace(&mut before.blocks, &*volume.disk, (&draft, &volume.files.index))?;
+    journal.replace(&mut before.blocks, &*volume.disk, &draft, &volume.files.index)?;
     before.synced_through = before.blocks.through();
     tracing::warn!(volume = %volume.id(), "index journal rebuilt from the data");
     Ok(())

@@ -42,7 +42,8 @@ use crate::{DamagedRange, ReplicaRole, VolumeError, VolumeHeader};
 pub(crate) fn create(
     disk: &Arc<VolumeDisk>,
     header: &VolumeHeader,
-    (role, phase): (ReplicaRole, Phase),
+    role: ReplicaRole,
+    phase: Phase,
     changes: &Arc<Changes>,
 ) -> Result<Volume, VolumeError> {
     let VolumeHeader { volume, generation, epoch, code } = *header;

@@ -174,7 +174,7 @@ impl Packing {
         let journal = JournalPoint { through: self.through, ..JournalPoint::START };
         let covered = Covered { journal, ..Covered::NOTHING };
         for path in &self.names.places {
-            SortedIndex::write(disk, path, &header, covered, (None, self.runs.clone()))?;
+            SortedIndex::write(disk, path, &header, covered, None, self.runs.clone())?;
         }
         let Some(packed) = Packed::open(disk, &self.names, &header)? else {
             return Err(invalid(&self.names.data, "what was just written can't be read").into());

@@ -86,7 +86,7 @@ impl Volume {
         let names = &self.files.sorted;
         let path = &names[usize::from(before.as_ref().is_some_and(|before| before.path() == names[0]))];
         let header = FileHeader { identity: self.identity, code: self.code };
-        SortedIndex::write(&*self.disk, path, &header, covered, (before.as_deref(), more))?;
+        SortedIndex::write(&*self.disk, path, &header, covered, before.as_deref(), more)?;
         let Some(sorted) = SortedIndex::open(&*self.disk, path, &header)? else {
             return Err(crate::error::invalid(path, "can't read the sorted index that was just written").into());
         };

@@ -303,7 +303,7 @@ where
             let Listener { name, access, limits, proxies, .. } = &shared.listener;
             let address = proxies.as_ref().map_or(peer.address, |it| it.of_request(&parts.headers, peer.address));
             let peer = Peer { address, ..peer };
-            let (entry, body) = Entry::begin((*name, access.as_ref()), (&parts, peer), body, limits.body_idle_timeout);
+            let (entry, body) = Entry::begin(name, access.as_ref(), &parts, peer, body, limits.body_idle_timeout);
             let response = (shared.handler)(Request::from_parts(parts, body), peer);
             response.map(|response| Ok::<_, Infallible>(entry.follow(response)))
         });

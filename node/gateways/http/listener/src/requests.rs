@@ -137,8 +137,10 @@ pub(crate) struct Entry {
 impl Entry {
     /// `port` is the name of the port in `log`. The body fails after a pause of `idle_timeout`.
     pub fn begin<B>(
-        (port, log): (&'static str, Option<&Arc<AccessLog>>),
-        (parts, peer): (&Parts, Peer),
+        port: &'static str,
+        log: Option<&Arc<AccessLog>>,
+        parts: &Parts,
+        peer: Peer,
         body: B,
         idle_timeout: Option<Duration>,
     ) -> (Self, Metered<B>) {

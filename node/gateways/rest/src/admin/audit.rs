@@ -162,7 +162,8 @@ pub(super) async fn begin(
     state: &AdminState,
     parts: &Parts,
     access_key: &str,
-    (session, is_admin): (Option<Arc<Identity>>, bool),
+    session: Option<Arc<Identity>>,
+    is_admin: bool,
 ) -> Result<Option<AuditEntry>, AuditError> {
     let path = parts.uri.path().trim_start_matches("/admin/v1/");
     let reads = matches!(parts.method, Method::GET | Method::HEAD) || QUESTIONS.contains(&path);
@@ -202,6 +203,6 @@ pub(super) async fn refused(state: &AdminState, parts: &Parts, body: &[u8]) -> O
         }
     };
     state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms()).ok()?;
-    begin(state, parts, claim.access_key(), (Some(identity), false)).await.ok()??.finish(403).await;
+    begin(state, parts, claim.access_key(), Some(identity), false).await.ok()??.finish(403).await;
     Some(())
 }

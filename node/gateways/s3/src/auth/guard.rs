@@ -212,7 +212,7 @@ impl Guard {
         trails::note_requester(request.operation, &row, context);
         context.granted.set_bucket(Arc::clone(&row));
         if keeps(request) {
-            read_kept(&self.objects, request.headers, (&row, context.target.key()), context).boxed().await?;
+            read_kept(&self.objects, request.headers, &row, context.target.key(), context).boxed().await?;
         }
         Ok(row)
     }
@@ -275,7 +275,7 @@ impl Guard {
             // Only a caller who may read an object can edit it.
             self.check_read_and_delete(request, user, row, key, None, false).boxed().await?;
             add_keys_of_kept(kept, &row.owner, &mut keys);
-            check_kept(caller, (row, key), kept, &keys, &access)?;
+            check_kept(caller, row, key, kept, &keys, &access)?;
         }
         let version = request.version();
         let rule = rule_of(request.operation, version.is_some());
@@ -289,9 +289,7 @@ impl Guard {
                 check_bucket_effects(request, caller, row, &keys, &access)?
             }
             None => return Err(access_denied()),
-            Some(key) => {
-                self.check_object(request, caller, rule, row, (key, version.as_deref()), &keys, &access).await?
-            }
+            Some(key) => self.check_object(request, caller, rule, row, key, version.as_deref(), &keys, &access).await?,
         }
         if !may_bypass(request, caller, row, key.unwrap_or_default(), &keys, &access) {
             return Err(access_denied());
@@ -305,7 +303,7 @@ impl Guard {
             }
             Operation::CopyObject | Operation::UploadPartCopy => {
                 let has_own_tags = context.granted.kept().is_some() || !copies_tags(request.operation, request.headers);
-                self.check_source(request, user, (row, key.unwrap_or_default()), has_own_tags).boxed().await
+                self.check_source(request, user, row, key.unwrap_or_default(), has_own_tags).boxed().await
             }
             Operation::RenameObject => {
                 let from = rename_source(request.headers, &row.name)?;
@@ -330,7 +328,8 @@ impl Guard {
         caller: Caller<'_>,
         rule: Rule,
         row: &BucketRow,
-        (key, version): (&str, Option<&str>),
+        key: &str,
+        version: Option<&str>,
         keys: &Context,
         access: &BucketAccess,
     ) -> S3Result<()> {
@@ -379,7 +378,7 @@ impl Guard {
             _ => (DECRYPT, begun.and_then(|begun| key_of(begun.encryption.as_deref()).map(str::to_owned))),
         };
         match key_id {
-            Some(id) => check_key(caller, (action, &id), row, key, self.objects.region(), keys),
+            Some(id) => check_key(caller, action, &id, row, key, self.objects.region(), keys),
             None => Ok(()),
         }
     }
@@ -441,7 +440,7 @@ impl Guard {
             let original = original_key(key).filter(|_| rule.need.concerns_object());
             let allowed = allows(&arn) && original.is_none_or(|key| allows(&format!("{}/{key}", bucket_arn(row))));
             if let Some(key_id) = object.and_then(|object| object.kms_key).filter(|_| allowed && decrypts) {
-                check_key(caller, (DECRYPT, &key_id), row, key, self.objects.region(), &keys)?;
+                check_key(caller, DECRYPT, &key_id, row, key, self.objects.region(), &keys)?;
             }
             return Ok(allowed);
         }
@@ -457,7 +456,8 @@ impl Guard {
         &self,
         request: PolicyRequest<'_>,
         user: &Option<UserCaller>,
-        (target, to): (&BucketRow, &str),
+        target: &BucketRow,
+        to: &str,
         has_own_tags: bool,
     ) -> S3Result<()> {
         let source = request.headers.get("x-amz-copy-source").and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -63,7 +63,8 @@ pub(crate) fn sets_attributes(headers: &HeaderMap) -> bool {
 pub(crate) async fn read_kept(
     objects: &Objects,
     headers: &HeaderMap,
-    (row, key): (&BucketRow, &str),
+    row: &BucketRow,
+    key: &str,
     context: &RequestContext,
 ) -> S3Result<()> {
     // An append may set attributes if it creates the object. Only an authorised caller may learn whether it does.

@@ -32,7 +32,8 @@ pub(crate) const GENERATE: &str = "kms:GenerateDataKey";
 /// `AccessDenied`; `InvalidArgument` for an anonymous request.
 pub(crate) fn check_key(
     caller: Caller<'_>,
-    (action, key_id): (&str, &str),
+    action: &str,
+    key_id: &str,
     row: &BucketRow,
     object: &str,
     region: &DatacenterName,

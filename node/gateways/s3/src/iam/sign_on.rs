@@ -73,7 +73,7 @@ pub(super) async fn run(objects: &Objects, action: &str, form: &Form, context: C
     };
     let Proof { signed_on: SignedOn { of, tags }, account, life_s_max, token, role_user } = proof;
     let policy = with_policies(objects, form, &account, policy).await?;
-    let issued = issue(objects, (of, tags), life_s(form, ASSUMED_S_DEFAULT.min(life_s_max), life_s_max)?, policy, None);
+    let issued = issue(objects, of, tags, life_s(form, ASSUMED_S_DEFAULT.min(life_s_max), life_s_max)?, policy, None);
     let facts = token.into_iter().flat_map(|(provider, token)| {
         [("SubjectFromWebIdentityToken", token.subject), ("Audience", token.audience), ("Provider", provider.arn())]
     });

@@ -122,7 +122,7 @@ impl Sts<'_> {
         let source = self.0.source.as_ref().ok_or_else(|| {
             IamError::new("AccessDenied", 403, "A session from single sign-on can't create another session.")
         })?;
-        let issued = issue(self.0.objects, (of, tags), life_s, policy, Some(source));
+        let issued = issue(self.0.objects, of, tags, life_s, policy, Some(source));
         self.0.outcome.note_result("AccessKeyId", &issued.0.access_key);
         Ok(credentials_element(&issued))
     }
@@ -135,7 +135,8 @@ impl Sts<'_> {
 /// Creates a session. Returns it with its end, in milliseconds since the Unix epoch.
 pub(super) fn issue(
     objects: &Objects,
-    (of, mut tags): (SessionOf, BTreeMap<String, String>),
+    of: SessionOf,
+    mut tags: BTreeMap<String, String>,
     life_s: u32,
     policy: Option<String>,
     source: Option<&SourceKey>,

@@ -252,7 +252,7 @@ pub(super) fn place_stranded(
     key: &ObjectKey,
     after: Stamp,
 ) -> Result<bool, MachineError> {
-    let Some(version) = stranded(apply.view, (bucket, key), after)? else { return Ok(false) };
+    let Some(version) = stranded(apply.view, bucket, key, after)? else { return Ok(false) };
     apply.record_loser(bucket, key, logged, &version)?;
     apply.view.delete(keys::reclaim_version(after, bucket, key, version.stamp));
     apply.view.put(keys::reclaim_version(logged, bucket, key, version.stamp), ReclaimRow::Version(version).to_record());
@@ -275,7 +275,7 @@ pub(super) fn place_derived(
     }
     let replaced = existing.as_ref().filter(|_| row.version == VersionId::Null).map(|it| (it.stamp, it.order()));
     apply.place(bucket, key, row, existing)?;
-    // `row_key` has queued the replaced version under an old stamp, so its bytes could be deleted at once. A version
+    // `place` has queued the replaced version under an old stamp, so its bytes could be deleted at once. A version
     // with a mark is held back by the mark, and a fall-back looks for it under the stamp of its successor.
     let superseding = if mark.is_some() { position } else { logged };
     if let Some((replaced, order)) = replaced {

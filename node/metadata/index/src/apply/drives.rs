@@ -32,7 +32,8 @@ const ROOM_MS: u64 = 1_000;
 pub(super) fn drive_step(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     read: Option<Stamp>,
     step: DriveStep,
 ) -> Result<Outcome, MachineError> {

@@ -24,7 +24,7 @@ pub(super) fn edit(apply: &mut Apply<'_, '_>, stamp: Stamp, edit: Edit) -> Resul
     if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
         return Ok(refusal);
     }
-    let base = editable(apply.view, (apply.datacenter(), apply.state.incarnation), bucket, &key)?;
+    let base = editable(apply.view, apply.datacenter(), apply.state.incarnation, bucket, &key)?;
     let Some(base) = base.filter(|row| row.change_stamps() == read || Planted::EditUnconditional.is_enabled()) else {
         return Ok(Outcome::Refused(Refusal::PreconditionFailed));
     };

@@ -94,7 +94,8 @@ pub(super) fn fall_back(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
     (bucket, key): (BucketId, ObjectKey),
-    (version, lost): (VersionId, Stamp),
+    version: VersionId,
+    lost: Stamp,
     to: Option<ReclaimName>,
 ) -> Result<Outcome, MachineError> {
     // Ignore the bucket's home datacenter, because the home may be the lost datacenter. If only the home could
@@ -155,7 +156,7 @@ pub(super) fn revert_lost(
         Some(name) => read(apply.view, &name.row_key())?,
         None => None,
     };
-    let outcome = fall_back(apply, stamp, (bucket, key.clone()), (version, lost), to)?;
+    let outcome = fall_back(apply, stamp, (bucket, key.clone()), version, lost, to)?;
     if let (Outcome::Object(ObjectOutcome::Stored { replaced: true, .. }), Some(existing)) = (&outcome, existing) {
         let row_key = keys::lost_write(lost_with, lost, bucket, &key);
         apply.view.put(row_key, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());

@@ -187,10 +187,10 @@ fn merge_mutation(apply: &mut Apply<'_, '_>, entry: LogEntry, mutation: Mutation
         apply.state.greatest = apply.state.greatest.max(stamp.timestamp);
     }
     if let Mutation::Renamed { bucket, body, old_names, .. } = &mutation {
-        moves::note_rename(apply, (stamp, entry.incarnation), *bucket, old_names.clone(), body);
+        moves::note_rename(apply, stamp, entry.incarnation, *bucket, old_names.clone(), body);
     }
     if let Mutation::Copied { body, from, .. } = &mutation {
-        moves::note_rename(apply, (stamp, entry.incarnation), from.0, vec![from.1.clone()], body);
+        moves::note_rename(apply, stamp, entry.incarnation, from.0, vec![from.1.clone()], body);
     }
     match mutation {
         Mutation::Derived { bucket, key, row, mark } => place_derived(apply, stamp, bucket, &key, *row, mark),

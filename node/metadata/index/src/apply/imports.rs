@@ -83,7 +83,8 @@ pub(super) fn remove_imported(
 pub(super) fn withdraw(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    (bucket, key): (BucketId, ObjectKey),
+    bucket: BucketId,
+    key: ObjectKey,
     version: VersionId,
     removed: Stamp,
 ) -> Result<Outcome, MachineError> {

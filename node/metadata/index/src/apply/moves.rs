@@ -109,7 +109,8 @@ pub(super) fn take_chunks(
 /// in another datacenter.
 pub(super) fn note_rename(
     apply: &mut Apply<'_, '_>,
-    (stamp, incarnation): (Stamp, Incarnation),
+    stamp: Stamp,
+    incarnation: Incarnation,
     bucket: BucketId,
     old_names: Vec<OldName>,
     body: &ObjectBody,

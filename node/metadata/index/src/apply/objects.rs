@@ -246,7 +246,8 @@ pub(super) fn annotate(
     stamp: Stamp,
     bucket: BucketId,
     key: ObjectKey,
-    (version, read): (Option<VersionId>, Option<Stamp>),
+    version: Option<VersionId>,
+    read: Option<Stamp>,
     change: Change,
     bypass_governance: bool,
 ) -> Result<Outcome, MachineError> {
@@ -382,12 +383,12 @@ pub(super) fn store_named(
         Mutation::Object { key, kind, .. } => (key, kind, None),
         Mutation::Imported { key, kind, original, .. } => (key, kind, Some(original)),
         Mutation::Renamed { key, body, old_names, .. } => {
-            moves::note_rename(apply, (stamp, apply.state.incarnation), bucket, old_names, &body);
+            moves::note_rename(apply, stamp, apply.state.incarnation, bucket, old_names, &body);
             (key, VersionKind::Object(*body), None)
         }
         Mutation::Copied { key, body, from, .. } => {
             let (from_bucket, old_name) = *from;
-            moves::note_rename(apply, (stamp, apply.state.incarnation), from_bucket, vec![old_name], &body);
+            moves::note_rename(apply, stamp, apply.state.incarnation, from_bucket, vec![old_name], &body);
             (key, VersionKind::Object(*body), None)
         }
         _ => unreachable!("made above"),

@@ -29,7 +29,7 @@ pub(super) fn operation(
         Operation::Upload(operation) => upload_operation(apply, stamp, operation),
         Operation::Rename(operation) => rename_operation(apply, stamp, operation),
         Operation::Import(operation) => import_operation(apply, stamp, operation),
-        Operation::Drive { bucket, key, read, step } => drives::drive_step(apply, stamp, (bucket, key), read, step),
+        Operation::Drive { bucket, key, read, step } => drives::drive_step(apply, stamp, bucket, key, read, step),
         Operation::Recovery(operation) => recovery_operation(apply, stamp, operation),
         Operation::Restore(operation) => restores::restore_step(apply, stamp, *operation),
         Operation::Fork(operation) => forks::change_fork(apply, stamp, *operation),
@@ -57,7 +57,7 @@ fn object_operation(
             objects::delete_version(apply, stamp, bucket, key, version, &condition, bypass_governance)
         }
         ObjectOperation::Annotate { bucket, key, version, change, bypass_governance, read } => {
-            objects::annotate(apply, stamp, bucket, key, (version, read), change, bypass_governance)
+            objects::annotate(apply, stamp, bucket, key, version, read, change, bypass_governance)
         }
         ObjectOperation::ReplaceRead { bucket, key, mode, body, read } => {
             derived::replace_read(apply, stamp, bucket, key, mode, *body, read)
@@ -142,7 +142,7 @@ fn import_operation(
             imports::remove_imported(apply, stamp, bucket, key, version, &condition, bypass_governance)
         }
         ImportOperation::Withdraw { bucket, key, version, stamp: removed } => {
-            imports::withdraw(apply, stamp, (bucket, key), version, removed)
+            imports::withdraw(apply, stamp, bucket, key, version, removed)
         }
     }
 }
@@ -157,7 +157,7 @@ fn recovery_operation(
             let (name, to) = ((bucket, key), to.map(|to| *to));
             match lost_with {
                 Some(lost_with) => fall_backs::revert_lost(apply, stamp, name, version, lost, to, lost_with),
-                None => fall_backs::fall_back(apply, stamp, name, (version, lost), to),
+                None => fall_backs::fall_back(apply, stamp, name, version, lost, to),
             }
         }
         RecoveryOperation::ExpectLateWrites { bucket, from } => {

@@ -101,11 +101,11 @@ impl BackupScope {
         let mut due = Vec::new();
         for state in [BackupState::Doubtful, BackupState::Failed] {
             // Retries leave room for new changes.
-            due.extend(entries(kv, (self.id, state), None, limit.div_ceil(4))?);
+            due.extend(entries(kv, self.id, state, None, limit.div_ceil(4))?);
         }
         // A later time than any retry can have comes from a wrong clock.
         due.retain(|(_, entry)| !(now_ms + 1..=now_ms + RETRY_MS_MAX).contains(&entry.at_ms));
-        due.extend(entries(kv, (self.id, BackupState::Waiting), None, limit)?);
+        due.extend(entries(kv, self.id, BackupState::Waiting, None, limit)?);
         Ok(due)
     }
 
@@ -155,9 +155,9 @@ impl Plan<'_> {
 
     fn drop_missed(&mut self) -> Result<(), IndexError> {
         let count = self.progress.counts[BackupState::Missed as usize];
-        let oldest = entries(self.kv, (self.scope.id, BackupState::Missed), None, 1)?;
+        let oldest = entries(self.kv, self.scope.id, BackupState::Missed, None, 1)?;
         if count > BACKLOG_MAX || oldest.iter().any(|(_, entry)| entry.at_ms <= self.scope.acknowledged_ms) {
-            let mut page = entries(self.kv, (self.scope.id, BackupState::Missed), None, PAGE_MAX)?;
+            let mut page = entries(self.kv, self.scope.id, BackupState::Missed, None, PAGE_MAX)?;
             page.retain(|(_, entry)| count > BACKLOG_MAX || entry.at_ms <= self.scope.acknowledged_ms);
             self.entries.extend(page.into_iter().map(|(key, _)| (key, None)));
         }

@@ -40,8 +40,8 @@ pub(crate) fn logged_row(
     let row = match (version_of(one), version_of(other)) {
         // Both datacenters have a row of the same write, but the contents differ. The log entry shows what was written.
         (Some((bucket, key, version)), Some((_, _, second))) => {
-            let written = match written(kv, (bucket, &key), &version)? {
-                None => written(kv, (bucket, &key), &second)?,
+            let written = match written(kv, bucket, &key, &version)? {
+                None => written(kv, bucket, &key, &second)?,
                 found => found,
             };
             written.map(|mut written| {
@@ -65,7 +65,8 @@ pub(crate) fn logged_row(
 /// Returns the version as its log entry wrote it, or `None` if that entry is not in the retained log.
 fn written(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     version: &ObjectVersion,
 ) -> Result<Option<ObjectVersion>, IndexError> {
     let OriginCursor { incarnation, sequence } = version.origin;

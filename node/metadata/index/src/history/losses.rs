@@ -29,7 +29,8 @@ impl Keeper {
     pub fn keeps(
         &self,
         kv: &dyn KvRead,
-        (key, id): (&ObjectKey, VersionId),
+        key: &ObjectKey,
+        id: VersionId,
         is_wanted: &dyn Fn(&ChunkRef) -> bool,
     ) -> Result<bool, IndexError> {
         let mut is_found = match row_at(kv, self.bucket, key, &Which::Version(id), &self.moment) {
@@ -69,7 +70,7 @@ pub fn count_lost(
         let (bucket, key) = keys::parse_object_name(row_key).ok_or_else(|| IndexError::key(row_key))?;
         for (position, keeper) in keepers.iter().enumerate().filter(|(_, keeper)| keeper.bucket == bucket) {
             rows += 1;
-            if keeper.keeps(kv, (&key, version.version), is_lost)? {
+            if keeper.keeps(kv, &key, version.version, is_lost)? {
                 *page.counts.entry(position).or_default() += 1;
             }
         }

@@ -119,7 +119,7 @@ queries! { kv;
     15 Range Conflicts { after: Option<Stamp>, limit: usize } -> Vec<ConflictRow> =
         conflicts::conflicts(kv, *after, *limit);
     16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
-        conflicts::kept_loser(kv, (*bucket, key), *loser, *now);
+        conflicts::kept_loser(kv, *bucket, key, *loser, *now);
     78 Partition Contents { bucket: BucketId, rows_max: u32 } -> crate::Contents =
         crate::Contents::read(kv, *bucket, *rows_max);
     /// Counts the objects whose sealed key begins with `prefix`.
@@ -178,14 +178,14 @@ queries! { kv;
     };
     /// The current object of a key, if an `Edit` in the datacenter `own` may keep its chunks.
     160 Lookup Editable { bucket: BucketId, key: ObjectKey, own: DatacenterId } -> Option<ObjectVersion> =
-        old_names::editable(kv, (*own, partition::state(kv)?.incarnation), *bucket, key);
+        old_names::editable(kv, *own, partition::state(kv)?.incarnation, *bucket, key);
     /// Whether the current object of a key is being moved to a rename.
     21 Lookup IsPrepared { bucket: BucketId, key: ObjectKey } -> bool = match versions::object(kv, *bucket, key)? {
         Some(version) => Ok(moves::prepared(kv, *bucket, key, version.stamp)?.is_some()),
         None => Ok(false),
     };
     22 Range OpenRenames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<OpenRename> =
-        old_names::open_renames(kv, *origin, (*after, Timestamp::MAX), *limit);
+        old_names::open_renames(kv, *origin, *after, Timestamp::MAX, *limit);
     23 Range RemovedNames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<RemovedName> =
         old_names::removed_names(kv, *origin, *after, *limit);
     24 Lookup RemovedAt { bucket: BucketId, name: OldName } -> Option<Stamp> = old_names::removed_at(kv, *bucket, name);
@@ -274,7 +274,7 @@ queries! { kv;
         backups::backlog(kv, scope);
     91 Range BackupEntries { backup: u64, state: crate::BackupState, after: Option<(u64, ObjectKey)>, limit: usize }
         -> Vec<(ObjectKey, crate::BackupEntry)> =
-        backups::entries(kv, (*backup, *state), after.as_ref(), *limit);
+        backups::entries(kv, *backup, *state, after.as_ref(), *limit);
     /// The current row of a key, if the remote has confirmed it or the backup does not cover it.
     92 Range BackedUp { own: DatacenterId, backup: u64, bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> =
         backups::backed_up(kv, *own, *backup, *bucket, key);

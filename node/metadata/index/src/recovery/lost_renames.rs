@@ -52,7 +52,8 @@ pub(crate) fn undoable(
 /// The version that was renamed at the position `after`, if it is still queued and another object has its name now.
 pub(crate) fn stranded(
     kv: &dyn KvRead,
-    (bucket, key): (BucketId, &ObjectKey),
+    bucket: BucketId,
+    key: &ObjectKey,
     after: Stamp,
 ) -> Result<Option<ObjectVersion>, IndexError> {
     if versions::null_version(kv, bucket, key)?.is_none_or(|row| row.order() <= after || row.body().is_none()) {
@@ -74,7 +75,7 @@ fn lost_name(
     after: Stamp,
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<Option<LostVersion>, IndexError> {
-    let (Some(old), Some(current)) = (stranded(kv, (bucket, key), after)?, versions::null_version(kv, bucket, key)?)
+    let (Some(old), Some(current)) = (stranded(kv, bucket, key, after)?, versions::null_version(kv, bucket, key)?)
     else {
         return Ok(None);
     };

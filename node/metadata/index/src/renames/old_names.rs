@@ -110,7 +110,8 @@ pub fn old_names(
 /// The current object of a key, if an edit in the datacenter `own` may keep its chunks: no rename can have them.
 pub(crate) fn editable(
     kv: &dyn KvRead,
-    (own, incarnation): (DatacenterId, Incarnation),
+    own: DatacenterId,
+    incarnation: Incarnation,
     bucket: BucketId,
     key: &ObjectKey,
 ) -> Result<Option<ObjectVersion>, IndexError> {
@@ -141,7 +142,8 @@ pub(crate) fn are_valid(names: &[OldName], stamp: Stamp) -> bool {
 pub fn open_renames(
     kv: &dyn KvRead,
     origin: DatacenterId,
-    (after, through): (Timestamp, Timestamp),
+    after: Timestamp,
+    through: Timestamp,
     limit: usize,
 ) -> Result<Vec<OpenRename>, IndexError> {
     if after >= through {
@@ -159,7 +161,7 @@ pub fn open_renames(
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn has_renames_before(kv: &dyn KvRead, origin: DatacenterId, incarnation: Incarnation) -> Result<bool, IndexError> {
-    let first = open_renames(kv, origin, (Timestamp::ZERO, Timestamp::MAX), 1)?;
+    let first = open_renames(kv, origin, Timestamp::ZERO, Timestamp::MAX, 1)?;
     Ok(first.first().is_some_and(|rename| rename.row.incarnation < incarnation))
 }
 

@@ -42,7 +42,8 @@ pub(crate) async fn follow(
     raft: Raft,
     mut applied_term: watch::Receiver<u64>,
     publish: watch::Sender<Leadership>,
-    (lease, changed): (Arc<Lease>, Arc<Notify>),
+    lease: Arc<Lease>,
+    changed: Arc<Notify>,
 ) {
     let mut metrics = raft.server_metrics();
     loop {

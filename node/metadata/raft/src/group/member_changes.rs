@@ -171,7 +171,8 @@ fn next_step(present: &Members, own: u64, wanted: &GroupMembers) -> Option<Step>
 
 /// Changes the group to its target members whenever this node leads. Returns when the group stops.
 pub(crate) async fn run(
-    (group, own): (GroupId, NodeId),
+    group: GroupId,
+    own: NodeId,
     raft: Raft,
     plan: Arc<MemberPlan>,
     heartbeat: Duration,

@@ -59,7 +59,7 @@ impl Others {
             for origin in [self.own, *datacenter] {
                 // Query one partition at a time, because a response for many partitions would be truncated.
                 for (partition, head) in heads(origin) {
-                    let Some(log) = self.behind((*datacenter, name), partition, head).await? else { continue };
+                    let Some(log) = self.behind(*datacenter, name, partition, head).await? else { continue };
                     longer.extend(LongerLog::new(origin, name, &log));
                     if origin == self.own {
                         let count = found.missing.entry(partition).or_default();
@@ -92,7 +92,8 @@ impl Others {
     /// The next entries after `head` that a datacenter has.
     pub async fn behind(
         &self,
-        (datacenter, name): (DatacenterId, &str),
+        datacenter: DatacenterId,
+        name: &str,
         partition: PartitionId,
         head: LogHead,
     ) -> Result<Option<KeptLog>> {

@@ -21,7 +21,7 @@ fn covered() -> Covered {
 }
 
 fn write(disk: &SimulatedFileSystem, path: &str, before: Option<&SortedIndex>, more: Vec<Entry>) -> SortedIndex {
-    SortedIndex::write(disk, Path::new(path), &header(), covered(), (before, more)).unwrap();
+    SortedIndex::write(disk, Path::new(path), &header(), covered(), before, more).unwrap();
     open(disk, path).unwrap()
 }
 
@@ -80,7 +80,7 @@ fn an_unfinished_file_is_never_used() {
             let disk = SimulatedFileSystem::new();
             disk.cut_power_after(cut);
             let more = (0..700).map(entry).collect();
-            let written = SortedIndex::write(&*disk, Path::new(PATHS[0]), &header(), covered(), (None, more));
+            let written = SortedIndex::write(&*disk, Path::new(PATHS[0]), &header(), covered(), None, more);
             disk.restore(seed);
             match open(&disk, PATHS[0]) {
                 Some(index) => assert!((0..700).all(|key| index.get(NeedleKey(key)).unwrap() == Some(entry(key).1))),

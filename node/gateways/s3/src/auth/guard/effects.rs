@@ -58,7 +58,8 @@ fn rules_of_attributes(row: &BucketRow, attributes: &Attributes) -> S3Result<imp
 /// `AccessDenied` if a statement forbids the caller to set the tags or the ACL that a write keeps.
 pub(super) fn check_kept(
     caller: Caller<'_>,
-    (row, key): (&BucketRow, &str),
+    row: &BucketRow,
+    key: &str,
     kept: &Attributes,
     keys: &Context,
     access: &BucketAccess,
@@ -199,6 +200,6 @@ impl Guard {
             return Err(access_denied());
         }
         let rule = rule_of(request.operation, false).ok_or_else(access_denied)?;
-        self.check_object(request, caller, rule, row, (to, None), &keys, &access).await
+        self.check_object(request, caller, rule, row, to, None, &keys, &access).await
     }
 }

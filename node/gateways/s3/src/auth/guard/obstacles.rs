@@ -71,7 +71,7 @@ impl Guard {
             _ => (DECRYPT, object.as_ref().and_then(|object| object.kms_key.clone()).filter(|_| decrypts(request))),
         };
         let (name, region) = (key.unwrap_or_default(), self.objects.region());
-        let kms_key = kms_key.filter(|id| check_key(caller, (kms_action, id), row, name, region, &keys).is_err());
+        let kms_key = kms_key.filter(|id| check_key(caller, kms_action, id, row, name, region, &keys).is_err());
         let further = attributes_rule(request.operation, version.is_some()).filter(|rule| !allows(*rule));
         let obstacle = if is_charged(request, caller, row).is_err() {
             Some(Obstacle::RequesterPays)

@@ -14,7 +14,7 @@ use crate::{
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
 
-/// A partition whose clock has a realistic time, which is later than the places of imported versions.
+/// A partition whose clock has a realistic time, which is later than the positions of imported versions.
 fn group(datacenter: u8, partition: u16) -> Group {
     let mut group = Group::of(datacenter, PartitionId(partition));
     group.apply(&Command::Close(time(1 << 60)));
@@ -375,7 +375,7 @@ fn a_renamed_version_is_kept_if_its_copy_is_lost_and_its_old_name_has_another_ob
         }
         c.pull(&a);
         for group in [&a, &c] {
-            let kept = conflicts::kept_loser(&group.kv, (BUCKET, &key("k")), old.stamp, group.greatest()).unwrap();
+            let kept = conflicts::kept_loser(&group.kv, BUCKET, &key("k"), old.stamp, group.greatest()).unwrap();
             assert_eq!((shown(group, "k"), kept.as_ref()), (Some(6), Some(&old)));
         }
     }
@@ -393,7 +393,7 @@ fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
         assert_eq!(shown(&only_removal, "k"), Some(1));
 
         only_new.pull(&new);
-        let open = old_names::open_renames(&only_new.kv, dc(2), (Timestamp::ZERO, Timestamp::MAX), 9).unwrap();
+        let open = old_names::open_renames(&only_new.kv, dc(2), Timestamp::ZERO, Timestamp::MAX, 9).unwrap();
         let (name, chunks) = (&open[0].row.old_names[0], open[0].row.chunks.clone());
         a.propose(RenameOperation::RemoveCopiedName {
             bucket: BUCKET,

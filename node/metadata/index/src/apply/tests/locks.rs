@@ -209,7 +209,7 @@ fn a_locked_null_version_outlives_concurrent_overwrites() {
     let last = b.row("a").unwrap().stamp;
     for group in after_every_order(&[a, b, c]) {
         check_kept(&group);
-        let kept = conflicts::kept_loser(&group.kv, (BUCKET, &key("a")), last, group.greatest()).unwrap();
+        let kept = conflicts::kept_loser(&group.kv, BUCKET, &key("a"), last, group.greatest()).unwrap();
         assert_eq!(kept.map(|row| row.stamp), Some(last), "the write that lost can be restored");
     }
 }

@@ -91,7 +91,7 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
 }
 
 fn open_renames(group: &Group) -> Vec<crate::OpenRename> {
-    old_names::open_renames(&group.kv, dc(1), (Timestamp::ZERO, Timestamp::MAX), usize::MAX).unwrap()
+    old_names::open_renames(&group.kv, dc(1), Timestamp::ZERO, Timestamp::MAX, usize::MAX).unwrap()
 }
 
 #[test]
