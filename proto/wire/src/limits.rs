@@ -1,7 +1,7 @@
 //! Limits of the internal protocol, in bytes unless the name says otherwise. If a message exceeds its limit, the
 //! receiver responds with RESOURCE_EXHAUSTED without reading the message.
 
-use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX, PARTITIONS_MAX};
+use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX};
 
 /// Largest raft message: several appended entries of at most `MUTATION_SIZE_MAX`. Above tonic's 4 MiB default.
 pub const RAFT_MESSAGE_SIZE_MAX: usize = 32 << 20;
@@ -10,9 +10,6 @@ pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 32 << 20;
 /// Maximum size of the entries that a pull (one datacenter's request for the log entries of another) may request in one
 /// response. A response may exceed this size by one entry, and still fits into a message.
 pub const PULL_SIZE_MAX: usize = 16 << 20;
-/// Maximum number of cursors (log positions) in one pull: one for each partition, and one for the catalog, which holds
-/// the buckets and users.
-pub const PULL_CURSORS_MAX: usize = PARTITIONS_MAX as usize + 1;
 /// Maximum size of the `EntryBlock` in one partition's batch, before compression. It has room for a full batch, one
 /// further entry, and the framing. An entry is always sent whole, even if it exceeds the size limit of a batch.
 pub const ENTRIES_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX + MUTATION_SIZE_MAX + (1 << 20);

@@ -10,9 +10,6 @@ use crate::state::rebuild::Renewal;
 use crate::state::records::NodeInfo;
 use crate::state::registry::Registry;
 
-/// The default for `ControlConfig::wait_ms_max`. It is longer than an election takes.
-pub const WAIT_MS_MAX_DEFAULT: u64 = 10_000;
-
 /// How this node takes part in its control group.
 #[derive(Debug, Clone)]
 pub struct ControlConfig {

@@ -22,7 +22,7 @@ mod space;
 mod state;
 mod writable;
 
-pub use config::{ControlConfig, WAIT_MS_MAX_DEFAULT};
+pub use config::ControlConfig;
 pub use control::Control;
 pub use control::membership::{GroupInput, GroupWork};
 pub use control::mirrors::Mirroring;

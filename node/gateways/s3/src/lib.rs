@@ -14,7 +14,7 @@
 //!
 //! Invariants: no request has any effect before its signature is verified; memory per request and for the whole gateway
 //! is bounded; invalid input causes a 4xx response and never a panic; no secret, signature or body is logged by this
-//! crate. s3s itself logs whole requests, so a log filter must drop the events of the target `LOG_TARGET_SILENCED`.
+//! crate. s3s itself logs whole requests, so a log filter must drop the events of the target `s3s`.
 
 mod auth;
 mod bucket;
@@ -34,7 +34,3 @@ pub use server::config::{GatewayLimits, S3Config, WebsitePort};
 pub use server::forward::{Forward, ForwardBody, ForwardedRequests};
 pub use server::observe::{RequestObserver, RequestReport};
 pub use server::serve;
-
-/// The tracing target of s3s. Its events contain whole requests with their signatures, so every log filter must drop
-/// these events.
-pub const LOG_TARGET_SILENCED: &str = "s3s";

@@ -77,14 +77,6 @@ impl GroupView {
         self.read(Column::Log, key(prefix, row))
     }
 
-    /// Visits all rows of the state in ascending order.
-    ///
-    /// # Errors
-    /// `KvError` when RocksDB fails.
-    pub fn scan_all(&self, visit: &mut Visit<'_>) -> Result<(), KvError> {
-        self.scan_from(&[], visit)
-    }
-
     /// Visits the rows of the state in ascending order, beginning at `start`.
     ///
     /// # Errors

@@ -81,11 +81,6 @@ impl Context {
         self.0.insert(key.to_lowercase(), vec![value.into()]);
     }
 
-    /// Makes a key present without a value.
-    pub fn add_empty(&mut self, key: &str) {
-        self.0.entry(key.to_lowercase()).or_default();
-    }
-
     pub fn get(&self, key: &str) -> Option<&[String]> {
         self.0.get(&key.to_lowercase()).map(Vec::as_slice)
     }
