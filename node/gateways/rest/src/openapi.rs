@@ -289,25 +289,31 @@ pub(crate) type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
 /// A handler whose arguments, `A`, and whose result describe its operation.
 pub(crate) trait Signature<A> {
+    type Last;
+    type Result;
+
     fn describe(description: Description) -> Description;
 }
 
 macro_rules! signature {
-    ($($argument:ident)*) => {
-        impl<H, F, $($argument: Described),*> Signature<($($argument,)*)> for H
+    ([$($argument:ident)*] $last:ident) => {
+        impl<H, F, $($argument: Described,)* $last: Described> Signature<($($argument,)* $last,)> for H
         where
-            H: FnOnce($($argument),*) -> F,
+            H: FnOnce($($argument,)* $last) -> F,
             F: Future<Output: Described>,
         {
+            type Last = $last;
+            type Result = F::Output;
+
             fn describe(description: Description) -> Description {
                 $(let description = $argument::describe(description);)*
-                <F::Output as Described>::describe(description)
+                <F::Output as Described>::describe($last::describe(description))
             }
         }
     };
 }
 
-signature!(A);
-signature!(A B);
-signature!(A B C);
-signature!(A B C D);
+signature!([] A);
+signature!([A] B);
+signature!([A B] C);
+signature!([A B C] D);

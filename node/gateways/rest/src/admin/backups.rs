@@ -1,7 +1,7 @@
 //! Backups of buckets, for `meridian backup`. Their state is a part of the replication status.
 
 use axum::Json;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query};
 use meridian_admin_api::{
     BackupDestinations, BackupKeyPage, BackupKeysQuery, BackupQuery, BackupRequest, BackupRestoreRequest, RestoredPage,
 };
@@ -10,19 +10,11 @@ use meridian_types::BucketName;
 
 use super::AdminState;
 use super::buckets::bucket_named;
-use super::handlers::{AdminRoutes, Reply, Sent};
+use super::handlers::{Reply, Sent, routes};
 use crate::openapi::QueryResult;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("buckets/{bucket}/backups", list, "listBackups", "List the destinations of a bucket's backups")
-        .post("buckets/{bucket}/backups", add, "addBackup", "Add or change a backup")
-        .delete("buckets/{bucket}/backups", remove, "removeBackup", "End a backup; the remote keeps its objects")
-        .post("buckets/{bucket}/backups/allow", allow, "allowBackup", "Let the owner replicate to a destination")
-        .post("buckets/{bucket}/backups/verify", verify, "verifyBackups", "Compare every key with the remote")
-        .post("buckets/{bucket}/backups/seen", acknowledge, "acknowledgeMisses", "Clear the list of missed keys")
-        .post("buckets/{bucket}/backups/restore", restore, "restoreBackup", "Copy the next objects of a backup back")
-        .get("buckets/{bucket}/backups/keys", keys, "backupKeys", "List failed and skipped keys of backups run here")
+routes! {
+    list_backups add_backup remove_backup allow_backup verify_backups acknowledge_misses restore_backup backup_keys
 }
 
 async fn destinations(state: &AdminState, name: &BucketName) -> Reply<BackupDestinations> {
@@ -31,12 +23,12 @@ async fn destinations(state: &AdminState, name: &BucketName) -> Reply<BackupDest
     Ok(Json(BackupDestinations { backups: backups(&row).iter().map(|it| it.to.to_string()).collect(), allowed }))
 }
 
-async fn list(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
+async fn list_backups(state: AdminState, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
     destinations(&state, &bucket_named(&bucket)?).await
 }
 
-async fn add(
-    State(state): State<AdminState>,
+async fn add_backup(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BackupRequest>,
 ) -> Reply<BackupDestinations> {
@@ -45,8 +37,8 @@ async fn add(
     destinations(&state, &name).await
 }
 
-async fn remove(
-    State(state): State<AdminState>,
+async fn remove_backup(
+    state: AdminState,
     Path(bucket): Path<String>,
     query: QueryResult<BackupQuery>,
 ) -> Reply<BackupDestinations> {
@@ -55,8 +47,8 @@ async fn remove(
     destinations(&state, &name).await
 }
 
-async fn allow(
-    State(state): State<AdminState>,
+async fn allow_backup(
+    state: AdminState,
     Path(bucket): Path<String>,
     query: QueryResult<BackupQuery>,
 ) -> Reply<BackupDestinations> {
@@ -65,20 +57,20 @@ async fn allow(
     destinations(&state, &name).await
 }
 
-async fn verify(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
+async fn verify_backups(state: AdminState, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
     let name = bucket_named(&bucket)?;
     meridian_backup::verify_backups(&state.objects, &name).await?;
     destinations(&state, &name).await
 }
 
-async fn acknowledge(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
+async fn acknowledge_misses(state: AdminState, Path(bucket): Path<String>) -> Reply<BackupDestinations> {
     let name = bucket_named(&bucket)?;
     meridian_backup::acknowledge_misses(&state.objects, &name).await?;
     destinations(&state, &name).await
 }
 
-async fn restore(
-    State(state): State<AdminState>,
+async fn restore_backup(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BackupRestoreRequest>,
 ) -> Reply<RestoredPage> {
@@ -89,8 +81,8 @@ async fn restore(
     Ok(Json(Box::pin(restore_page(&state.objects, &row, &from, after)).await?))
 }
 
-async fn keys(
-    State(state): State<AdminState>,
+async fn backup_keys(
+    state: AdminState,
     Path(bucket): Path<String>,
     query: QueryResult<BackupKeysQuery>,
 ) -> Reply<BackupKeyPage> {

@@ -2,8 +2,8 @@
 
 pub(crate) mod forks;
 
-use axum::extract::{Path, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::Path;
 use meridian_admin_api::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
     DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, QuotaInfo, TakenOver, WritesAtRisk,
@@ -14,30 +14,17 @@ use meridian_object::{
 };
 use meridian_types::{BucketName, ReplicaCode};
 
+use self::forks::fork_bucket;
 use super::AdminState;
 use super::drives::{CACHE_SIZE_BYTES_DEFAULT, drive_info};
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 use super::usage::{known_usage, quota_info, quota_of, usage_info};
 use crate::admin::permit::Permit;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("buckets", list, "listBuckets", "List the buckets")
-        .post("buckets", create, "createBucket", "Create a bucket")
-        .get("buckets/{bucket}", show, "showBucket", "Show a bucket")
-        .get("buckets/{bucket}/duplicates", duplicates, "countDuplicates", "Count the equal objects of a bucket")
-        .put("buckets/{bucket}", change_code, "changeBucket", "Change a bucket's replica code")
-        .delete("buckets/{bucket}", delete, "deleteBucket", "Delete an empty bucket")
-        .post("buckets/{bucket}/fork", forks::fork, "forkBucket", "Make a writable copy without copying bytes")
-        .put("buckets/{bucket}/owner", change_owner, "setBucketOwner", "Give a bucket to another account")
-        .put("buckets/{bucket}/class", change_class, "setBucketClass", "Set the default storage class of a bucket")
-        .put("buckets/{bucket}/drive", change_drive, "setBucketDrive", "Change the settings of a cloud drive")
-        .put("buckets/{bucket}/home", change_home, "moveBucketHome", "Set, move or remove the home of a bucket")
-        .post("buckets/{bucket}/takeover", take_over, "takeOverBucket", "Take over from an unreachable home")
-        .put("buckets/{bucket}/quota", change_quota, "setBucketQuota", "Limit what a bucket stores")
-        .get("buckets/{bucket}/limits", limits, "showOwnerLimits", "Show the floors and ceilings of the owner")
-        .put("buckets/{bucket}/limits", change_limits, "setOwnerLimits", "Set floors and ceilings; none resets all")
-        .put("buckets/{bucket}/max-loss", change_max_loss, "setBucketLossBudget", "Limit what a bucket may lose")
+routes! {
+    list_buckets create_bucket show_bucket count_duplicates change_bucket delete_bucket fork_bucket set_bucket_owner
+    set_bucket_class set_bucket_drive move_bucket_home take_over_bucket set_bucket_quota show_owner_limits
+    set_owner_limits set_bucket_loss_budget
 }
 
 /// Parses the bucket in a path.
@@ -45,18 +32,14 @@ pub(super) fn bucket_named(name: &str) -> Result<BucketName, Refusal> {
     name.parse().map_err(|_| Refusal::not_found(format!("there is no bucket {name:?}")))
 }
 
-async fn list(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<BucketInfo>> {
+async fn list_buckets(state: AdminState, permit: Permit) -> Reply<Vec<BucketInfo>> {
     let mut rows = state.objects.buckets().list_buckets().await?;
     rows.retain(|row| permit.driver().is_none_or(|driver| row.owner == driver.account));
     let usage = known_usage(&state.objects).await;
     Ok(Json(rows.iter().map(|row| seen_by(bucket_info(&state.objects, row, usage.as_ref()), &permit)).collect()))
 }
 
-async fn create(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    request: Sent<BucketRequest>,
-) -> Reply<BucketInfo> {
+async fn create_bucket(state: AdminState, permit: Permit, request: Sent<BucketRequest>) -> Reply<BucketInfo> {
     let (request, objects) = (request.read_as("request")?, &state.objects);
     let Ok(name) = request.name.parse::<BucketName>() else {
         return Err(Refusal::bad_request(format!("{:?} is not a bucket name", request.name)));
@@ -84,11 +67,7 @@ async fn create(
     Ok(Json(seen_by(reply(&state, &outcome.bucket).await?.0, &permit)))
 }
 
-async fn show(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    Path(bucket): Path<String>,
-) -> Reply<BucketInfo> {
+async fn show_bucket(state: AdminState, permit: Permit, Path(bucket): Path<String>) -> Reply<BucketInfo> {
     let mut row = state.objects.buckets().head_bucket(&bucket_named(&bucket)?).await?;
     if let Some(driver) = permit.driver()
         && !driver.has_buckets_of(&state, &row.owner).await?
@@ -101,12 +80,12 @@ async fn show(
     Ok(Json(seen_by(reply(&state, &row).await?.0, &permit)))
 }
 
-async fn duplicates(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Duplicates> {
+async fn count_duplicates(state: AdminState, Path(bucket): Path<String>) -> Reply<Duplicates> {
     Ok(Json(state.objects.buckets().duplicates(&bucket_named(&bucket)?).await?))
 }
 
-async fn change_code(
-    State(state): State<AdminState>,
+async fn change_bucket(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BucketChangeRequest>,
 ) -> Reply<BucketInfo> {
@@ -117,8 +96,8 @@ async fn change_code(
     reply(&state, &row).await
 }
 
-async fn change_class(
-    State(state): State<AdminState>,
+async fn set_bucket_class(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BucketClassRequest>,
 ) -> Reply<BucketInfo> {
@@ -127,8 +106,8 @@ async fn change_class(
     reply(&state, &row).await
 }
 
-async fn change_drive(
-    State(state): State<AdminState>,
+async fn set_bucket_drive(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<DriveSettings>,
 ) -> Reply<BucketInfo> {
@@ -144,13 +123,13 @@ pub(super) async fn account_named(objects: &Objects, user: &str) -> Result<Strin
     })
 }
 
-async fn delete(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<Done> {
+async fn delete_bucket(state: AdminState, Path(bucket): Path<String>) -> Reply<Done> {
     state.objects.buckets().delete_bucket(&bucket_named(&bucket)?).await?;
     Ok(Json(Done {}))
 }
 
-async fn change_owner(
-    State(state): State<AdminState>,
+async fn set_bucket_owner(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BucketOwnerRequest>,
 ) -> Reply<BucketInfo> {
@@ -159,8 +138,8 @@ async fn change_owner(
     reply(&state, &row).await
 }
 
-async fn change_home(
-    State(state): State<AdminState>,
+async fn move_bucket_home(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BucketHomeRequest>,
 ) -> Reply<BucketInfo> {
@@ -175,8 +154,8 @@ async fn change_home(
     reply(&state, &row).await
 }
 
-async fn take_over(
-    State(state): State<AdminState>,
+async fn take_over_bucket(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<BucketHomeRequest>,
 ) -> Reply<TakenOver> {
@@ -203,23 +182,19 @@ async fn take_over(
     Ok(Json(TakenOver { bucket, at_risk }))
 }
 
-async fn change_quota(
-    State(state): State<AdminState>,
-    Path(bucket): Path<String>,
-    quota: Sent<QuotaInfo>,
-) -> Reply<BucketInfo> {
+async fn set_bucket_quota(state: AdminState, Path(bucket): Path<String>, quota: Sent<QuotaInfo>) -> Reply<BucketInfo> {
     let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_bucket_quota(&name, quota_of(quota)).await?;
     reply(&state, &row).await
 }
 
-async fn limits(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<OwnerLimits> {
+async fn show_owner_limits(state: AdminState, Path(bucket): Path<String>) -> Reply<OwnerLimits> {
     let buckets = state.objects.buckets();
     Ok(Json(buckets.owner_limits(&*buckets.head_bucket(&bucket_named(&bucket)?).await?)))
 }
 
-async fn change_limits(
-    State(state): State<AdminState>,
+async fn set_owner_limits(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<OwnerLimits>,
 ) -> Reply<OwnerLimits> {
@@ -230,8 +205,8 @@ async fn change_limits(
     Ok(Json(buckets.owner_limits(&*buckets.set_owner_limits(&name, limits).await?)))
 }
 
-async fn change_max_loss(
-    State(state): State<AdminState>,
+async fn set_bucket_loss_budget(
+    state: AdminState,
     Path(bucket): Path<String>,
     request: Sent<LossBudgetInfo>,
 ) -> Reply<BucketInfo> {

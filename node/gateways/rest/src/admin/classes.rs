@@ -3,27 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
-use axum::extract::State;
 use meridian_admin_api::{ClassInfo, ClassRequest, VolumeListing};
 use meridian_maintenance::tier_estimate;
 use meridian_object::{ClassSettings, Compression, STANDARD_CLASS};
 use meridian_types::{DatacenterId, LayoutRule, ReplicaCode, Scope};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 use crate::admin::layout_rules;
 
 /// The first digit of a replica code counts the other datacenters of a class.
 const DATACENTERS_MAX: usize = 10;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("classes", list, "listClasses", "List the storage classes")
-        .post("classes", create, "createClass", "Create a storage class")
-        .put("classes", change, "changeClass", "Change a storage class")
+routes! {
+    list_classes create_class change_class
 }
 
-async fn list(State(state): State<AdminState>) -> Reply<Vec<ClassInfo>> {
+async fn list_classes(state: AdminState) -> Reply<Vec<ClassInfo>> {
     let rows = state.objects.buckets().classes().await?.0.into_iter();
     let mut classes: BTreeMap<_, _> = rows.map(|row| (row.name, row.settings)).collect();
     classes.entry(STANDARD_CLASS.to_owned()).or_default();
@@ -31,11 +27,11 @@ async fn list(State(state): State<AdminState>) -> Reply<Vec<ClassInfo>> {
     Ok(Json(classes.into_iter().map(|(name, settings)| info(&state, name, settings, &volumes)).collect()))
 }
 
-async fn create(State(state): State<AdminState>, request: Sent<ClassRequest>) -> Reply<ClassInfo> {
+async fn create_class(state: AdminState, request: Sent<ClassRequest>) -> Reply<ClassInfo> {
     put(&state, request.read()?, true).await
 }
 
-async fn change(State(state): State<AdminState>, request: Sent<ClassRequest>) -> Reply<ClassInfo> {
+async fn change_class(state: AdminState, request: Sent<ClassRequest>) -> Reply<ClassInfo> {
     put(&state, request.read()?, false).await
 }
 

@@ -1,29 +1,26 @@
 //! The requests that `meridian drill` sends to each datacenter.
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use meridian_admin_api::{DrillPosition, LinksReport, LinksRequest, PositionQuery, WritesReport, WritesRequest};
 use meridian_replication::ReplicationError;
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .post("drill/links", set_links, "setDrillLinks", "Close or open the links of this datacenter to the others")
-        .get("drill/position", position, "getDrillPosition", "Show what this datacenter has of another one's writes")
-        .post("drill/writes", writes, "listDrillWrites", "List the writes of this datacenter after some positions")
+routes! {
+    set_drill_links get_drill_position list_drill_writes
 }
 
-async fn set_links(State(state): State<AdminState>, request: Sent<LinksRequest>) -> Reply<LinksReport> {
+async fn set_drill_links(state: AdminState, request: Sent<LinksRequest>) -> Reply<LinksReport> {
     reply(state.replication.drill.set_links(&request.read()?).await)
 }
 
-async fn position(State(state): State<AdminState>, Query(query): Query<PositionQuery>) -> Reply<DrillPosition> {
+async fn get_drill_position(state: AdminState, Query(query): Query<PositionQuery>) -> Reply<DrillPosition> {
     reply(state.replication.drill.drill_position(&query.of).await)
 }
 
-async fn writes(State(state): State<AdminState>, request: Sent<WritesRequest>) -> Reply<WritesReport> {
+async fn list_drill_writes(state: AdminState, request: Sent<WritesRequest>) -> Reply<WritesReport> {
     reply(state.replication.drill.drill_writes(&request.read()?).await)
 }
 

@@ -1,12 +1,16 @@
 //! What the handlers of the admin interface have in common: their routes, request bodies and results.
 
+use std::convert::Infallible;
+
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{FromRequest, Request};
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::handler::Handler;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use meridian_admin_api::Call;
 use meridian_http_api::refuse;
 use meridian_object::{ObjectError, RefusalCode, UserRefusal};
 use serde::Serialize;
@@ -15,7 +19,9 @@ use utoipa::ToSchema;
 
 use super::AdminState;
 use super::audit::Audited;
-use crate::openapi::{BAD_REQUEST, Described, Description, JSON, NOT_FOUND, Routes, Signature, UNAVAILABLE};
+use crate::openapi::{
+    BAD_REQUEST, Described, Description, JSON, NOT_FOUND, QueryResult, Routes, Signature, UNAVAILABLE,
+};
 
 /// The parameters that the path of a route may have.
 const PATH_PARAMETERS: [(&str, &str); 11] = [
@@ -37,22 +43,61 @@ const ERRORS: [(u16, &str); 5] =
 /// The routes of the admin interface.
 pub(super) struct AdminRoutes(pub Routes<AdminState>);
 
-macro_rules! methods {
-    ($($name:ident $method:ident)*) => {$(
-        /// `path` is below `/admin/v1/`. `id` and `summary` are those of the OpenAPI document.
-        pub fn $name<H, T: 'static, A>(self, path: &str, handler: H, id: &str, summary: &str) -> Self
-        where
-            H: Handler<T, AdminState> + Signature<A>,
-        {
-            let description = Description::new(id, summary).signed().paths(path, &PATH_PARAMETERS).errors(&ERRORS);
-            Self(self.0.add(Method::$method, &format!("/admin/v1/{path}"), handler, H::describe(description)))
-        }
-    )*};
+impl AdminRoutes {
+    /// The handler must take and return the documents of the call.
+    pub fn add<H, T: 'static, A, Input, Output>(self, call: Call<Input, Output>, handler: H) -> Self
+    where
+        H: Handler<T, AdminState> + Signature<A, Last: Carries<Document = Input>, Result: Carries<Document = Output>>,
+    {
+        let description = Description::new(&operation_id(call.name), call.summary).signed();
+        let description = H::describe(description.paths(&call.path, &PATH_PARAMETERS).errors(&ERRORS));
+        Self(self.0.add(call.method, &call.path, handler, description))
+    }
 }
 
-impl AdminRoutes {
-    methods!(get GET post POST put PUT delete DELETE);
+/// The name of a call in camel case.
+pub(crate) fn operation_id(name: &str) -> String {
+    let mut words = name.split('_');
+    let first = words.next().unwrap_or_default().to_owned();
+    words.fold(first, |id, word| id + &word[..1].to_uppercase() + &word[1..])
 }
+
+/// Defines the function `routes` of a module. Each handler has the name of its call.
+macro_rules! routes {
+    ($($name:ident)*) => {
+        pub(super) fn routes(routes: super::handlers::AdminRoutes) -> super::handlers::AdminRoutes {
+            routes $(.add(meridian_admin_api::calls::$name(), $name))*
+        }
+    };
+}
+pub(super) use routes;
+
+/// The last argument or the result of a handler.
+pub(super) trait Carries {
+    type Document;
+}
+
+macro_rules! carries {
+    ($($(<$generic:ident>)? for $carrier:ty => $document:ty;)*) => {
+        $(impl $(<$generic>)? Carries for $carrier { type Document = $document; })*
+    };
+}
+
+carries! {
+    for AdminState => (); <T> for Path<T> => ();
+    <T> for Sent<T> => T; <T> for Query<T> => T; <T> for QueryResult<T> => T;
+    <T> for Json<T> => T; <T> for Reply<T> => T; <T> for Result<(StatusCode, Json<T>), Refusal> => T;
+}
+
+impl FromRequestParts<Self> for AdminState {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, state: &Self) -> Result<Self, Infallible> {
+        Ok(state.clone())
+    }
+}
+
+impl Described for AdminState {}
 
 /// The JSON body of a request, or why it can't be parsed. Unlike `Json`, it needs no `Content-Type`.
 pub(super) struct Sent<T>(serde_json::Result<T>);

@@ -12,14 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
 use meridian_admin_api::{LagPoint, LinkPast, LinkStatus};
 use meridian_replication::Replication;
 use meridian_workers::Workers;
 use parking_lot::Mutex;
 
 use super::AdminState;
-use super::handlers::AdminRoutes;
+use super::handlers::routes;
 
 /// The maximum number of links: enough for 20 datacenters. A link is the replication from one datacenter to another.
 const LINKS_MAX: usize = 380;
@@ -100,11 +99,11 @@ impl History {
     }
 }
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes.get("replication/history", history, "replicationHistory", "Show the lag of each link in the last week")
+routes! {
+    replication_history
 }
 
-async fn history(State(state): State<AdminState>) -> Json<Vec<LinkPast>> {
+async fn replication_history(state: AdminState) -> Json<Vec<LinkPast>> {
     Json(state.history.links())
 }
 

@@ -3,33 +3,26 @@
 //! Invariant: no response contains a secret key.
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use meridian_admin_api::{ChangeRequest, Done, ImportReport, StartRequest};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Reply, Sent};
+use super::handlers::{Reply, Sent, routes};
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("imports", list, "listImports", "List the imports from other stores, with their buckets")
-        .post("imports", start, "startImport", "Start an import from another store into existing buckets")
-        .post("imports/{import}", change, "changeImport", "Pause, continue, verify or end an import")
+routes! {
+    list_imports start_import change_import
 }
 
-async fn list(State(state): State<AdminState>) -> Reply<Vec<ImportReport>> {
+async fn list_imports(state: AdminState) -> Reply<Vec<ImportReport>> {
     Ok(Json(state.imports.report().await?))
 }
 
-async fn start(State(state): State<AdminState>, request: Sent<StartRequest>) -> Reply<Done> {
+async fn start_import(state: AdminState, request: Sent<StartRequest>) -> Reply<Done> {
     state.imports.start(&request.read_as("request")?).await?;
     Ok(Json(Done {}))
 }
 
-async fn change(
-    State(state): State<AdminState>,
-    Path(name): Path<String>,
-    request: Sent<ChangeRequest>,
-) -> Reply<Done> {
+async fn change_import(state: AdminState, Path(name): Path<String>, request: Sent<ChangeRequest>) -> Reply<Done> {
     state.imports.change(&name, &request.read_as("request")?).await?;
     Ok(Json(Done {}))
 }

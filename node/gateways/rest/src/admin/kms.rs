@@ -1,23 +1,21 @@
 //! Administration of the named keys of SSE-KMS, for `meridian kms`.
 
 use axum::Json;
-use axum::extract::State;
 use meridian_admin_api::{KmsKey, KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Reply, Sent};
+use super::handlers::{Reply, Sent, routes};
 use super::users::rights_changed;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    let routes = routes.get("kms-keys", list_keys, "listKmsKeys", "List the named keys of SSE-KMS");
-    routes.post("kms-keys", change_key, "changeKmsKey", "Create, rotate, disable or enable a named key of SSE-KMS")
+routes! {
+    list_kms_keys change_kms_key
 }
 
-async fn list_keys(State(state): State<AdminState>) -> Reply<Vec<KmsKey>> {
+async fn list_kms_keys(state: AdminState) -> Reply<Vec<KmsKey>> {
     Ok(Json(state.objects.kms().kms_keys().await?))
 }
 
-async fn change_key(State(state): State<AdminState>, request: Sent<KmsKeyRequest>) -> Reply<KmsKeyChanged> {
+async fn change_kms_key(state: AdminState, request: Sent<KmsKeyRequest>) -> Reply<KmsKeyChanged> {
     let KmsKeyRequest { id, change } = request.read_as("request")?;
     let KmsKey { id, versions, disabled } = match change {
         KmsKeyAction::Create => state.objects.kms().create_kms_key(&id).await?,

@@ -1,27 +1,22 @@
 //! The nodes of this datacenter, for `meridian node`.
 
 use axum::Json;
-use axum::extract::State;
 use axum::http::StatusCode;
 use meridian_admin_api::{AddedNode, DrainRequest, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode};
 use meridian_replication::ReplicationError;
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("nodes", list, "nodes", "List the nodes of this datacenter")
-        .post("nodes/drain", drain, "drainNode", "Let a node take no further volumes, or take them again")
-        .post("nodes/remove", remove, "removeNode", "Remove a node that is lost, or whose data then moves to others")
-        .post("nodes/add", add, "addNode", "Register a node that may join; `meridian node add` also writes its files")
+routes! {
+    nodes drain_node remove_node add_node
 }
 
-async fn list(State(state): State<AdminState>) -> Json<Vec<NodeListing>> {
+async fn nodes(state: AdminState) -> Json<Vec<NodeListing>> {
     Json(state.replication.nodes.list())
 }
 
-async fn drain(State(state): State<AdminState>, request: Sent<DrainRequest>) -> Reply<NodeListing> {
+async fn drain_node(state: AdminState, request: Sent<DrainRequest>) -> Reply<NodeListing> {
     let request = request.read()?;
     state.replication.nodes.drain(&request.node, request.draining).await.map(Json).map_err(|error| match error {
         ReplicationError::NoSuchNode { .. } => Refusal::not_found(error),
@@ -29,7 +24,7 @@ async fn drain(State(state): State<AdminState>, request: Sent<DrainRequest>) -> 
     })
 }
 
-async fn remove(State(state): State<AdminState>, request: Sent<RemoveRequest>) -> Reply<RemovedNode> {
+async fn remove_node(state: AdminState, request: Sent<RemoveRequest>) -> Reply<RemovedNode> {
     let RemoveRequest { node, removal, dry_run } = request.read()?;
     changed(match removal {
         Removal::Lost => state.replication.nodes.lose_node(&node, dry_run).await,
@@ -38,7 +33,7 @@ async fn remove(State(state): State<AdminState>, request: Sent<RemoveRequest>) -
     })
 }
 
-async fn add(State(state): State<AdminState>, node: Sent<NodeEntry>) -> Reply<AddedNode> {
+async fn add_node(state: AdminState, node: Sent<NodeEntry>) -> Reply<AddedNode> {
     changed(state.replication.nodes.add_node(node.read()?).await)
 }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::MatchedPath;
+use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use meridian_history::History;
@@ -14,7 +14,8 @@ use meridian_object::BucketRow;
 
 use crate::admin::AdminState;
 use crate::admin::drivers::Driver;
-use crate::admin::handlers::Refusal;
+use crate::admin::handlers::{Carries, Refusal};
+use crate::openapi::Described;
 
 /// What follows `buckets/{bucket}/` in the routes that owners may use.
 const OWNER_PATHS: &[&str] = &["activity", "diff", "fork", "history", "restore", "schedule", "snapshots"];
@@ -30,6 +31,20 @@ pub(super) enum Permit {
     },
     /// Only for the routes of `drivers`, which has checked the request.
     Driver(Driver),
+}
+
+impl FromRequestParts<AdminState> for Permit {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(parts: &mut Parts, _: &AdminState) -> Result<Self, Refusal> {
+        parts.extensions.get().cloned().ok_or_else(|| Refusal::new(StatusCode::FORBIDDEN, "sign the request"))
+    }
+}
+
+impl Described for Permit {}
+
+impl Carries for Permit {
+    type Document = ();
 }
 
 impl Permit {

@@ -3,25 +3,19 @@
 //! Invariant: no response contains a secret key.
 
 use axum::Json;
-use axum::extract::State;
 use meridian_admin_api::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest, RightsChanged};
 use meridian_backup::BackupUses;
 use meridian_object::{RemoteRow, RemoteSettings};
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 use super::users::rights_changed;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("remotes", list, "listRemotes", "List the remote stores")
-        .post("remotes", add, "addRemote", "Check a remote store, and register it")
-        .post("remotes/set", set, "changeRemote", "Change the credentials or other settings of a remote store")
-        .post("remotes/check", check, "checkRemote", "Write, read, list and delete a test object in a remote store")
-        .post("remotes/remove", remove, "removeRemote", "Remove a remote store that is not in use")
+routes! {
+    list_remotes add_remote change_remote check_remote remove_remote
 }
 
-async fn list(State(state): State<AdminState>) -> Reply<Vec<RemoteInfo>> {
+async fn list_remotes(state: AdminState) -> Reply<Vec<RemoteInfo>> {
     let mut remotes = Vec::new();
     for row in state.objects.buckets().remote_stores().all_remote_rows().await? {
         remotes.extend(Some(info(&state, &row).await?).filter(|info| !row.is_removed || !info.used_by.is_empty()));
@@ -29,7 +23,7 @@ async fn list(State(state): State<AdminState>) -> Reply<Vec<RemoteInfo>> {
     Ok(Json(remotes))
 }
 
-async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RemoteInfo> {
+async fn add_remote(state: AdminState, request: Sent<RemoteRequest>) -> Reply<RemoteInfo> {
     let request = request.read()?;
     let row = state
         .objects
@@ -40,7 +34,7 @@ async fn add(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> R
     info(&state, &row).await.map(Json)
 }
 
-async fn set(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> Reply<RightsChanged> {
+async fn change_remote(state: AdminState, request: Sent<RemoteRequest>) -> Reply<RightsChanged> {
     let (request, buckets) = (request.read()?, state.objects.buckets());
     let row = buckets.remote_stores().remote_row(&request.name).await?;
     buckets
@@ -50,13 +44,13 @@ async fn set(State(state): State<AdminState>, request: Sent<RemoteRequest>) -> R
     Ok(Json(rights_changed(&state).await))
 }
 
-async fn check(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RemoteCheck> {
+async fn check_remote(state: AdminState, request: Sent<RemoteName>) -> Reply<RemoteCheck> {
     let times = state.objects.buckets().remote_stores().check_remote(&request.read()?.name).await?;
     let [write_ms, read_ms, list_ms, delete_ms] = times.map(|time| time.as_millis() as u64);
     Ok(Json(RemoteCheck { write_ms, read_ms, list_ms, delete_ms }))
 }
 
-async fn remove(State(state): State<AdminState>, request: Sent<RemoteName>) -> Reply<RightsChanged> {
+async fn remove_remote(state: AdminState, request: Sent<RemoteName>) -> Reply<RightsChanged> {
     state.objects.buckets().remote_stores().remove_remote(&request.read()?.name, &BackupUses(&state.objects)).await?;
     Ok(Json(rights_changed(&state).await))
 }

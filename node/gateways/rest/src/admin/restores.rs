@@ -1,31 +1,26 @@
 //! Restores of buckets and differences between moments, for `meridian bucket restore` and `meridian bucket diff`.
 
-use axum::extract::{Path, Query, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::{Path, Query};
 use meridian_admin_api::{DiffPage, DiffQuery, RestoreReport, RestoreRequest};
 use meridian_history::Restores;
 use meridian_types::ObjectKey;
 
 use crate::admin::AdminState;
-use crate::admin::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use crate::admin::handlers::{Refusal, Reply, Sent, routes};
 use crate::admin::permit::Permit;
 use crate::openapi::QueryResult;
 
 const RESTORE: &str = "meridian:RestoreBucket";
 const READ_HISTORY: &str = "meridian:ReadHistory";
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .post("buckets/{bucket}/restore", start, "startRestore", "Restore a bucket, or retry its failed restore")
-        .get("buckets/{bucket}/restore", show, "showRestore", "Show the newest restore in this datacenter")
-        .delete("buckets/{bucket}/restore", cancel, "cancelRestore", "Stop a restore; restored keys stay")
-        .post("buckets/{bucket}/restore/seen", acknowledge, "acknowledgeRestore", "Acknowledge a restore's result")
-        .get("buckets/{bucket}/diff", diff, "diffBucket", "List the keys that differ between two moments")
+routes! {
+    start_restore show_restore cancel_restore acknowledge_restore diff_bucket
 }
 
-async fn start(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn start_restore(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     request: Sent<RestoreRequest>,
 ) -> Reply<RestoreReport> {
@@ -47,36 +42,24 @@ async fn start(
     Ok(Json(Restores::new(&state.objects).start(&row, request, permit.is_admin()).await?))
 }
 
-async fn show(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    Path(bucket): Path<String>,
-) -> Reply<RestoreReport> {
+async fn show_restore(state: AdminState, permit: Permit, Path(bucket): Path<String>) -> Reply<RestoreReport> {
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
     found(&state, Restores::new(&state.objects).report(row.id).await?)
 }
 
-async fn cancel(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    Path(bucket): Path<String>,
-) -> Reply<RestoreReport> {
+async fn cancel_restore(state: AdminState, permit: Permit, Path(bucket): Path<String>) -> Reply<RestoreReport> {
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
     found(&state, Restores::new(&state.objects).cancel(row.id, permit.is_admin()).await?)
 }
 
-async fn acknowledge(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    Path(bucket): Path<String>,
-) -> Reply<RestoreReport> {
+async fn acknowledge_restore(state: AdminState, permit: Permit, Path(bucket): Path<String>) -> Reply<RestoreReport> {
     let row = permit.bucket(&state, &bucket, RESTORE).await?;
     found(&state, Restores::new(&state.objects).acknowledge(row.id, permit.is_admin()).await?)
 }
 
-async fn diff(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn diff_bucket(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     query: QueryResult<DiffQuery>,
 ) -> Reply<DiffPage> {

@@ -4,30 +4,28 @@
 //! Invariants: a listing contains no secrets. The response to a step may contain secrets, and the port may have no TLS.
 //! That response is therefore sealed (encrypted) with the secret key of the administrator who signed the request.
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use meridian_admin_api::{SealedReport, SecretsListing, SecretsStep};
 use meridian_sigv4::SecretKey;
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 
 /// The secret key that signed a request.
 #[derive(Clone)]
 pub(crate) struct SignedWith(pub SecretKey);
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    let routes = routes.get("secrets", list, "secrets", "List the versions of the secrets, and which nodes have them");
-    routes.post("secrets", step, "changeSecrets", "Take one of the steps that `meridian secrets rotate` takes in order")
+routes! {
+    secrets change_secrets
 }
 
-async fn list(State(state): State<AdminState>) -> Json<SecretsListing> {
+async fn secrets(state: AdminState) -> Json<SecretsListing> {
     Json(state.view.secrets().await)
 }
 
-async fn step(
-    State(state): State<AdminState>,
+async fn change_secrets(
+    state: AdminState,
     Extension(SignedWith(secret)): Extension<SignedWith>,
     step: Sent<SecretsStep>,
 ) -> Reply<SealedReport> {

@@ -1,7 +1,7 @@
 //! The window, the snapshots and the schedule of a bucket. Its owner may use them too.
 
-use axum::extract::{Path, Query, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::{Path, Query};
 use meridian_admin_api::{
     ActivityQuery, ActivityStep, BucketHistory, Done, HoldInfo, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule,
     WindowRequest,
@@ -10,7 +10,7 @@ use meridian_history::History;
 use meridian_object::Schedule;
 
 use crate::admin::AdminState;
-use crate::admin::handlers::{AdminRoutes, Reply, Sent};
+use crate::admin::handlers::{Reply, Sent, routes};
 use crate::admin::permit::Permit;
 use crate::openapi::QueryResult;
 
@@ -20,36 +20,24 @@ const DELETE: &str = "meridian:DeleteSnapshot";
 const LOCK: &str = "meridian:LockSnapshot";
 const CONFIGURE: &str = "meridian:ConfigureHistory";
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("histories", list, "listBucketHistories", "List the buckets with a window or holds, and their space")
-        .get("buckets/{bucket}/history", show, "showBucketHistory", "Show the window, the snapshots and their space")
-        .put("buckets/{bucket}/history", set_window, "setBucketHistory", "Set how long every change is kept")
-        .get("buckets/{bucket}/activity", activity, "showBucketActivity", "Count writes and deletes over time")
-        .post("buckets/{bucket}/snapshots", create, "createSnapshot", "Take a snapshot")
-        .delete("buckets/{bucket}/snapshots/{snapshot}", delete, "deleteSnapshot", "Delete a snapshot")
-        .put("buckets/{bucket}/snapshots/{snapshot}/lock", lock, "lockSnapshot", "Lock a snapshot until a time")
-        .put("buckets/{bucket}/schedule", set_schedule, "setSnapshotSchedule", "Take snapshots regularly")
-        .delete("buckets/{bucket}/schedule", end_schedule, "deleteSnapshotSchedule", "End the schedule")
+routes! {
+    list_bucket_histories show_bucket_history set_bucket_history show_bucket_activity create_snapshot delete_snapshot
+    lock_snapshot set_snapshot_schedule delete_snapshot_schedule
 }
 
 /// Only for administrators.
-async fn list(State(state): State<AdminState>) -> Reply<Vec<BucketHistory>> {
+async fn list_bucket_histories(state: AdminState) -> Reply<Vec<BucketHistory>> {
     Ok(Json(History::of(state.objects.buckets()).histories().await?))
 }
 
-async fn show(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    Path(bucket): Path<String>,
-) -> Reply<BucketHistory> {
+async fn show_bucket_history(state: AdminState, permit: Permit, Path(bucket): Path<String>) -> Reply<BucketHistory> {
     let row = permit.bucket(&state, &bucket, LIST).await?;
     Ok(Json(History::of(state.objects.buckets()).history_of(&row).await?))
 }
 
-async fn set_window(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn set_bucket_history(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     request: Sent<WindowRequest>,
 ) -> Reply<BucketHistory> {
@@ -58,9 +46,9 @@ async fn set_window(
     Ok(Json(history.history_of(&row).await?))
 }
 
-async fn activity(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn show_bucket_activity(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     query: QueryResult<ActivityQuery>,
 ) -> Reply<Vec<ActivityStep>> {
@@ -69,9 +57,9 @@ async fn activity(
     Ok(Json(History::of(state.objects.buckets()).activity(&row, from_unix_ms, step_ms, steps).await?))
 }
 
-async fn create(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn create_snapshot(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     request: Sent<SnapshotRequest>,
 ) -> Reply<HoldInfo> {
@@ -86,9 +74,9 @@ async fn create(
     Ok(Json(history.hold_info(&history.create_snapshot(&row, &name, locked_until_unix_ms).await?)))
 }
 
-async fn delete(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn delete_snapshot(
+    state: AdminState,
+    permit: Permit,
     Path((bucket, name)): Path<(String, String)>,
 ) -> Reply<Done> {
     let (row, history) = (permit.bucket(&state, &bucket, DELETE).await?, History::of(state.objects.buckets()));
@@ -96,9 +84,9 @@ async fn delete(
     Ok(Json(Done {}))
 }
 
-async fn lock(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn lock_snapshot(
+    state: AdminState,
+    permit: Permit,
     Path((bucket, name)): Path<(String, String)>,
     request: Sent<SnapshotLockRequest>,
 ) -> Reply<HoldInfo> {
@@ -109,9 +97,9 @@ async fn lock(
     )))
 }
 
-async fn set_schedule(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn set_snapshot_schedule(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     request: Sent<SnapshotSchedule>,
 ) -> Reply<BucketHistory> {
@@ -124,9 +112,9 @@ async fn set_schedule(
     Ok(Json(history.history_of(&row).await?))
 }
 
-async fn end_schedule(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn delete_snapshot_schedule(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
 ) -> Reply<BucketHistory> {
     let (row, history) = (permit.bucket(&state, &bucket, CONFIGURE).await?, History::of(state.objects.buckets()));

@@ -1,23 +1,19 @@
 //! OpenID Connect providers, for `meridian sso`.
 
 use axum::Json;
-use axum::extract::State;
 use meridian_admin_api::{ProviderInfo, ProviderRequest, RightsChanged};
 use meridian_object::ADMINISTRATOR;
 
 use super::AdminState;
 use super::buckets::account_named;
-use super::handlers::{AdminRoutes, Reply, Sent};
+use super::handlers::{Reply, Sent, routes};
 use super::users::rights_changed;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("providers", list, "listProviders", "List the OpenID Connect providers")
-        .put("providers", put, "putProvider", "Register an OpenID Connect provider, or replace its settings")
-        .post("providers/remove", remove, "removeProvider", "Remove an OpenID Connect provider, and end its sessions")
+routes! {
+    list_providers put_provider remove_provider
 }
 
-async fn list(State(state): State<AdminState>) -> Reply<Vec<ProviderInfo>> {
+async fn list_providers(state: AdminState) -> Reply<Vec<ProviderInfo>> {
     let accounts = state.objects.accounts();
     let infos = accounts.providers().await?.into_iter().map(|provider| {
         let id = provider.row.account();
@@ -27,14 +23,14 @@ async fn list(State(state): State<AdminState>) -> Reply<Vec<ProviderInfo>> {
     Ok(Json(infos.collect()))
 }
 
-async fn put(State(state): State<AdminState>, request: Sent<ProviderRequest>) -> Reply<RightsChanged> {
+async fn put_provider(state: AdminState, request: Sent<ProviderRequest>) -> Reply<RightsChanged> {
     let ProviderRequest { account, settings } = request.read_as("request")?;
     let account = account_named(&state.objects, account.as_deref().unwrap_or(ADMINISTRATOR)).await?;
     state.objects.accounts().put_provider(&account, settings, None, true).await?;
     Ok(Json(rights_changed(&state).await))
 }
 
-async fn remove(State(state): State<AdminState>, request: Sent<ProviderRequest>) -> Reply<RightsChanged> {
+async fn remove_provider(state: AdminState, request: Sent<ProviderRequest>) -> Reply<RightsChanged> {
     let ProviderRequest { account, settings } = request.read_as("request")?;
     let name = account.as_deref().unwrap_or(ADMINISTRATOR);
     // The provider of a deleted account is listed with the account's id.

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use meridian_admin_api::{Check, HealthEvent, MuteRequest, Status, StatusQuery, WorkerListing};
 use meridian_boxed::boxed;
 use meridian_history::History;
@@ -16,7 +16,7 @@ use meridian_vdisks::Vdisks;
 
 use self::checks::Facts;
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 use crate::openapi::QueryResult;
 
 pub use self::checks::disk_checks;
@@ -25,14 +25,11 @@ pub(crate) use self::watch::HealthWatch;
 /// The status must also respond without a quorum.
 const VDISKS_WAIT: Duration = Duration::from_secs(3);
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    let routes = routes.get("status", status, "status", "Show the health checks, nodes, partitions and volumes");
-    let routes = routes.get("health/events", events, "healthEvents", "List the changes of this datacenter's checks");
-    let routes = routes.post("health/mute", mute, "muteCheck", "Mute a health check in this datacenter for a time");
-    routes.get("workers", workers, "workers", "List the background workers of this node")
+routes! {
+    status health_events mute_check workers
 }
 
-async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>) -> Reply<Status> {
+async fn status(state: AdminState, query: QueryResult<StatusQuery>) -> Reply<Status> {
     let Query(StatusQuery { volumes }) = query?;
     let is_whole = volumes != Some(false);
     let mut status = examined(&state, is_whole).await;
@@ -76,17 +73,17 @@ async fn examined(state: &AdminState, with_vdisks: bool) -> Status {
     Status { checks, ..status }
 }
 
-async fn events(State(state): State<AdminState>) -> Json<Vec<HealthEvent>> {
+async fn health_events(state: AdminState) -> Json<Vec<HealthEvent>> {
     Json(state.maintenance.health.events())
 }
 
-async fn mute(State(state): State<AdminState>, request: Sent<MuteRequest>) -> Reply<MuteRequest> {
+async fn mute_check(state: AdminState, request: Sent<MuteRequest>) -> Reply<MuteRequest> {
     let request = request.read()?;
     let kind = HealthLog::mutable(&request.id, request.for_ms).map_err(Refusal::bad_request)?;
     state.maintenance.health.mute(kind, request.for_ms).await.map_err(Refusal::unavailable)?;
     Ok(Json(request))
 }
 
-async fn workers(State(state): State<AdminState>) -> Json<WorkerListing> {
+async fn workers(state: AdminState) -> Json<WorkerListing> {
     Json(state.view.workers())
 }

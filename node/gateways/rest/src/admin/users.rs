@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use meridian_admin_api::{
@@ -18,7 +18,7 @@ use meridian_policy::{DocumentKind, Policy};
 
 use super::AdminState;
 use super::audit::Audited;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 use super::usage::{known_usage, quota_info, quota_of, usage_info};
 use crate::admin::permit::Permit;
 
@@ -27,39 +27,20 @@ pub(super) async fn rights_changed(state: &AdminState) -> RightsChanged {
     RightsChanged { not_confirmed_by: state.replication.inspection.datacenters_without_catalog_changes().await }
 }
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("users", list_users, "listUsers", "List the users")
-        .post("users", create_user, "createUser", "Create a user; only this response contains its secret key")
-        .get("users/{user}", show_user, "showUser", "Show a user")
-        .delete("users/{user}", delete_user, "deleteUser", "Remove a user")
-        .post("users/{user}/disable", disable, "disableUser", "Stop a user or an account; takes eleven seconds")
-        .post("users/{user}/enable", enable, "enableUser", "Enable a user, and revive the named credentials")
-        .put("users/{user}/quota", change_quota, "setUserQuota", "Limit what all buckets of a user store")
-        .get("users/{user}/keys", list_keys, "listKeys", "List the access keys of a user")
-        .post("users/{user}/keys", create_key, "createKey", "Create an access key")
-        .put("users/{user}/keys/{key}", set_key, "setKey", "Enable or disable an access key")
-        .delete("users/{user}/keys/{key}", delete_key, "deleteKey", "Remove an access key")
-        .put("users/{user}/policies/{policy}", put_policy, "putUserPolicy", "Set a policy of a user")
-        .delete("users/{user}/policies/{policy}", delete_policy, "deleteUserPolicy", "Remove a policy of a user")
-        .put("users/{user}/groups/{group}", join_group, "joinGroup", "Add a user to a group")
-        .delete("users/{user}/groups/{group}", leave_group, "leaveGroup", "Take a user out of a group")
-        .get("groups", list_groups, "listGroups", "List the groups")
-        .post("groups", create_group, "createGroup", "Create a group")
-        .delete("groups/{group}", delete_group, "deleteGroup", "Remove a group")
-        .put("groups/{group}/policies/{policy}", put_group_policy, "putGroupPolicy", "Set a policy of a group")
-        .delete("groups/{group}/policies/{policy}", delete_group_policy, "deleteGroupPolicy", "Remove a group's policy")
-        .post("access", explain_access, "checkAccess", "Say whether a user may do something, and why")
+routes! {
+    list_users create_user show_user delete_user disable_user enable_user set_user_quota list_keys create_key set_key
+    delete_key put_user_policy delete_user_policy join_group leave_group list_groups create_group delete_group
+    put_group_policy delete_group_policy check_access
 }
 
 /// The two parameters of a path.
 type Names = Path<(String, String)>;
 
-async fn explain_access(State(state): State<AdminState>, question: Sent<AccessQuestion>) -> Reply<AccessExplanation> {
+async fn check_access(state: AdminState, question: Sent<AccessQuestion>) -> Reply<AccessExplanation> {
     Ok(Json(state.view.explain_access(&question.read_as("request")?).await?))
 }
 
-async fn list_users(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<UserInfo>> {
+async fn list_users(state: AdminState, permit: Permit) -> Reply<Vec<UserInfo>> {
     let mut rows = state.objects.accounts().list_users().await?;
     if let Some(driver) = permit.driver() {
         let accounts = driver.accounts_among(&rows);
@@ -69,7 +50,7 @@ async fn list_users(State(state): State<AdminState>, Extension(permit): Extensio
 }
 
 async fn create_user(
-    State(state): State<AdminState>,
+    state: AdminState,
     Extension(audited): Extension<Audited>,
     request: Sent<UserRequest>,
 ) -> Reply<Created> {
@@ -97,16 +78,12 @@ async fn create_user(
     Ok(Json(created(Some(user_info(user, &standings)), key, &standings)))
 }
 
-async fn show_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<UserInfo> {
+async fn show_user(state: AdminState, Path(user): Path<String>) -> Reply<UserInfo> {
     let row = state.objects.accounts().existing_user(&user).await?;
     Ok(Json(with_usage(&state.objects, vec![row]).await?.remove(0)))
 }
 
-async fn change_quota(
-    State(state): State<AdminState>,
-    Path(user): Path<String>,
-    quota: Sent<QuotaInfo>,
-) -> Reply<UserInfo> {
+async fn set_user_quota(state: AdminState, Path(user): Path<String>, quota: Sent<QuotaInfo>) -> Reply<UserInfo> {
     let row = state.objects.accounts().set_user_quota(&user, quota_of(quota.read_as("request")?)).await?;
     Ok(Json(with_usage(&state.objects, vec![row]).await?.remove(0)))
 }
@@ -139,7 +116,7 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Result<Vec<UserInf
 }
 
 /// Returns when no request of the user can change anything any more, except in the datacenters that it names.
-async fn disable(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
+async fn disable_user(state: AdminState, Path(user): Path<String>) -> Reply<RightsChanged> {
     let mut confirmed = change(&state, &user, UserChange::Disable).await?;
     let row = state.objects.accounts().existing_user(&user).await?;
     if row.profile.driver {
@@ -156,27 +133,23 @@ async fn disable(State(state): State<AdminState>, Path(user): Path<String>) -> R
     Ok(confirmed)
 }
 
-async fn enable(
-    State(state): State<AdminState>,
-    Path(user): Path<String>,
-    request: Sent<Revived>,
-) -> Reply<RightsChanged> {
+async fn enable_user(state: AdminState, Path(user): Path<String>, request: Sent<Revived>) -> Reply<RightsChanged> {
     state.objects.accounts().enable_user(&user, request.read_as("request")?).await?;
     Ok(Json(rights_changed(&state).await))
 }
 
-async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
+async fn delete_user(state: AdminState, Path(user): Path<String>) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Delete).await
 }
 
-async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<Vec<KeyInfo>> {
+async fn list_keys(state: AdminState, Path(user): Path<String>) -> Reply<Vec<KeyInfo>> {
     let row = state.objects.accounts().existing_user(&user).await?;
     let standings = state.objects.accounts().standings(&row).await?;
     Ok(Json(user_info(row, &standings).access_keys))
 }
 
 async fn create_key(
-    State(state): State<AdminState>,
+    state: AdminState,
     Extension(audited): Extension<Audited>,
     Path(user): Path<String>,
     request: Sent<KeyRequest>,
@@ -190,7 +163,7 @@ async fn create_key(
 }
 
 async fn set_key(
-    State(state): State<AdminState>,
+    state: AdminState,
     Path((user, access_key)): Names,
     request: Sent<ActiveRequest>,
 ) -> Reply<RightsChanged> {
@@ -200,12 +173,12 @@ async fn set_key(
     Ok(Json(rights_changed(&state).await))
 }
 
-async fn delete_key(State(state): State<AdminState>, Path((user, access_key)): Names) -> Reply<RightsChanged> {
+async fn delete_key(state: AdminState, Path((user, access_key)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::DeleteAccessKey { access_key }).await
 }
 
-async fn put_policy(
-    State(state): State<AdminState>,
+async fn put_user_policy(
+    state: AdminState,
     Path((user, name)): Names,
     request: Sent<PolicyRequest>,
 ) -> Reply<RightsChanged> {
@@ -213,32 +186,32 @@ async fn put_policy(
     change(&state, &user, UserChange::Policy { name, document }).await
 }
 
-async fn delete_policy(State(state): State<AdminState>, Path((user, name)): Names) -> Reply<RightsChanged> {
+async fn delete_user_policy(state: AdminState, Path((user, name)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Policy { name, document: None }).await
 }
 
-async fn join_group(State(state): State<AdminState>, Path((user, name)): Names) -> Reply<RightsChanged> {
+async fn join_group(state: AdminState, Path((user, name)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Group { name, member: true }).await
 }
 
-async fn leave_group(State(state): State<AdminState>, Path((user, name)): Names) -> Reply<RightsChanged> {
+async fn leave_group(state: AdminState, Path((user, name)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Group { name, member: false }).await
 }
 
-async fn list_groups(State(state): State<AdminState>) -> Reply<Vec<GroupInfo>> {
+async fn list_groups(state: AdminState) -> Reply<Vec<GroupInfo>> {
     Ok(Json(state.objects.accounts().list_groups().await?.into_iter().map(group_info).collect()))
 }
 
-async fn create_group(State(state): State<AdminState>, request: Sent<GroupRequest>) -> Reply<RightsChanged> {
+async fn create_group(state: AdminState, request: Sent<GroupRequest>) -> Reply<RightsChanged> {
     change_group(&state, &request.read_as("request")?.name, GroupChange::Create).await
 }
 
-async fn delete_group(State(state): State<AdminState>, Path(group): Path<String>) -> Reply<RightsChanged> {
+async fn delete_group(state: AdminState, Path(group): Path<String>) -> Reply<RightsChanged> {
     change_group(&state, &group, GroupChange::Delete).await
 }
 
 async fn put_group_policy(
-    State(state): State<AdminState>,
+    state: AdminState,
     Path((group, name)): Names,
     request: Sent<PolicyRequest>,
 ) -> Reply<RightsChanged> {
@@ -246,7 +219,7 @@ async fn put_group_policy(
     change_group(&state, &group, GroupChange::Policy { name, document }).await
 }
 
-async fn delete_group_policy(State(state): State<AdminState>, Path((group, name)): Names) -> Reply<RightsChanged> {
+async fn delete_group_policy(state: AdminState, Path((group, name)): Names) -> Reply<RightsChanged> {
     change_group(&state, &group, GroupChange::Policy { name, document: None }).await
 }
 

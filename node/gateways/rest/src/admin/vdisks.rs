@@ -2,9 +2,9 @@
 //!
 //! Invariant: every handler checks the `Permit`.
 
-use axum::extract::{Path, Query, State};
+use axum::Json;
+use axum::extract::{Path, Query};
 use axum::http::StatusCode;
-use axum::{Extension, Json};
 use meridian_admin_api::{
     AttachVdisk, Attachment, CloneVdisk, DetachVdisk, Done, FailedOver, MoveVdisk, NewVdisk, NewVdiskName, ResizeVdisk,
     RestoreVdisk, Vdisk, VdiskQuery, VdiskSnapshot,
@@ -14,7 +14,7 @@ use meridian_types::{BucketId, BucketName, Stamp, Timestamp};
 use meridian_vdisks::Vdisks;
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 use crate::admin::permit::Permit;
 use crate::openapi::{Described, Description, JSON, QueryResult};
 
@@ -36,23 +36,9 @@ impl Described for Deletion {
     }
 }
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("vdisks", list, "listVdisks", "List the virtual disks")
-        .post("vdisks", create, "createVdisk", "Create a virtual disk")
-        .get("vdisks/{vdisk}", show, "showVdisk", "Show a disk and its recovery points")
-        .delete("vdisks/{vdisk}", delete, "deleteVdisk", "Delete a disk; its snapshots and clones stay")
-        .post("vdisks/{vdisk}/attach", attach, "attachVdisk", "Begin a generation, and fence the earlier ones")
-        .post("vdisks/{vdisk}/detach", detach, "detachVdisk", "End and fence a generation")
-        .post("vdisks/{vdisk}/resize", resize, "resizeVdisk", "Grow a disk")
-        .post("vdisks/{vdisk}/clone", clone, "cloneVdisk", "Clone a disk or a snapshot without copying bytes")
-        .post("vdisks/{vdisk}/restore", restore, "restoreVdisk", "Return to a snapshot; repeat while it is restoring")
-        .post("vdisks/{vdisk}/failover", failover, "failOverVdisk", "Make a disk from what this datacenter has")
-        .post("vdisks/{vdisk}/move", move_to, "moveVdisk", "Give a detached disk to another datacenter")
-        .get("vdisks/{vdisk}/snapshots", snapshots, "listVdiskSnapshots", "List the snapshots of a disk")
-        .post("vdisks/{vdisk}/snapshots", create_snapshot, "createVdiskSnapshot", "Take a snapshot of a disk")
-        .delete("vdisks/{vdisk}/snapshots/{snapshot}", delete_snapshot, "deleteVdiskSnapshot", "Delete a snapshot")
-        .get("vdisk-snapshots", all_snapshots, "listAllVdiskSnapshots", "List the snapshots of all disks")
+routes! {
+    list_vdisks create_vdisk show_vdisk delete_vdisk attach_vdisk detach_vdisk resize_vdisk clone_vdisk restore_vdisk
+    fail_over_vdisk move_vdisk list_vdisk_snapshots create_vdisk_snapshot delete_vdisk_snapshot list_all_vdisk_snapshots
 }
 
 /// Lets `vdisks` check the recovery points of `disks` against the files of the datacenters.
@@ -124,25 +110,21 @@ async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal>
     Ok(row.owner)
 }
 
-async fn list(State(state): State<AdminState>, Extension(permit): Extension<Permit>) -> Reply<Vec<Vdisk>> {
+async fn list_vdisks(state: AdminState, permit: Permit) -> Reply<Vec<Vdisk>> {
     let all = meridian_vdisks::VdiskBuckets::new(&state.objects, false).list().await?;
     let disks = permitted(&state, &permit, all, SHOW).await?;
     let vdisks = Vdisks::new(&state.objects, permit.is_admin());
     Ok(Json(with_files(&state, vdisks, &disks).await.show_all(&disks).await?))
 }
 
-async fn create(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    request: Sent<NewVdisk>,
-) -> Reply<Vdisk> {
+async fn create_vdisk(state: AdminState, permit: Permit, request: Sent<NewVdisk>) -> Reply<Vdisk> {
     let (vdisks, account) = (Vdisks::new(&state.objects, permit.is_admin()), creator(&state, &permit).await?);
     Ok(Json(vdisks.create(request.read_as("request")?, &account).await?))
 }
 
-async fn show(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn show_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     query: QueryResult<VdiskQuery>,
 ) -> Reply<Vdisk> {
@@ -154,18 +136,14 @@ async fn show(
     Ok(Json(vdisks.show(&disk).await?))
 }
 
-async fn delete(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-    Path(name): Path<String>,
-) -> Result<Deletion, Refusal> {
+async fn delete_vdisk(state: AdminState, permit: Permit, Path(name): Path<String>) -> Result<Deletion, Refusal> {
     let (vdisks, disk) = open(&state, &permit, &name, &[CHANGE, "s3:DeleteBucket"]).await?;
     Ok((if vdisks.delete(&disk).await? { StatusCode::OK } else { StatusCode::ACCEPTED }, Json(Done {})))
 }
 
-async fn attach(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn attach_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<AttachVdisk>,
 ) -> Reply<Attachment> {
@@ -173,9 +151,9 @@ async fn attach(
     Ok(Json(vdisks.attach(&disk, &request.read_as("request")?).await?))
 }
 
-async fn detach(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn detach_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<DetachVdisk>,
 ) -> Reply<Vdisk> {
@@ -183,9 +161,9 @@ async fn detach(
     Ok(Json(vdisks.detach(&disk, &request.read_as("request")?).await?))
 }
 
-async fn resize(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn resize_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<ResizeVdisk>,
 ) -> Reply<Vdisk> {
@@ -193,9 +171,9 @@ async fn resize(
     Ok(Json(vdisks.resize(&disk, request.read_as("request")?.size).await?))
 }
 
-async fn clone(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn clone_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<CloneVdisk>,
 ) -> Reply<Vdisk> {
@@ -208,9 +186,9 @@ async fn clone(
     Ok(Json(vdisks.clone_disk(&disk, &request).await?))
 }
 
-async fn restore(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn restore_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<RestoreVdisk>,
 ) -> Reply<Vdisk> {
@@ -219,9 +197,9 @@ async fn restore(
     Ok(Json(vdisks.restore(&disk, &request.snapshot, request.if_generation).await?))
 }
 
-async fn failover(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn fail_over_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<NewVdiskName>,
 ) -> Reply<FailedOver> {
@@ -230,9 +208,9 @@ async fn failover(
     Ok(Json(vdisks.failover(&disk, &request.read_as("request")?.name).await?))
 }
 
-async fn move_to(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn move_vdisk(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<MoveVdisk>,
 ) -> Reply<Vdisk> {
@@ -240,18 +218,18 @@ async fn move_to(
     Ok(Json(vdisks.move_to(&disk, &request.read_as("request")?.datacenter).await?))
 }
 
-async fn snapshots(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn list_vdisk_snapshots(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
 ) -> Reply<Vec<VdiskSnapshot>> {
     let (vdisks, disk) = open(&state, &permit, &name, &[LIST_SNAPSHOTS]).await?;
     Ok(Json(vdisks.snapshots(&disk).await?))
 }
 
-async fn create_snapshot(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn create_vdisk_snapshot(
+    state: AdminState,
+    permit: Permit,
     Path(name): Path<String>,
     request: Sent<NewVdiskName>,
 ) -> Reply<VdiskSnapshot> {
@@ -259,9 +237,9 @@ async fn create_snapshot(
     Ok(Json(vdisks.create_snapshot(&disk, &request.read_as("request")?.name).await?))
 }
 
-async fn delete_snapshot(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+async fn delete_vdisk_snapshot(
+    state: AdminState,
+    permit: Permit,
     Path((name, snapshot)): Path<(String, String)>,
 ) -> Reply<Done> {
     let (vdisks, disk) = open(&state, &permit, &name, &["meridian:DeleteSnapshot"]).await?;
@@ -269,10 +247,7 @@ async fn delete_snapshot(
     Ok(Json(Done {}))
 }
 
-async fn all_snapshots(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
-) -> Reply<Vec<VdiskSnapshot>> {
+async fn list_all_vdisk_snapshots(state: AdminState, permit: Permit) -> Reply<Vec<VdiskSnapshot>> {
     let (vdisks, mut found) = (Vdisks::new(&state.objects, permit.is_admin()), Vec::new());
     for disk in permitted(&state, &permit, vdisks.with_snapshots().await?, LIST_SNAPSHOTS).await? {
         found.extend(vdisks.snapshots(&disk).await?);

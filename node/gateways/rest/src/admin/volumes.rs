@@ -4,65 +4,56 @@
 //! bounded length. It lists at most `LISTED_MAX` incomplete volumes.
 
 use axum::Json;
-use axum::extract::State;
 use meridian_admin_api::{
     CopyListing, LayoutListing, RepairListing, RepairRequest, VerificationListing, VerifyRequest, VolumeListing,
     VolumeSummary,
 };
 
 use super::AdminState;
-use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+use super::handlers::{Refusal, Reply, Sent, routes};
 
 /// Maximum number of volumes that are listed.
 const LISTED_MAX: usize = 50;
 
-pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
-    routes
-        .get("volumes", list, "volumes", "List the volumes of this datacenter with all copies")
-        .get("volumes/summary", summary, "volumeSummary", "Count the volumes, and list those that miss a copy")
-        .get("volumes/layouts", layouts, "volumeLayouts", "Show the erasure codes and conversions of all datacenters")
-        .post("volumes/compact", compact, "compactVolumes", "Free the space of all deleted data, in all datacenters")
-        .post("volumes/confirm-deletes", confirm_deletes, "confirmDeletes", "Allow deletes in tiers after `dc forget`")
-        .get("repair", repair, "repair", "Show the repair of missing copies")
-        .post("repair", pause_repair, "pauseRepair", "Pause repair, or continue it")
-        .get("verification", verification, "verification", "Show how far volumes were read again, and what is damaged")
-        .post("verification", verify, "verifyVolumes", "Read a volume, or all, again now")
+routes! {
+    volumes volume_summary volume_layouts compact_volumes confirm_deletes repair pause_repair verification
+    verify_volumes
 }
 
-async fn list(State(state): State<AdminState>) -> Json<Vec<VolumeListing>> {
+async fn volumes(state: AdminState) -> Json<Vec<VolumeListing>> {
     Json(state.replication.nodes.volumes().await)
 }
 
-async fn summary(State(state): State<AdminState>) -> Json<VolumeSummary> {
+async fn volume_summary(state: AdminState) -> Json<VolumeSummary> {
     Json(summarized(state.replication.nodes.volumes().await))
 }
 
-async fn layouts(State(state): State<AdminState>) -> Json<LayoutListing> {
+async fn volume_layouts(state: AdminState) -> Json<LayoutListing> {
     Json(state.maintenance.conversions.listing().await)
 }
 
-async fn compact(State(state): State<AdminState>) -> Json<LayoutListing> {
+async fn compact_volumes(state: AdminState) -> Json<LayoutListing> {
     Json(state.maintenance.conversions.compact().await)
 }
 
-async fn confirm_deletes(State(state): State<AdminState>) -> Reply<LayoutListing> {
+async fn confirm_deletes(state: AdminState) -> Reply<LayoutListing> {
     state.replication.layouts.confirm_deletes().await.map_err(meridian_object::ObjectError::unavailable)?;
     Ok(Json(state.maintenance.conversions.listing().await))
 }
 
-async fn repair(State(state): State<AdminState>) -> Json<RepairListing> {
+async fn repair(state: AdminState) -> Json<RepairListing> {
     Json(state.maintenance.repair.listing().await)
 }
 
-async fn pause_repair(State(state): State<AdminState>, request: Sent<RepairRequest>) -> Reply<RepairListing> {
+async fn pause_repair(state: AdminState, request: Sent<RepairRequest>) -> Reply<RepairListing> {
     state.maintenance.repair.pause_repair(request.read()?.paused).await.map(Json).map_err(Refusal::unavailable)
 }
 
-async fn verification(State(state): State<AdminState>) -> Json<VerificationListing> {
+async fn verification(state: AdminState) -> Json<VerificationListing> {
     Json(state.maintenance.scrub.verification().await)
 }
 
-async fn verify(State(state): State<AdminState>, request: Sent<VerifyRequest>) -> Reply<VerificationListing> {
+async fn verify_volumes(state: AdminState, request: Sent<VerifyRequest>) -> Reply<VerificationListing> {
     state.maintenance.scrub.verify_now(request.read()?).await.map(Json).map_err(Refusal::not_found)
 }
 

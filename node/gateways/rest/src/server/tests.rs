@@ -51,6 +51,14 @@ fn openapi_references_resolve_and_names_are_unique() {
 }
 
 #[test]
+fn every_call_of_the_admin_api_has_a_route() {
+    let text = Apis::new().document.text();
+    for id in meridian_admin_api::calls::NAMES.iter().map(|name| admin::handlers::operation_id(name)) {
+        assert!(text.contains(&format!(r#""operationId": "{id}""#)), "{id}");
+    }
+}
+
+#[test]
 fn the_types_of_a_handler_describe_its_operation() {
     let document: Value = serde_json::from_str(&Apis::new().document.text()).unwrap();
     let schema = |body: &Value| body["content"][JSON]["schema"]["$ref"].clone();

@@ -1,7 +1,7 @@
 //! Forks of buckets, for `meridian bucket fork`.
 
-use axum::extract::{Path, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::Path;
 use meridian_admin_api::{BucketInfo, ForkInfo, ForkRequest};
 use meridian_history::History;
 use meridian_object::{BucketRow, Fork};
@@ -22,9 +22,9 @@ pub(super) fn fork_info(bucket: &BucketRow) -> Option<ForkInfo> {
     })
 }
 
-pub(super) async fn fork(
-    State(state): State<AdminState>,
-    Extension(permit): Extension<Permit>,
+pub(super) async fn fork_bucket(
+    state: AdminState,
+    permit: Permit,
     Path(bucket): Path<String>,
     request: Sent<ForkRequest>,
 ) -> Reply<BucketInfo> {
