@@ -14,15 +14,16 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use meridian_admin_api::{BLOCK_SIZE, CloneVdisk, DetachVdisk, NewVdisk, VdiskState};
+use meridian_admin_api::{AdminApi, BLOCK_SIZE, CloneVdisk, DetachVdisk, NewVdisk, NewVdiskName, VdiskState};
 use meridian_s3_client::Api;
 use meridian_vdisk::{Admin, Host, Nodes, Tuning};
 
-pub use self::guest::{Guest, crash_with_gap, resume_fenced};
 use self::timeline::{Image, Mismatch, Timeline};
 use crate::cluster::{Cluster, Node};
 use crate::journal::check;
 use crate::snapshots::run_time;
+
+pub use self::guest::{Guest, crash_with_gap, resume_fenced};
 
 /// A violation shows the events of all disks, because they descend from each other.
 pub const SUBJECT: &str = "/vdisks";
@@ -60,7 +61,7 @@ impl TestedDisk {
     /// Chooses the name and the size.
     pub async fn create(cluster: &Cluster, host: &Host, settings: NewVdisk) -> Result<Self> {
         let request = NewVdisk { name: new_name(cluster), size: DISK_SIZE, ..settings };
-        let tested = Self::new(host.admin.create(&request).await?.id, Timeline::empty(), Vec::new());
+        let tested = Self::new(host.admin.create_vdisk(&request).await?.id, Timeline::empty(), Vec::new());
         tested.note(cluster, format!("{request:?}"));
         tested.count(cluster, "created");
         Ok(tested)
@@ -115,7 +116,7 @@ impl TestedDisk {
     /// Returns its name.
     pub async fn snapshot(&self, cluster: &Cluster, host: &Host) -> Result<String> {
         let (name, began) = (format!("s{}", cluster.new_number()), just_after(cluster));
-        host.admin.create_snapshot(&self.id, &name).await?;
+        host.admin.create_vdisk_snapshot(&self.id, &NewVdiskName { name: name.clone() }).await?;
         self.snapshots.borrow_mut().insert(name.clone(), self.timeline.borrow().branch(began));
         self.note(cluster, format!("{name} was begun at {began:.3?}"));
         self.count(cluster, "snapshot taken");
@@ -125,13 +126,13 @@ impl TestedDisk {
     pub async fn delete_snapshot(&self, host: &Host, name: &str) -> Result<()> {
         ensure!(!self.restoring.borrow().iter().any(|it| it == name), "a restore may need {name}");
         self.snapshots.borrow_mut().remove(name);
-        Ok(host.admin.delete_snapshot(&self.id, name).await?)
+        Ok(host.admin.delete_vdisk_snapshot(&self.id, name).await.map(drop)?)
     }
 
     pub async fn clone_at(&self, cluster: &Cluster, host: &Host, snapshot: Option<&str>) -> Result<Self> {
         let request = CloneVdisk { name: new_name(cluster), snapshot: snapshot.map(str::to_owned), size: None };
         let began = just_after(cluster);
-        let id = host.admin.clone_disk(&self.id, &request).await?.id;
+        let id = host.admin.clone_vdisk(&self.id, &request).await?.id;
         let timeline = match snapshot {
             Some(name) => self.snapshots.borrow()[name].clone(),
             None => self.timeline.borrow().branch(began),
@@ -144,7 +145,7 @@ impl TestedDisk {
     /// Fails over to the datacenter of `host`. The new disk must have what was acknowledged before the reported
     /// recovery point, and before `promised`.
     pub async fn fail_over(&self, cluster: &Cluster, host: &Host, promised: Duration) -> Result<Self> {
-        let made = host.admin.failover(&self.id, &new_name(cluster)).await?;
+        let made = host.admin.fail_over_vdisk(&self.id, &NewVdiskName { name: new_name(cluster) }).await?;
         let point = earliest(cluster, made.recovery_point_unix_ms).max(promised);
         self.note(cluster, format!("{} in {} has the writes before {point:.3?}", made.disk.id, made.disk.datacenter));
         self.count(cluster, "failed over");
@@ -180,9 +181,9 @@ impl TestedDisk {
         {
             self.restore(cluster, host, &snapshot).await?;
         }
-        let snapshots = host.admin.snapshots(&self.id).await?;
+        let snapshots = host.admin.list_vdisk_snapshots(&self.id).await?;
         if let Some(rescue) = snapshots.iter().find(|snapshot| snapshot.name.starts_with("rescue-")) {
-            host.admin.detach(&self.id, &DetachVdisk::default()).await?;
+            host.admin.detach_vdisk(&self.id, &DetachVdisk::default()).await?;
             host.admin.restore(&self.id, &rescue.name).await?;
             self.count(cluster, "rescued");
         }

@@ -1,98 +1,77 @@
-//! The admin client of the command line: one signed HTTP call to a REST endpoint.
+//! Finds the nodes and the keys that a command uses.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::select_ok;
-use futures::stream::FuturesOrdered;
-use http::{Method, Request, Response, StatusCode};
-use meridian_admin_api::{ErrorBody, SealedReport};
+use http::{Method, Request, Response, StatusCode, Uri};
+use meridian_admin_client::AdminClient;
 use meridian_authorities::{Authorities, client_config};
 use meridian_boxed::boxed;
 use meridian_env::SystemClock;
-use meridian_s3_client::{Api, HttpClient, InvalidRequest, SendError, Signer};
+use meridian_s3_client::{Api, HttpClient, SendError, Signer};
 use meridian_server::UsageError;
 use meridian_server::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
-use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Purpose, SecretKey};
+use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, SecretKey};
 use rustls::ClientConfig;
-use serde::de::DeserializeOwned;
 
 use crate::arguments::ConnectionArgs;
 use crate::output::remark;
 
 /// A machine that is down does not respond at all, not even with a refusal. So connecting needs a timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of an ordinary call. If the server has to wait for something, the caller passes its own timeout.
-pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
-/// How long a node may take to respond to the liveness check before a later endpoint is preferred. The check is made
-/// only if there are several endpoints.
-const ALIVE_DEADLINE: Duration = Duration::from_secs(2);
+/// The timeout of a request outside the admin API.
+const CALL_DEADLINE: Duration = Duration::from_secs(15);
 
 const ACCESS_KEY_VARIABLE: &str = "MERIDIAN_ACCESS_KEY";
 const SECRET_KEY_VARIABLE: &str = "MERIDIAN_SECRET_KEY";
 
-/// Calls the REST port of one node. A ready file (`ready.json`) lists the endpoints and the keys of a cluster. If the
-/// client uses such a file, it calls the first node that responds. So an operator can still inspect the other
-/// datacenters when one is lost.
-pub struct AdminClient {
-    /// The REST addresses, in the order in which they are tried. There is at least one.
-    endpoints: Vec<String>,
-    /// Whether the warning about using an endpoint other than the first has been logged.
-    fallback_logged: AtomicBool,
-    signer: Signer,
-    http: HttpClient,
-}
-
-impl AdminClient {
+/// A ready file (`ready.json`) lists the endpoints and the keys of a cluster. A client that uses it calls the first
+/// node that responds. So an operator can still inspect the other datacenters when one is lost.
+impl ConnectionArgs {
     /// Finds the endpoints and the keys. With `--endpoint`, the keys come from the environment or from the ready file.
     /// Without it, both the endpoints and the keys come from the ready file that `find_ready` selects.
-    pub fn connect(connection: &ConnectionArgs) -> Result<Self> {
-        Self::connect_among(connection, |_, _, _| true)
+    pub fn client(&self) -> Result<AdminClient> {
+        self.client_among(|_, _, _| true)
     }
 
-    /// Like `connect`, but uses only the datacenter that contains `node`. It calls `node` itself only if that has no
+    /// Like `client`, but uses only the datacenter that contains `node`. It calls `node` itself only if that has no
     /// siblings, because a removed node may never learn of its removal.
-    pub fn connect_beside(connection: &ConnectionArgs, node: &str) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter, called| {
+    pub fn client_beside(&self, node: &str) -> Result<AdminClient> {
+        self.client_among(|_, datacenter, called| {
             let is_beside = called.name != node || datacenter.nodes.len() == 1;
             is_beside && datacenter.nodes.iter().any(|other| other.name == node)
         })
     }
 
-    /// Like `connect`, but uses only the node `name`.
-    pub fn connect_to_node(connection: &ConnectionArgs, name: &str) -> Result<Self> {
-        Self::connect_among(connection, |_, _, node| node.name == name)
+    /// Like `client`, but uses only the node `name`.
+    pub fn client_of_node(&self, name: &str) -> Result<AdminClient> {
+        self.client_among(|_, _, node| node.name == name)
     }
 
-    /// Like `connect`, but uses only the datacenter `name`.
-    pub fn connect_to(connection: &ConnectionArgs, name: &str) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter, _| datacenter.name == name)
+    /// Like `client`, but uses only the datacenter `name`.
+    pub fn client_in(&self, name: &str) -> Result<AdminClient> {
+        self.client_among(|_, datacenter, _| datacenter.name == name)
     }
 
-    /// Like `connect`, but avoids the datacenters in `names`, which may be lost.
-    pub fn connect_beyond(connection: &ConnectionArgs, names: &[String]) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter, _| !names.contains(&datacenter.name))
+    /// Like `client`, but avoids the datacenters in `names`, which may be lost.
+    pub fn client_beyond(&self, names: &[String]) -> Result<AdminClient> {
+        self.client_among(|_, datacenter, _| !names.contains(&datacenter.name))
     }
 
-    /// Like `connect`, but never falls back to another datacenter: with a ready file, only the nodes of the first
+    /// Like `client`, but never falls back to another datacenter: with a ready file, only the nodes of the first
     /// datacenter are tried. Commands that name a node by its number need this, because the numbers are unique only
     /// within a datacenter.
-    pub fn connect_to_first(connection: &ConnectionArgs) -> Result<Self> {
-        Self::connect_among(connection, |position, _, _| position == 0)
+    pub fn client_of_first(&self) -> Result<AdminClient> {
+        self.client_among(|position, _, _| position == 0)
     }
 
-    fn connect_among(
-        connection: &ConnectionArgs,
-        is_used: impl Fn(usize, &ReadyDatacenter, &ReadyNode) -> bool,
-    ) -> Result<Self> {
+    fn client_among(&self, is_used: impl Fn(usize, &ReadyDatacenter, &ReadyNode) -> bool) -> Result<AdminClient> {
         let without =
             |name: &str| UsageError(format!("--endpoint needs {name} in the environment, or a --ready-file with keys"));
-        let (endpoints, access_key, secret_key, ca_pem) = match (&connection.endpoint, &connection.ready_file) {
+        let (endpoints, access_key, secret_key, ca_pem) = match (&self.endpoint, &self.ready_file) {
             (Some(endpoint), ready_file) if std::env::var_os(ACCESS_KEY_VARIABLE).is_none() => {
                 let ready = match ready_file {
                     Some(path) => read_ready(path)?,
@@ -117,179 +96,44 @@ impl AdminClient {
             }
         };
         let first = endpoints.first().ok_or_else(|| UsageError("the ready file names no such node".to_owned()))?;
-        let ca_pem = connection.ca_file.as_deref().map(read_ca).transpose()?.or(ca_pem);
+        let ca_pem = self.ca_file.as_deref().map(read_ca).transpose()?.or(ca_pem);
         let http = http_client(first, ca_pem.as_deref())?;
-        let signer = admin_signer(access_key, secret_key);
-        let endpoints = endpoints.iter().map(|endpoint| endpoint.trim_end_matches('/').to_owned()).collect();
-        Ok(Self { endpoints, fallback_logged: AtomicBool::new(false), signer, http })
-    }
-
-    /// The same endpoints and keys, for the crates under `node/clients`.
-    pub fn api(&self) -> Api {
-        Api::new(self.endpoints.clone(), self.http.clone(), self.signer.clone())
-    }
-
-    /// Returns the first endpoint that is alive. If there is only one endpoint, it is returned without a check.
-    ///
-    /// # Errors
-    /// If there are several and none responds within `CALL_DEADLINE`.
-    async fn endpoint(&self) -> Result<&str> {
-        let first = &self.endpoints[0];
-        if self.endpoints.len() == 1 {
-            return Ok(first);
+        if let Err(error) = first.parse::<Uri>() {
+            bail!(invalid_endpoint(first, &error.into()));
         }
-        let Some(endpoint) = first_alive(&self.endpoints, |endpoint| self.is_alive(endpoint)).await else {
-            bail!("no node responds at {}; is the cluster running?", self.endpoints.join(", "))
-        };
-        if endpoint != first && !self.fallback_logged.swap(true, Ordering::Relaxed) {
-            remark(format!("{first} does not respond; using {endpoint}"));
-        }
-        Ok(endpoint)
+        Ok(AdminClient::probing(Api::new(endpoints, http, admin_signer(access_key, secret_key)), remark))
     }
+}
 
-    async fn is_alive(&self, endpoint: &str) -> bool {
-        self.text(format!("{endpoint}/healthz"), CALL_DEADLINE).await.is_some()
-    }
+/// The same endpoints with other keys.
+pub fn with_keys(client: &AdminClient, access_key: String, secret_key: String) -> AdminClient {
+    let (api, signer) = (client.api(), admin_signer(access_key, secret_key));
+    AdminClient::probing(Api::new(api.endpoints().to_vec(), api.http().clone(), signer), remark)
+}
 
-    /// The body of the response to an unsigned GET, if its status is 200.
-    async fn text(&self, uri: String, deadline: Duration) -> Option<String> {
-        self.text_of(Request::get(uri).body(Bytes::new()).ok()?, deadline).await
+/// Sends a signed request to the S3 gateway through the REST port. `path` begins with the bucket.
+/// Returns the status and the body.
+#[boxed]
+pub async fn s3(
+    client: &AdminClient,
+    method: Method,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: Bytes,
+) -> Result<(StatusCode, String)> {
+    let api = client.chosen().await?;
+    let endpoint = api.endpoint();
+    let mut request = Request::builder().method(method).uri(format!("{endpoint}{path}"));
+    // Set the length explicitly, because hyper would omit it for an empty body.
+    request = request.header("content-length", body.len());
+    for (name, value) in headers {
+        request = request.header(*name, *value);
     }
-
-    async fn text_of(&self, request: Request<Bytes>, deadline: Duration) -> Option<String> {
-        let response = self.http.call(request, deadline).await.ok()?;
-        (response.status() == StatusCode::OK).then(|| String::from_utf8_lossy(response.body()).into_owned())
-    }
-
-    /// Sends a GET to all endpoints, and returns each endpoint with its response body. The body is `None`
-    /// unless the endpoint responds with 200 in time.
-    pub async fn texts(&self, path: &str) -> Vec<(String, Option<String>)> {
-        let requests = self.endpoints.iter().map(|endpoint| async move {
-            let (request, payload) = (Request::get(format!("{endpoint}{path}")), PayloadHash::of(b""));
-            let text = match self.signer.sign(request, &PayloadClaim::Hash(payload), Bytes::new()) {
-                Ok(request) => self.text_of(request, ALIVE_DEADLINE).await,
-                Err(_) => None,
-            };
-            (endpoint.clone(), text)
-        });
-        futures::future::join_all(requests).await
-    }
-
-    /// A signed GET of `path`, decoded from JSON.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        self.call(Method::GET, path, Bytes::new(), CALL_DEADLINE).await
-    }
-
-    /// Like `get`, but with the given deadline. Use it if the server waits for other nodes before it responds.
-    pub async fn get_within<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<T> {
-        self.call(Method::GET, path, Bytes::new(), deadline).await
-    }
-
-    /// Signs with other keys from now on.
-    pub fn use_keys(&mut self, access_key: String, secret_key: String) {
-        self.signer = admin_signer(access_key, secret_key);
-    }
-
-    /// Like `post`, for a response that contains secrets. The server seals (encrypts) the response under the secret key
-    /// that signs the request. `context` must be the context string that the server used for sealing.
-    pub async fn post_sealed<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &impl serde::Serialize,
-        context: &str,
-        deadline: Duration,
-    ) -> Result<T> {
-        let SealedReport { sealed } = self.post(path, body, deadline).await?;
-        let sealed = hex::decode(sealed).context("read a sealed response")?;
-        let opened = self.signer.credentials().secret_key.sealer().open(Purpose::Response, context, &sealed);
-        Ok(serde_json::from_slice(&opened.context("open a sealed response")?)?)
-    }
-
-    /// A signed POST of a JSON body.
-    pub async fn post<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &impl serde::Serialize,
-        deadline: Duration,
-    ) -> Result<T> {
-        self.call(Method::POST, path, serde_json::to_vec(body)?.into(), deadline).await
-    }
-
-    /// A signed PUT of a JSON body.
-    pub async fn put<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &impl serde::Serialize,
-        deadline: Duration,
-    ) -> Result<T> {
-        self.call(Method::PUT, path, serde_json::to_vec(body)?.into(), deadline).await
-    }
-
-    /// A signed call with a JSON body or an empty one.
-    pub async fn send<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&impl serde::Serialize>,
-    ) -> Result<T> {
-        let body = body.map_or_else(|| Ok(Bytes::new()), |body| serde_json::to_vec(body).map(Bytes::from))?;
-        self.call(method, path, body, CALL_DEADLINE).await
-    }
-
-    /// Sends a signed request to the S3 gateway through the REST port. `path` begins with the bucket.
-    /// Returns the status and the body.
-    #[boxed]
-    pub async fn s3(
-        &self,
-        method: Method,
-        path: &str,
-        headers: &[(&str, &str)],
-        body: Bytes,
-    ) -> Result<(StatusCode, String)> {
-        let endpoint = self.endpoint().await?;
-        let mut request = Request::builder().method(method).uri(format!("{endpoint}{path}"));
-        // Set the length explicitly, because hyper would omit it for an empty body.
-        request = request.header("content-length", body.len());
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let signer = Signer::for_s3(self.signer.credentials().clone(), Arc::new(SystemClock::new()));
-        let mut request = signer.sign(request, &PayloadClaim::Hash(PayloadHash::of(&body)), body)?;
-        *request.uri_mut() = format!("{endpoint}/ui/s3{path}").parse()?;
-        let response = call(&self.http, request, CALL_DEADLINE, endpoint, "cluster").await?;
-        Ok((response.status(), String::from_utf8_lossy(response.body()).into_owned()))
-    }
-
-    async fn call<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-        deadline: Duration,
-    ) -> Result<T> {
-        let (uri, body) = self.exchange(method, path, body, deadline).await?;
-        serde_json::from_slice(&body).with_context(|| format!("read the response of {uri}"))
-    }
-
-    /// Returns the address that was called, and the body of a successful response.
-    #[boxed]
-    async fn exchange(&self, method: Method, path: &str, body: Bytes, deadline: Duration) -> Result<(String, Bytes)> {
-        let endpoint = self.endpoint().await?;
-        let uri = format!("{endpoint}{path}");
-        let request = Request::builder().method(method).uri(&uri).header("content-type", "application/json");
-        let request = self.signer.sign(request, &PayloadClaim::Hash(PayloadHash::of(&body)), body);
-        let request = request.map_err(|error| match error {
-            InvalidRequest::Http(error) => invalid_endpoint(endpoint, &error).into(),
-            other => anyhow::Error::from(other),
-        })?;
-        let response = call(&self.http, request, deadline, endpoint, "cluster").await?;
-        let (status, body) = (response.status(), response.into_body());
-        match status {
-            StatusCode::OK => Ok((uri, body)),
-            StatusCode::BAD_REQUEST => bail!(UsageError(error_text(status, &body))),
-            _ => bail!("{}", error_text(status, &body)),
-        }
-    }
+    let signer = Signer::for_s3(api.signer().credentials().clone(), Arc::new(SystemClock::new()));
+    let mut request = signer.sign(request, &PayloadClaim::Hash(PayloadHash::of(&body)), body)?;
+    *request.uri_mut() = format!("{endpoint}/ui/s3{path}").parse()?;
+    let response = call(api.http(), request, CALL_DEADLINE, endpoint, "cluster").await?;
+    Ok((response.status(), String::from_utf8_lossy(response.body()).into_owned()))
 }
 
 /// Requests `/readyz` from an endpoint. Returns the status, and the reason if the node is not ready. The request needs
@@ -352,12 +196,6 @@ pub fn read_ca(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
-fn error_text(status: StatusCode, body: &[u8]) -> String {
-    serde_json::from_slice::<ErrorBody>(body)
-        .map(|body| body.error)
-        .unwrap_or_else(|_| format!("the endpoint responded {status}; is it the REST port of a node?"))
-}
-
 /// Whether an endpoint is one of the cluster's nodes.
 fn names(ready: &ReadyFile, endpoint: &str) -> bool {
     let mut nodes = ready.datacenters.iter().flat_map(|datacenter| &datacenter.nodes);
@@ -397,27 +235,6 @@ fn first_ready_path(named: Option<&Path>, defaults: [PathBuf; 2]) -> Result<Path
     found.ok_or_else(|| UsageError(advice.to_owned()).into())
 }
 
-/// Returns the earliest endpoint of the list that responds within `ALIVE_DEADLINE`. If all are slower, as they are on a
-/// busy machine or behind a long link, returns the one that responds first within `CALL_DEADLINE`.
-async fn first_alive<'a, Check: Future<Output = bool>>(
-    endpoints: &'a [String],
-    is_alive: impl Fn(&'a str) -> Check,
-) -> Option<&'a str> {
-    let is_alive = &is_alive;
-    let check = |endpoint: &'a str, deadline| async move {
-        let response = tokio::time::timeout(deadline, is_alive(endpoint)).await;
-        response.is_ok_and(|is_alive| is_alive).then_some(endpoint).ok_or(())
-    };
-    let mut quick: FuturesOrdered<_> = endpoints.iter().map(|endpoint| check(endpoint, ALIVE_DEADLINE)).collect();
-    while let Some(response) = quick.next().await {
-        if let Ok(endpoint) = response {
-            return Some(endpoint);
-        }
-    }
-    let slow = endpoints.iter().map(|endpoint| Box::pin(check(endpoint, CALL_DEADLINE)));
-    select_ok(slow).await.ok().map(|(endpoint, _)| endpoint)
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -437,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn connect_to_first_uses_only_the_nodes_of_the_first_datacenter() {
+    fn the_client_of_the_first_datacenter_uses_only_its_nodes() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ready.json");
         let datacenter = |name: &str, ports: [u16; 2]| {
@@ -450,27 +267,8 @@ mod tests {
         std::fs::write(&path, ready.to_string()).unwrap();
         let line = ["meridian", "--ready-file", path.to_str().unwrap(), "status"];
         let connection = Cli::parse_from(line).connection;
-        assert_eq!(AdminClient::connect(&connection).unwrap().endpoints.len(), 4);
-        let first = AdminClient::connect_to_first(&connection).unwrap().endpoints;
-        assert_eq!(first, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_node_is_used_if_no_other_responds_sooner() {
-        let chosen = async |seconds: [&str; 3]| {
-            let endpoints = seconds.map(str::to_owned);
-            let is_alive = |endpoint: &str| {
-                let response = tokio::time::sleep(Duration::from_secs(endpoint.parse().unwrap()));
-                async {
-                    response.await;
-                    true
-                }
-            };
-            first_alive(&endpoints, is_alive).await.map(str::to_owned)
-        };
-        assert_eq!(chosen(["1", "0", "0"]).await.as_deref(), Some("1"));
-        assert_eq!(chosen(["9", "1", "0"]).await.as_deref(), Some("1"));
-        assert_eq!(chosen(["60", "9", "5"]).await.as_deref(), Some("5"));
-        assert_eq!(chosen(["60", "60", "60"]).await, None);
+        assert_eq!(connection.client().unwrap().api().endpoints().len(), 4);
+        let first = connection.client_of_first().unwrap();
+        assert_eq!(first.api().endpoints(), ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
     }
 }

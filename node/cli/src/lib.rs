@@ -21,6 +21,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 use futures::future::LocalBoxFuture;
+use meridian_admin_api::AdminError;
 use meridian_server::{UsageError, config, identity, private_files};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::layer::SubscriberExt;
@@ -82,7 +83,11 @@ fn with_all_descriptors() {
 fn report(error: anyhow::Error) -> ExitCode {
     output::remark(format!("error: {}", output::in_words(&error)));
     let bad_input = error.chain().any(|cause| {
-        cause.is::<config::ConfigError>() || cause.is::<identity::IdentityError>() || cause.is::<UsageError>()
+        let is_refused = cause.downcast_ref().is_some_and(AdminError::is_bad_request);
+        is_refused
+            || cause.is::<config::ConfigError>()
+            || cause.is::<identity::IdentityError>()
+            || cause.is::<UsageError>()
     });
     ExitCode::from(if bad_input { 2 } else { 1 })
 }

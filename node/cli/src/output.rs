@@ -6,9 +6,12 @@
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
+use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+
+use crate::arguments::ConnectionArgs;
 
 /// What a command has printed.
 #[derive(Debug, Default)]
@@ -46,6 +49,16 @@ pub fn say(text: impl Display) -> Result<bool> {
 /// As `say`.
 pub fn say_json(value: &impl Serialize) -> Result<bool> {
     say(serde_json::to_string_pretty(value)?)
+}
+
+/// Prints `value` as JSON if `--json` was given. Otherwise prints the result of `text`.
+pub fn show<T: Display>(
+    connection: &ConnectionArgs,
+    value: &impl Serialize,
+    text: impl FnOnce() -> T,
+) -> Result<ExitCode> {
+    if connection.json { say_json(value) } else { say(text()) }?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Writes a remark to standard error. Write errors, such as a closed pipe, are ignored.

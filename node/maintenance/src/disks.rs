@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// How long a command may take. A disk that returns opens all of its volumes.
-pub const DISK_COMMAND_DEADLINE: Duration = Duration::from_secs(120);
+const DISK_COMMAND_DEADLINE: Duration = Duration::from_secs(120);
 /// The maximum length of the type of a disk and of the name of its device, in bytes.
 const TAG_LENGTH_MAX: usize = 32;
 

@@ -24,7 +24,7 @@ mod scrub;
 mod unused_needles;
 
 pub use comparison::{CompareConfig, ComparisonService, Comparisons};
-pub use disks::{DISK_COMMAND_DEADLINE, DiskRefusal, Disks, check_disk_tag, is_disk_full};
+pub use disks::{DiskRefusal, Disks, check_disk_tag, is_disk_full};
 pub use driver::{Maintenance, MaintenanceConfig};
 pub use health::{CheckKind, HealthLog};
 pub use layouts::{Conversions, tier_estimate};

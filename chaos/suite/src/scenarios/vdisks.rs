@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use meridian_admin_api::{AttachVdisk, NewVdisk, VdiskState};
+use meridian_admin_api::{AdminApi, AttachVdisk, MoveVdisk, NewVdisk, VdiskState};
 use meridian_env::Random;
 use meridian_simulator::Link;
 use meridian_vdisk::{BucketStore, Host, Nodes, Store};
@@ -102,7 +102,7 @@ async fn vdisk_outlives_a_cluster_key(scene: Scene<'_>) -> Result<()> {
     scene.restart("dc-a,dc-b").await?;
     scene.settle().await?;
     disk.read(scene.0, &first, None).await?;
-    first.admin.move_to(&disk.id, "dc-b").await?;
+    first.admin.move_vdisk(&disk.id, &MoveVdisk { datacenter: "dc-b".to_owned() }).await?;
     scene.settle().await?;
     use_disk(scene, &disk, &host(scene, "dc-b"), &mut random).await
 }
@@ -283,7 +283,7 @@ async fn vdisk_leaves_a_removed_datacenter(scene: Scene<'_>) -> Result<()> {
     ensure!(refusal.as_ref().is_err_and(|text| text.contains(&name)), "{refusal:?}");
     let bulk = scene.impair("dc-a", "dc-b", BULK_CUT)?;
     use_disk(scene, &disk, &near, &mut random).await?;
-    near.admin.move_to(&disk.id, "dc-b").await?;
+    near.admin.move_vdisk(&disk.id, &MoveVdisk { datacenter: "dc-b".to_owned() }).await?;
     let arrives = async |state: VdiskState| {
         let shown = async || far.admin.show(&disk.id).await;
         scene

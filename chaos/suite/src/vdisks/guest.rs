@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
-use meridian_admin_api::{AttachVdisk, BLOCK_SIZE};
+use meridian_admin_api::{AdminApi, AttachVdisk, BLOCK_SIZE, ResizeVdisk};
 use meridian_env::Random;
 use meridian_vdisk::{Attached, BucketStore, Disk, DiskConfig, DiskError, Host, Store};
 use tokio::time::{sleep, timeout};
@@ -139,7 +139,8 @@ impl<'g> Guest<'g> {
 
     /// Adds a block, waits until the host has noticed that, and writes to it.
     pub async fn grow(&self, host: &Host) -> Result<()> {
-        let size = host.admin.resize(&self.tested.id, self.disk.size() + BLOCK_SIZE).await?.size;
+        let size =
+            host.admin.resize_vdisk(&self.tested.id, &ResizeVdisk { size: self.disk.size() + BLOCK_SIZE }).await?.size;
         while self.disk.size() < size {
             sleep(Duration::from_millis(200)).await;
         }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::LocalBoxFuture;
-use meridian_admin_api::{DetachVdisk, NewVdisk};
+use meridian_admin_api::{AdminApi, AdminError, DetachVdisk, MoveVdisk, NewVdisk};
 use meridian_env::Random;
-use meridian_vdisk::{AdminError, DiskError, Host, HostError};
+use meridian_vdisk::{DiskError, Host, HostError};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -63,7 +63,7 @@ impl Vdisks {
     async fn delete(&self, host: &Host, id: &str) -> Result<(), AdminError> {
         self.doomed.borrow_mut().insert(id.to_owned());
         // Only an attached disk needs this, and only if its datacenter exists.
-        let _ = host.admin.detach(id, &DetachVdisk::default()).await;
+        let _ = host.admin.detach_vdisk(id, &DetachVdisk::default()).await;
         host.admin.delete(id).await
     }
 
@@ -123,7 +123,7 @@ impl Vdisks {
         if let Some(name) = snapshot.filter(|_| random.chance(600)) {
             disk.restore(cluster, &host, name).await?;
         } else if is_far && random.chance(600) {
-            host.admin.move_to(&disk.id, &node.datacenter.name).await?;
+            host.admin.move_vdisk(&disk.id, &MoveVdisk { datacenter: node.datacenter.name.clone() }).await?;
             disk.count(cluster, "moved");
         }
         Ok(())
@@ -135,13 +135,14 @@ impl Vdisks {
         let host = host_at(cluster, leaving);
         loop {
             sleep(EVACUATION_INTERVAL).await;
-            let listed = host.admin.list().await.unwrap_or_default();
+            let listed = host.admin.list_vdisks().await.unwrap_or_default();
             for disk in listed.iter().filter(|disk| disk.datacenter == leaving.datacenter.name) {
                 let entry = self.live().into_iter().find(|entry| entry.disk.id == disk.id);
                 let Ok(_in_use) = entry.as_ref().map(|entry| entry.in_use.try_lock()).transpose() else { continue };
-                let mut outcome = host.admin.detach(&disk.id, &DetachVdisk::default()).await.map(drop);
+                let mut outcome = host.admin.detach_vdisk(&disk.id, &DetachVdisk::default()).await.map(drop);
                 if outcome.is_ok() {
-                    outcome = host.admin.move_to(&disk.id, heir).await.map(drop);
+                    outcome =
+                        host.admin.move_vdisk(&disk.id, &MoveVdisk { datacenter: heir.to_owned() }).await.map(drop);
                 }
                 // A client may have finished the creation of the disk meanwhile, and use it now.
                 let is_free = entry.is_some() || self.live().iter().all(|entry| entry.disk.id != disk.id);
@@ -176,11 +177,11 @@ impl Vdisks {
     pub async fn release(&self, cluster: &Cluster) -> Result<()> {
         let near = host_at(cluster, &cluster.nodes()[0]);
         let delete_all = async || {
-            for disk in near.admin.list().await? {
+            for disk in near.admin.list_vdisks().await? {
                 self.delete(host_in(cluster, &disk.datacenter).as_ref().unwrap_or(&near), &disk.id).await?;
             }
-            for snapshot in near.admin.all_snapshots().await? {
-                near.admin.delete_snapshot(&snapshot.disk, &snapshot.name).await?;
+            for snapshot in near.admin.list_all_vdisk_snapshots().await? {
+                near.admin.delete_vdisk_snapshot(&snapshot.disk, &snapshot.name).await?;
             }
             Ok::<(), AdminError>(())
         };

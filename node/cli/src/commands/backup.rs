@@ -5,30 +5,25 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use http::Method;
 use indicatif::ProgressBar;
 use meridian_admin_api::{
-    BackupDestinations, BackupKeyPage, BackupRequest, BackupRestoreRequest, BackupStatus, BucketInfo, BucketRequest,
+    AdminApi, BackupKeysQuery, BackupQuery, BackupRequest, BackupRestoreRequest, BackupStatus, BucketRequest,
     ReplicationStatus, RestoredPage,
 };
+use meridian_admin_client::AdminClient;
 use meridian_types::short_bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::{BackupCommand, ConnectionArgs};
-use crate::client::AdminClient;
-use crate::commands::inspect::encode;
 use crate::commands::screen::backups;
-use crate::commands::user::show;
-use crate::output::{remark, table};
+use crate::output::{remark, show, table};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A step of a restore copies whole objects, of any size.
-const RESTORE_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub async fn backup(connection: &ConnectionArgs, command: BackupCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let follow = |bucket: &str| format!("`meridian backup wait {bucket}` shows the progress.");
-    let (method, rest, body, advice, bucket) = match command {
+    let (now, advice, bucket) = match command {
         BackupCommand::List { bucket } => {
             let found = status(&client, bucket.as_deref()).await?.backups;
             show(connection, &found, || if found.is_empty() { "There is no backup.".into() } else { backups(&found) })?;
@@ -40,35 +35,31 @@ pub async fn backup(connection: &ConnectionArgs, command: BackupCommand) -> Resu
             return restore(connection, &client, &bucket, BackupRestoreRequest { from, of, after: None }).await;
         }
         BackupCommand::Acknowledge { bucket } => {
-            (Method::POST, "/seen".to_owned(), None, "The list of missed keys is cleared.".to_owned(), bucket)
+            (client.acknowledge_misses(&bucket), "The list of missed keys is cleared.".to_owned(), bucket)
         }
         BackupCommand::Add { bucket, to, prefix, deletes, overwrite } => {
             let request = BackupRequest { to, prefix: prefix.unwrap_or_default(), deletes, overwrites: overwrite };
-            (Method::POST, String::new(), Some(request), follow(&bucket), bucket)
+            (client.add_backup(&bucket, &request), follow(&bucket), bucket)
         }
-        BackupCommand::Verify { bucket } => (Method::POST, "/verify".to_owned(), None, follow(&bucket), bucket),
+        BackupCommand::Verify { bucket } => (client.verify_backups(&bucket), follow(&bucket), bucket),
         BackupCommand::Allow { bucket, to } => {
             let advice = "`meridian backup remove` withdraws the permission.".to_owned();
-            (Method::POST, format!("/allow?to={}", encode(&to)), None, advice, bucket)
+            (client.allow_backup(&bucket, &BackupQuery { to }), advice, bucket)
         }
         BackupCommand::Remove { bucket, to } => {
             let advice = format!("The backup to {to} has ended. The remote keeps its objects.");
-            (Method::DELETE, format!("?to={}", encode(&to)), None, advice, bucket)
+            (client.remove_backup(&bucket, &BackupQuery { to }), advice, bucket)
         }
     };
-    let now: BackupDestinations = client.send(method, &(path(&bucket) + &rest), body.as_ref()).await?;
+    let now = now.await?;
     let running = now.backups.iter().map(|to| format!("{bucket} is backed up to {to}.\n"));
     let allowed = now.allowed.iter().map(|to| format!("The owner of {bucket} may replicate to arn:aws:s3:::{to}\n"));
     show(connection, &now, || running.chain(allowed).chain([advice]).collect::<String>())
 }
 
-fn path(bucket: &str) -> String {
-    format!("/admin/v1/buckets/{}/backups", encode(bucket))
-}
-
 /// The status, with only the backups of `bucket` if one is given.
 async fn status(client: &AdminClient, bucket: Option<&str>) -> Result<ReplicationStatus> {
-    let mut status: ReplicationStatus = client.get("/admin/v1/replication/status").await?;
+    let mut status = client.replication_status().await?;
     if let Some(bucket) = bucket {
         status.backups.retain(|it| it.bucket == bucket);
         ensure!(!status.backups.is_empty(), "{bucket} has no backup: add one with `meridian backup add`");
@@ -103,13 +94,15 @@ async fn keys(connection: &ConnectionArgs, asked: &AdminClient, bucket: &str) ->
     let (status, mut keys) = (status(asked, Some(bucket)).await?, Vec::new());
     for runner in status.backups.iter().map(|it| &it.datacenter).collect::<BTreeSet<_>>() {
         let advice = || format!("{runner} runs the backup, and has the list: send this command to one of its nodes");
-        let other = (*runner != status.asked).then(|| AdminClient::connect_to(connection, runner));
-        let (other, mut query) = (other.transpose().with_context(advice)?, Some(String::new()));
-        while let Some(rest) = query {
-            let path = format!("{}/keys{rest}", path(bucket));
-            let page: BackupKeyPage = other.as_ref().unwrap_or(asked).get(&path).await.with_context(advice)?;
+        let other = (*runner != status.asked).then(|| connection.client_in(runner));
+        let (other, mut query) = (other.transpose().with_context(advice)?, BackupKeysQuery::default());
+        loop {
+            let page = other.as_ref().unwrap_or(asked).backup_keys(bucket, &query).await.with_context(advice)?;
             keys.extend(page.keys);
-            query = page.next.map(|next| format!("?after={}", encode(&next)));
+            query.after = page.next;
+            if query.after.is_none() {
+                break;
+            }
         }
     }
     show(connection, &keys, || {
@@ -127,17 +120,17 @@ async fn restore(
     bucket: &str,
     mut request: BackupRestoreRequest,
 ) -> Result<ExitCode> {
-    let known: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
+    let known = client.list_buckets().await?;
     let is_new = known.iter().all(|it| it.name != bucket);
     if is_new {
         let new = BucketRequest { name: bucket.to_owned(), ..BucketRequest::default() };
-        client.send::<BucketInfo>(Method::POST, "/admin/v1/buckets", Some(&new)).await?;
+        client.create_bucket(&new).await?;
     }
     let (mut all, spinner) = (RestoredPage::default(), ProgressBar::new_spinner());
     let done = |all: &RestoredPage| format!("Restored {} objects ({})", all.restored, short_bytes(all.restored_bytes));
     loop {
-        let page = client.post(&format!("{}/restore", path(bucket)), &request, RESTORE_DEADLINE).await;
-        let mut page: RestoredPage = page.with_context(|| format!("{}; repeat the command to go on", done(&all)))?;
+        let page = client.restore_backup(bucket, &request).await;
+        let mut page = page.with_context(|| format!("{}; repeat the command to go on", done(&all)))?;
         request.after = page.next.take();
         all.add(page);
         spinner.set_message(done(&all));
@@ -151,8 +144,7 @@ async fn restore(
     if is_new && is_found {
         remark(format!("{bucket} is new: it belongs to the administrator, and has no encryption or other settings"));
     } else if is_new {
-        let path = format!("/admin/v1/buckets/{bucket}");
-        client.send::<serde_json::Value>(Method::DELETE, &path, None::<&()>).await?;
+        client.delete_bucket(bucket).await?;
     }
     ensure!(
         is_found,

@@ -8,24 +8,22 @@ mod restore;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use http::Method;
 use meridian_admin_api::{
-    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
-    DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo, TakenOver, WritesAtRisk,
+    AdminApi, BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest,
+    BucketRequest, DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo, WindowRequest, WritesAtRisk,
 };
+use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
 
 use self::events::events;
-use super::inspect::{encode, time_of};
-use super::user::show;
+use super::inspect::time_of;
 use crate::arguments::{BucketCommand, ConnectionArgs, Limit};
-use crate::client::AdminClient;
 use crate::commands::snapshots;
 use crate::commands::usage::{self, HEADER};
-use crate::output::{Table, table};
+use crate::output::{Table, show, table};
 
 pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let one: BucketInfo = match command {
         BucketCommand::Events { command } => return events(connection, command).await,
         BucketCommand::Fork { bucket, new: name, at, allow_incomplete } => {
@@ -33,7 +31,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         }
         BucketCommand::Limits { name, limits } => return limits::limits(connection, &client, &name, limits).await,
         BucketCommand::List => {
-            let mut buckets: Vec<BucketInfo> = client.get("/admin/v1/buckets").await?;
+            let mut buckets = client.list_buckets().await?;
             buckets.retain(|it| !it.name.parse::<meridian_types::BucketName>().is_ok_and(|name| name.is_of_vdisk()));
             return show(connection, &buckets, || rows_of(&buckets));
         }
@@ -41,14 +39,13 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             let drive = remote.is_some().then_some(DriveSettings { cache_size_bytes: cache_size, opaque_etags });
             let replication = replication.map(|code| code.to_string());
             let request = BucketRequest { name, owner, replication, class, home, remote, drive };
-            client.send(Method::POST, "/admin/v1/buckets", Some(&request)).await?
+            client.create_bucket(&request).await?
         }
         BucketCommand::Show { name } => return show_one(connection, &client, &name).await,
         BucketCommand::Restore(arguments) => return restore::restore(connection, &client, arguments).await,
         BucketCommand::Diff(arguments) => return restore::diff(connection, &client, &arguments, None).await,
         BucketCommand::Delete { name } => {
-            let path = format!("/admin/v1/buckets/{}", encode(&name));
-            let done: Done = client.send(Method::DELETE, &path, None::<&()>).await?;
+            let done = client.delete_bucket(&name).await?;
             return show(connection, &done, || format!("Deleted bucket {name}."));
         }
         BucketCommand::Set { name, home: Some(home), force: true, .. } => {
@@ -70,42 +67,38 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             when_unreachable,
             history,
         } => {
-            let path = format!("/admin/v1/buckets/{}", encode(&name));
             let mut changed: Option<BucketInfo> = None;
             if cache_size.is_some() || opaque_etags.is_some() {
                 let request = DriveSettings { cache_size_bytes: cache_size, opaque_etags };
-                changed = Some(client.send(Method::PUT, &format!("{path}/drive"), Some(&request)).await?);
+                changed = Some(client.set_bucket_drive(&name, &request).await?);
             }
             if let Some(owner) = owner {
-                let request = BucketOwnerRequest { owner };
-                changed = Some(client.send(Method::PUT, &format!("{path}/owner"), Some(&request)).await?);
+                changed = Some(client.set_bucket_owner(&name, &BucketOwnerRequest { owner }).await?);
             }
             if replication.is_some() || default_replication {
                 let request = BucketChangeRequest { replication: replication.map(|code| code.to_string()) };
-                changed = Some(client.send(Method::PUT, &path, Some(&request)).await?);
+                changed = Some(client.change_bucket(&name, &request).await?);
             }
             if let Some(class) = class {
-                let request = BucketClassRequest { class };
-                changed = Some(client.send(Method::PUT, &format!("{path}/class"), Some(&request)).await?);
+                changed = Some(client.set_bucket_class(&name, &BucketClassRequest { class }).await?);
             }
             if let Some(home) = home {
-                let request = BucketHomeRequest { home };
-                changed = Some(client.send(Method::PUT, &format!("{path}/home"), Some(&request)).await?);
+                changed = Some(client.move_bucket_home(&name, &BucketHomeRequest { home }).await?);
             }
             if quota.is_some() || quota_objects.is_some() {
                 let known = match &changed {
                     Some(bucket) => bucket.quota,
-                    None => client.get::<BucketInfo>(&path).await?.quota,
+                    None => client.show_bucket(&name).await?.quota,
                 };
-                changed = Some(usage::set_quota(&client, &path, known, quota, quota_objects).await?);
+                changed = Some(client.set_bucket_quota(&name, &usage::changed(known, quota, quota_objects)).await?);
             }
             if let Some(Limit(max_loss_ms)) = max_loss {
                 let request = LossBudgetInfo { max_loss_ms, when_unreachable };
-                changed = Some(client.send(Method::PUT, &format!("{path}/max-loss"), Some(&request)).await?);
+                changed = Some(client.set_bucket_loss_budget(&name, &request).await?);
             }
             // A window can't be taken back, so it is set only after all else has succeeded.
             if let Some(Limit(window_ms)) = history {
-                let history = snapshots::set_window(&client, &name, window_ms).await?;
+                let history = client.set_bucket_history(&name, &WindowRequest { window_ms }).await?;
                 let mut json = serde_json::to_value(&changed)?;
                 json["history"] = serde_json::to_value(&history)?;
                 let rows = changed.map(|bucket| format!("{}\n\n", rows_of(&[bucket]))).unwrap_or_default();
@@ -128,17 +121,16 @@ fn drive_table(drive: &DriveInfo) -> Table {
 }
 
 async fn show_one(connection: &ConnectionArgs, client: &AdminClient, name: &str) -> Result<ExitCode> {
-    let path = format!("/admin/v1/buckets/{}", encode(name));
-    let bucket: BucketInfo = client.get(&path).await?;
-    let duplicates = client.get::<Duplicates>(&format!("{path}/duplicates")).await;
+    let bucket = client.show_bucket(name).await?;
+    let duplicates = client.count_duplicates(name).await;
     let mut json = serde_json::to_value(&bucket)?;
     json["duplicates"] = serde_json::to_value(duplicates.as_ref().ok())?;
-    let history = snapshots::history_of(client, name).await;
+    let history = client.show_bucket_history(name).await;
     json["history"] = serde_json::to_value(history.as_ref().ok())?;
     let history = history.as_ref().map_or_else(|error| format!("History: unknown ({error})."), snapshots::summary);
     let duplicates = match duplicates {
         Ok(Duplicates { objects, bytes, is_complete }) => {
-            format!("{}{} in {objects} objects", if is_complete { "" } else { "at least " }, super::short_bytes(bytes))
+            format!("{}{} in {objects} objects", if is_complete { "" } else { "at least " }, short_bytes(bytes))
         }
         Err(error) => format!("unknown ({error})"),
     };
@@ -147,13 +139,10 @@ async fn show_one(connection: &ConnectionArgs, client: &AdminClient, name: &str)
     show(connection, &json, || format!("{}{drive}{origin}\n\n{history}\nDuplicates: {duplicates}.", rows_of(&[bucket])))
 }
 
-/// A takeover waits for the old home, and then twice for each other datacenter.
-const TAKEOVER_DEADLINE: std::time::Duration = std::time::Duration::from_secs(60);
-
 async fn take_over(connection: &ConnectionArgs, name: &str, home: String) -> Result<ExitCode> {
-    let client = AdminClient::connect_to(connection, &home).with_context(|| format!("find datacenter {home}"))?;
-    let (path, request) = (format!("/admin/v1/buckets/{}/takeover", encode(name)), BucketHomeRequest { home });
-    let done: TakenOver = client.post(&path, &request, TAKEOVER_DEADLINE).await?;
+    let client = connection.client_in(&home).with_context(|| format!("find datacenter {home}"))?;
+    let request = BucketHomeRequest { home };
+    let done = client.take_over_bucket(name, &request).await?;
     let after = |ms| if ms == 0 { "an unknown time".to_owned() } else { time_of(ms) };
     show(connection, &done, || match &done.at_risk {
         None => format!("{} is the home of {name}. This command has left no datacenter out.", request.home),

@@ -3,40 +3,33 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use http::Method;
-use meridian_admin_api::{ClassInfo, ClassRequest};
+use meridian_admin_api::{AdminApi, ClassInfo, ClassRequest};
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
 
-use super::user::show;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::classes::{ClassArgs, ClassCommand};
-use crate::client::AdminClient;
-use crate::output::{Table, remark, table};
-
-const PATH: &str = "/admin/v1/classes";
+use crate::output::{Table, remark, show, table};
 
 pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let send =
-        async |method, ClassArgs { name, replication, datacenters, disk_type, compression, layouts, dry_run }| {
-            let replication = replication.map(|code| code.to_string());
+    let client = connection.client()?;
+    let request = |ClassArgs { name, replication, datacenters, disk_type, compression, layouts, dry_run }| {
+        let replication = replication.map(|code| code.to_string());
 
-            let request = ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run };
-            if dry_run {
-                remark("This is a dry run: nothing is changed.");
-            }
-            client.send(method, PATH, Some(&request)).await
-        };
+        if dry_run {
+            remark("This is a dry run: nothing is changed.");
+        }
+        ClassRequest { name, replication, datacenters, disk_type, compression, layouts, dry_run }
+    };
     let class: ClassInfo = match command {
-        ClassCommand::Create(class) => send(Method::POST, class).await?,
-        ClassCommand::Set(class) => send(Method::PUT, class).await?,
+        ClassCommand::Create(class) => client.create_class(&request(class)).await?,
+        ClassCommand::Set(class) => client.change_class(&request(class)).await?,
         ClassCommand::List => {
-            let classes: Vec<ClassInfo> = client.get(PATH).await?;
+            let classes = client.list_classes().await?;
             return show(connection, &classes, || rows_of(&classes));
         }
         ClassCommand::Show { name } => {
-            let found = client.get::<Vec<ClassInfo>>(PATH).await?.into_iter().find(|class| class.name == name);
+            let found = client.list_classes().await?.into_iter().find(|class| class.name == name);
             found.ok_or_else(|| UsageError(format!("there is no storage class {name}; see `meridian class list`")))?
         }
     };

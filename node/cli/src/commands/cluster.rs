@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use meridian_admin_api::{Check, NodeSummary, Readiness, Status, Vdisk, VerificationListing};
+use meridian_admin_api::{AdminApi, Check, NodeSummary, Readiness, Status, Vdisk, VerificationListing, calls, decoded};
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
@@ -14,7 +14,7 @@ use meridian_types::short_bytes;
 
 use super::leaving_datacenters::lost_writes::time;
 use crate::arguments::{ConnectionArgs, InitArgs};
-use crate::client::{AdminClient, find_ready, get_ready, read_ca};
+use crate::client::{find_ready, get_ready, read_ca};
 use crate::commands::{health, layouts, snapshots, verify};
 use crate::output::{say, say_json, table};
 
@@ -95,7 +95,7 @@ pub async fn ready(connection: &ConnectionArgs) -> Result<ExitCode> {
 /// Prints the health checks of the cluster, and the nodes of the datacenter.
 pub async fn status(connection: &ConnectionArgs, details: bool) -> Result<ExitCode> {
     // `--json` also shows the fields that a newer node has added.
-    let response: serde_json::Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
+    let response: serde_json::Value = decoded(connection.client()?.send(calls::status().request(&[]))).await?;
     let status = Status::deserialize(&response).context("read the status of the node")?;
     let is_well = status.readiness.ready && status.checks.iter().all(Check::is_muted);
     let code = if is_well { ExitCode::SUCCESS } else { ExitCode::from(1) };

@@ -8,20 +8,18 @@ use std::time::Duration;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_admin_api::{
-    BACKLOG_PAGE_MAX, BacklogPage, CompareRequest, ComparisonListing, ComparisonRun, DifferenceListing, NodeComparison,
-    NodeVerification, UNREADABLE_LISTED_MAX, UnreadableObject, VerificationListing, VerifyRequest,
+    AdminApi, BACKLOG_PAGE_MAX, BacklogPage, BacklogParameters, CompareRequest, ComparisonListing, ComparisonRun,
+    DifferenceListing, NodeComparison, NodeVerification, UNREADABLE_LISTED_MAX, UnreadableObject, VerificationListing,
+    VerifyRequest,
 };
 use meridian_types::{short_bytes, short_count};
 use serde::Serialize;
 
-use super::inspect::{encode, time_of};
+use super::inspect::time_of;
 use super::verify::say_damage;
 use crate::arguments::{BacklogArgs, CompareArgs, ConnectionArgs};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json, table};
 
-const COMPARISON: &str = "/admin/v1/replication/comparison";
-const VERIFICATION: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -40,17 +38,17 @@ struct Verified {
 /// Shows the results of earlier comparisons. With `--now`, compares everything and waits for the result. The exit code
 /// is 1 if something differs, could not be compared, or can't be read.
 pub async fn replication_verify(connection: &ConnectionArgs, args: &CompareArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect_to_first(connection)?;
+    let client = connection.client_of_first()?;
     let (mut comparison, mut verification): (ComparisonListing, _) = match args.now {
-        false => (client.get(COMPARISON).await?, None),
+        false => (client.comparison().await?, None),
         true => {
             let request = CompareRequest { datacenter: args.datacenter.clone() };
-            (client.post(COMPARISON, &request, CALL_DEADLINE).await?, None)
+            (client.compare_datacenters(&request).await?, None)
         }
     };
     if args.bytes {
         let request = VerifyRequest { volume: None };
-        verification = Some(client.post::<VerificationListing>(VERIFICATION, &request, CALL_DEADLINE).await?);
+        verification = Some(client.verify_volumes(&request).await?);
     }
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{pos} of {len} partitions and mirrors compared {wide_bar}")?);
@@ -58,9 +56,9 @@ pub async fn replication_verify(connection: &ConnectionArgs, args: &CompareArgs)
         bar.set_length(runs(&comparison).map(|run| run.total).sum());
         bar.set_position(runs(&comparison).map(|run| run.done).sum());
         tokio::time::sleep(POLL_INTERVAL).await;
-        comparison = client.get(COMPARISON).await?;
+        comparison = client.comparison().await?;
         if verification.is_some() {
-            verification = Some(client.get(VERIFICATION).await?);
+            verification = Some(client.verification().await?);
         }
     }
     bar.finish_and_clear();
@@ -201,13 +199,12 @@ fn say_repaired(listing: &VerificationListing) -> Result<()> {
 /// Lists the writes that a datacenter has not received, up to the limit. If there are more writes, prints a note on
 /// standard error. The exit code is 0 even if writes are missing, and 1 if some partitions could not be read.
 pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let mut all = BacklogPage { to: args.to.clone(), next: args.after.clone(), ..BacklogPage::default() };
     loop {
         let limit = (args.limit - all.writes.len()).min(BACKLOG_PAGE_MAX);
-        let after = all.next.as_ref().map_or_else(String::new, |after| format!("&after={}", encode(after)));
-        let path = format!("/admin/v1/replication/backlog?to={}&limit={limit}{after}", encode(&args.to));
-        let page: BacklogPage = client.get_within(&path, 2 * CALL_DEADLINE).await?;
+        let query = BacklogParameters { to: args.to.clone(), after: all.next.clone(), limit: Some(limit) };
+        let page = client.backlog(&query).await?;
         let is_empty = page.writes.is_empty();
         all.writes.extend(page.writes);
         all.bytes += page.bytes;

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_admin_api::{AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress};
+use meridian_admin_api::{AddedDatacenter, AdminApi, DatacenterEntry, DatacenterListing, FullCopyProgress};
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_server::setup::new_datacenter::{ClusterFiles, DatacenterPlan};
 use meridian_types::{short_bytes, short_count, short_duration};
@@ -14,9 +15,8 @@ use tokio::time::Instant;
 
 use crate::arguments::datacenters::AddDatacenterArgs;
 use crate::arguments::{ConnectionArgs, DatacenterCommand};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::commands::leaving_datacenters;
-use crate::output::{remark, say, say_json, table};
+use crate::output::{remark, say, say_json, show, table};
 
 /// `AGREED_POLL` is how often the command checks whether all datacenters know the new datacenter. `REMARK_INTERVAL` is
 /// how often the command prints what it is still waiting for.
@@ -36,19 +36,15 @@ pub async fn datacenter(connection: &ConnectionArgs, command: &DatacenterCommand
 }
 
 async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let datacenters: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
-    if connection.json {
-        say_json(&datacenters)?;
-        return Ok(ExitCode::SUCCESS);
-    }
+    let client = connection.client()?;
+    let datacenters = client.datacenters().await?;
+
     let mut rows = table(&["DATACENTER", "ID", "STATE", "NODES", "PROGRESS"]);
     for datacenter in &datacenters {
         let (name, id, state) = (datacenter.name.clone(), datacenter.id.to_string(), datacenter.state.clone());
         rows.add_row(vec![name, id, state, datacenter.nodes.len().to_string(), progress(datacenter)]);
     }
-    say(rows.fitted())?;
-    Ok(ExitCode::SUCCESS)
+    show(connection, &datacenters, || rows.fitted())
 }
 
 /// The text of the PROGRESS column: what the datacenter is waiting for, or how much it has copied.
@@ -95,9 +91,9 @@ async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<Ex
     let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
     let files = ClusterFiles::open(&path)?;
     let ready_file = connection.ready_file.clone().or_else(|| Some(files.ready_file()));
-    let client = AdminClient::connect(&ConnectionArgs { ready_file, ..connection.clone() })?;
+    let client = ConnectionArgs { ready_file, ..connection.clone() }.client()?;
     let entry = DatacenterEntry { no_copies: args.no_copies, ..files.entry(&plan(args))? };
-    let present: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+    let present = client.datacenters().await?;
     let bytes_to_copy = present.iter().filter(|_| !args.no_copies).map(|it| it.bytes_for_new_datacenter).sum();
     if bytes_to_copy > 0 {
         remark(format!(
@@ -114,7 +110,7 @@ async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<Ex
         bytes_to_copy,
     };
     if !args.dry_run {
-        let added: AddedDatacenter = client.post("/admin/v1/datacenters/add", &entry, CALL_DEADLINE).await?;
+        let added = client.add_datacenter(&entry).await?;
         wait_until_known(&client, &entry, &added, args.wait).await?;
         addition.id = Some(added.id);
         addition.configs = files.write(&added, &entry, args.public_address.as_ref())?;
@@ -145,7 +141,7 @@ async fn wait_until_known(
 ) -> Result<()> {
     let (until, mut remarked) = (Instant::now() + wait, Instant::now());
     loop {
-        let datacenters: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+        let datacenters = client.datacenters().await?;
         let row = datacenters.iter().find(|datacenter| datacenter.id == added.id);
         let Some(row) = row.filter(|row| row.name == entry.name) else {
             let name = &entry.name;

@@ -5,17 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use meridian_admin_api::{DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks};
-use meridian_maintenance::DISK_COMMAND_DEADLINE;
+use meridian_admin_api::{AdminApi, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks};
+use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
 use tokio::time::Instant;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::disks::{DiskCommand, DiskName};
-use crate::client::AdminClient;
-use crate::output::{remark, say, say_json, table};
+use crate::output::{remark, say, say_json, show, table};
 
-const PATH: &str = "/admin/v1/disks";
 const POLL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -32,19 +30,18 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
         DiskCommand::Remove { disk, force: false, .. } => (of(disk, DiskAction::RemoveLost), "is given up"),
         DiskCommand::Remove { disk, .. } => (of(disk, DiskAction::ForceLost), "is given up"),
     };
-    let client = AdminClient::connect_beside(connection, &request.node)?;
+    let client = connection.client_beside(&request.node)?;
     if request.action == DiskAction::Remove {
         drain(&client, &request).await?;
     }
-    let node: NodeDisks = client.post(PATH, &request, DISK_COMMAND_DEADLINE).await?;
+    let node = client.change_disk(&request).await?;
     let added = find(&node, &request).filter(|disk| request.action == DiskAction::Add && disk.device_number.is_some());
     let shares =
         |other: &&DiskInfo| added.is_some_and(|it| it.device_number == other.device_number && it.path != other.path);
     if let Some(other) = node.disks.iter().find(shares) {
         remark(format!("warning: it is on the same file system as {}; is the disk mounted?", other.path));
     }
-    if connection.json { say_json(&node) } else { say(format!("{} on {} {outcome}", request.path, request.node)) }?;
-    Ok(ExitCode::SUCCESS)
+    show(connection, &node, || format!("{} on {} {outcome}", request.path, request.node))
 }
 
 fn find<'n>(node: &'n NodeDisks, request: &DiskRequest) -> Option<&'n DiskInfo> {
@@ -54,7 +51,7 @@ fn find<'n>(node: &'n NodeDisks, request: &DiskRequest) -> Option<&'n DiskInfo> 
 /// Drains a disk, and prints the progress until it is no longer draining.
 async fn drain(client: &AdminClient, request: &DiskRequest) -> Result<()> {
     let begin = DiskRequest { action: DiskAction::Drain, ..request.clone() };
-    let mut node: NodeDisks = client.post(PATH, &begin, DISK_COMMAND_DEADLINE).await?;
+    let mut node = client.change_disk(&begin).await?;
     let (began, mut printed) = (Instant::now(), Instant::now());
     let total = find(&node, request).map_or(0, |disk| disk.occupied_bytes);
     while let Some(disk) = find(&node, request).filter(|disk| disk.state == DiskCondition::Draining) {
@@ -67,7 +64,7 @@ async fn drain(client: &AdminClient, request: &DiskRequest) -> Result<()> {
             remark(format!("{} volumes ({}) are left{outlook}", disk.volumes, short_bytes(left)));
         }
         tokio::time::sleep(POLL).await;
-        let listing: DiskListing = client.get(PATH).await?;
+        let listing = client.disks().await?;
         match listing.nodes.into_iter().find(|node| node.node == request.node) {
             Some(current) => node = current,
             None => bail!("{} does not respond; it goes on draining when it runs; repeat this command", request.node),
@@ -77,7 +74,7 @@ async fn drain(client: &AdminClient, request: &DiskRequest) -> Result<()> {
 }
 
 async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
-    let listing: DiskListing = AdminClient::connect(connection)?.get(PATH).await?;
+    let listing = connection.client()?.disks().await?;
     let warnings = warnings(&listing);
     let code = ExitCode::from(u8::from(!warnings.is_empty() || !listing.silent.is_empty()));
     if connection.json {

@@ -24,9 +24,10 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_admin_api::{
-    BucketInfo, DrillPosition, LinksReport, LinksRequest, LogPoint, ReplicationStatus, WaitReport, WaitRequest,
-    WritesReport, WritesRequest,
+    AdminApi, AdminError, DrillPosition, LinksReport, LinksRequest, LogPoint, PositionQuery, ReplicationStatus,
+    WaitRequest, WritesRequest,
 };
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_types::short_duration;
 use tokio::time::Instant;
@@ -37,8 +38,8 @@ use self::report::{DatacenterResult, DrillReport, DrillResult, Sample, file_name
 use self::traffic::Traffic;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::drill::DrillArgs;
-use crate::client::{AdminClient, CALL_DEADLINE, find_ready};
-use crate::output::{in_words, remark, say, say_json};
+use crate::client::find_ready;
+use crate::output::{remark, say, say_json};
 use crate::signals::StopSignals;
 
 /// The links open automatically this long after the last renewal.
@@ -54,8 +55,6 @@ const SAMPLES_MAX: u32 = 3_600;
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Deadline of a call that reads logs.
-const LIST_DEADLINE: Duration = Duration::from_secs(120);
 /// Maximum number of partitions in one request, because the size of a request body is limited.
 const PLACES_MAX: usize = 1_000;
 /// The total time that the datacenters may take to catch up. The command waits with a series of requests, each with a
@@ -72,19 +71,16 @@ struct Site {
 impl Site {
     /// Returns how far this datacenter has received the writes of the datacenter named `of`.
     async fn position(&self, of: &str) -> Result<DrillPosition> {
-        let path = format!("/admin/v1/drill/position?of={of}");
-        self.client
-            .get_within(&path, LIST_DEADLINE)
-            .await
-            .with_context(|| format!("read the position of {}", self.name))
+        let position = self.client.get_drill_position(&PositionQuery { of: of.to_owned() }).await;
+        position.with_context(|| format!("read the position of {}", self.name))
     }
 
-    async fn set_links(&self, for_ms: u32, renews: bool) -> Result<LinksReport> {
-        self.client.post("/admin/v1/drill/links", &LinksRequest { for_ms, renews }, CALL_DEADLINE).await
+    async fn set_links(&self, for_ms: u32, renews: bool) -> Result<LinksReport, AdminError> {
+        self.client.set_drill_links(&LinksRequest { for_ms, renews }).await
     }
 
-    async fn status(&self) -> Result<ReplicationStatus> {
-        self.client.get("/admin/v1/replication/status").await
+    async fn status(&self) -> Result<ReplicationStatus, AdminError> {
+        self.client.replication_status().await
     }
 }
 
@@ -102,7 +98,7 @@ pub async fn drill(connection: &ConnectionArgs, args: &DrillArgs) -> Result<Exit
         ensure!(!drill.survivors.is_empty(), "{} can't be cut off: all other datacenters have left", args.lose);
     }
     let status = drill.survivors[0].status().await?;
-    let buckets: Vec<BucketInfo> = drill.survivors[0].client.get("/admin/v1/buckets").await?;
+    let buckets = drill.survivors[0].client.list_buckets().await?;
     let forecast = Forecast::new(&args.lose, &status, &buckets);
     let is_degraded = forecast.is_degraded;
     let mut report = DrillReport {
@@ -180,7 +176,7 @@ impl Drill {
             return Err(UsageError(text).into());
         }
         let site = |name: &str| {
-            let client = AdminClient::connect_to(connection, name)?;
+            let client = connection.client_in(name)?;
             anyhow::Ok(Site { name: name.to_owned(), client })
         };
         let survivors = names.iter().filter(|name| **name != lose).map(|name| site(name)).collect::<Result<_>>()?;
@@ -229,7 +225,7 @@ impl Drill {
         let by_itself = format!("the links open by themselves within {}", short_duration(LEASE_MS.into()));
         remark(match &opened {
             Ok(report) => format!("{} did not respond: {by_itself}", report.silent.join(", ")),
-            Err(error) => format!("{} does not respond ({}): {by_itself}", self.lost.name, in_words(error)),
+            Err(error) => format!("{} does not respond ({}): {by_itself}", self.lost.name, error.message),
         });
         tokio::time::sleep(Duration::from_millis(LEASE_MS.into())).await;
         self.lost.set_links(0, false).await.context("open the links")
@@ -296,7 +292,7 @@ impl Drill {
             match self.lost.set_links(LEASE_MS, true).await {
                 Ok(report) if report.silent.is_empty() => {}
                 Ok(report) => remark(format!("{} did not respond; its links may open", report.silent.join(", "))),
-                Err(error) => remark(format!("{} did not respond: {}", self.lost.name, in_words(&error))),
+                Err(error) => remark(format!("{} did not respond: {}", self.lost.name, error.message)),
             }
         }
     }
@@ -321,8 +317,7 @@ impl Drill {
             for places in after.chunks(PLACES_MAX) {
                 heads.extend(places.iter().map(|place| (place.0, *place)));
                 let request = WritesRequest { after: places.to_vec(), through };
-                let found: WritesReport =
-                    self.lost.client.post("/admin/v1/drill/writes", &request, LIST_DEADLINE).await?;
+                let found = self.lost.client.list_drill_writes(&request).await?;
                 heads.extend(found.writes.iter().map(|write| (write.place.0, write.place)));
                 next.extend(found.next);
                 losses.add(&saved, found.writes);
@@ -363,10 +358,7 @@ impl Drill {
             spinner.enable_steady_tick(Duration::from_millis(100));
         }
         while since.elapsed() < CATCH_UP_MAX {
-            let client = &self.survivors[0].client;
-            let deadline = CATCH_UP_STEP + CALL_DEADLINE;
-            let report: Result<WaitReport> = client.post("/admin/v1/replication/wait", &request, deadline).await;
-            match report {
+            match self.survivors[0].client.replication_wait(&request).await {
                 Ok(report) if report.met => {
                     spinner.finish_and_clear();
                     return true;

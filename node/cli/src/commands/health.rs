@@ -3,39 +3,35 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_admin_api::{Check, HealthEvent, MuteRequest, Severity};
+use meridian_admin_api::{AdminApi, Check, HealthEvent, MuteRequest, Severity};
 use meridian_types::short_duration;
 
 use crate::arguments::{ConnectionArgs, HealthCommand};
-use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::client::CALL_DEADLINE;
 use crate::commands::leaving_datacenters::lost_writes::time;
-use crate::output::{say, say_json, table};
+use crate::output::{show, table};
 
 pub async fn health(connection: &ConnectionArgs, command: &HealthCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     match command {
         HealthCommand::Events => {
-            let events: Vec<HealthEvent> = client.get("/admin/v1/health/events").await?;
-            if connection.json {
-                return say_json(&events).map(|_| ExitCode::SUCCESS);
-            }
+            let events = client.health_events().await?;
+
             let mut rows = table(&["TIME", "CHANGE", "CHECK", "TEXT"]);
-            for HealthEvent { unix_ms, change, id, text, .. } in events {
+            for HealthEvent { unix_ms, change, id, text, .. } in events.iter().cloned() {
                 rows.add_row(vec![time(unix_ms), change, id, text]);
             }
-            say(rows)?;
+            show(connection, &events, || rows)
         }
         HealthCommand::Mute { id, lasts } => {
             let request = MuteRequest { id: id.clone(), for_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX) };
-            let muted: MuteRequest = client.post("/admin/v1/health/mute", &request, CALL_DEADLINE).await?;
-            match muted.for_ms {
-                _ if connection.json => say_json(&muted)?,
-                0 => say(format!("{id} is not muted in this datacenter"))?,
-                ms => say(format!("{id} is muted in this datacenter for {}", short_duration(ms)))?,
-            };
+            let muted = client.mute_check(&request).await?;
+            show(connection, &muted, || match muted.for_ms {
+                0 => format!("{id} is not muted in this datacenter"),
+                ms => format!("{id} is muted in this datacenter for {}", short_duration(ms)),
+            })
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// A check in two lines: what is wrong, and the next step.

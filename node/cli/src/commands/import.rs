@@ -13,24 +13,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use meridian_admin_api::{ChangeRequest, Done, ImportFailure, ImportReport, ImportState, StartBucket, StartRequest};
+use meridian_admin_api::{
+    AdminApi, ChangeRequest, ImportFailure, ImportReport, ImportState, StartBucket, StartRequest,
+};
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_types::{short_bytes, short_duration};
 
 use self::settings::Settings;
 use self::source::Store;
-use super::inspect::encode;
-use super::user::show;
 use crate::arguments::import::StartArgs;
 use crate::arguments::{ConnectionArgs, ImportCommand};
-use crate::client::{AdminClient, CALL_DEADLINE};
-use crate::output::{Table, remark, say, say_json, table};
+use crate::output::{Table, remark, say, say_json, show, table};
 
-const PATH: &str = "/admin/v1/imports";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Deadline of the request that starts an import. It is long because the nodes check that they can reach every bucket
-/// of the other store, and then wait until all gateways know of the import.
-const START_DEADLINE: Duration = Duration::from_secs(120);
 
 pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Result<ExitCode> {
     match command {
@@ -41,10 +37,10 @@ pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Resu
         }
         ImportCommand::Start(args) => start(connection, &args).await,
         ImportCommand::Status { name } => {
-            let client = AdminClient::connect(connection)?;
+            let client = connection.client()?;
             match name {
                 None => {
-                    let reports: Vec<ImportReport> = client.get(PATH).await?;
+                    let reports = client.list_imports().await?;
                     show(connection, &reports, || screen(&reports))
                 }
                 Some(name) => {
@@ -71,7 +67,7 @@ pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Resu
 }
 
 async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let store = Store::open(&args.source)?;
     let buckets = store.buckets(&args.source.buckets).await?;
     if buckets.is_empty() {
@@ -91,7 +87,7 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
     let (mut left_out, mut changes) = (Vec::new(), Vec::new());
     // If an unfinished import is started again, do not copy the bucket settings a second time. Clients may have changed
     // these settings in Meridian since the first start.
-    let reports: Vec<ImportReport> = client.get(PATH).await?;
+    let reports = client.list_imports().await?;
     let known = reports.iter().filter(|report| report.name == args.name && report.state != ImportState::Finished);
     let known: Vec<&str> = known.flat_map(|report| &report.buckets).map(|bucket| bucket.bucket.as_str()).collect();
     for given in buckets {
@@ -108,7 +104,7 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
         changes.append(&mut settings.changes);
         request.buckets.push(StartBucket { name, source, expected });
     }
-    client.post::<Done>(PATH, &request, START_DEADLINE).await?;
+    client.start_import(&request).await?;
     left_out.iter().for_each(|what| remark(format!("not imported: {what}")));
     changes.iter().for_each(|what| remark(format!("changes: {what}")));
     if connection.json {
@@ -124,23 +120,23 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
 }
 
 async fn one(client: &AdminClient, name: &str) -> Result<ImportReport> {
-    let reports: Vec<ImportReport> = client.get(PATH).await?;
+    let reports = client.list_imports().await?;
     let found = reports.into_iter().find(|report| report.name == name);
     found.with_context(|| format!("there is no import {name}; see `meridian import status`"))
 }
 
 async fn change(connection: &ConnectionArgs, name: &str, request: ChangeRequest) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    client.post::<Done>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
+    let client = connection.client()?;
+    client.change_import(name, &request).await?;
     let report = one(&client, name).await?;
     show(connection, &report, || screen(std::slice::from_ref(&report)))
 }
 
 /// Requests a new pass (a scan of all versions in the other store), waits for it, and prints the result.
 async fn verify(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let request = ChangeRequest { verify: true, ..ChangeRequest::default() };
-    client.post::<Done>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
+    client.change_import(name, &request).await?;
     let mut problem = String::new();
     let report = loop {
         let report = one(&client, name).await?;
@@ -169,9 +165,9 @@ async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, withou
     if no_wait {
         return change(connection, name, request).await;
     }
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let given_up = if without_source { one(&client, name).await?.objects_left } else { 0 };
-    client.post::<Done>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
+    client.change_import(name, &request).await?;
     let mut problem = String::new();
     loop {
         let report = one(&client, name).await?;
@@ -273,7 +269,7 @@ fn screen(reports: &[ImportReport]) -> String {
 /// The table of running imports. `replication status` appends this table to its output. Empty if no import runs, or if
 /// the request fails.
 pub(super) async fn import_lines(client: &AdminClient) -> String {
-    let reports: Vec<ImportReport> = client.get(PATH).await.unwrap_or_default();
+    let reports = client.list_imports().await.unwrap_or_default();
     let running: Vec<ImportReport> =
         reports.into_iter().filter(|report| report.state != ImportState::Finished).collect();
     if running.is_empty() { String::new() } else { format!("\n\n{}", imports_table(&running)) }

@@ -2,23 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Result;
 use meridian_admin_api::{
-    CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, ReinstateRequest, Restored, RetryRequest,
+    AdminApi, CONFLICTS_PAGE_MAX, Conflict, ConflictsParameters, ExplainParameters, ParkedVolume, ReinstateRequest,
+    RetryRequest,
 };
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
 
-use super::user::show;
 use crate::arguments::{ConflictsArgs, ConnectionArgs};
-use crate::client::{AdminClient, CALL_DEADLINE};
-use crate::output::{remark, say, say_json, table};
-
-/// The deadline is long because a restore copies the bytes of an object.
-const RESTORE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
+use crate::output::{remark, say, say_json, show, table};
 
 fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
     let names = object.split_once('/').filter(|(bucket, key)| !bucket.is_empty() && !key.is_empty());
@@ -28,8 +23,8 @@ fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
 /// Prints the version of BUCKET/KEY that each datacenter has.
 pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
-    let path = format!("/admin/v1/replication/explain?bucket={}&key={}", encode(bucket), encode(key));
-    let explanation: Explanation = AdminClient::connect(connection)?.get(&path).await?;
+    let query = ExplainParameters { bucket: bucket.to_owned(), key: key.to_owned() };
+    let explanation = connection.client()?.explain(&query).await?;
     if connection.json {
         say_json(&explanation)?;
         return Ok(ExitCode::SUCCESS);
@@ -63,22 +58,14 @@ pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> R
 
 /// Lists the writes that lost a conflict, up to the limit. If there are more, a note goes to standard error.
 pub async fn replication_conflicts(connection: &ConnectionArgs, args: &ConflictsArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let mut filter = String::new();
-    if let Some(bucket) = &args.bucket {
-        filter.push_str(&format!("&bucket={}", encode(bucket)));
-    }
-    if let Some(age) = args.since {
-        let now_ms = SystemClock::new().wall().unix_ms();
-        filter.push_str(&format!("&since_ms={}", now_ms.saturating_sub(age.as_millis() as u64)));
-    }
+    let client = connection.client()?;
+    let since_ms = args.since.map(|age| SystemClock::new().wall().unix_ms().saturating_sub(age.as_millis() as u64));
     let mut after = args.after.clone();
     let (mut conflicts, mut not_asked): (Vec<Conflict>, BTreeSet<String>) = (Vec::new(), BTreeSet::new());
     loop {
-        let wanted = (args.limit - conflicts.len()).min(CONFLICTS_PAGE_MAX);
-        let from = after.as_ref().map_or(String::new(), |after| format!("&after={}", encode(after)));
-        let path = format!("/admin/v1/replication/conflicts?limit={wanted}{filter}{from}");
-        let page: ConflictPage = client.get(&path).await?;
+        let limit = Some((args.limit - conflicts.len()).min(CONFLICTS_PAGE_MAX));
+        let page =
+            client.conflicts(&ConflictsParameters { bucket: args.bucket.clone(), since_ms, after, limit }).await?;
         conflicts.extend(page.conflicts);
         not_asked.extend(page.not_asked);
         after = page.next;
@@ -92,12 +79,9 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
     if let Some(next) = &after {
         remark(format!("{} conflicts are shown; continue with --after {next}", conflicts.len()));
     }
-    if connection.json {
-        say_json(&conflicts)?;
-        return Ok(ExitCode::SUCCESS);
-    }
+
     let mut rows = table(&["BUCKET", "KEY", "LOST", "LOSER", "AT", "WINNER", "AT", "RESTORE ID"]);
-    for conflict in conflicts {
+    for conflict in conflicts.iter().cloned() {
         rows.add_row(vec![
             conflict.bucket,
             conflict.key,
@@ -109,16 +93,15 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
             conflict.restore_id.unwrap_or_default(),
         ]);
     }
-    say(rows)?;
-    Ok(ExitCode::SUCCESS)
+    show(connection, &conflicts, || rows)
 }
 
 /// Makes the losing write of a conflict the current object of BUCKET/KEY.
 pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: String) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
     let request = ReinstateRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };
-    let client = AdminClient::connect(connection)?;
-    let restored: Restored = client.post("/admin/v1/replication/restore", &request, RESTORE_DEADLINE).await?;
+    let client = connection.client()?;
+    let restored = client.restore_lost_write(&request).await?;
     let size = short_bytes(restored.size);
     show(connection, &restored, || format!("Restored {object}, {size}."))
 }
@@ -126,17 +109,16 @@ pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: 
 /// Lists the parked mirrors. A mirror is parked when its replication has stalled because some bytes of the volume could
 /// not be fetched. The exit code is 1 if any mirror is parked.
 pub async fn replication_parked(connection: &ConnectionArgs) -> Result<ExitCode> {
-    let parked: Vec<ParkedVolume> = AdminClient::connect(connection)?.get("/admin/v1/replication/parked").await?;
-    let code = ExitCode::from(u8::from(!parked.is_empty()));
-    show_parked(connection, parked)?;
-    Ok(code)
+    let parked = connection.client()?.parked().await?;
+    show_parked(connection, &parked)?;
+    Ok(ExitCode::from(u8::from(!parked.is_empty())))
 }
 
 /// Lets the parked mirrors retry at once, and lists them.
 pub async fn replication_retry(connection: &ConnectionArgs, source: Option<&str>) -> Result<ExitCode> {
     let request = RetryRequest { source: source.map(str::to_owned) };
-    let client = AdminClient::connect(connection)?;
-    let retried: Vec<ParkedVolume> = client.post("/admin/v1/replication/parked/retry", &request, CALL_DEADLINE).await?;
+    let client = connection.client()?;
+    let retried = client.retry_parked(&request).await?;
     if !connection.json {
         let text = match retried.len() {
             0 => "No mirror is parked.".to_owned(),
@@ -148,29 +130,18 @@ pub async fn replication_retry(connection: &ConnectionArgs, source: Option<&str>
             return Ok(ExitCode::SUCCESS);
         }
     }
-    show_parked(connection, retried)?;
-    Ok(ExitCode::SUCCESS)
+    show_parked(connection, &retried)
 }
 
-fn show_parked(connection: &ConnectionArgs, parked: Vec<ParkedVolume>) -> Result<()> {
-    if connection.json {
-        say_json(&parked)?;
-        return Ok(());
-    }
+fn show_parked(connection: &ConnectionArgs, parked: &[ParkedVolume]) -> Result<ExitCode> {
     let mut rows = table(&["SOURCE", "VOLUME", "OFFSET", "REASON"]);
-    for volume in parked {
+    for volume in parked.iter().cloned() {
         rows.add_row(vec![volume.source, volume.volume.to_string(), volume.offset.to_string(), volume.reason]);
     }
-    say(rows)?;
-    Ok(())
+    show(connection, &parked, || rows)
 }
 
 pub fn time_of(unix_ms: u64) -> String {
     let at = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     at.map_or_else(String::new, |at| at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string())
-}
-
-/// Percent-encodes all but the unreserved characters of RFC 3986.
-pub(super) fn encode(text: &str) -> String {
-    meridian_sigv4::percent_encoded(text.as_bytes(), false)
 }

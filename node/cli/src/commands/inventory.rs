@@ -3,27 +3,23 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_admin_api::{DrainRequest, NodeListing, VolumeListing};
+use meridian_admin_api::{AdminApi, DrainRequest};
 use meridian_server::UsageError;
 use meridian_types::{short_bytes, short_duration};
 
 use crate::arguments::{ConnectionArgs, NodeCommand};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::commands::membership;
 use crate::output::{say, say_json, table};
 
 /// Lists the nodes of the datacenter, or drains, adds, removes or replaces one.
 pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) -> Result<ExitCode> {
     let (nodes, is_list) = match command {
-        NodeCommand::List => {
-            (AdminClient::connect(connection)?.get::<Vec<NodeListing>>("/admin/v1/nodes").await?, true)
-        }
+        NodeCommand::List => (connection.client()?.nodes().await?, true),
         NodeCommand::Drain { node, undo } => {
             // A number, or a name that the ready file does not have, refers to the first datacenter.
-            let client =
-                AdminClient::connect_beside(connection, node).or_else(|_| AdminClient::connect_to_first(connection))?;
+            let client = connection.client_beside(node).or_else(|_| connection.client_of_first())?;
             let request = DrainRequest { node: node.clone(), draining: !undo };
-            (vec![client.post("/admin/v1/nodes/drain", &request, CALL_DEADLINE).await?], false)
+            (vec![client.drain_node(&request).await?], false)
         }
         NodeCommand::Add(args) => return membership::add(connection, args).await,
         NodeCommand::Remove(args) => return membership::remove(connection, args).await,
@@ -69,7 +65,7 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
 
 /// Lists the volumes of the datacenter, or only the volume `wanted`.
 pub async fn volumes(connection: &ConnectionArgs, wanted: Option<u32>) -> Result<ExitCode> {
-    let mut volumes: Vec<VolumeListing> = AdminClient::connect(connection)?.get("/admin/v1/volumes").await?;
+    let mut volumes = connection.client()?.volumes().await?;
     if let Some(wanted) = wanted {
         volumes.retain(|volume| volume.volume == wanted);
         if volumes.is_empty() {

@@ -12,18 +12,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use meridian_admin_api::{KmsKey, KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
+use meridian_admin_api::{AdminApi, KmsKey, KmsKeyAction, KmsKeyRequest};
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
 use meridian_server::secrets::key_list::KeyList;
 use meridian_server::setup::node_files;
 
-use super::user::{show, warn_unconfirmed};
+use super::user::warn_unconfirmed;
 use crate::arguments::{ConnectionArgs, KeyLists, KmsCommand};
-use crate::client::{AdminClient, CALL_DEADLINE, ready_path};
-use crate::output::{Table, remark, table};
-
-const PATH: &str = "/admin/v1/kms-keys";
+use crate::client::ready_path;
+use crate::output::{Table, remark, show, table};
 
 pub async fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<ExitCode> {
     let (key_lists, request) = match command {
@@ -38,7 +37,7 @@ pub async fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<Exi
     }
     let ready_file = key_lists.dir.as_ref().map(|directory| directory.join("ready.json"));
     let ready_file = ready_file.or_else(|| connection.ready_file.clone());
-    let client = AdminClient::connect(&ConnectionArgs { ready_file, ..connection.clone() })?;
+    let client = ConnectionArgs { ready_file, ..connection.clone() }.client()?;
     let error = match in_catalog(connection, &client, request.as_ref()).await {
         Err(error) => error,
         done => return done,
@@ -56,10 +55,10 @@ async fn in_catalog(
     request: Option<&KmsKeyRequest>,
 ) -> Result<ExitCode> {
     let Some(request) = request else {
-        let keys: Vec<KmsKey> = client.get(PATH).await?;
+        let keys = client.list_kms_keys().await?;
         return show(connection, &keys, || rows_of(&keys));
     };
-    let done: KmsKeyChanged = client.post(PATH, request, CALL_DEADLINE).await?;
+    let done = client.change_kms_key(request).await?;
     let key = KmsKey { id: request.id.clone(), versions: done.versions, disabled: done.disabled };
     let still = if key.disabled { "the key still works" } else { "the key keeps its old state" };
     let code = show(connection, &done, || rows_of(&[key]))?;

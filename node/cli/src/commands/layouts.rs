@@ -5,18 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_admin_api::{ClassBytes, DatacenterLayouts, LayoutListing, NodeLayouts, RepairListing, TierStatus};
+use meridian_admin_api::{AdminApi, ClassBytes, DatacenterLayouts, LayoutListing, NodeLayouts, TierStatus};
 use meridian_types::{short_bytes, short_duration};
 use tokio::time::Instant;
 
 use crate::arguments::ConnectionArgs;
-use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
 
-const PATH: &str = "/admin/v1/volumes/layouts";
 const POLL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 /// The work counts as done after this many polls without any, because one step leads to the next only after a moment.
 const CALM_POLLS: u32 = 4;
 /// The wait ends if there are failures, and nothing has advanced for this long.
@@ -36,17 +33,17 @@ fn left(listing: &LayoutListing) -> (u64, u64) {
 }
 
 pub async fn volume_status(connection: &ConnectionArgs) -> Result<ExitCode> {
-    show(connection, &AdminClient::connect(connection)?.get(PATH).await?, true)
+    show(connection, &connection.client()?.volume_layouts().await?, true)
 }
 
 pub async fn compact(connection: &ConnectionArgs, waits: bool) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let first: LayoutListing = client.post("/admin/v1/volumes/compact", &(), REQUEST_DEADLINE).await?;
+    let client = connection.client()?;
+    let first = client.compact_volumes().await?;
     let (began, mut printed, mut listing) = (Instant::now(), Instant::now(), first.clone());
     let (mut calm, mut advanced, mut most) = (0, Instant::now(), 0);
     while waits && calm < CALM_POLLS {
         tokio::time::sleep(POLL).await;
-        let before = left(&std::mem::replace(&mut listing, client.get(PATH).await?));
+        let before = left(&std::mem::replace(&mut listing, client.volume_layouts().await?));
         let (count, bytes) = left(&listing);
         (calm, most) = (if count == 0 { calm + 1 } else { 0 }, most.max(bytes));
         let is_running = nodes(&listing).any(|node| !node.running.is_empty() && node.failures.is_empty());
@@ -66,7 +63,7 @@ pub async fn compact(connection: &ConnectionArgs, waits: bool) -> Result<ExitCod
     listing.silent.extend(
         first.silent.into_iter().filter(|(name, _)| listing.datacenters.iter().any(|it| it.datacenter == *name)),
     );
-    let waiting = client.get::<RepairListing>("/admin/v1/repair").await.map_or(0, |repair| repair.reclaim.bytes);
+    let waiting = client.repair().await.map_or(0, |repair| repair.reclaim.bytes);
     if waiting > 0 {
         let bytes = short_bytes(waiting);
         remark(format!(
@@ -77,9 +74,9 @@ pub async fn compact(connection: &ConnectionArgs, waits: bool) -> Result<ExitCod
 }
 
 pub async fn confirm_deletes(connection: &ConnectionArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let listing: LayoutListing = client.post("/admin/v1/volumes/confirm-deletes", &(), REQUEST_DEADLINE).await?;
-    super::user::show(connection, &listing.tiers, || tiers(&listing.tiers))
+    let client = connection.client()?;
+    let listing = client.confirm_deletes().await?;
+    crate::output::show(connection, &listing.tiers, || tiers(&listing.tiers))
 }
 
 /// The table of the remotes that are tiers, and what the operator should do about them.

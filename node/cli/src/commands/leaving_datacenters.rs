@@ -13,10 +13,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use meridian_admin_api::{
-    DepartureProgress, DepartureRequest, FallBackPage, LeaveRequest, LeavingDatacenter, LostHistory, LostWritePage,
-    WaitReport, WaitRequest,
-};
+use meridian_admin_api::{AdminApi, DepartureProgress, DepartureRequest, LeaveRequest, LostHistory, WaitRequest};
+use meridian_admin_client::AdminClient;
 use meridian_types::short_bytes;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -25,14 +23,12 @@ use self::lost_writes::{LostList, time};
 use super::secrets::advise_rotation;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::datacenters::{ForgetDatacenterArgs, RemoveDatacenterArgs};
-use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::client::CALL_DEADLINE;
 use crate::output::{remark, say, say_json};
 
 /// How often the progress is requested, and how often it is printed.
 const POLL: Duration = Duration::from_secs(1);
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Deadline of a request that scans one page of the object index.
-pub(super) const PAGE_DEADLINE: Duration = Duration::from_secs(60);
 /// How long the final check is repeated while it still finds writes that are not fully replicated.
 const MISSING_MAX: Duration = Duration::from_secs(30);
 /// Timeout of one request that waits for the other datacenters to catch up.
@@ -72,9 +68,9 @@ struct Departure {
 
 /// Removes a datacenter once all of its data is stored in other datacenters.
 pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect_beyond(connection, std::slice::from_ref(&args.name))?;
+    let client = connection.client_beyond(std::slice::from_ref(&args.name))?;
     let request = LeaveRequest { name: args.name.clone(), cancel: args.cancel, dry_run: args.dry_run };
-    let first: LeavingDatacenter = client.post("/admin/v1/datacenters/leave", &request, CALL_DEADLINE).await?;
+    let first = client.leave_datacenter(&request).await?;
     if args.cancel || args.dry_run {
         if connection.json {
             say_json(&first)?;
@@ -130,9 +126,9 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
 async fn wait_until_stored_elsewhere(client: &AdminClient, request: &LeaveRequest) -> Result<Vec<String>> {
     let mut progress = Progress::new();
     loop {
-        let leaving: LeavingDatacenter = client.post("/admin/v1/datacenters/leave", request, CALL_DEADLINE).await?;
+        let leaving = client.leave_datacenter(request).await?;
         if leaving.waits_for.is_empty() {
-            let datacenters: Vec<meridian_admin_api::DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+            let datacenters = client.datacenters().await?;
             let others = datacenters.into_iter().filter(|other| other.state == "member" && other.name != request.name);
             return Ok(others.map(|other| other.name).collect());
         }
@@ -155,7 +151,7 @@ async fn wait_until_equal(client: &AdminClient, name: &str, others: &[String]) -
             from: others.iter().cloned().chain([name.to_owned()]).collect(),
             timeout_ms: WAIT_STEP.as_millis() as u64,
         };
-        let report: WaitReport = client.post("/admin/v1/replication/wait", &request, WAIT_STEP + CALL_DEADLINE).await?;
+        let report = client.replication_wait(&request).await?;
         if report.met {
             return Ok(());
         }
@@ -189,13 +185,13 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
 
 /// Runs `dc forget`, which permanently removes datacenters that will never return.
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect_beyond(connection, &args.names)?;
+    let client = connection.client_beyond(&args.names)?;
     if !args.dry_run {
         // Forgetting a datacenter needs the agreement of all remaining datacenters, and a datacenter counts as
         // remaining until it is declared lost. So declare all named datacenters lost before forgetting any of them.
         for name in &args.names {
             let request = DepartureRequest { also_lost: args.names.clone(), ..DepartureRequest::of(name) };
-            let _: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
+            let _ = client.give_up_datacenter(&request).await?;
         }
     }
     for name in &args.names {
@@ -212,7 +208,7 @@ pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) ->
 /// Returns what would be lost if the datacenter were forgotten now, and the reasons why that result may still change.
 async fn preview(client: &AdminClient, name: &str, args: &ForgetDatacenterArgs) -> Result<(Departure, Vec<String>)> {
     let request = DepartureRequest { dry_run: true, ..DepartureRequest::of(name) };
-    let state: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
+    let state = client.give_up_datacenter(&request).await?;
     let path = args.report.is_some().then(|| list_path(name, args));
     let mut list = earlier_list(path.as_deref(), &state)?;
     list.fetch(client, request).await?;
@@ -229,7 +225,7 @@ async fn lost_history(client: &AdminClient, state: &DepartureProgress, dry_run: 
     let mut request = DepartureRequest { history: true, dry_run, ..DepartureRequest::of(&state.name) };
     let (mut found, mut has_more, mut printed) = (Vec::<LostHistory>::new(), true, Instant::now());
     while has_more {
-        let page: LostWritePage = client.post("/admin/v1/datacenters/lost-writes", &request, PAGE_DEADLINE).await?;
+        let page = client.lost_writes(&request).await?;
         for lost in page.history {
             match found.iter_mut().find(|known| known.bucket == lost.bucket && known.hold == lost.hold) {
                 Some(known) => {
@@ -293,7 +289,7 @@ async fn forget_one(client: &AdminClient, name: &str, args: &ForgetDatacenterArg
 async fn agree(client: &AdminClient, name: &str, progress: &mut Progress) -> Result<DepartureProgress> {
     let request = DepartureRequest::of(name);
     loop {
-        let state: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
+        let state = client.give_up_datacenter(&request).await?;
         if state.waits_for.is_empty() {
             return Ok(state);
         }
@@ -328,7 +324,7 @@ async fn fall_back(client: &AdminClient, name: &str, lost: u64) -> Result<()> {
     loop {
         let (mut request, mut in_pass) = (DepartureRequest::of(name), 0);
         loop {
-            let page: FallBackPage = client.post("/admin/v1/datacenters/fall-back", &request, PAGE_DEADLINE).await?;
+            let page = client.fall_back(&request).await?;
             in_pass += page.replaced;
             if printed.elapsed() >= PROGRESS_INTERVAL {
                 printed = Instant::now();
@@ -350,7 +346,7 @@ async fn fall_back(client: &AdminClient, name: &str, lost: u64) -> Result<()> {
 async fn finish(client: &AdminClient, name: &str, progress: &mut Progress) -> Result<DepartureProgress> {
     let request = DepartureRequest::of(name);
     loop {
-        let state: DepartureProgress = client.post("/admin/v1/datacenters/forget", &request, PAGE_DEADLINE).await?;
+        let state = client.forget_datacenter(&request).await?;
         if state.state == "forgotten" {
             return Ok(state);
         }

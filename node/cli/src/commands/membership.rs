@@ -6,7 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_admin_api::{AddedNode, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, Status};
+use meridian_admin_api::{
+    AddedNode, AdminApi, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, StatusQuery,
+};
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
 use meridian_server::setup::new_node::{ClusterDirectory, NewAddresses};
@@ -16,7 +19,6 @@ use tokio::time::Instant;
 
 use super::secrets::advise_rotation;
 use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json};
 
 /// How often the state of a leaving node is polled.
@@ -48,7 +50,7 @@ struct Addition {
 pub async fn add(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, args)?;
     let client = client(connection, &directory)?;
-    let nodes: Vec<NodeListing> = client.get("/admin/v1/nodes").await?;
+    let nodes = client.nodes().await?;
     join(connection, args, directory, &client, &nodes[..], None).await
 }
 
@@ -85,7 +87,7 @@ async fn join(
 pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, &args.new)?;
     let client = client(connection, &directory)?;
-    let nodes: Vec<NodeListing> = client.get("/admin/v1/nodes").await?;
+    let nodes = client.nodes().await?;
     let is_removed = |node: &NodeListing| node.state == "removed";
     if nodes.iter().find(|node| node.name == args.old).map_or_else(|| directory.names(&args.old), is_removed) {
         return join(connection, &args.new, directory, &client, &nodes[..], Some(args.old.as_str())).await;
@@ -98,9 +100,9 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     let entry = directory.entry(&args.new.name, args.new.rack.as_deref().unwrap_or(&old.rack), &addresses)?;
     let is_lost = old.gossip != "live";
     let removal = if is_lost { Removal::Lost } else { Removal::Leave };
-    let remove = async |dry_run| -> Result<RemovedNode> {
+    let remove = async |dry_run| {
         let request = RemoveRequest { node: args.old.clone(), removal, dry_run };
-        client.post("/admin/v1/nodes/remove", &request, CALL_DEADLINE).await
+        client.remove_node(&request).await
     };
     let (name, datacenter, bytes) = (args.new.name.clone(), directory.datacenter().to_owned(), old.bytes);
     if args.new.dry_run {
@@ -130,9 +132,9 @@ fn check_free(directory: &ClusterDirectory, name: &str) -> Result<()> {
 async fn register(client: &AdminClient, entry: &NodeEntry, wait: Duration) -> Result<AddedNode> {
     let until = Instant::now() + wait;
     loop {
-        match client.post("/admin/v1/nodes/add", entry, CALL_DEADLINE).await {
+        match client.add_node(entry).await {
             Err(_) if Instant::now() < until => tokio::time::sleep(LEAVING_POLL).await,
-            outcome => return outcome,
+            outcome => return Ok(outcome?),
         }
     }
 }
@@ -181,14 +183,14 @@ fn amount(node: &RemovedNode) -> String {
 /// Removes a node. A lost node is removed immediately. Any other node is removed when its data has moved to other
 /// nodes.
 pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect_beside(connection, &args.node)?;
+    let client = connection.client_beside(&args.node)?;
     let removal = match (args.lost, args.cancel) {
         (true, _) => Removal::Lost,
         (false, true) => Removal::Cancel,
         (false, false) => Removal::Leave,
     };
     let request = RemoveRequest { node: args.node.clone(), removal, dry_run: args.dry_run };
-    let removed: RemovedNode = client.post("/admin/v1/nodes/remove", &request, CALL_DEADLINE).await?;
+    let removed = client.remove_node(&request).await?;
     let waits = removal == Removal::Leave && !args.dry_run;
     if waits {
         if !connection.json {
@@ -219,7 +221,7 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
     let (mut printed, mut had_data) = (Instant::now(), Instant::now());
     loop {
         // Retry on errors, because the node that is called may be unreachable for a moment.
-        let nodes: Vec<NodeListing> = match client.get("/admin/v1/nodes").await {
+        let nodes: Vec<NodeListing> = match client.nodes().await {
             Ok(nodes) => nodes,
             Err(error) => {
                 remark(format!("{error:#}; trying again"));
@@ -235,7 +237,7 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
             had_data = Instant::now();
         } else if had_data.elapsed() >= OWN_REMOVAL_WAIT_MAX {
             had_data = Instant::now();
-            if client.get::<Status>("/admin/v1/status").await.is_ok_and(|status| status.node == name) {
+            if client.status(&StatusQuery::default()).await.is_ok_and(|status| status.node == name) {
                 anyhow::bail!(
                     "{name} has no volumes any more, but may never learn of its own removal, which continues; before \
                      you stop it, repeat this command with the --endpoint of another node"
@@ -263,7 +265,7 @@ fn open(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ClusterDirect
 /// A client for the datacenter of the new node.
 fn client(connection: &ConnectionArgs, directory: &ClusterDirectory) -> Result<AdminClient> {
     let ready_file = connection.ready_file.clone().or_else(|| Some(directory.ready_file()));
-    AdminClient::connect_to(&ConnectionArgs { ready_file, ..connection.clone() }, directory.datacenter())
+    ConnectionArgs { ready_file, ..connection.clone() }.client_in(directory.datacenter())
 }
 
 fn addresses(args: &NewNodeArgs) -> NewAddresses {

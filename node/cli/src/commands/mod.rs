@@ -56,6 +56,6 @@ pub use remotes::remote;
 pub use repair::repair;
 pub use replication::{replication_status, replication_wait};
 pub use secrets::secrets;
-pub use user::{group, show, user};
+pub use user::{group, user};
 pub use verify::verify;
 pub use workers::workers;

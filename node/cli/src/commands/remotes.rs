@@ -2,27 +2,21 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use meridian_admin_api::{RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
+use meridian_admin_api::{AdminApi, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest};
 
-use super::user::{show, show_change};
+use super::user::show_change;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::remotes::{RemoteAccess, RemoteCommand};
-use crate::client::AdminClient;
-use crate::output::{Table, remark, table};
-
-const PATH: &str = "/admin/v1/remotes";
-/// Long enough for a probe of a slow store, and for the confirmation by the other datacenters.
-const DEADLINE: Duration = Duration::from_secs(90);
+use crate::output::{Table, remark, show, table};
 
 pub async fn remote(connection: &ConnectionArgs, command: RemoteCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     match command {
         RemoteCommand::Add { name, location, url, access } => {
             let request = RemoteRequest { location: Some(location), url, ..request(name, access)? };
-            let added: RemoteInfo = client.post(PATH, &request, DEADLINE).await?;
+            let added = client.add_remote(&request).await?;
             if added.state == "unconfirmed" {
                 remark(
                     "warning: the remote can be used once every datacenter has received it; see `meridian replication \
@@ -33,21 +27,21 @@ pub async fn remote(connection: &ConnectionArgs, command: RemoteCommand) -> Resu
         }
         RemoteCommand::ConfirmDeletes => super::layouts::confirm_deletes(connection).await,
         RemoteCommand::List => {
-            let remotes: Vec<RemoteInfo> = client.get(PATH).await?;
+            let remotes = client.list_remotes().await?;
             show(connection, &remotes, || rows_of(&remotes))
         }
         RemoteCommand::Check { name } => {
-            let check = client.post(&format!("{PATH}/check"), &RemoteName { name }, DEADLINE).await?;
+            let check = client.check_remote(&RemoteName { name }).await?;
             let RemoteCheck { write_ms, read_ms, list_ms, delete_ms } = check;
             let times = format!("write {write_ms} ms, read {read_ms} ms, list {list_ms} ms, delete {delete_ms} ms");
             show(connection, &check, || format!("The remote works: {times}."))
         }
         RemoteCommand::Set { name, access } => {
-            let done = client.post(&format!("{PATH}/set"), &request(name, access)?, DEADLINE).await?;
+            let done = client.change_remote(&request(name, access)?).await?;
             show_change(connection, &done, "the old settings are used", || "The settings work, and are stored.")
         }
         RemoteCommand::Remove { name } => {
-            let done = client.post(&format!("{PATH}/remove"), &RemoteName { name }, DEADLINE).await?;
+            let done = client.remove_remote(&RemoteName { name }).await?;
             show_change(connection, &done, "the remote can get new uses", || "Removed the remote. Its objects stay.")
         }
     }

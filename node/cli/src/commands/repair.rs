@@ -3,13 +3,12 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_admin_api::{RepairListing, RepairRequest};
+use meridian_admin_api::{AdminApi, RepairListing, RepairRequest};
 use meridian_server::config::NodeConfig;
 use meridian_server::node::{RecoveryReport, RecoveryRequest};
 use meridian_types::{short_bytes, short_count, short_duration};
 
 use crate::arguments::{ConnectionArgs, RecoverArgs, RepairCommand};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::commands::verify;
 use crate::output::{remark, say, say_json, table};
 
@@ -18,12 +17,9 @@ const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
 
 /// Shows or controls repair in the datacenter. `repair status` exits with 1 while copies in it are missing.
 pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Result<ExitCode> {
-    let set = async |paused| -> Result<RepairListing> {
-        let client = AdminClient::connect_to_first(connection)?;
-        client.post("/admin/v1/repair", &RepairRequest { paused }, CALL_DEADLINE).await
-    };
+    let set = async |paused| anyhow::Ok(connection.client_of_first()?.pause_repair(&RepairRequest { paused }).await?);
     let (listing, is_status) = match command {
-        RepairCommand::Status => (AdminClient::connect(connection)?.get("/admin/v1/repair").await?, true),
+        RepairCommand::Status => (connection.client()?.repair().await?, true),
         RepairCommand::Pause => (set(true).await?, false),
         RepairCommand::Resume => (set(false).await?, false),
         RepairCommand::Recover(args) => return recover(args, connection.json).await,

@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_admin_api::{Health, ReplicationStatus, WaitReport, WaitRequest};
+use meridian_admin_api::{AdminApi, Health, WaitRequest};
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_types::short_duration;
 
 use super::import::import_lines;
 use super::screen::screen;
 use crate::arguments::{ConnectionArgs, WaitArgs};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{in_words, remark, say, say_json};
 use crate::signals::StopSignals;
 
 /// Prints the status once. If `watch` is set, prints it repeatedly at that interval until Ctrl-C.
 pub async fn replication_status(connection: &ConnectionArgs, watch: Option<Duration>) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let last = Cell::new(None);
     let mut stop = StopSignals::listen()?;
     let drawn = tokio::select! {
@@ -41,15 +41,13 @@ async fn draw(client: &AdminClient, json: bool, watch: Option<Duration>, last: &
     // These escape codes move the cursor to the top left and clear the terminal.
     let clear = if watch.is_some() && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
-        let response = client.get::<ReplicationStatus>("/admin/v1/replication/status").await;
+        let response = client.replication_status().await;
         let (text, verdict) = match response {
             Ok(status) if json => (serde_json::to_string_pretty(&status)?, status.verdict),
             Ok(status) => (screen(&status) + &import_lines(client).await, status.verdict),
             // An earlier request got a status, so show the error and keep watching.
-            Err(error) if last.get().is_some() && !json => {
-                (format!("{}; still trying ...", in_words(&error)), Health::Critical)
-            }
-            Err(error) => return Err(error),
+            Err(error) if last.get().is_some() && !json => (format!("{error}; still trying ..."), Health::Critical),
+            Err(error) => return Err(error.into()),
         };
         last.set(Some(verdict));
         let is_read = say(format!("{clear}{text}"))?;
@@ -73,7 +71,7 @@ pub async fn replication_wait(connection: &ConnectionArgs, args: &WaitArgs) -> R
     if args.destinations.is_empty() {
         return Err(UsageError("--in names no datacenter".to_owned()).into());
     }
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let request = WaitRequest {
         until: args.until.clone(),
         destinations: args.destinations.clone(),
@@ -85,8 +83,7 @@ pub async fn replication_wait(connection: &ConnectionArgs, args: &WaitArgs) -> R
     if !spinner.is_hidden() {
         spinner.enable_steady_tick(Duration::from_millis(100));
     }
-    let report: Result<WaitReport> =
-        client.post("/admin/v1/replication/wait", &request, args.timeout + CALL_DEADLINE).await;
+    let report = client.replication_wait(&request).await;
     spinner.finish_and_clear();
     let report = report?;
     if connection.json {

@@ -11,26 +11,23 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use meridian_admin_api::{
-    NewCertificate, NodeRef, REPORT_CONTEXT, SealedTexts, SecretKind, SecretsListing, SecretsStep, StepReport,
+    AdminApi, NewCertificate, NodeRef, REPORT_CONTEXT, SealedTexts, SecretKind, SecretsListing, SecretsStep, StepReport,
 };
+use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_server::private_files::write_atomically;
 use meridian_server::secrets::pki::{Authority, Validity};
 use meridian_server::setup::new_node::write_certificate;
 use meridian_server::setup::read_ready;
+use meridian_sigv4::Purpose;
 use meridian_types::short_duration;
 use tokio::time::Instant;
 
-use super::user::show;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::secrets::{RotateArgs, RotateCommand, SecretsCommand};
-use crate::client::{AdminClient, find_ready, ready_path};
-use crate::output::{Table, remark, say, say_json, table};
+use crate::client::{find_ready, ready_path, with_keys};
+use crate::output::{Table, remark, say, say_json, show, table};
 
-/// The URL path of all requests that these commands send.
-const PATH: &str = "/admin/v1/secrets";
-/// The deadline of the request for one step of a rotation. A step may have to wait for nodes that do not respond.
-const STEP_DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of certificates in one request, because the size of a request is limited.
@@ -57,7 +54,7 @@ pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Re
             format!("MERIDIAN_ACCESS_KEY={access_key}\nMERIDIAN_SECRET_KEY={secret_key}")
         });
     }
-    let mut rotation = Rotation { client: AdminClient::connect(connection)?, connection, args: None };
+    let mut rotation = Rotation { client: connection.client()?, connection, args: None };
     match command {
         SecretsCommand::ShowAdmin { .. } => unreachable!("it needs no connection"),
         SecretsCommand::List => {
@@ -119,11 +116,17 @@ struct Rotation<'a> {
 
 impl Rotation<'_> {
     async fn listing(&self) -> Result<SecretsListing> {
-        self.client.get_within(PATH, STEP_DEADLINE).await
+        Ok(self.client.secrets().await?)
     }
 
     async fn step(&self, step: &SecretsStep) -> Result<StepReport> {
-        self.client.post_sealed(PATH, step, REPORT_CONTEXT, STEP_DEADLINE).await
+        let sealed = hex::decode(self.client.change_secrets(step).await?.sealed).context("read a sealed response")?;
+        let opened = self.client.api().signer().credentials().secret_key.sealer().open(
+            Purpose::Response,
+            REPORT_CONTEXT,
+            &sealed,
+        );
+        Ok(serde_json::from_slice(&opened.context("open a sealed response")?)?)
     }
 
     fn without(&self) -> BTreeSet<&str> {
@@ -253,7 +256,7 @@ impl Rotation<'_> {
             }
             None => remark(format!("access key  {access_key}\nsecret key  {secret_key}")),
         }
-        self.client.use_keys(access_key, secret_key);
+        self.client = with_keys(&self.client, access_key, secret_key);
         Ok(())
     }
 

@@ -1,40 +1,32 @@
 //! `meridian snapshot`, and what other commands show of the history of a bucket.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Result;
-use http::Method;
-use meridian_admin_api::{
-    BucketHistory, Done, HoldInfo, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, WindowRequest,
-};
+use meridian_admin_api::{AdminApi, BucketHistory, HoldInfo, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule};
 use meridian_types::short_bytes;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::snapshots::SnapshotCommand;
-use crate::client::AdminClient;
-use crate::commands::inspect::{encode, time_of};
-use crate::commands::user::show;
-use crate::output::{say, table};
+use crate::commands::inspect::time_of;
+use crate::output::{say, show, table};
 
-/// A new cluster first has to begin its history, and a snapshot may wait for bytes and for elections.
-const DEADLINE: Duration = Duration::from_secs(60);
 /// A datacenter that is further behind than this is worth a remark. Idle ones are a few seconds behind.
 const BEHIND_MS_MIN: u64 = 10_000;
 /// The status names this many holds of each bucket, those that keep the most.
 const HOLDS_IN_STATUS_MAX: usize = 5;
 
 pub async fn snapshot(connection: &ConnectionArgs, command: SnapshotCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     match command {
         SnapshotCommand::Create { bucket, name, lock_until } => {
             let request = SnapshotRequest { name: name.clone(), locked_until_unix_ms: lock_until };
-            let hold: HoldInfo = client.post(&path(&bucket, "snapshots"), &request, DEADLINE).await?;
+            let hold = client.create_snapshot(&bucket, &request).await?;
             let text = format!("Took a snapshot at {}. Read it as {bucket}--at-{name}.", time_of(hold.time_unix_ms));
             show(connection, &hold, || [vec![text], remarks(&hold)].concat().join("\n"))
         }
         SnapshotCommand::List { bucket } => {
-            let history = history_of(&client, &bucket).await?;
+            let history = client.show_bucket_history(&bucket).await?;
             let mut rows = table(&["NAME", "KIND", "TIME", "MADE IN", "DELETING FREES", "REMARKS"]);
             for hold in &history.holds {
                 let HoldInfo { name, kind, datacenter, .. } = hold.clone();
@@ -44,39 +36,24 @@ pub async fn snapshot(connection: &ConnectionArgs, command: SnapshotCommand) -> 
             show(connection, &history, || format!("{rows}\n\n{}", summary(&history)))
         }
         SnapshotCommand::Delete { bucket, name } => {
-            let path = path(&bucket, &format!("snapshots/{}", encode(&name)));
-            let done: Done = client.send(Method::DELETE, &path, None::<&()>).await?;
+            let done = client.delete_snapshot(&bucket, &name).await?;
             show(connection, &done, || format!("Deleted snapshot {name} of {bucket}."))
         }
         SnapshotCommand::Lock { bucket, name, until } => {
-            let path = path(&bucket, &format!("snapshots/{}/lock", encode(&name)));
-            let hold: HoldInfo =
-                client.put(&path, &SnapshotLockRequest { locked_until_unix_ms: until }, DEADLINE).await?;
+            let hold =
+                client.lock_snapshot(&bucket, &name, &SnapshotLockRequest { locked_until_unix_ms: until }).await?;
             show(connection, &hold, || format!("Snapshot {name} of {bucket} is locked until {}.", time_of(until)))
         }
         SnapshotCommand::Schedule { bucket, every, keep, lock, off } => {
-            let path = path(&bucket, "schedule");
             let history: BucketHistory = match every.zip(keep).filter(|_| !off) {
                 Some((every_ms, keep)) => {
-                    client.put(&path, &SnapshotSchedule { every_ms, keep, lock }, DEADLINE).await?
+                    client.set_snapshot_schedule(&bucket, &SnapshotSchedule { every_ms, keep, lock }).await?
                 }
-                None => client.send(Method::DELETE, &path, None::<&()>).await?,
+                None => client.delete_snapshot_schedule(&bucket).await?,
             };
             show(connection, &history, || summary(&history))
         }
     }
-}
-
-fn path(bucket: &str, below: &str) -> String {
-    format!("/admin/v1/buckets/{}/{below}", encode(bucket))
-}
-
-pub(crate) async fn history_of(client: &AdminClient, bucket: &str) -> Result<BucketHistory> {
-    client.get(&path(bucket, "history")).await
-}
-
-pub(crate) async fn set_window(client: &AdminClient, bucket: &str, window_ms: Option<u64>) -> Result<BucketHistory> {
-    client.put(&path(bucket, "history"), &WindowRequest { window_ms }, DEADLINE).await
 }
 
 pub(crate) fn summary(history: &BucketHistory) -> String {

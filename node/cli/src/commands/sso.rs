@@ -3,27 +3,23 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use http::Method;
-use meridian_admin_api::{ClaimMapping, ProviderInfo, ProviderRequest, ProviderSettings, RightsChanged};
+use meridian_admin_api::{AdminApi, ClaimMapping, ProviderInfo, ProviderRequest, ProviderSettings, RightsChanged};
 
 use crate::arguments::{ConnectionArgs, SsoCommand};
-use crate::client::AdminClient;
-use crate::commands::user::{show, warn_unconfirmed};
-use crate::output::{Table, table};
-
-const PATH: &str = "/admin/v1/providers";
+use crate::commands::user::warn_unconfirmed;
+use crate::output::{Table, show, table};
 
 pub async fn sso(connection: &ConnectionArgs, command: SsoCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     let (done, text): (RightsChanged, _) = match command {
         SsoCommand::List => {
-            let providers: Vec<ProviderInfo> = client.get(PATH).await?;
+            let providers = client.list_providers().await?;
             return show(connection, &providers, || rows_of(&providers));
         }
         SsoCommand::Remove { url, account } => {
             let text = format!("Removed {url}.");
             let request = ProviderRequest { account, settings: ProviderSettings { url, ..Default::default() } };
-            (client.send(Method::POST, &format!("{PATH}/remove"), Some(&request)).await?, text)
+            (client.remove_provider(&request).await?, text)
         }
         SsoCommand::Add {
             url,
@@ -46,7 +42,7 @@ pub async fn sso(connection: &ConnectionArgs, command: SsoCommand) -> Result<Exi
             let mapping = (mapping != ClaimMapping::default()).then_some(mapping);
             let request =
                 ProviderRequest { account, settings: ProviderSettings { url, client_ids, thumbprints, mapping } };
-            (client.send(Method::PUT, PATH, Some(&request)).await?, text)
+            (client.put_provider(&request).await?, text)
         }
     };
     let code = show(connection, &done, || text)?;

@@ -2,33 +2,27 @@
 
 use std::fmt::Display;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use http::Method;
 use meridian_admin_api::{
-    AccessExplanation, AccessQuestion, AccessStatement, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo,
-    KeyRequest, PolicyRequest, Revived, RightsChanged, UserInfo, UserRequest,
+    AccessExplanation, AccessQuestion, AccessStatement, ActiveRequest, AdminApi, Created, GroupInfo, GroupRequest,
+    KeyInfo, KeyRequest, Pending, PolicyRequest, Revived, RightsChanged, UserInfo, UserRequest,
 };
-use serde::Serialize;
+use meridian_admin_client::AdminClient;
 
-use super::inspect::{encode, time_of};
+use super::inspect::time_of;
 use crate::arguments::{ConnectionArgs, GroupCommand, KeyCommand, PolicyCommand, UserCommand};
-use crate::client::AdminClient;
 use crate::commands::usage::{self, HEADER};
-use crate::output::{Table, remark, say, say_json, table};
+use crate::output::{Table, remark, show, table};
 
-const NO_BODY: Option<&()> = None;
 /// The user name that `meridian user may` accepts for requests without a signature.
 const ANONYMOUS: &str = "anonymous";
-/// The node waits for the other datacenters, for earlier requests, and then perhaps for an election.
-const DISABLE_DEADLINE: Duration = Duration::from_secs(60);
 /// What holds in a datacenter that does not have a change yet.
 const KEY_WORKS: &str = "the key still works";
 const RIGHTS_HOLD: &str = "the old rights still hold";
 
 pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
+    let client = connection.client()?;
     match command {
         UserCommand::Create(args) => {
             let request = UserRequest {
@@ -43,50 +37,48 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
                 access_key: args.access_key,
                 secret_key: args.secret_key,
             };
-            let made: Created = client.send(Method::POST, "/admin/v1/users", Some(&request)).await?;
+            let made = client.create_user(&request).await?;
             show(connection, &made, || created(&made))
         }
         UserCommand::List => {
-            let users: Vec<UserInfo> = client.get("/admin/v1/users").await?;
+            let users = client.list_users().await?;
             show(connection, &users, || users_table(&users))
         }
         UserCommand::Show { name } => {
-            let user: UserInfo = client.get(&user_path(&name)).await?;
+            let user = client.show_user(&name).await?;
             show(connection, &user, || one_user(&user))
         }
         UserCommand::Set { name, quota, quota_objects } => {
-            let path = user_path(&name);
-            let known = client.get::<UserInfo>(&path).await?.quota;
-            let user: UserInfo = usage::set_quota(&client, &path, known, quota, quota_objects).await?;
+            let quota = usage::changed(client.show_user(&name).await?.quota, quota, quota_objects);
+            let user = client.set_user_quota(&name, &quota).await?;
             show(connection, &user, || one_user(&user))
         }
         UserCommand::Disable { name } => {
             if !connection.json {
                 remark("Waiting about 11 s for the requests that have already begun ...");
             }
-            let done = client.post(&format!("{}/disable", user_path(&name)), &(), DISABLE_DEADLINE).await?;
+            let done = client.disable_user(&name).await?;
             show_change(connection, &done, "the user's keys still work", || {
                 format!("Disabled user {name}. `meridian user enable {name}` enables it without its old keys.")
             })
         }
         UserCommand::Enable { name, keys, roles, providers } => {
             let named = [keys.as_slice(), &roles, &providers].concat().join(", ");
-            let (path, revived) = (format!("{}/enable", user_path(&name)), Revived { keys, roles, providers });
-            let done = client.send(Method::POST, &path, Some(&revived)).await?;
+            let done = client.enable_user(&name, &Revived { keys, roles, providers }).await?;
             show_change(connection, &done, "the user is still disabled", || match named.is_empty() {
                 true => format!("Enabled user {name}. Give it a new key with `meridian user key create {name}`."),
                 false => format!("Enabled user {name}, with {named}."),
             })
         }
         UserCommand::Delete { name } => {
-            let done: RightsChanged = client.send(Method::DELETE, &user_path(&name), NO_BODY).await?;
+            let done = client.delete_user(&name).await?;
             show_change(connection, &done, "the user's keys still work", || {
                 format!("Deleted user {name}; its buckets stay.")
             })
         }
         UserCommand::May { name, action, resource } => may(connection, &client, name, action, &resource).await,
         UserCommand::Key { command } => key(connection, &client, command).await,
-        UserCommand::Policy { command } => policy(connection, &client, "users", command).await,
+        UserCommand::Policy { command } => policy(connection, &client, |name| Holder::User(name), command).await,
     }
 }
 
@@ -100,7 +92,7 @@ async fn may(
     let (bucket, key) = resource.split_once('/').map_or((resource, None), |(bucket, key)| (bucket, Some(key)));
     let user = (name != ANONYMOUS).then_some(name);
     let question = AccessQuestion { user, action, bucket: bucket.to_owned(), key: key.map(str::to_owned) };
-    let found: AccessExplanation = client.send(Method::POST, "/admin/v1/access", Some(&question)).await?;
+    let found = client.check_access(&question).await?;
     show(connection, &found, || explained(&found))?;
     Ok(if found.allowed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -120,9 +112,7 @@ fn explained(found: &AccessExplanation) -> String {
 async fn key(connection: &ConnectionArgs, client: &AdminClient, command: KeyCommand) -> Result<ExitCode> {
     match command {
         KeyCommand::Create { user, access_key, secret_key } => {
-            let path = format!("{}/keys", user_path(&user));
-            let request = KeyRequest { access_key, secret_key };
-            let made: Created = client.send(Method::POST, &path, Some(&request)).await?;
+            let made = client.create_key(&user, &KeyRequest { access_key, secret_key }).await?;
             if made.needs_enabling {
                 let key = &made.access_key;
                 remark(format!(
@@ -132,14 +122,13 @@ async fn key(connection: &ConnectionArgs, client: &AdminClient, command: KeyComm
             show(connection, &made, || created(&made))
         }
         KeyCommand::List { user } => {
-            let keys: Vec<KeyInfo> = client.get(&format!("{}/keys", user_path(&user))).await?;
+            let keys = client.list_keys(&user).await?;
             show(connection, &keys, || keys_table(&keys))
         }
         KeyCommand::Disable { user, access_key } => set_active(connection, client, &user, &access_key, false).await,
         KeyCommand::Enable { user, access_key } => set_active(connection, client, &user, &access_key, true).await,
         KeyCommand::Delete { user, access_key } => {
-            let path = format!("{}/keys/{}", user_path(&user), encode(&access_key));
-            let done: RightsChanged = client.send(Method::DELETE, &path, NO_BODY).await?;
+            let done = client.delete_key(&user, &access_key).await?;
             show_change(connection, &done, KEY_WORKS, || format!("Deleted access key {access_key} of user {user}."))
         }
     }
@@ -152,75 +141,74 @@ async fn set_active(
     access_key: &str,
     active: bool,
 ) -> Result<ExitCode> {
-    let path = format!("{}/keys/{}", user_path(user), encode(access_key));
-    let done: RightsChanged = client.send(Method::PUT, &path, Some(&ActiveRequest { active })).await?;
+    let done = client.set_key(user, access_key, &ActiveRequest { active }).await?;
     let (state, still) = if active { ("enabled", "the key is still refused") } else { ("disabled", KEY_WORKS) };
     show_change(connection, &done, still, || format!("Access key {access_key} of user {user} is {state}."))
+}
+
+/// Who has a policy.
+#[derive(Clone, Copy)]
+pub(super) enum Holder<'a> {
+    User(&'a str),
+    Group(&'a str),
+}
+
+impl Holder<'_> {
+    pub fn put_policy<'c>(self, client: &'c AdminClient, name: &str, document: String) -> Pending<'c, RightsChanged> {
+        match self {
+            Self::User(user) => client.put_user_policy(user, name, &PolicyRequest { document }),
+            Self::Group(group) => client.put_group_policy(group, name, &PolicyRequest { document }),
+        }
+    }
 }
 
 async fn policy(
     connection: &ConnectionArgs,
     client: &AdminClient,
-    holders: &str,
+    holder: fn(&str) -> Holder<'_>,
     command: PolicyCommand,
 ) -> Result<ExitCode> {
-    let path = |name: &str, policy: &str| format!("/admin/v1/{holders}/{}/policies/{}", encode(name), encode(policy));
     match command {
         PolicyCommand::Put { name, policy, file } => {
             let document = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
-            let request = PolicyRequest { document };
-            let done: RightsChanged = client.send(Method::PUT, &path(&name, &policy), Some(&request)).await?;
+            let done = holder(&name).put_policy(client, &policy, document).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("{name} has policy {policy} now."))
         }
         PolicyCommand::Delete { name, policy } => {
-            let done: RightsChanged = client.send(Method::DELETE, &path(&name, &policy), NO_BODY).await?;
+            let done = match holder(&name) {
+                Holder::User(user) => client.delete_user_policy(user, &policy).await?,
+                Holder::Group(group) => client.delete_group_policy(group, &policy).await?,
+            };
             show_change(connection, &done, RIGHTS_HOLD, || format!("{name} no longer has policy {policy}."))
         }
     }
 }
 
 pub async fn group(connection: &ConnectionArgs, command: GroupCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let member = |group: &str, user: &str| format!("{}/groups/{}", user_path(user), encode(group));
+    let client = connection.client()?;
     match command {
         GroupCommand::Create { name } => {
-            let done: RightsChanged =
-                client.send(Method::POST, "/admin/v1/groups", Some(&GroupRequest { name: name.clone() })).await?;
+            let done = client.create_group(&GroupRequest { name: name.clone() }).await?;
             show(connection, &done, || format!("Created group {name}."))
         }
         GroupCommand::List => {
-            let groups: Vec<GroupInfo> = client.get("/admin/v1/groups").await?;
+            let groups = client.list_groups().await?;
             show(connection, &groups, || groups_table(&groups))
         }
         GroupCommand::Delete { name } => {
-            let path = format!("/admin/v1/groups/{}", encode(&name));
-            let done: RightsChanged = client.send(Method::DELETE, &path, NO_BODY).await?;
+            let done = client.delete_group(&name).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("Deleted group {name}."))
         }
         GroupCommand::Add { name, user } => {
-            let done: RightsChanged = client.send(Method::PUT, &member(&name, &user), NO_BODY).await?;
+            let done = client.join_group(&user, &name).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("User {user} is in group {name}."))
         }
         GroupCommand::Remove { name, user } => {
-            let done: RightsChanged = client.send(Method::DELETE, &member(&name, &user), NO_BODY).await?;
+            let done = client.leave_group(&user, &name).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("User {user} is no longer in group {name}."))
         }
-        GroupCommand::Policy { command } => policy(connection, &client, "groups", command).await,
+        GroupCommand::Policy { command } => policy(connection, &client, |name| Holder::Group(name), command).await,
     }
-}
-
-fn user_path(name: &str) -> String {
-    format!("/admin/v1/users/{}", encode(name))
-}
-
-/// Prints `value` as JSON if `--json` was given. Otherwise prints the result of `text`.
-pub fn show<T: Display>(
-    connection: &ConnectionArgs,
-    value: &impl Serialize,
-    text: impl FnOnce() -> T,
-) -> Result<ExitCode> {
-    if connection.json { say_json(value) } else { say(text()) }?;
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Like `show`, for the response `done` to a change of rights.

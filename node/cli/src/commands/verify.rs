@@ -5,30 +5,28 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_admin_api::{NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
+use meridian_admin_api::{AdminApi, NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
 use meridian_types::{short_bytes, short_duration};
 
 use crate::arguments::{ConnectionArgs, VerifyArgs};
-use crate::client::{AdminClient, CALL_DEADLINE};
 use crate::output::{remark, say, say_json, table};
 
-const PATH: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts a verification of the volumes immediately, and waits for the result. The exit code is 1 if data is still
 /// damaged or missing afterwards.
 pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<ExitCode> {
-    let client = AdminClient::connect_to_first(connection)?;
+    let client = connection.client_of_first()?;
     let request = VerifyRequest { volume: args.volume };
-    let mut listing: VerificationListing = client.post(PATH, &request, CALL_DEADLINE).await?;
+    let mut listing = client.verify_volumes(&request).await?;
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bytes} of {total_bytes} verified, {eta} left {wide_bar}")?);
     while runs(&listing, args.volume).any(|run| !run.ended) {
         bar.set_length(runs(&listing, args.volume).map(|run| run.bytes_total).sum());
         bar.set_position(runs(&listing, args.volume).map(|run| run.bytes).sum());
         tokio::time::sleep(POLL_INTERVAL).await;
-        listing = client.get(PATH).await?;
+        listing = client.verification().await?;
     }
     bar.finish_and_clear();
     let nodes = listing.nodes.len();

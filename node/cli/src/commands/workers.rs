@@ -3,31 +3,27 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_admin_api::WorkerListing;
+use meridian_admin_api::AdminApi;
 use meridian_server::UsageError;
 use meridian_workers::{WorkerReport, WorkerState};
 
 use crate::arguments::ConnectionArgs;
-use crate::client::AdminClient;
-use crate::output::{say, say_json, table};
+use crate::output::{show, table};
 
 /// Prints the workers of a node.
 pub async fn workers(connection: &ConnectionArgs, node: Option<&str>) -> Result<ExitCode> {
     let client = match node {
-        Some(node) => AdminClient::connect_to_node(connection, node)?,
-        None => AdminClient::connect(connection)?,
+        Some(node) => connection.client_of_node(node)?,
+        None => connection.client()?,
     };
-    let listing: WorkerListing = client.get("/admin/v1/workers").await?;
+    let listing = client.workers().await?;
     if let Some(node) = node.filter(|node| *node != listing.node) {
         return Err(UsageError(format!("the endpoint belongs to {}, not to {node}", listing.node)).into());
     }
-    if connection.json {
-        say_json(&listing)?;
-    } else {
-        let mut rows = table(&["WORKER", "STATE", "FAILURES", "PROGRESS", "LAST ERROR"]);
-        listing.workers.iter().for_each(|worker| rows.add_row(cells(worker)));
-        say(format!("node {}\n\n{}", listing.node, rows.fitted()))?;
-    }
+
+    let mut rows = table(&["WORKER", "STATE", "FAILURES", "PROGRESS", "LAST ERROR"]);
+    listing.workers.iter().for_each(|worker| rows.add_row(cells(worker)));
+    show(connection, &listing, || format!("node {}\n\n{}", listing.node, rows.fitted()))?;
     Ok(ExitCode::from(u8::from(listing.workers.iter().any(WorkerReport::keeps_failing))))
 }
 

@@ -14,7 +14,7 @@ use meridian_vdisk::{Admin, Host, Nodes, Tuning};
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::csi::{AgentArgs, CsiArgs, SiteArgs};
-use crate::client::{AdminClient, find_ready};
+use crate::client::find_ready;
 use crate::output::say;
 use crate::signals::StopSignals;
 
@@ -63,8 +63,8 @@ pub async fn agent(connection: &ConnectionArgs, args: &AgentArgs) -> Result<Exit
 fn connect(connection: &ConnectionArgs, site: &SiteArgs) -> Result<(Api, Api)> {
     let admin = match &site.datacenter {
         Some(_) if connection.endpoint.is_some() => bail!(UsageError("give --datacenter or --endpoint".to_owned())),
-        Some(name) => AdminClient::connect_to(connection, name)?.api(),
-        None => AdminClient::connect_to_first(connection)?.api(),
+        Some(name) => connection.client_in(name)?.api().clone(),
+        None => connection.client_of_first()?.api().clone(),
     };
     let mut addresses = site.s3.clone();
     if addresses.is_empty()

@@ -9,7 +9,7 @@ use meridian_server::UsageError;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::operator::OperatorArgs;
-use crate::client::{AdminClient, read_ca};
+use crate::client::read_ca;
 use crate::signals::StopSignals;
 
 /// Runs until a signal to stop.
@@ -18,7 +18,7 @@ pub async fn operator(connection: &ConnectionArgs, args: OperatorArgs) -> Result
     let name =
         name.map_err(|advice| UsageError(format!("invalid --cluster-name '{}': {advice}", args.cluster_name)))?;
     // Another datacenter might not know a new key yet, and so report it as revoked.
-    let api = AdminClient::connect_to_first(connection)?.api();
+    let api = connection.client_of_first()?.api().clone();
     let api = Api::new([api.endpoints(), args.fallback.as_slice()].concat(), api.http().clone(), api.signer().clone());
     let secrets = SecretConfig { s3_url: args.s3, ca_pem: args.s3_ca_file.as_deref().map(read_ca).transpose()? };
     let mut signals = StopSignals::listen()?;

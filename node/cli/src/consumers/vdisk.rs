@@ -10,38 +10,39 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use http::StatusCode;
 use indicatif::ProgressBar;
-use meridian_admin_api::{CloneVdisk, DetachVdisk, NewVdisk, Vdisk, VdiskState};
+use meridian_admin_api::{
+    AdminApi, CloneVdisk, DetachVdisk, MoveVdisk, NewVdisk, NewVdiskName, ResizeVdisk, Vdisk, VdiskState,
+};
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
-use meridian_vdisk::{Admin, AdminError};
+use meridian_vdisk::Admin;
 use serde_json::json;
+use serving::Mode;
+use site::Sites;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::vdisk::{SettingsArgs, VdiskArgs, VdiskCommand, VdiskSnapshotCommand};
-use crate::commands::{show, time_of};
-use crate::output::table;
-use serving::Mode;
-use site::Sites;
+use crate::commands::time_of;
+use crate::output::{show, table};
 
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 const MOVE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub async fn vdisk(connection: &ConnectionArgs, args: VdiskArgs) -> Result<ExitCode> {
     let sites = Sites::new(connection, args.datacenter)?;
-    Box::pin(run(connection, &sites, args.command)).await.map_err(|error| match error.downcast_ref() {
-        Some(AdminError { status: Some(StatusCode::BAD_REQUEST), message }) => UsageError(message.clone()).into(),
-        _ => error,
-    })
+    Box::pin(run(connection, &sites, args.command)).await
 }
 
 async fn run(connection: &ConnectionArgs, sites: &Sites, command: VdiskCommand) -> Result<ExitCode> {
     let disk = match command {
         VdiskCommand::Create { name, size, settings } => {
-            sites.first().admin.create(&new_disk(name, size, settings)).await?
+            sites.first().admin.create_vdisk(&new_disk(name, size, settings)).await?
         }
         VdiskCommand::List => return list(connection, &sites.any()).await,
         VdiskCommand::Show { name } => sites.of(&name).await.admin.show(&name).await?,
-        VdiskCommand::Resize { name, size } => sites.of(&name).await.admin.resize(&name, size).await?,
+        VdiskCommand::Resize { name, size } => {
+            sites.of(&name).await.admin.resize_vdisk(&name, &ResizeVdisk { size }).await?
+        }
         VdiskCommand::Delete { name } => {
             let admin = sites.of(&name).await.admin;
             // A late request must not reach a newer disk of this name.
@@ -59,7 +60,7 @@ async fn run(connection: &ConnectionArgs, sites: &Sites, command: VdiskCommand) 
         VdiskCommand::Detach { name, host } => {
             let admin = sites.of(&name).await.admin;
             let seen = admin.show(&name).await?;
-            let now = admin.detach(&seen.id, &DetachVdisk { generation: Some(seen.generation), host }).await?;
+            let now = admin.detach_vdisk(&seen.id, &DetachVdisk { generation: Some(seen.generation), host }).await?;
             if now.state == VdiskState::Attached && now.generation != seen.generation {
                 bail!("{name} was attached again meanwhile; repeat the command to end that attachment too");
             }
@@ -72,7 +73,7 @@ async fn run(connection: &ConnectionArgs, sites: &Sites, command: VdiskCommand) 
         VdiskCommand::Clone { name, new, snapshot, size } => {
             let admin = sites.of(&name).await.admin;
             refuse_existing(&admin, &new).await?;
-            admin.clone_disk(&name, &CloneVdisk { name: new, snapshot, size }).await?
+            admin.clone_vdisk(&name, &CloneVdisk { name: new, snapshot, size }).await?
         }
         VdiskCommand::Failover { name, new } => return failover(connection, sites, &name, &new).await,
         VdiskCommand::Move { name, to } => spinning("moving", move_to(sites, &name, &to)).await?,
@@ -90,7 +91,8 @@ async fn run(connection: &ConnectionArgs, sites: &Sites, command: VdiskCommand) 
 }
 
 async fn list(connection: &ConnectionArgs, admin: &Admin) -> Result<ExitCode> {
-    let (disks, mut rows) = (admin.list().await?, table(&["NAME", "SIZE", "USED", "DC", "STATE", "RECOVERY POINTS"]));
+    let disks = admin.list_vdisks().await?;
+    let mut rows = table(&["NAME", "SIZE", "USED", "DC", "STATE", "RECOVERY POINTS"]);
     for disk in &disks {
         let (size, used) = (short_bytes(disk.size), short_bytes(disk.used));
         rows.add_row(vec![disk.name.clone(), size, used, disk.datacenter.clone(), state(disk), recovery_points(disk)]);
@@ -102,15 +104,17 @@ async fn snapshot(connection: &ConnectionArgs, sites: &Sites, command: VdiskSnap
     let snapshots = match command {
         VdiskSnapshotCommand::Create { name, snapshot } => {
             let admin = sites.of(&name).await.admin;
-            let taken = admin.create_snapshot(&name, &snapshot).await?;
+            let taken = admin.create_vdisk_snapshot(&name, &NewVdiskName { name: snapshot.clone() }).await?;
             return show(connection, &taken, || format!("Took snapshot {snapshot} of {name}."));
         }
         VdiskSnapshotCommand::Delete { name, snapshot } => {
-            sites.of(&name).await.admin.delete_snapshot(&name, &snapshot).await?;
+            sites.of(&name).await.admin.delete_vdisk_snapshot(&name, &snapshot).await?;
             return show(connection, &json!({}), || format!("Deleted snapshot {snapshot} of {name}."));
         }
-        VdiskSnapshotCommand::List { name: Some(name) } => sites.of(&name).await.admin.snapshots(&name).await?,
-        VdiskSnapshotCommand::List { name: None } => sites.any().all_snapshots().await?,
+        VdiskSnapshotCommand::List { name: Some(name) } => {
+            sites.of(&name).await.admin.list_vdisk_snapshots(&name).await?
+        }
+        VdiskSnapshotCommand::List { name: None } => sites.any().list_all_vdisk_snapshots().await?,
     };
     let mut rows = table(&["NAME", "DISK ID", "SIZE", "TIME"]);
     for taken in snapshots.iter().cloned() {
@@ -124,7 +128,7 @@ async fn failover(connection: &ConnectionArgs, sites: &Sites, name: &str, new: &
     let advice = "name the datacenter that takes over: give --datacenter, or the --endpoint of one of its nodes";
     let admin = sites.chosen().ok_or_else(|| UsageError(advice.to_owned()))?.admin;
     refuse_existing(&admin, new).await?;
-    let done = spinning("failing over", admin.failover(name, new)).await?;
+    let done = spinning("failing over", admin.fail_over_vdisk(name, &NewVdiskName { name: new.to_owned() })).await?;
     if let Some(object) = &done.unreadable {
         show(connection, &done, || describe(&done.disk))?;
         crate::output::remark(format!(
@@ -161,7 +165,7 @@ async fn refuse_existing(admin: &Admin, name: &str) -> Result<()> {
 
 /// Waits for the new owner, if its address is known.
 async fn move_to(sites: &Sites, name: &str, datacenter: &str) -> Result<Vdisk> {
-    let moved = sites.of(name).await.admin.move_to(name, datacenter).await?;
+    let moved = sites.of(name).await.admin.move_vdisk(name, &MoveVdisk { datacenter: datacenter.to_owned() }).await?;
     let Some(target) = sites.named(datacenter) else { return Ok(moved) };
     let began = tokio::time::Instant::now();
     while began.elapsed() < MOVE_TIMEOUT {

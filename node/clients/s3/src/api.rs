@@ -10,7 +10,7 @@ use meridian_sigv4::{PayloadClaim, PayloadHash};
 
 use crate::{HttpClient, SendError, Signer};
 
-/// Calls the admin API. It stays with one endpoint until a call to it fails. Cheap to clone; clones share that choice.
+/// It stays with one endpoint until a call to it fails. Cheap to clone; clones share that choice.
 #[derive(Clone)]
 pub struct Api {
     endpoints: Arc<[String]>,
@@ -28,6 +28,11 @@ impl Api {
 
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
+    }
+
+    /// The endpoint of the next call. Empty if there is none.
+    pub fn endpoint(&self) -> &str {
+        self.endpoints.get(self.current.load(Ordering::Relaxed)).map_or("", String::as_str)
     }
 
     pub fn http(&self) -> &HttpClient {

@@ -7,16 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
-use meridian_admin_api::NewVdisk;
+use meridian_admin_api::{AdminApi, BucketInfo, BucketRequest, NewVdisk, QuotaInfo};
+use meridian_admin_client::AdminClient;
 use meridian_s3_client::Api;
 use meridian_s3_client::xml::{self, Element};
 use meridian_sigv4::percent_encoded;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use crate::requests::{Kind, Sizes, found, is_provisioned, status_of};
+use crate::requests::{Kind, Sizes, found, is_provisioned, refused, status_of};
 
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
 const DELETES_IN_FLIGHT_MAX: usize = 32;
@@ -24,43 +22,29 @@ const DELETES_IN_FLIGHT_MAX: usize = 32;
 const PAGES_MAX: usize = 1000;
 
 pub struct Buckets {
-    pub admin: Api,
+    pub admin: AdminClient,
     pub s3: Api,
-}
-
-#[derive(Deserialize)]
-pub struct Bucket {
-    pub name: String,
-    pub quota: Quota,
-    is_own: bool,
-    class: Option<String>,
-    replication: Option<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct Quota {
-    pub bytes: Option<u64>,
-    objects: Option<u64>,
 }
 
 impl Buckets {
     /// Keys that are neither a driver's nor an administrator's have no buckets as volumes.
-    pub async fn list(&self) -> Result<Vec<Bucket>, Status> {
-        let listed = self.manage(Method::GET, "", None).await;
+    pub async fn list(&self) -> Result<Vec<BucketInfo>, Status> {
+        let listed = self.admin.list_buckets().await.map_err(refused);
         listed.or_else(|status| if status.code() == Code::PermissionDenied { Ok(Vec::new()) } else { Err(status) })
     }
 
-    pub async fn show(&self, name: &str) -> Result<Bucket, Status> {
-        self.manage(Method::GET, &format!("/{name}"), None).await
+    pub async fn show(&self, name: &str) -> Result<BucketInfo, Status> {
+        self.admin.show_bucket(name).await.map_err(refused)
     }
 
     /// Returns the capacity in bytes.
     pub async fn create(&self, new: &NewVdisk, sizes: Sizes) -> Result<u64, Status> {
         let size = sizes.or_default().choose(Kind::Bucket, 0)?;
-        let request = json!({ "name": new.name, "class": new.class, "replication": new.replica_code });
+        let (name, class, replication) = (new.name.clone(), new.class.clone(), new.replica_code.clone());
+        let request = BucketRequest { name, class, replication, ..BucketRequest::default() };
         let bucket = match found(self.show(&new.name).await)? {
             Some(bucket) => bucket,
-            None => self.manage(Method::POST, "", Some(request)).await?,
+            None => self.admin.create_bucket(&request).await.map_err(refused)?,
         };
         if !bucket.is_own {
             return Err(Status::already_exists(format!("bucket {} belongs to another account", new.name)));
@@ -82,9 +66,9 @@ impl Buckets {
         }
     }
 
-    async fn set_quota(&self, bucket: Bucket, size: u64) -> Result<u64, Status> {
-        let quota = json!(Quota { bytes: Some(size), ..bucket.quota });
-        self.manage(Method::PUT, &format!("/{}/quota", bucket.name), Some(quota)).await.map(|_: Value| size)
+    async fn set_quota(&self, bucket: BucketInfo, size: u64) -> Result<u64, Status> {
+        let quota = QuotaInfo { bytes: Some(size), ..bucket.quota };
+        self.admin.set_bucket_quota(&bucket.name, &quota).await.map(|_| size).map_err(refused)
     }
 
     pub async fn delete(&self, name: &str) -> Result<(), Status> {
@@ -93,7 +77,7 @@ impl Buckets {
             return Err(Status::failed_precondition(format!("the driver has not created {name}; delete it yourself")));
         }
         for _ in 0..PAGES_MAX {
-            let page = send(&self.s3, Method::GET, format!("/{name}?versions="), Bytes::new()).await?;
+            let page = send(&self.s3, Method::GET, format!("/{name}?versions=")).await?;
             let page = Element::parse(&page).map_err(|error| Status::internal(error.to_string()))?;
             let path = |version: &Element| {
                 let encoded = |field| percent_encoded(version.exact_text_of(field).as_bytes(), field == "Key");
@@ -101,27 +85,21 @@ impl Buckets {
             };
             let paths: Vec<String> = page.all("Version").chain(page.all("DeleteMarker")).map(path).collect();
             if paths.is_empty() {
-                return self.manage(Method::DELETE, &format!("/{name}"), None).await.map(|_: Value| ());
+                return self.admin.delete_bucket(name).await.map(drop).map_err(refused);
             }
-            let delete = |path| async { found(send(&self.s3, Method::DELETE, path, Bytes::new()).await).map(drop) };
+            let delete = |path| async { found(send(&self.s3, Method::DELETE, path).await).map(drop) };
             stream::iter(paths).map(Ok).try_for_each_concurrent(DELETES_IN_FLIGHT_MAX, delete).await?;
         }
         Err(Status::aborted(format!("{name} is not empty yet; repeat the call")))
     }
-
-    async fn manage<T: DeserializeOwned>(&self, method: Method, rest: &str, body: Option<Value>) -> Result<T, Status> {
-        let body = body.map(|body| body.to_string().into()).unwrap_or_default();
-        let response = send(&self.admin, method, format!("/admin/v1/buckets{rest}"), body).await?;
-        serde_json::from_str(&response).map_err(|error| Status::internal(format!("invalid response: {error}")))
-    }
 }
 
 /// Tries each endpoint once.
-async fn send(api: &Api, method: Method, path: String, body: Bytes) -> Result<String, Status> {
-    let mut outcome = api.call(method.clone(), &path, body.clone(), CALL_DEADLINE).await;
+async fn send(api: &Api, method: Method, path: String) -> Result<String, Status> {
+    let mut outcome = api.call(method.clone(), &path, Bytes::new(), CALL_DEADLINE).await;
     for _ in 1..api.endpoints().len() {
         if !outcome.as_ref().is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE) {
-            outcome = api.call(method.clone(), &path, body.clone(), CALL_DEADLINE).await;
+            outcome = api.call(method.clone(), &path, Bytes::new(), CALL_DEADLINE).await;
         }
     }
     let response = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -130,11 +108,7 @@ async fn send(api: &Api, method: Method, path: String, body: Bytes) -> Result<St
         return Ok(text);
     }
     // A 404 from a proxy or from the wrong port does not mean that the bucket is gone.
-    let message = match path.starts_with("/admin/") {
-        true => serde_json::from_str::<Value>(&text).unwrap_or_default()["error"].as_str().map(str::to_owned),
-        false => xml::text(&text, "Message"),
-    };
-    Err(match message {
+    Err(match xml::text(&text, "Message") {
         Some(message) => status_of(Some(status), message),
         None => Status::unavailable(format!("{path}: the response {status} is not from the expected port of a node")),
     })

@@ -3,16 +3,20 @@
 //! Publishing a disk reserves it for a host. Unpublishing fences that host, whether or not it responds
 //! (`generations-fence-writes`).
 
-use meridian_admin_api::{AttachVdisk, CloneVdisk, DetachVdisk, NewVdisk, Vdisk, VdiskSnapshot, VdiskState};
+use meridian_admin_api::{
+    AdminApi, AttachVdisk, CloneVdisk, DetachVdisk, NewVdisk, NewVdiskName, ResizeVdisk, Vdisk, VdiskSnapshot,
+    VdiskState,
+};
+use meridian_admin_client::{AdminClient, Retry};
 use meridian_s3_client::Api;
-use meridian_vdisk::{Admin, AdminError};
+use meridian_vdisk::Admin;
 use tonic::{Code, Status};
 
 use crate::buckets::Buckets;
 use crate::claims::Claims;
 use crate::requests::{
     Access, Kind, NODE_PREFIX, SNAPSHOT_PREFIX, Sizes, VOLUME_PREFIX, VolumeId, found, is_provisioned, missing,
-    only_disks, own_parameters, page, parse_parameters, parse_snapshot_id, refuse_secrets, required, status_of,
+    only_disks, own_parameters, page, parse_parameters, parse_snapshot_id, refuse_secrets, refused, required,
     stored_name, unknown_parameter, unmet_parameter,
 };
 use crate::wire::{self, Empty, Snapshot, SnapshotEntry, Timestamp, Volume, VolumeContentSource, VolumeEntry};
@@ -30,7 +34,8 @@ type Source<'a> = (&'a str, Option<&'a str>);
 impl Controller {
     /// `admin` and `s3` call the REST ports and the S3 ports of the same datacenter.
     pub fn new(admin: Api, s3: Api) -> Self {
-        Self { disks: Admin::new(admin.clone()), buckets: Buckets { admin, s3 }, claims: Claims::default() }
+        let (disks, admin) = (Admin::new(admin.clone()), AdminClient::new(admin).with_retry(Retry::EachEndpoint));
+        Self { disks, buckets: Buckets { admin, s3 }, claims: Claims::default() }
     }
 
     async fn disk(&self, disk: &str) -> Result<Vdisk, Status> {
@@ -85,7 +90,7 @@ impl Controller {
             return Ok(is_usable);
         }
         // A clone has the owner of its source. For any other disk, only its owner can repeat the creation.
-        match self.disks.create(&NewVdisk { size: disk.size, ..new.clone() }).await.map_err(refused) {
+        match self.disks.create_vdisk(&NewVdisk { size: disk.size, ..new.clone() }).await.map_err(refused) {
             Err(status) if status.code() == Code::FailedPrecondition => Ok(false),
             repeated => repeated.map(|own| own.id == disk.id),
         }
@@ -105,7 +110,7 @@ impl Controller {
         }
         let Some((parent, snapshot)) = source else {
             let size = sizes.or_default().choose(Kind::Disk, floor)?;
-            return self.disks.create(&NewVdisk { size, ..new }).await.map_err(refused);
+            return self.disks.create_vdisk(&NewVdisk { size, ..new }).await.map_err(refused);
         };
         let floor = match snapshot {
             Some(name) => self.snapshot(parent, name).await?.size,
@@ -113,7 +118,7 @@ impl Controller {
         };
         let size = Some(sizes.choose(Kind::Disk, floor)?);
         let request = CloneVdisk { name: new.name.clone(), snapshot: snapshot.map(str::to_owned), size };
-        let clone = self.disks.clone_disk(parent, &request).await.map_err(refused)?;
+        let clone = self.disks.clone_vdisk(parent, &request).await.map_err(refused)?;
         // This can't be checked before, because the settings of a deleted source are not shown.
         let Some(unmet) = unmet_parameter(&new, &clone) else { return Ok(clone) };
         self.disks.delete(&clone.id).await.map_err(refused)?;
@@ -130,7 +135,7 @@ impl Controller {
     }
 
     pub(crate) async fn volumes(&self, request: wire::ListVolumesRequest) -> Result<wire::ListVolumesResponse, Status> {
-        let (disks, buckets) = (self.disks.list().await.map_err(refused)?, self.buckets.list().await?);
+        let (disks, buckets) = (self.disks.list_vdisks().await.map_err(refused)?, self.buckets.list().await?);
         let disks = disks.iter().map(|disk| (&disk.name, volume(VolumeId::Disk(&disk.id), disk.size)));
         let buckets =
             buckets.iter().map(|one| (&one.name, volume(VolumeId::Bucket(&one.name), one.quota.bytes.unwrap_or(0))));
@@ -191,7 +196,7 @@ impl Controller {
             let host = (!request.node_id.is_empty()).then(|| host_of(&request.node_id)).transpose()?;
             // With the generation, a late request can't fence a later attachment of the same host.
             let seen = DetachVdisk { generation: Some(self.disk(id).await?.generation), host };
-            match self.disks.detach(id, &seen).await.map_err(refused)?.host {
+            match self.disks.detach_vdisk(id, &seen).await.map_err(refused)?.host {
                 Some(now) if seen.host.iter().all(|meant| *meant == now) => {
                     Err(Status::aborted(format!("{now} has just attached the disk again; repeat the call")))
                 }
@@ -213,7 +218,7 @@ impl Controller {
             VolumeId::Bucket(name) => self.buckets.expand(name, wanted).await?,
             VolumeId::Disk(id) => match self.disk(id).await?.size {
                 size if size >= wanted => size,
-                _ => self.disks.resize(id, wanted).await.map_err(refused)?.size,
+                _ => self.disks.resize_vdisk(id, &ResizeVdisk { size: wanted }).await.map_err(refused)?.size,
             },
         };
         let node_expansion_required = volume.kind() == Kind::Disk;
@@ -221,7 +226,8 @@ impl Controller {
     }
 
     async fn snapshot(&self, disk: &str, name: &str) -> Result<VdiskSnapshot, Status> {
-        let snapshot = self.disks.snapshots(disk).await.map_err(refused)?.into_iter().find(|one| one.name == name);
+        let snapshot =
+            self.disks.list_vdisk_snapshots(disk).await.map_err(refused)?.into_iter().find(|one| one.name == name);
         let usable = snapshot.filter(|one| one.unusable.is_none());
         usable.ok_or_else(|| Status::not_found(format!("disk {disk} has no usable snapshot {name}")))
     }
@@ -232,10 +238,11 @@ impl Controller {
         let disk = VolumeId::parse(&request.source_volume_id)?.disk()?;
         let _claim = self.claims.take(&format!("@{name}"))?;
         // In CSI, the names of snapshots are unique among all volumes.
-        let taken = match self.disks.all_snapshots().await.map_err(refused)?.into_iter().find(|one| one.name == name) {
+        let all = self.disks.list_all_vdisk_snapshots().await.map_err(refused)?;
+        let taken = match all.into_iter().find(|one| one.name == name) {
             Some(old) if old.disk == disk || old.disk == self.disk(disk).await?.id => old,
             Some(old) => return Err(Status::already_exists(format!("{name} is a snapshot of disk {}", old.disk))),
-            None => match self.disks.create_snapshot(disk, &name).await {
+            None => match self.disks.create_vdisk_snapshot(disk, &NewVdiskName { name: name.clone() }).await {
                 Ok(new) => new,
                 // An attempt without a response may have succeeded.
                 Err(error) => found(self.snapshot(disk, &name).await)?.ok_or_else(|| refused(error))?,
@@ -247,7 +254,7 @@ impl Controller {
     pub(crate) async fn remove_snapshot(&self, request: wire::DeleteSnapshotRequest) -> Result<Empty, Status> {
         let Some((disk, name)) = found(parse_snapshot_id(&request.snapshot_id))? else { return Ok(Empty {}) };
         let _claim = self.claims.take(&format!("@{name}"))?;
-        gone(self.disks.delete_snapshot(disk, name).await.map_err(refused))
+        gone(self.disks.delete_vdisk_snapshot(disk, name).await.map_err(refused))
     }
 
     pub(crate) async fn snapshots(
@@ -255,8 +262,10 @@ impl Controller {
         request: wire::ListSnapshotsRequest,
     ) -> Result<wire::ListSnapshotsResponse, Status> {
         let all = match VolumeId::parse(&request.source_volume_id) {
-            Ok(VolumeId::Disk(id)) => found(self.disks.snapshots(id).await.map_err(refused))?.unwrap_or_default(),
-            _ if request.source_volume_id.is_empty() => self.disks.all_snapshots().await.map_err(refused)?,
+            Ok(VolumeId::Disk(id)) => {
+                found(self.disks.list_vdisk_snapshots(id).await.map_err(refused))?.unwrap_or_default()
+            }
+            _ if request.source_volume_id.is_empty() => self.disks.list_all_vdisk_snapshots().await.map_err(refused)?,
             _ => Vec::new(),
         };
         let is_wanted = |one: &Snapshot| request.snapshot_id.is_empty() || request.snapshot_id == one.snapshot_id;
@@ -306,8 +315,4 @@ fn exists(name: &str) -> Status {
 /// Removing what does not exist succeeds.
 fn gone(outcome: Result<(), Status>) -> Result<Empty, Status> {
     found(outcome).map(|_| Empty {})
-}
-
-fn refused(error: AdminError) -> Status {
-    status_of(error.status, error.message)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use http::StatusCode;
-use meridian_admin_api::{BLOCK_SIZE, DISK_SIZE_MAX, NewVdisk, Vdisk};
+use meridian_admin_api::{AdminError, BLOCK_SIZE, DISK_SIZE_MAX, NewVdisk, Vdisk};
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 
@@ -94,6 +94,10 @@ pub fn status_of(status: Option<StatusCode>, message: String) -> Status {
         _ => Code::Unavailable,
     };
     Status::new(code, message)
+}
+
+pub fn refused(error: AdminError) -> Status {
+    status_of(error.status, error.message)
 }
 
 /// Turns NOT_FOUND into `None`.

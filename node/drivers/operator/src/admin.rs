@@ -3,24 +3,18 @@
 //! The account of a namespace is named `CLUSTER.NAMESPACE`, and the user of a key `CLUSTER.NAMESPACE.UID`. No part has
 //! a dot, so names can't collide. The display name marks them, so that a user who merely has such a name is left alone.
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Method, StatusCode};
-use meridian_s3_client::Api;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use http::StatusCode;
+use meridian_admin_api::{AdminApi, AdminError, KeyInfo, Pending, RightsChanged, UserInfo, UserRequest};
+use meridian_admin_client::AdminClient;
 
 use crate::status::{Problem, Reason};
 
-const CALL_DEADLINE: Duration = Duration::from_secs(20);
 const CLUSTER_NAME_LENGTH_MAX: usize = 40;
 
 pub(crate) struct Admin {
-    pub api: Api,
+    pub client: AdminClient,
     pub cluster: ClusterName,
 }
 
@@ -40,30 +34,12 @@ impl FromStr for ClusterName {
     }
 }
 
-#[derive(Deserialize)]
-pub(crate) struct User {
-    pub name: String,
-    pub id: String,
-    display_name: String,
-    pub account: Option<String>,
-    pub access_keys: Vec<Key>,
-    pub policies: BTreeMap<String, String>,
+pub(crate) fn key_of<'u>(user: &'u UserInfo, access_key: &str) -> Option<&'u KeyInfo> {
+    user.access_keys.iter().find(|key| key.access_key == access_key)
 }
 
-#[derive(Deserialize)]
-pub(crate) struct Key {
-    pub access_key: String,
-    pub active: bool,
-}
-
-impl User {
-    pub fn key(&self, access_key: &str) -> Option<&Key> {
-        self.access_keys.iter().find(|key| key.access_key == access_key)
-    }
-
-    fn is_marked(&self) -> bool {
-        self.display_name == mark(&self.name)
-    }
+fn is_marked(user: &UserInfo) -> bool {
+    user.display_name == mark(&user.name)
 }
 
 fn mark(name: &str) -> String {
@@ -74,67 +50,54 @@ pub(crate) fn new_secret_key() -> String {
     hex::encode(meridian_env::entropy::secret::<20>())
 }
 
-impl Admin {
-    async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Problem> {
-        let response = self.api.call(method, &format!("/admin/v1/{path}"), body, CALL_DEADLINE).await;
-        let response = response.map_err(|error| Reason::Unavailable.because(format!("Meridian: {error}")))?;
-        let status = response.status();
-        // The 404 of some other server must not count as proof that a key is gone.
-        let strange = || Reason::Unavailable.because(format!("unexpected response {status}; is this a REST port?"));
-        let reason = match status {
-            StatusCode::OK => return serde_json::from_slice(response.body()).map_err(|_| strange()),
-            StatusCode::BAD_REQUEST => Reason::Invalid,
-            StatusCode::NOT_FOUND => Reason::NotFound,
-            StatusCode::CONFLICT => Reason::Conflict,
+impl From<AdminError> for Problem {
+    fn from(error: AdminError) -> Self {
+        let reason = match error.status {
+            Some(StatusCode::BAD_REQUEST) => Reason::Invalid,
+            Some(StatusCode::NOT_FOUND) => Reason::NotFound,
+            Some(StatusCode::CONFLICT) => Reason::Conflict,
             _ => Reason::Unavailable,
         };
-        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        Err(body["error"].as_str().map_or_else(strange, |error| reason.because(format!("Meridian: {error}"))))
+        reason.because(format!("Meridian: {error}"))
     }
+}
 
-    async fn if_present<T: DeserializeOwned>(&self, method: Method, path: &str) -> Result<Option<T>, Problem> {
-        match self.call(method, path, Bytes::new()).await {
-            Err(problem) if problem.reason == Reason::NotFound => Ok(None),
-            outcome => outcome.map(Some),
-        }
+pub(crate) async fn if_present<T>(call: Pending<'_, T>) -> Result<Option<T>, Problem> {
+    match call.await {
+        Err(error) if error.status == Some(StatusCode::NOT_FOUND) => Ok(None),
+        outcome => Ok(Some(outcome?)),
     }
+}
 
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Problem> {
-        self.if_present(Method::GET, path).await
+/// Awaits the deletion of a right of `user`. Succeeds also if there is nothing to delete.
+pub(crate) async fn revoke(user: &str, deletion: Pending<'_, RightsChanged>) -> Result<(), Problem> {
+    let datacenters = if_present(deletion).await?.map(|done| done.not_confirmed_by).unwrap_or_default();
+    if !datacenters.is_empty() {
+        tracing::warn!(user, ?datacenters, "deleted, but still valid in these datacenters until they learn of it");
     }
+    Ok(())
+}
 
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: Value) -> Result<T, Problem> {
-        self.call(Method::POST, path, body.to_string().into()).await
-    }
-
-    pub async fn put(&self, path: &str, body: Value) -> Result<(), Problem> {
-        self.call::<Value>(Method::PUT, path, body.to_string().into()).await.map(drop)
-    }
-
-    /// Succeeds also if there is nothing to delete.
-    pub async fn delete(&self, path: &str) -> Result<(), Problem> {
-        let response: Value = self.if_present(Method::DELETE, path).await?.unwrap_or_default();
-        let datacenters = &response["not_confirmed_by"];
-        if datacenters.get(0).is_some() {
-            tracing::warn!(path, %datacenters, "deleted, but still valid in these datacenters until they learn of it");
-        }
-        Ok(())
-    }
-
+impl Admin {
     /// Fails with `NotOwned` if the operator has not created this user.
-    pub async fn user(&self, name: &str) -> Result<Option<User>, Problem> {
-        match self.get::<User>(&format!("users/{name}")).await? {
-            Some(user) if !user.is_marked() => Err(Reason::NotOwned
+    pub async fn user(&self, name: &str) -> Result<Option<UserInfo>, Problem> {
+        match if_present(self.client.show_user(name)).await? {
+            Some(user) if !is_marked(&user) => Err(Reason::NotOwned
                 .because(format!("the operator has not created the user {name}; an administrator must remove it"))),
             user => Ok(user),
         }
     }
 
-    pub async fn create_user(&self, name: &str, account: Option<&str>, keys: [&str; 2]) -> Result<User, Problem> {
-        let request = json!({
-            "name": name, "display_name": mark(name), "account": account, "access_key": keys[0], "secret_key": keys[1],
-        });
-        self.post("users", request).await
+    pub async fn create_user(&self, name: &str, account: Option<&str>, keys: [&str; 2]) -> Result<UserInfo, Problem> {
+        let ([access_key, secret_key], account) = (keys.map(|key| Some(key.to_owned())), account.map(str::to_owned));
+        let (name, display_name) = (name.to_owned(), Some(mark(name)));
+        let request = UserRequest { name, display_name, account, access_key, secret_key, ..UserRequest::default() };
+        let created = self.client.create_user(&request).await?.user;
+        created.ok_or_else(|| Reason::Unavailable.because("the response has no user; is this a REST port?"))
+    }
+
+    pub async fn delete_user(&self, name: &str) -> Result<(), Problem> {
+        revoke(name, self.client.delete_user(name)).await
     }
 
     pub fn account_name(&self, namespace: &str) -> String {
@@ -147,14 +110,14 @@ impl Admin {
 
     /// The names of all users that were created for an `AccessKey` of this Kubernetes cluster.
     pub async fn users_of_keys(&self) -> Result<Vec<String>, Problem> {
-        let mut users: Vec<User> = self.call(Method::GET, "users", Bytes::new()).await?;
+        let mut users = self.client.list_users().await?;
         let prefix = self.account_name("");
-        users.retain(|user| user.is_marked() && user.account.is_some() && user.name.starts_with(&prefix));
+        users.retain(|user| is_marked(user) && user.account.is_some() && user.name.starts_with(&prefix));
         Ok(users.into_iter().map(|user| user.name).collect())
     }
 
     /// The account of a namespace, which is created if it is missing.
-    pub async fn ensure_account(&self, namespace: &str) -> Result<User, Problem> {
+    pub async fn ensure_account(&self, namespace: &str) -> Result<UserInfo, Problem> {
         let name = self.account_name(namespace);
         // The admin API creates no user without a key. The secret of this one is never stored.
         let unused = format!("unused.{name}");
@@ -165,8 +128,8 @@ impl Admin {
                 created => created?,
             },
         };
-        if account.key(&unused).is_some() {
-            self.delete(&format!("users/{name}/keys/{unused}")).await?;
+        if key_of(&account, &unused).is_some() {
+            revoke(&name, self.client.delete_key(&name, &unused)).await?;
         }
         Ok(account)
     }

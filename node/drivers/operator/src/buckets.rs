@@ -1,10 +1,11 @@
 //! The `Bucket` resource. It has the name of its bucket, so two resources of a namespace never share a bucket.
 
+use meridian_admin_api::{AdminApi, BucketChangeRequest, BucketClassRequest, BucketInfo, BucketRequest, QuotaInfo};
 use meridian_types::BucketName;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::admin::Admin;
+use crate::admin::{Admin, if_present};
 use crate::status::{Problem, Reason};
 
 /// A setting that is `None` is left as it is.
@@ -13,7 +14,7 @@ use crate::status::{Problem, Reason};
 pub(crate) struct BucketSpec {
     class: Option<String>,
     replication: Option<String>,
-    quota: Option<Quota>,
+    quota: Option<QuotaInfo>,
     deletion_policy: DeletionPolicy,
 }
 
@@ -23,41 +24,29 @@ enum DeletionPolicy {
     DeleteIfEmpty,
 }
 
-#[derive(Serialize, Deserialize, PartialEq)]
-struct Quota {
-    bytes: Option<u64>,
-    objects: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct Bucket {
-    name: String,
-    owner: String,
-    class: Option<String>,
-    replication: Option<String>,
-    quota: Quota,
-}
-
 /// Creates the bucket or changes its settings. Returns the fields of the status.
 pub(crate) async fn apply(admin: &Admin, namespace: &str, name: &str, spec: BucketSpec) -> Result<Value, Problem> {
-    let path = path_of(name).ok_or_else(|| Reason::Invalid.because(format!("{name:?} is not a bucket name")))?;
-    let account = admin.ensure_account(namespace).await?;
-    let request = json!({ "name": name, "owner": account.name, "class": spec.class, "replication": spec.replication });
-    let bucket: Bucket = match admin.get(&path).await? {
+    if !is_valid(name) {
+        return Err(Reason::Invalid.because(format!("{name:?} is not a bucket name")));
+    }
+    let (account, client) = (admin.ensure_account(namespace).await?, &admin.client);
+    let (owner, class, replication) = (Some(account.name.clone()), spec.class.clone(), spec.replication.clone());
+    let request = BucketRequest { name: name.to_owned(), owner, class, replication, ..BucketRequest::default() };
+    let bucket = match if_present(client.show_bucket(name)).await? {
         Some(bucket) => bucket,
-        None => admin.post("buckets", request).await?,
+        None => client.create_bucket(&request).await?,
     };
-    if !bucket.is(name, &account.id) {
+    if !is_owned(&bucket, name, &account.id) {
         return Err(Reason::NotOwned.because(format!("the bucket {name} has another owner; choose another name")));
     }
     if let Some(quota) = spec.quota.filter(|quota| *quota != bucket.quota) {
-        admin.put(&format!("{path}/quota"), json!(quota)).await?;
+        client.set_bucket_quota(name, &quota).await?;
     }
     if let Some(class) = spec.class.filter(|class| class != bucket.class.as_deref().unwrap_or("STANDARD")) {
-        admin.put(&format!("{path}/class"), json!({ "class": class })).await?;
+        client.set_bucket_class(name, &BucketClassRequest { class }).await?;
     }
     if spec.replication.is_some() && spec.replication != bucket.replication {
-        admin.put(&path, json!({ "replication": spec.replication })).await?;
+        client.change_bucket(name, &BucketChangeRequest { replication: spec.replication }).await?;
     }
     Ok(json!({ "account": account.name }))
 }
@@ -66,7 +55,7 @@ pub(crate) async fn remove(admin: &Admin, namespace: &str, name: &str, spec: Buc
     if spec.deletion_policy == DeletionPolicy::Retain || owning_account(admin, namespace, name).await?.is_none() {
         return Ok(());
     }
-    admin.delete(&format!("buckets/{name}")).await.map_err(|problem| match problem.reason {
+    if_present(admin.client.delete_bucket(name)).await.map(drop).map_err(|problem| match problem.reason {
         Reason::Conflict => Reason::Conflict.because(format!("{problem}; empty it, or set deletionPolicy to Retain")),
         _ => problem,
     })
@@ -76,9 +65,9 @@ pub(crate) async fn remove(admin: &Admin, namespace: &str, name: &str, spec: Buc
 pub(crate) async fn owning_account(admin: &Admin, namespace: &str, name: &str) -> Result<Option<String>, Problem> {
     let owner = async {
         let account = admin.user(&admin.account_name(namespace)).await?;
-        let Some((account, path)) = account.zip(path_of(name)) else { return Ok(None) };
-        let bucket = admin.get::<Bucket>(&path).await?;
-        Ok::<_, Problem>(bucket.is_some_and(|bucket| bucket.is(name, &account.id)).then_some(account.id))
+        let Some(account) = account.filter(|_| is_valid(name)) else { return Ok(None) };
+        let bucket = if_present(admin.client.show_bucket(name)).await?;
+        Ok::<_, Problem>(bucket.is_some_and(|bucket| is_owned(&bucket, name, &account.id)).then_some(account.id))
     };
     match owner.await {
         Err(problem) if matches!(problem.reason, Reason::NotOwned | Reason::Invalid) => Ok(None),
@@ -86,15 +75,13 @@ pub(crate) async fn owning_account(admin: &Admin, namespace: &str, name: &str) -
     }
 }
 
-impl Bucket {
-    /// The name is compared too, because that of a snapshot must not stand for its bucket.
-    fn is(&self, name: &str, owner: &str) -> bool {
-        self.name == name && self.owner == owner
-    }
+/// The name is compared too, because that of a snapshot must not stand for its bucket.
+fn is_owned(bucket: &BucketInfo, name: &str, owner: &str) -> bool {
+    bucket.name == name && bucket.owner == owner
 }
 
-fn path_of(name: &str) -> Option<String> {
-    name.parse::<BucketName>().ok().map(|name| format!("buckets/{name}"))
+fn is_valid(name: &str) -> bool {
+    name.parse::<BucketName>().is_ok()
 }
 
 #[cfg(test)]
@@ -103,9 +90,9 @@ mod tests {
 
     #[test]
     fn a_name_can_not_change_a_path_or_widen_a_policy() {
-        assert_eq!(path_of("photos").as_deref(), Some("buckets/photos"));
+        assert!(is_valid("photos"));
         for name in ["../users/ann", "photos?x", "photos/quota", "photo*", "${aws:username}", ""] {
-            assert_eq!(path_of(name), None, "{name}");
+            assert!(!is_valid(name), "{name}");
         }
     }
 }

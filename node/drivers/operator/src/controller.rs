@@ -14,6 +14,7 @@ use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource, ResourceExt};
+use meridian_admin_client::AdminClient;
 use meridian_env::{Clock, SystemClock};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -61,7 +62,7 @@ impl Kind {
 /// The resources can't be listed at the start. Later failures are logged and retried.
 pub async fn run(api: meridian_s3_client::Api, cluster: ClusterName, secrets: SecretConfig) -> Result<(), Problem> {
     let kubernetes = Client::try_default().await?;
-    let operator = Arc::new(Operator { kubernetes, admin: Admin { api, cluster }, secrets });
+    let operator = Arc::new(Operator { kubernetes, admin: Admin { client: AdminClient::new(api), cluster }, secrets });
     for kind in [Kind::Bucket, Kind::AccessKey] {
         operator.all(kind).list(&ListParams::default().limit(1)).await?;
     }
@@ -159,7 +160,7 @@ impl Operator {
             Kind::Bucket => buckets::remove(&self.admin, namespace, &object.name_any(), spec(object)?).await,
             // Kubernetes deletes the Secret together with its owner.
             Kind::AccessKey => match self.admin.user(&self.user_of(object)).await {
-                Ok(Some(user)) => self.admin.delete(&format!("users/{}", user.name)).await,
+                Ok(Some(user)) => self.admin.delete_user(&user.name).await,
                 Err(problem) if problem.reason != Reason::NotOwned => Err(problem),
                 _ => Ok(()),
             },
@@ -187,7 +188,7 @@ impl Operator {
         let keys = self.all(Kind::AccessKey).list(&ListParams::default()).await?;
         let wanted: BTreeSet<String> = keys.iter().map(|key| self.user_of(key)).collect();
         for user in users.iter().filter(|user| !wanted.contains(*user)) {
-            self.admin.delete(&format!("users/{user}")).await?;
+            self.admin.delete_user(user).await?;
             tracing::info!(user, "revoked a key whose AccessKey is gone");
         }
         Ok(())

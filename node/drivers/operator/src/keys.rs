@@ -10,10 +10,11 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::PostParams;
 use kube::{Api, ResourceExt};
+use meridian_admin_api::{AdminApi, KeyRequest, PolicyRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::admin::{Admin, new_secret_key};
+use crate::admin::{Admin, key_of, new_secret_key, revoke};
 use crate::buckets::owning_account;
 use crate::policy::{self, Access};
 use crate::status::{Problem, Reason};
@@ -52,17 +53,19 @@ impl AccessKey<'_> {
     /// Returns the fields of the status. Rights are taken away first, so that no later failure preserves them.
     pub async fn apply(&self, admin: &Admin, secrets: &Api<Secret>, config: &SecretConfig) -> Result<Value, Problem> {
         let (name, id, bucket) = (admin.user_name(self.namespace, &self.owner.uid), self.id(), &self.spec.bucket);
-        let policy_path = format!("users/{name}/policies/{POLICY}");
+        let put_policy = |document: &str| {
+            admin.client.put_user_policy(&name, POLICY, &PolicyRequest { document: document.to_owned() })
+        };
         let user = admin.user(&name).await?;
         let account = owning_account(admin, self.namespace, bucket).await?;
         let policy = account.as_ref().map(|account| policy::document(self.spec.access, bucket, account));
         if user.as_ref().is_some_and(|user| user.policies.get(POLICY) != policy.as_ref()) {
             match &policy {
-                Some(policy) => admin.put(&policy_path, json!({ "document": policy })).await?,
-                None => admin.delete(&policy_path).await?,
+                Some(policy) => drop(put_policy(policy).await?),
+                None => revoke(&name, admin.client.delete_user_policy(&name, POLICY)).await?,
             }
         }
-        let key = user.as_ref().and_then(|user| user.key(&id));
+        let key = user.as_ref().and_then(|user| key_of(user, &id));
         if key.is_some_and(|key| !key.active) {
             return Err(Reason::Disabled.because(format!("an administrator has disabled the key {id}")));
         }
@@ -71,13 +74,13 @@ impl AccessKey<'_> {
         let kept = found.as_ref().filter(|secret| self.owns(secret)).and_then(secret_key_in);
         let kept = kept.filter(|kept| key.is_some() || self.status["secretVersion"] != version_of(kept));
         if key.is_some() && kept.is_none() {
-            admin.delete(&format!("users/{name}/keys/{id}")).await?;
+            revoke(&name, admin.client.delete_key(&name, &id)).await?;
         }
-        let Some(account) = account else {
+        let Some((account, policy)) = account.zip(policy) else {
             return Err(Reason::NotOwned.because(format!("this namespace has no bucket {bucket:?}; create a Bucket")));
         };
         if user.as_ref().is_some_and(|user| user.account.as_ref() != Some(&account)) {
-            admin.delete(&format!("users/{name}")).await?;
+            admin.delete_user(&name).await?;
             return Err(Reason::Conflict.because("the account of this namespace is new, so the user is created again"));
         }
 
@@ -92,10 +95,10 @@ impl AccessKey<'_> {
         let version = version_of(&secret_key);
         if user.is_none() {
             admin.create_user(&name, Some(&account), [&id, &secret_key]).await?;
-            admin.put(&policy_path, json!({ "document": policy })).await?;
+            put_policy(&policy).await?;
         } else if key.is_none() || self.status["secretVersion"] != version {
-            let request = json!({ "access_key": id, "secret_key": secret_key });
-            admin.post::<Value>(&format!("users/{name}/keys"), request).await?;
+            let request = KeyRequest { access_key: Some(id.clone()), secret_key: Some(secret_key) };
+            admin.client.create_key(&name, &request).await?;
         }
         Ok(json!({ "user": name, "accessKeyId": id, "secretName": self.secret_name(), "secretVersion": version }))
     }

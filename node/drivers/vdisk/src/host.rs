@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_admin_api::{AttachVdisk, DetachVdisk, Vdisk, VdiskState};
+use meridian_admin_api::{AdminApi, AdminError, AttachVdisk, DetachVdisk, Vdisk, VdiskQuery, VdiskState};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::admin::{Admin, AdminError};
+use crate::admin::Admin;
 use crate::bucket::{BucketStore, Nodes};
 use crate::engine::{Disk, DiskConfig, DiskError, Tuning};
 use crate::store::{Store, StoreError};
@@ -112,7 +112,7 @@ impl Host {
             let (mut misses, mut point) = (0, Standstill { unix_ms: None, since: Instant::now() });
             while misses < MISSES_MAX {
                 sleep(WATCH_INTERVAL).await;
-                match admin.show_quickly(&described.id).await {
+                match admin.show_vdisk(&described.id, &VdiskQuery { quick: Some(true) }).await {
                     Ok(now) if has_ended(&described, &now) => break,
                     Ok(now) => {
                         misses = 0;
@@ -136,7 +136,7 @@ impl Host {
         let Vdisk { name, id, state, .. } = described;
         let size = match snapshot {
             Some(snapshot) => {
-                let found = self.admin.snapshots(id).await?.into_iter().find(|found| found.name == snapshot);
+                let found = self.admin.list_vdisk_snapshots(id).await?.into_iter().find(|found| found.name == snapshot);
                 let found = found.ok_or_else(|| HostError::Refused(format!("{name} has no snapshot {snapshot}")))?;
                 if let Some(reason) = found.unusable {
                     return Err(HostError::Refused(format!("the snapshot {snapshot} can't be read: {reason}")));
@@ -250,7 +250,7 @@ impl Attached {
 }
 
 async fn end_generation(admin: &Admin, described: &Vdisk) -> Result<Vdisk, AdminError> {
-    admin.detach(&described.id, &DetachVdisk { generation: Some(described.generation), host: None }).await
+    admin.detach_vdisk(&described.id, &DetachVdisk { generation: Some(described.generation), host: None }).await
 }
 
 fn has_ended(opened: &Vdisk, now: &Vdisk) -> bool {

@@ -8,7 +8,7 @@ mod machine;
 mod nbd;
 mod store;
 
-pub use admin::{Admin, AdminError};
+pub use admin::Admin;
 pub use bucket::{BucketStore, Nodes};
 pub use engine::{Disk, DiskConfig, DiskError, Extent, Figures, Tuning, testing};
 pub use host::{Attached, Follower, Host, HostError};

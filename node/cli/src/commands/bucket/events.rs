@@ -3,39 +3,32 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use http::Method;
-use meridian_admin_api::{EventRule, RuleReport};
+use meridian_admin_api::{AdminApi, EventRule, RuleReport};
 
 use crate::arguments::{ConnectionArgs, EventsCommand};
-use crate::client::AdminClient;
-use crate::commands::inspect::{encode, time_of};
-use crate::commands::user::show;
-use crate::output::{Table, table};
+use crate::commands::inspect::time_of;
+use crate::output::{Table, show, table};
 
 /// The default events of a rule.
 const EVENTS: [&str; 2] = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"];
 
 pub async fn events(connection: &ConnectionArgs, command: EventsCommand) -> Result<ExitCode> {
-    let client = AdminClient::connect(connection)?;
-    let path = |bucket: &str| format!("/admin/v1/buckets/{}/events", encode(bucket));
+    let client = connection.client()?;
     let rules: Vec<EventRule> = match command {
         EventsCommand::Status => {
-            let reports: Vec<RuleReport> = client.get("/admin/v1/events").await?;
+            let reports = client.events().await?;
             show(connection, &reports, || status_rows(&reports))?;
             return Ok(ExitCode::from(u8::from(reports.iter().any(|report| report.problem.is_some()))));
         }
-        EventsCommand::List { bucket } => client.get(&path(&bucket)).await?,
+        EventsCommand::List { bucket } => client.list_event_rules(&bucket).await?,
         EventsCommand::Add { bucket, webhook, events, prefix, suffix, id } => {
             let events = if events.is_empty() { EVENTS.map(str::to_owned).to_vec() } else { events };
             let (prefix, suffix) = (prefix.unwrap_or_default(), suffix.unwrap_or_default());
             let id = id.unwrap_or_else(|| webhook.clone());
             let rule = EventRule { id, webhook, events, prefix, suffix, ..EventRule::default() };
-            client.send(Method::POST, &path(&bucket), Some(&rule)).await?
+            client.add_event_rule(&bucket, &rule).await?
         }
-        EventsCommand::Remove { bucket, id } => {
-            let path = format!("{}/{}", path(&bucket), encode(&id));
-            client.send(Method::DELETE, &path, None::<&()>).await?
-        }
+        EventsCommand::Remove { bucket, id } => client.remove_event_rule(&bucket, &id).await?,
     };
     show(connection, &rules, || rule_rows(&rules))
 }

@@ -1,18 +1,14 @@
 //! `meridian bucket fork`, and what `meridian bucket show` says about a fork.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Result;
-use meridian_admin_api::{BucketInfo, ForkRequest};
+use meridian_admin_api::{AdminApi, BucketInfo, ForkRequest};
+use meridian_admin_client::AdminClient;
 
 use crate::arguments::ConnectionArgs;
-use crate::client::AdminClient;
-use crate::commands::inspect::{encode, time_of};
-use crate::commands::user::show;
-
-/// A fork of the present may wait for other datacenters, and for elections.
-const DEADLINE: Duration = Duration::from_secs(60);
+use crate::commands::inspect::time_of;
+use crate::output::show;
 
 pub async fn fork(
     connection: &ConnectionArgs,
@@ -20,8 +16,7 @@ pub async fn fork(
     parent: &str,
     request: ForkRequest,
 ) -> Result<ExitCode> {
-    let path = format!("/admin/v1/buckets/{}/fork", encode(parent));
-    let bucket: BucketInfo = client.post(&path, &request, DEADLINE).await?;
+    let bucket = client.fork_bucket(parent, &request).await?;
     show(connection, &bucket, || format!("Created bucket {}.{}", bucket.name, origin(&bucket)))
 }
 

@@ -4,16 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use http::Method;
-use meridian_admin_api::OwnerLimits;
+use meridian_admin_api::{AdminApi, OwnerLimits};
+use meridian_admin_client::AdminClient;
 use meridian_types::short_duration;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::users::LimitArgs;
-use crate::client::AdminClient;
-use crate::commands::inspect::encode;
-use crate::commands::user::show;
-use crate::output::table;
+use crate::output::{show, table};
 
 pub(super) async fn limits(
     connection: &ConnectionArgs,
@@ -29,10 +26,9 @@ pub(super) async fn limits(
         retention_ms_min: in_ms(given.retention_min),
         retention_ms_max: in_ms(given.retention_max),
     };
-    let path = format!("/admin/v1/buckets/{}/limits", encode(name));
     let now: OwnerLimits = match given.reset || wanted != OwnerLimits::default() {
-        true => client.send(Method::PUT, &path, Some(&wanted)).await?,
-        false => client.get(&path).await?,
+        true => client.set_owner_limits(name, &wanted).await?,
+        false => client.show_owner_limits(name).await?,
     };
     show(connection, &now, || {
         let mut rows = table(&["LIMIT", "VALUE"]);

@@ -4,21 +4,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use http::Method;
 use indicatif::ProgressBar;
-use meridian_admin_api::{BucketInfo, DiffPage, RestoreReport, RestoreRequest, RestoreState};
+use meridian_admin_api::{AdminApi, DiffQuery, RestoreReport, RestoreRequest, RestoreState};
+use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::restore::{DiffArgs, RestoreArgs};
-use crate::client::AdminClient;
-use crate::commands::inspect::{encode, time_of};
-use crate::commands::user::show;
-use crate::output::{in_words, remark, say};
+use crate::commands::inspect::time_of;
+use crate::output::{remark, say, show};
 
-/// The start includes a snapshot, which may wait for other datacenters.
-const START_DEADLINE: Duration = Duration::from_secs(60);
 /// The pause between two requests for the progress is a twentieth of the time so far, within these limits.
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_secs(1);
@@ -36,28 +32,27 @@ pub(super) async fn restore(
     if let Some(from) = to.clone().filter(|_| dry_run) {
         return diff(connection, any, &DiffArgs { name, from, to: None, prefix }, Some(allow_incomplete)).await;
     }
-    let bucket = format!("/admin/v1/buckets/{}", encode(&name));
     // Only administrators can look up the home. For others, the refusal of the restore names it.
-    let home = any.get::<BucketInfo>(&bucket).await.ok().and_then(|bucket| bucket.home);
-    let at_home = home.and_then(|home| AdminClient::connect_to(connection, &home).ok());
-    let (client, path) = (at_home.as_ref().unwrap_or(any), format!("{bucket}/restore"));
+    let home = any.show_bucket(&name).await.ok().and_then(|bucket| bucket.home);
+    let at_home = home.and_then(|home| connection.client_in(&home).ok());
+    let client = at_home.as_ref().unwrap_or(any);
     let request =
         |to, prefix| RestoreRequest { to, prefix, allow_incomplete, no_snapshot, resume: true, into: into.clone() };
     let names_moment = to.is_some();
     let first: RestoreReport = match to {
-        Some(to) => client.post(&path, &request(to, prefix.unwrap_or_default()), START_DEADLINE).await?,
-        None if cancel => client.send(Method::DELETE, &path, None::<&()>).await?,
-        None => match client.get::<RestoreReport>(&path).await? {
+        Some(to) => client.start_restore(&name, &request(to, prefix.unwrap_or_default())).await?,
+        None if cancel => client.cancel_restore(&name).await?,
+        None => match client.show_restore(&name).await? {
             last if last.state == RestoreState::Failed => {
-                client.post(&path, &request(last.to, last.prefix), START_DEADLINE).await?
+                client.start_restore(&name, &request(last.to, last.prefix)).await?
             }
             last => last,
         },
     };
-    let (mut name, mut path) = (name, path);
+    let mut name = name;
     if first.is_of_deleted {
         name = into.unwrap_or_else(|| name.split('~').next().unwrap_or_default().to_owned());
-        path = format!("/admin/v1/buckets/{}/restore", encode(&name));
+
         remark(format!(
             "The deleted bucket comes back as {name}, with its settings and its window. Set its policy, ACL, lifecycle \
              and event rules, website, home, schedule and backups again: an attacker may have changed them."
@@ -71,36 +66,36 @@ pub(super) async fn restore(
     } else if !cancel {
         remark(format!("{} restores {name} to {}, also if you interrupt this command.", first.datacenter, first.to));
     }
-    let there = AdminClient::connect_to(connection, &first.datacenter).ok();
+    let there = connection.client_in(&first.datacenter).ok();
     let client = there.as_ref().unwrap_or(client);
     let advice = || format!("the restore's result is unknown; see `meridian bucket restore {name} --resume`");
-    let last = follow(client, &path, first).await.with_context(advice)?;
+    let last = follow(client, &name, first).await.with_context(advice)?;
     show(connection, &last, || summary(&name, &last))?;
-    if let Err(error) = client.send::<RestoreReport>(Method::POST, &format!("{path}/seen"), None::<&()>).await {
-        remark(format!("warning: the same command will show this result once more: {}", in_words(&error)));
+    if let Err(error) = client.acknowledge_restore(&name).await {
+        remark(format!("warning: the same command will show this result once more: {error}"));
     }
     let is_complete = last.state == RestoreState::Done && !last.omits_writes;
-    if is_complete && is_earlier && !last.is_of_deleted && has_changed(client, &bucket, &last).await? {
+    if is_complete && is_earlier && !last.is_of_deleted && has_changed(client, &name, &last).await? {
         remark(format!("Nothing was restored now, and {name} differs from {}. Run this command again.", last.to));
         return Ok(ExitCode::FAILURE);
     }
     Ok(if is_complete || cancel { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Whether a key differs now from the moment of a restore. `bucket` is the path of the bucket in the admin interface.
+/// Whether a key differs now from the moment of a restore.
 async fn has_changed(client: &AdminClient, bucket: &str, restore: &RestoreReport) -> Result<bool> {
-    let path = format!("{bucket}/diff?from={}&prefix={}", encode(&restore.to), encode(&restore.prefix));
-    let mut after = String::new();
+    let (from, prefix) = (restore.to.clone(), Some(restore.prefix.clone()));
+    let mut query = DiffQuery { from, prefix, ..DiffQuery::default() };
     loop {
-        let page: DiffPage = client.get(&format!("{path}{after}")).await?;
+        let page = client.diff_bucket(bucket, &query).await?;
         match page.next {
-            Some(next) if page.keys.is_empty() => after = format!("&after={}", encode(&next)),
+            Some(next) if page.keys.is_empty() => query.after = Some(next),
             _ => return Ok(!page.keys.is_empty()),
         }
     }
 }
 
-async fn follow(client: &AdminClient, path: &str, mut report: RestoreReport) -> Result<RestoreReport> {
+async fn follow(client: &AdminClient, name: &str, mut report: RestoreReport) -> Result<RestoreReport> {
     let (began, spinner) = (Instant::now(), ProgressBar::new_spinner());
     let (mut heard, mut printed) = (began, began);
     while report.is_running() {
@@ -110,13 +105,13 @@ async fn follow(client: &AdminClient, path: &str, mut report: RestoreReport) -> 
             printed = Instant::now();
         }
         sleep((began.elapsed() / 20).clamp(POLL_MIN, POLL_MAX)).await;
-        match client.get::<RestoreReport>(path).await {
+        match client.show_restore(name).await {
             Ok(next) => {
                 ensure!(next.started_unix_ms == report.started_unix_ms, "another restore has followed it");
                 (report, heard) = (next, Instant::now());
             }
-            Err(error) if heard.elapsed() < SILENCE_MAX => report.problem = Some(in_words(&error)),
-            Err(error) => return Err(error),
+            Err(error) if heard.elapsed() < SILENCE_MAX => report.problem = Some(error.message),
+            Err(error) => return Err(error.into()),
         }
     }
     spinner.finish_and_clear();
@@ -182,15 +177,11 @@ pub(super) async fn diff(
     dry_run: Option<bool>,
 ) -> Result<ExitCode> {
     let DiffArgs { name, from, to, prefix } = arguments;
-    let parameter = |name: &str, value: &Option<String>| {
-        value.as_ref().map(|value| format!("&{name}={}", encode(value))).unwrap_or_default()
-    };
-    let (to, prefix) = (parameter("to", to), parameter("prefix", prefix));
-    let path = format!("/admin/v1/buckets/{}/diff?from={}{to}{prefix}", encode(name), encode(from));
+    let query = |after| DiffQuery { from: from.clone(), to: to.clone(), prefix: prefix.clone(), after };
     let words = if dry_run.is_some() { ["delete", "revert", "undelete"] } else { ["added", "changed", "deleted"] };
     let (mut after, mut counts, mut all) = (None, [0_u64; 3], Vec::new());
     loop {
-        let page: DiffPage = client.get(&format!("{path}{}", parameter("after", &after))).await?;
+        let page = client.diff_bucket(name, &query(after.clone())).await?;
         if let Some(locks) = page.locks.clone().filter(|_| after.is_none() && dry_run.is_some()) {
             remark(locks);
         }

@@ -6,17 +6,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use meridian_admin_api::BucketInfo;
+use meridian_admin_api::{AdminApi, QuotaInfo};
 use meridian_import::bucket_quotas;
 use meridian_types::short_bytes;
 use serde::Serialize;
 
-use super::super::usage::set_quota;
-use super::super::user::show;
-use crate::arguments::{ConnectionArgs, Limit};
-use crate::client::AdminClient;
-
-const BUCKETS_PATH: &str = "/admin/v1/buckets";
+use crate::arguments::ConnectionArgs;
+use crate::output::show;
 
 #[derive(Debug, Default, Serialize)]
 struct QuotasReport {
@@ -30,16 +26,15 @@ struct QuotasReport {
 pub async fn import_quotas(connection: &ConnectionArgs, export: &Path) -> Result<ExitCode> {
     let archive = std::fs::read(export).with_context(|| format!("read {}", export.display()))?;
     let quotas = bucket_quotas(&archive).with_context(|| format!("read {}", export.display()))?;
-    let client = AdminClient::connect(connection)?;
-    let buckets: Vec<BucketInfo> = client.get(BUCKETS_PATH).await?;
+    let client = connection.client()?;
+    let buckets = client.list_buckets().await?;
     let mut report = QuotasReport::default();
     for (name, bytes) in quotas {
         let Some(bucket) = buckets.iter().find(|bucket| bucket.name == name) else {
             report.missing_buckets.push(name);
             continue;
         };
-        let (path, limits) = (format!("{BUCKETS_PATH}/{name}"), (Some(Limit(Some(bytes))), None));
-        set_quota::<BucketInfo>(&client, &path, bucket.quota, limits).await?;
+        client.set_bucket_quota(&name, &QuotaInfo { bytes: Some(bytes), ..bucket.quota }).await?;
         report.quotas.insert(name, bytes);
     }
     show(connection, &report, || {

@@ -5,11 +5,12 @@
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use meridian_admin_client::AdminClient;
 use meridian_import::{Source, SourceError, minio_bucket_policy};
 use meridian_s3_client::xml;
 use meridian_types::BucketName;
 
-use crate::client::AdminClient;
+use crate::client::s3;
 
 /// A setting that both stores have.
 struct Setting {
@@ -105,12 +106,12 @@ impl Settings {
         let has = |name: &str| self.documents.iter().any(|(setting, _)| setting.name == name);
         let lock: &[(&str, &str)] =
             if has("object-lock") { &[("x-amz-bucket-object-lock-enabled", "true")] } else { &[] };
-        let (status, text) = client.s3(Method::PUT, &format!("/{bucket}"), lock, Bytes::new()).await?;
+        let (status, text) = s3(client, Method::PUT, &format!("/{bucket}"), lock, Bytes::new()).await?;
         if !status.is_success() && xml::text(&text, "Code").as_deref() != Some("BucketAlreadyOwnedByYou") {
             bail!("create bucket {bucket}: {status} {text}");
         }
         let here = async |name: &str| {
-            let (status, text) = client.s3(Method::GET, &format!("/{bucket}?{name}"), &[], Bytes::new()).await?;
+            let (status, text) = s3(client, Method::GET, &format!("/{bucket}?{name}"), &[], Bytes::new()).await?;
             anyhow::Ok(status.is_success().then_some(text))
         };
         if !has("policy") && here("policy").await?.is_some() {
@@ -122,7 +123,7 @@ impl Settings {
                 continue;
             }
             let (status, refusal) =
-                client.s3(Method::PUT, &format!("/{bucket}?{name}"), &[], text.clone().into()).await?;
+                s3(client, Method::PUT, &format!("/{bucket}?{name}"), &[], text.clone().into()).await?;
             if status.is_success() {
                 continue;
             }

@@ -9,22 +9,19 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use http::Method;
+use http::StatusCode;
 use meridian_admin_api::{
-    ActiveRequest, Created, GroupInfo, GroupRequest, KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
+    ActiveRequest, AdminApi, AdminError, GroupInfo, GroupRequest, KeyRequest, UserInfo, UserRequest,
 };
+use meridian_admin_client::AdminClient;
 use meridian_env::entropy;
 use meridian_import::{MinioGroup, MinioIam, MinioUser};
 use meridian_object::ADMINISTRATOR;
 use serde::Serialize;
 
-use super::super::inspect::encode;
-use super::super::user::show;
 use crate::arguments::ConnectionArgs;
-use crate::client::AdminClient;
-
-const USERS_PATH: &str = "/admin/v1/users";
-const GROUPS_PATH: &str = "/admin/v1/groups";
+use crate::commands::user::Holder;
+use crate::output::show;
 
 /// What was created. In a dry run, what a real run would create.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -49,10 +46,10 @@ pub fn plan_users(export: &Path) -> Result<UsersReport> {
 pub async fn import_users(connection: &ConnectionArgs, export: &Path, dry_run: bool) -> Result<ExitCode> {
     let mut iam = read(export)?;
     if !dry_run {
-        let client = AdminClient::connect(connection)?;
-        let known = client.get(USERS_PATH).await?;
+        let client = connection.client()?;
+        let known = client.list_users().await?;
         let mut creation = Creation { client: &client, iam: &iam, known, groups: HashMap::new(), left_out: Vec::new() };
-        let groups: Vec<GroupInfo> = client.get(GROUPS_PATH).await?;
+        let groups = client.list_groups().await?;
         for group in &iam.groups {
             creation.group(group, groups.iter().find(|known| known.name == group.name)).await?;
         }
@@ -105,14 +102,14 @@ impl<'a> Creation<'a> {
                     && self.known.iter().filter(|user| user.groups.contains(&group.name)).all(is_imported)
             }
             None => {
-                let created: Result<RightsChanged> =
-                    self.client.send(Method::POST, GROUPS_PATH, Some(&GroupRequest { name: group.name.clone() })).await;
+                let created = self.client.create_group(&GroupRequest { name: group.name.clone() }).await;
                 self.keep_existing(&format!("group {}", group.name), created)?
             }
         };
         let membership = if is_usable {
-            let path = format!("{GROUPS_PATH}/{}", encode(&group.name));
-            self.policies(&path, &group.policies).await.map_or(Membership::Join, Membership::Without)
+            self.policies(Holder::Group(&group.name), &group.policies)
+                .await
+                .map_or(Membership::Join, Membership::Without)
         } else {
             self.left_out
                 .push(format!("group {}: its name can't be used, so its members get its policies", group.name));
@@ -124,7 +121,7 @@ impl<'a> Creation<'a> {
 
     /// Returns whether the user has got its access keys.
     async fn user(&mut self, user: &'a MinioUser) -> Result<bool> {
-        let (path, placeholder) = (format!("{USERS_PATH}/{}", encode(&user.name)), placeholder_of(user));
+        let placeholder = placeholder_of(user);
         let known = self.known.iter().find(|known| is_same_user(user, known));
         let had: Vec<String> = known.iter().flat_map(|it| &it.access_keys).map(|key| key.access_key.clone()).collect();
         let is_new = had.is_empty();
@@ -141,16 +138,16 @@ impl<'a> Creation<'a> {
                 secret_key: Some(hex::encode(secret)),
                 ..UserRequest::default()
             };
-            let created: Result<Created> = self.client.send(Method::POST, USERS_PATH, Some(&request)).await;
+            let created = self.client.create_user(&request).await;
             if !self.keep_existing(&format!("user {}", user.name), created)? {
                 return Ok(false);
             }
         }
         // A new key is active, so the disabled keys are added while the user has no rights.
-        self.keys(user, &path, false, &had).await?;
-        if let Some(policy) = self.rights(user, &path).await? {
+        self.keys(user, false, &had).await?;
+        if let Some(policy) = self.rights(user).await? {
             for key in user.keys.iter().filter(|key| had.contains(&key.access_key)) {
-                self.disable(&path, &key.access_key).await?;
+                self.disable(user, &key.access_key).await?;
             }
             self.left_out.push(format!(
                 "access keys of user {}: policy {policy} has a Deny and was not attached; correct that, and repeat \
@@ -159,50 +156,46 @@ impl<'a> Creation<'a> {
             ));
             return Ok(false);
         }
-        self.keys(user, &path, true, &had).await?;
+        self.keys(user, true, &had).await?;
         if is_new || had.contains(&placeholder) {
-            let (path, nothing) = (format!("{path}/keys/{}", encode(&placeholder)), None::<&()>);
-            self.client.send::<RightsChanged>(Method::DELETE, &path, nothing).await?;
+            self.client.delete_key(&user.name, &placeholder).await?;
         }
         Ok(true)
     }
 
     /// Adds the user's active keys, or its disabled ones. `had` lists the keys that it has already.
-    async fn keys(&mut self, user: &MinioUser, path: &str, are_active: bool, had: &[String]) -> Result<()> {
+    async fn keys(&mut self, user: &MinioUser, are_active: bool, had: &[String]) -> Result<()> {
         for key in user.keys.iter().filter(|key| key.is_active == are_active) {
             if !had.contains(&key.access_key) {
                 let request =
                     KeyRequest { access_key: Some(key.access_key.clone()), secret_key: Some(key.secret_key.clone()) };
-                let created: Result<Created> =
-                    self.client.send(Method::POST, &format!("{path}/keys"), Some(&request)).await;
+                let created = self.client.create_key(&user.name, &request).await;
                 if !self.keep_existing(&format!("access key {}", key.access_key), created)? {
                     continue;
                 }
             }
             if !are_active {
-                self.disable(path, &key.access_key).await?;
+                self.disable(user, &key.access_key).await?;
             }
         }
         Ok(())
     }
 
-    async fn disable(&self, user_path: &str, access_key: &str) -> Result<()> {
-        let path = format!("{user_path}/keys/{}", encode(access_key));
-        self.client.send::<RightsChanged>(Method::PUT, &path, Some(&ActiveRequest { active: false })).await.map(drop)
+    async fn disable(&self, user: &MinioUser, access_key: &str) -> Result<(), AdminError> {
+        self.client.set_key(&user.name, access_key, &ActiveRequest { active: false }).await.map(drop)
     }
 
     /// Gives a user its policies and groups. Stops at a policy with a `Deny` that can't be attached, and returns it.
-    async fn rights(&mut self, user: &'a MinioUser, path: &str) -> Result<Option<&'a str>> {
-        if let Some(missing) = self.policies(path, &user.policies).await {
+    async fn rights(&mut self, user: &'a MinioUser) -> Result<Option<&'a str>> {
+        if let Some(missing) = self.policies(Holder::User(&user.name), &user.policies).await {
             return Ok(Some(missing));
         }
         for group in &user.groups {
             let missing = match self.groups.get(group.as_str()).copied() {
                 Some(Membership::Without(policy)) => Some(policy),
-                Some(Membership::Copy(policies)) => self.policies(path, policies).await,
+                Some(Membership::Copy(policies)) => self.policies(Holder::User(&user.name), policies).await,
                 Some(Membership::Join) | None => {
-                    let path = format!("{path}/groups/{}", encode(group));
-                    self.client.send::<RightsChanged>(Method::PUT, &path, None::<&()>).await?;
+                    self.client.join_group(&user.name, group).await?;
                     None
                 }
             };
@@ -215,7 +208,7 @@ impl<'a> Creation<'a> {
 
     /// Attaches policies to a user or a group, those with a `Deny` first. Stops at such a policy if it can't be
     /// attached, and returns it.
-    async fn policies(&mut self, of: &str, names: &'a [String]) -> Option<&'a str> {
+    async fn policies(&mut self, of: Holder<'_>, names: &'a [String]) -> Option<&'a str> {
         let (denying, allowing): (Vec<&String>, Vec<&String>) =
             names.iter().partition(|name| self.iam.denying.contains(*name));
         for name in denying {
@@ -231,14 +224,10 @@ impl<'a> Creation<'a> {
 
     /// Attaches a policy to a user or a group. Returns `false` if the request fails. A policy that is not in the export
     /// is skipped, and the result is then `true`.
-    async fn policy(&mut self, of: &str, name: &str) -> bool {
+    async fn policy(&mut self, of: Holder<'_>, name: &str) -> bool {
         let iam = self.iam;
         let Some(document) = iam.policies.get(name) else { return true };
-        let path = format!("{of}/policies/{}", encode(name));
-        let given = self
-            .client
-            .send::<RightsChanged>(Method::PUT, &path, Some(&PolicyRequest { document: document.clone() }))
-            .await;
+        let given = of.put_policy(self.client, name, document.clone()).await;
         if let Err(error) = &given {
             self.left_out.push(format!("policy {name}: {error:#}"));
         }
@@ -246,19 +235,15 @@ impl<'a> Creation<'a> {
     }
 
     /// Returns whether the item was created. Two kinds of failure are only reported and do not stop the import: the
-    /// item already exists, or its name or key is not valid here.
-    fn keep_existing<T>(&mut self, what: &str, created: Result<T>) -> Result<bool> {
+    /// item already exists or exceeds a limit, or its name or key is not valid here.
+    fn keep_existing<T>(&mut self, what: &str, created: Result<T, AdminError>) -> Result<bool> {
         match created {
             Ok(_) => Ok(true),
-            Err(error)
-                if ["choose another", "must be", "must hold", "must not"]
-                    .iter()
-                    .any(|it| format!("{error:#}").contains(it)) =>
-            {
+            Err(error) if matches!(error.status, Some(StatusCode::CONFLICT | StatusCode::BAD_REQUEST)) => {
                 self.left_out.push(format!("{what}: {error:#}"));
                 Ok(false)
             }
-            Err(error) => Err(error.context(format!("create {what}"))),
+            Err(error) => Err(error).context(format!("create {what}")),
         }
     }
 }

@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
-use meridian_admin_api::{DatacenterListing, DepartureRequest, LostWriteListing, LostWritePage};
+use meridian_admin_api::{AdminApi, DepartureRequest, LostWriteListing};
+use meridian_admin_client::AdminClient;
 use meridian_types::short_bytes;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{PAGE_DEADLINE, PROGRESS_INTERVAL};
+use super::PROGRESS_INTERVAL;
 use crate::arguments::ConnectionArgs;
-use crate::client::AdminClient;
 use crate::output::{remark, say, say_json, table};
 
 /// Lost writes without duplicates, by bucket, key, version, time and ETag.
@@ -55,7 +55,7 @@ impl LostList {
     pub async fn fetch(&mut self, client: &AdminClient, mut request: DepartureRequest) -> Result<()> {
         let mut printed = Instant::now();
         loop {
-            let page: LostWritePage = client.post("/admin/v1/datacenters/lost-writes", &request, PAGE_DEADLINE).await?;
+            let page = client.lost_writes(&request).await?;
             page.writes.into_iter().for_each(|write| self.add(write));
             if page.next.is_none() {
                 return Ok(());
@@ -139,13 +139,13 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// Runs `dc lost-writes`. The datacenter that has reverted a write records it: the rebuilt datacenter itself, or the
 /// one in which `dc forget` ran. So all datacenters are asked, unless `--endpoint` names one.
 pub async fn lost_writes(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
-    let (mut list, client) = (LostList::default(), AdminClient::connect(connection)?);
+    let (mut list, client) = (LostList::default(), connection.client()?);
     if connection.endpoint.is_some() {
         list.fetch_reverted(&client, name).await?;
     } else {
-        let datacenters: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+        let datacenters = client.datacenters().await?;
         for asked in datacenters.iter().filter(|row| matches!(row.state.as_str(), "member" | "leaving")) {
-            let fetched = async { list.fetch_reverted(&AdminClient::connect_to(connection, &asked.name)?, name).await };
+            let fetched = async { list.fetch_reverted(&connection.client_in(&asked.name)?, name).await };
             fetched.await.with_context(|| format!("ask {} (--endpoint asks only one datacenter)", asked.name))?;
         }
     }

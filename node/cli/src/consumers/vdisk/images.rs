@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_admin_api::{IMPORTER, NewVdisk, Vdisk, VdiskState};
+use meridian_admin_api::{AdminApi, IMPORTER, NewVdisk, NewVdiskName, Vdisk, VdiskState};
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
 use meridian_vdisk::Image;
@@ -27,7 +27,7 @@ pub async fn import(
         bail!(UsageError(format!("--size: the image needs {} bytes", image.disk_size())));
     }
     // This also succeeds for an existing disk with the same settings.
-    let disk = site.admin.create(&request(size)).await?;
+    let disk = site.admin.create_vdisk(&request(size)).await?;
     if !is_unfinished(&disk) && (disk.generation != 0 || disk.source.is_some()) {
         bail!("disk {} exists and has been used; import under another name, or delete it", disk.name);
     }
@@ -48,7 +48,7 @@ pub async fn export(site: &Site, data: &DataArgs, name: &str, snapshot: Option<S
     // A detached disk needs a snapshot too, because a host may attach it during the export.
     let temporary = format!("export-{}-{}", SystemClock::new().wall().unix_ms(), std::process::id());
     if snapshot.is_none() {
-        site.admin.create_snapshot(&described.id, &temporary).await?;
+        site.admin.create_vdisk_snapshot(&described.id, &NewVdiskName { name: temporary.clone() }).await?;
     }
     let copy = async {
         let disk = site.host("", data).read_only(&described.id, snapshot.as_deref().or(Some(&temporary))).await?;
@@ -61,7 +61,7 @@ pub async fn export(site: &Site, data: &DataArgs, name: &str, snapshot: Option<S
         () = signals.received() => Err(anyhow!("the export was stopped")),
     };
     if snapshot.is_none()
-        && let Err(error) = site.admin.delete_snapshot(&described.id, &temporary).await
+        && let Err(error) = site.admin.delete_vdisk_snapshot(&described.id, &temporary).await
     {
         remark(format!("{error}; run `meridian vdisk snapshot delete {name} {temporary}`"));
     }

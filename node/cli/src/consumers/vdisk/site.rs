@@ -13,7 +13,7 @@ use meridian_vdisk::{Admin, Host, Nodes, Tuning};
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::vdisk::DataArgs;
-use crate::client::{AdminClient, find_ready};
+use crate::client::find_ready;
 
 /// How long the search for the owner of a disk waits for one datacenter.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl Sites {
         {
             bail!(UsageError(format!("--datacenter {name} needs a ready file that lists it, and no --endpoint")));
         }
-        Ok(Self { api: AdminClient::connect(connection)?.api(), datacenters, chosen })
+        Ok(Self { api: connection.client()?.api().clone(), datacenters, chosen })
     }
 
     /// The datacenter that the user has chosen, by name or by endpoint.
