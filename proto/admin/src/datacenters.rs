@@ -86,7 +86,7 @@ impl DepartureRequest {
 }
 
 /// The progress of the survivors. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DepartureProgress {
     pub name: String,
     /// `member`, `leaving`, `lost` or `forgotten`.

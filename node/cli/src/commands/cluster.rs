@@ -5,14 +5,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use meridian_admin_api::{AdminApi, Check, NodeSummary, Readiness, Status, Vdisk, VerificationListing, calls, decoded};
+use meridian_admin_client::drill::time;
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
 use meridian_server::setup::sites::{EqualSites, Site};
 use meridian_server::setup::{ClusterPlan, read_ready};
 use meridian_types::short_bytes;
+use serde::Deserialize;
 
-use super::leaving_datacenters::lost_writes::time;
 use crate::arguments::{ConnectionArgs, InitArgs};
 use crate::client::{find_ready, get_ready, read_ca};
 use crate::commands::{health, layouts, snapshots, verify};

@@ -4,11 +4,10 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use meridian_admin_api::{AdminApi, Check, HealthEvent, MuteRequest, Severity};
+use meridian_admin_client::drill::time;
 use meridian_types::short_duration;
 
 use crate::arguments::{ConnectionArgs, HealthCommand};
-use crate::client::CALL_DEADLINE;
-use crate::commands::leaving_datacenters::lost_writes::time;
 use crate::output::{show, table};
 
 pub async fn health(connection: &ConnectionArgs, command: &HealthCommand) -> Result<ExitCode> {

@@ -313,6 +313,6 @@ fn exists(name: &str) -> Status {
 }
 
 /// Removing what does not exist succeeds.
-fn gone(outcome: Result<(), Status>) -> Result<Empty, Status> {
+fn gone<T>(outcome: Result<T, Status>) -> Result<Empty, Status> {
     found(outcome).map(|_| Empty {})
 }

@@ -183,7 +183,7 @@ impl DrillReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::drill::losses::LostWrite;
+    use crate::drill::losses::LostWrite;
 
     fn report(result: Option<DrillResult>) -> DrillReport {
         let forecast = Forecast {
