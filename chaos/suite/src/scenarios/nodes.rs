@@ -144,10 +144,11 @@ async fn delete_after_a_missed_commit(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     pass(5).await;
     scene.put("dc-a-1", "key", 50_000).await?;
-    let cut = scene.impair("dc-a-1", "dc-a-2,dc-a-3", BULK_CUT)?;
-    scene.simulator().reset_connections(scene.node("dc-a-1").machine.number);
+    // Any two nodes may have the volume.
+    let cuts = [scene.impair("dc-a-1", "dc-a-2,dc-a-3", BULK_CUT)?, scene.impair("dc-a-2", "dc-a-3", BULK_CUT)?];
+    scene.at("dc-a").iter().for_each(|node| scene.simulator().reset_connections(node.machine.number));
     pass(5).await;
-    scene.heal_links(cut)?;
+    cuts.into_iter().try_for_each(|cut| scene.heal_links(cut))?;
     scene.delete("dc-a-2", "key").await.map(drop)
 }
 
