@@ -102,6 +102,9 @@ def test_a_backup_keeps_deleted_objects_and_names_what_it_has_not_stored(tmp_pat
         for to in ["cloud/cloud", "cloud/cloud/tier/x"]:
             assert "tiers" in refused("backup", "add", "photos", "--to", to)
         nodes.cli("backup", "add", "photos", "--to", "cloud/cloud/p")
+        (job,) = json.loads(nodes.cli("jobs", "--json"))
+        assert [job[field] for field in ("kind", "bucket", "datacenter", "left")] == ["backup", "photos", "dc-a", 0]
+        assert "backup remove" in refused("jobs", "cancel", "backup", "photos")
         assert "backup of photos" in nodes.cli("remote", "remove", "cloud", codes=(1, 2))
         assert "photos uses" in store.register(refused, "inside", "cloud/p/q")
         store.register(nodes.cli, "alias", "cloud/q")

@@ -102,8 +102,16 @@ def test_keys_that_the_source_stores_literally_are_imported(cluster, second_clus
     admin = client_of(cluster, cluster.admin, "dc-b")
     cluster.settle()
     assert admin.get_object(Bucket=bucket, Key="a/../b/./c")["Body"].read() == b"a/../b/./c"
+
+    def jobs():
+        listed = json.loads(cluster.cli("jobs", "--json"))
+        return [(it["kind"], it["state"], it["done"], it["left"]) for it in listed if it["bucket"] == bucket]
+
+    wait_for(cluster, name, "following")
+    assert jobs() == [("import", "following", len(keys), 0)]
     assert command(cluster, "cut-over", name)["skipped"] == 0
     cluster.settle()
+    assert jobs() == []
     assert [admin.get_object(Bucket=bucket, Key=key)["Body"].read().decode() for key in keys] == keys
 
 

@@ -151,6 +151,8 @@ fn is_own(node: &Node, moment: &Moment) -> bool {
 
 /// Returns whether the restore is done. One that fails or takes long is cancelled.
 async fn await_restore(cluster: &Cluster, node: &Node, to: &Moment) -> bool {
+    let jobs = send(cluster, node, Request::rest("GET", "/admin/v1/jobs")).await.json();
+    let is_listed = jobs.as_array().into_iter().flatten().any(|job| job["bucket"] == *to.bucket.name);
     for poll in 0..POLLS_MAX {
         sleep(Duration::from_millis(50 << poll)).await;
         let report = send(cluster, node, admin("GET", &to.bucket.name, "restore")).await.json();
@@ -161,7 +163,10 @@ async fn await_restore(cluster: &Cluster, node: &Node, to: &Moment) -> bool {
             return true;
         }
     }
-    send(cluster, node, admin("DELETE", &to.bucket.name, "restore")).await;
+    let as_job = Request::rest("DELETE", format!("/admin/v1/jobs/restore/{}", to.bucket.name));
+    if !is_listed || send(cluster, node, as_job).await.status != 200 {
+        send(cluster, node, admin("DELETE", &to.bucket.name, "restore")).await;
+    }
     false
 }
 
