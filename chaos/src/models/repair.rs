@@ -99,7 +99,13 @@ impl Datacenter {
                 bulk: address,
             };
             let session = RequestId([id as u8; 16]);
-            datacenter.commit(&Command::RegisterNode { node: NodeId(id), info, boot_counter: 1, session })?;
+            datacenter.commit(&Command::RegisterNode {
+                node: NodeId(id),
+                info,
+                gossip: String::new(),
+                boot_counter: 1,
+                session,
+            })?;
             datacenter.nodes.insert(NodeId(id), Host { rack, ..Host::default() });
         }
         for _ in 0..OWN_VOLUMES {

@@ -299,8 +299,8 @@ pub fn node_info(member: &Member) -> NodeInfo {
     NodeInfo {
         name: member.name.clone(),
         rack: member.rack.clone(),
-        s3: member.s3.to_string(),
-        rest: member.rest.to_string(),
+        s3: member.s3.or_host_of(&member.grpc).to_string(),
+        rest: member.rest.or_host_of(&member.grpc).to_string(),
         grpc: member.grpc.to_string(),
         bulk: member.bulk.to_string(),
     }

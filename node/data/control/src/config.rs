@@ -20,6 +20,8 @@ pub struct ControlConfig {
     /// The voters of the control group, and the other nodes of the datacenter as learners.
     pub members: GroupMembers,
     pub node_info: NodeInfo,
+    /// The address of this node's gossip port.
+    pub gossip: String,
     /// The boot counter from the node's identity file. It is incremented each time the node starts.
     pub boot_counter: u64,
     /// The cluster's number of partitions, without the catalog (the partition that stores buckets and users).

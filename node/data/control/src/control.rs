@@ -214,11 +214,12 @@ impl Inner {
     /// Registers this node's boot counter (rollback-detected). If the outcome is unknown, the registration is retried
     /// with the same session id, so that the retry is not mistaken for a second boot.
     async fn register_node(&self) -> Result<(), ControlError> {
-        let ControlConfig { node, node_info: info, boot_counter, .. } = &*self.config;
+        let ControlConfig { node, node_info: info, gossip, boot_counter, .. } = &*self.config;
         let (node, boot_counter, session) = (*node, *boot_counter, entropy::request_id());
         let deadline = Instant::now() + Duration::from_millis(self.config.join_wait_ms_max);
         loop {
-            let command = Command::RegisterNode { node, info: info.clone(), boot_counter, session };
+            let command =
+                Command::RegisterNode { node, info: info.clone(), gossip: gossip.clone(), boot_counter, session };
             match self.proposing.propose(command).await {
                 Ok(Response::NodeRegistered { .. }) => return Ok(()),
                 Ok(Response::Refused(Refusal::NodeRemoved)) => return Err(ControlError::NodeRemoved { node }),

@@ -178,6 +178,7 @@ fn control_config(index: usize, node: NodeId, members: BTreeSet<NodeId>) -> Cont
             grpc: String::new(),
             bulk: String::new(),
         },
+        gossip: String::new(),
         boot_counter: 5,
         renewal: None,
         first_map: None,

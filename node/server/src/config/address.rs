@@ -81,6 +81,21 @@ impl Address {
         Self { host, port: self.port }
     }
 
+    /// This address, with the host of `other` if it stands for every interface.
+    #[must_use]
+    pub fn or_host_of(&self, other: &Self) -> Self {
+        let is_everywhere = matches!(self.host, Host::Ip(ip) if ip.is_unspecified());
+        Self { host: if is_everywhere { &other.host } else { &self.host }.clone(), port: self.port }
+    }
+
+    /// Whether only this machine can reach it.
+    pub fn is_loopback(&self) -> bool {
+        match &self.host {
+            Host::Ip(ip) => ip.is_loopback(),
+            Host::Name(name) => name == "localhost",
+        }
+    }
+
     /// The IP address or the name.
     pub fn host(&self) -> String {
         match &self.host {

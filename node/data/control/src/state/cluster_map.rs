@@ -235,9 +235,15 @@ pub(crate) fn add_node(
     Ok(Response::NodeAdded(id))
 }
 
-/// Updates the map for `RegisterNode`: a joining node becomes a member, and the node's `info` is stored. Returns
-/// whether the map has changed.
-pub(crate) fn join(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId, info: &NodeInfo) -> Result<bool, Failure> {
+/// Updates the map for `RegisterNode`: a joining node becomes a member, and the node's addresses are stored. An address
+/// for other datacenters changes with the inner one, unless the two differed. Returns whether the map has changed.
+pub(crate) fn join(
+    view: &mut Overlay<'_>,
+    own: DatacenterId,
+    node: NodeId,
+    info: &NodeInfo,
+    gossip: String,
+) -> Result<bool, Failure> {
     let Some(mut map) = read_map(view, own)? else { return Ok(false) };
     let Some(known) = map.nodes.iter_mut().find(|known| known.id == node) else {
         return Err(Refusal::NoSuchNode(node).into());
@@ -247,11 +253,19 @@ pub(crate) fn join(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId, info
         NodeState::Joining => NodeState::Member,
         other => other,
     };
-    if state == known.state && known.addresses.info == *info {
+    let old = &known.addresses;
+    let outside =
+        |outside: &String, before: &String, now: &String| if outside == before { now } else { outside }.clone();
+    let addresses = NodeAddresses {
+        info: info.clone(),
+        gossip,
+        grpc_outside: outside(&old.grpc_outside, &old.info.grpc, &info.grpc),
+        bulk_outside: outside(&old.bulk_outside, &old.info.bulk, &info.bulk),
+    };
+    if state == known.state && addresses == *old {
         return Ok(false);
     }
-    known.state = state;
-    known.addresses.info = info.clone();
+    (known.state, known.addresses) = (state, addresses);
     put_map(view, map);
     Ok(true)
 }

@@ -34,7 +34,7 @@ pub enum Command {
     /// Registers a node that has started. `boot_counter` is the number of times that the node has started. It must be
     /// greater than at the node's previous registration, unless the command is a retry with the same session and
     /// counter (rollback-detected).
-    RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
+    RegisterNode { node: NodeId, info: NodeInfo, gossip: String, boot_counter: u64, session: RequestId },
     /// Records the boot counter of a node of another datacenter. Refused if the counter has decreased within one
     /// incarnation (rollback-detected). A datacenter begins a new incarnation after its disks were lost or restored
     /// from an older copy.

@@ -139,7 +139,13 @@ mod tests {
                     bulk: address,
                 };
                 let session = RequestId([node as u8; 16]);
-                group.apply(Command::RegisterNode { node: NodeId(node), info, boot_counter: 1, session });
+                group.apply(Command::RegisterNode {
+                    node: NodeId(node),
+                    info,
+                    gossip: String::new(),
+                    boot_counter: 1,
+                    session,
+                });
             }
             let created = Timestamp::from_raw(5);
             let (code, primary, secondaries) = ("001".parse().unwrap(), NodeId(1), vec![NodeId(2)]);

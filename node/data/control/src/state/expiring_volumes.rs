@@ -158,7 +158,13 @@ mod tests {
                 grpc: address.clone(),
                 bulk: address,
             };
-            group.apply(Command::RegisterNode { node: NodeId(1), info, boot_counter: 1, session: RequestId([1; 16]) });
+            group.apply(Command::RegisterNode {
+                node: NodeId(1),
+                info,
+                gossip: String::new(),
+                boot_counter: 1,
+                session: RequestId([1; 16]),
+            });
             group
         }
 

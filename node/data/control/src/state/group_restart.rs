@@ -332,7 +332,16 @@ mod tests {
         let mut kv = MemoryKv::new();
         for node in 1..=3 {
             let session = RequestId([node as u8; 16]);
-            commit(&mut kv, Command::RegisterNode { node: NodeId(node), info: info(node), boot_counter: 1, session });
+            commit(
+                &mut kv,
+                Command::RegisterNode {
+                    node: NodeId(node),
+                    info: info(node),
+                    gossip: String::new(),
+                    boot_counter: 1,
+                    session,
+                },
+            );
         }
         let addresses = |node| NodeAddresses {
             info: info(node),

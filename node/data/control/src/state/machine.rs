@@ -89,7 +89,7 @@ impl ControlMachine {
     fn change(&self, view: &mut Overlay<'_>, command: Command) -> Result<Response, Failure> {
         let mut state = read_state(view)?;
         match command {
-            Command::RegisterNode { node, info, boot_counter, session } => {
+            Command::RegisterNode { node, info, gossip, boot_counter, session } => {
                 let mut draining = false;
                 if Row::read(view, &lost_node_key(node))?.is_some() {
                     return Err(Refusal::NodeRemoved.into());
@@ -105,7 +105,7 @@ impl ControlMachine {
                         return Err(Refusal::BootCounterWentBack { registered: known.boot_counter }.into());
                     }
                 }
-                if cluster_map::join(view, self.datacenter, node, &info)? {
+                if cluster_map::join(view, self.datacenter, node, &info, gossip)? {
                     state.registry_version += 1;
                 }
                 state.boot_counter += 1;

@@ -194,7 +194,10 @@ mod tests {
         let [name, rack, s3, rest, grpc, bulk] = [(); 6].map(|()| "a".to_owned());
         let info = NodeInfo { name: name.parse().unwrap(), rack, s3, rest, grpc, bulk };
         let session = RequestId([1; 16]);
-        commit(&mut kv, Command::RegisterNode { node: NodeId(1), info, boot_counter: 9, session });
+        commit(
+            &mut kv,
+            Command::RegisterNode { node: NodeId(1), info, gossip: String::new(), boot_counter: 9, session },
+        );
         let (incarnation, began) = (Incarnation(incarnation), Timestamp::from_raw(7));
         assert_eq!(commit(&mut kv, Command::BootstrapAgain { incarnation, began }), Response::Renewed);
         kv

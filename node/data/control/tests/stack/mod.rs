@@ -96,6 +96,7 @@ fn config(boot_counter: u64) -> ControlConfig {
         node: NODE,
         members: BTreeSet::from([NODE]).into(),
         node_info: node_info(),
+        gossip: String::new(),
         boot_counter,
         renewal: None,
         first_map: None,
@@ -209,7 +210,8 @@ pub async fn propose_raw(directory: &Path, boot_counter: u64, commands: impl Int
     let mut leadership = group.leadership();
     tokio::time::timeout(TIMEOUT, leadership.wait_for(|leadership| leadership.serving)).await.unwrap().unwrap();
     let session: RequestId = entropy::request_id();
-    let register = Command::RegisterNode { node: NODE, info: node_info(), boot_counter, session };
+    let register =
+        Command::RegisterNode { node: NODE, info: node_info(), gossip: String::new(), boot_counter, session };
     for command in [register].into_iter().chain(commands) {
         let response = Response::decode(&group.propose(command.encode()).await.unwrap()).unwrap();
         assert!(!matches!(response, Response::Refused(_)), "{response:?}");

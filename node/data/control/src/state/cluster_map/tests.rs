@@ -46,7 +46,13 @@ impl Group {
 
     fn register(&mut self, node: u32) -> Response {
         let info = addresses(&format!("a-{node}")).info;
-        self.apply(Command::RegisterNode { node: NodeId(node), info, boot_counter: 1, session: RequestId([1; 16]) })
+        self.apply(Command::RegisterNode {
+            node: NodeId(node),
+            info,
+            gossip: "h:9000".to_owned(),
+            boot_counter: 1,
+            session: RequestId([1; 16]),
+        })
     }
 
     fn apply(&mut self, command: Command) -> Response {
@@ -183,4 +189,20 @@ fn an_encoded_map_round_trips_and_corruption_is_detected() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     assert!(DatacenterMap::decode(&bytes).is_err());
+}
+
+#[test]
+fn all_addresses_follow_a_node_that_has_moved_except_those_of_a_proxy() {
+    let mut group = Group::new();
+    group.apply(Command::AddNode(NodeAddresses { bulk_outside: "proxy:1".to_owned(), ..addresses("a-4") }));
+    let [grpc, bulk, gossip] = [2, 3, 4].map(|port| format!("new:{port}"));
+    let info = NodeInfo { grpc: grpc.clone(), bulk, ..addresses("a-4").info };
+    let moved = NodeAddresses {
+        info: info.clone(),
+        gossip: gossip.clone(),
+        grpc_outside: grpc,
+        bulk_outside: "proxy:1".to_owned(),
+    };
+    group.apply(Command::RegisterNode { node: NodeId(4), info, gossip, boot_counter: 1, session: RequestId([1; 16]) });
+    assert_eq!(group.map().node(NodeId(4)).unwrap().addresses, moved);
 }

@@ -33,7 +33,13 @@ fn register(node: u32, boot_counter: u64, session: u8) -> Command {
         grpc: address.clone(),
         bulk: address,
     };
-    Command::RegisterNode { node: NodeId(node), info, boot_counter, session: RequestId([session; 16]) }
+    Command::RegisterNode {
+        node: NodeId(node),
+        info,
+        gossip: String::new(),
+        boot_counter,
+        session: RequestId([session; 16]),
+    }
 }
 
 fn create(code: &str, secondaries: &[u32], mirrors: &[u8], created: u64) -> Command {

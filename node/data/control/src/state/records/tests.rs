@@ -143,7 +143,7 @@ fn commands() -> Vec<Command> {
     let sealed = volume.clone();
     let (close, epoch, volume_id) = (Some(Timestamp::from_raw(14)), Epoch(1), volume.id);
     vec![
-        Command::RegisterNode { node: id, info, boot_counter, session },
+        Command::RegisterNode { node: id, info, gossip: "h:9004".to_owned(), boot_counter, session },
         Command::RegisterPeer(peer),
         Command::LeaseKeys { node: id, count: 1 << 20 },
         Command::CreateVolume {
@@ -266,8 +266,8 @@ const GOLDEN_ROWS: [&str; 19] = [
     "0e0116030c0d01018304823578d1",
 ];
 const GOLDEN_COMMANDS: [&str; 35] = [
-    "0d01000103612d3102723106683a3930303006683a3930303106683a3930303206683a39303033090707070707070707\
-     0707070707070707a9142335",
+    "0d01000103612d3102723106683a3930303006683a3930303106683a3930303206683a3930303306683a393030340907\
+     070707070707070707070707070707e78b67c0",
     "0d010102010607070707070707070707070707070707017d667b4e",
     "0d010201808040d8f0384b",
     "0d010303323030010104020102c80101e0d40300da282e2d",

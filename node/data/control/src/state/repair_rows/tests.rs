@@ -41,7 +41,7 @@ impl Group {
             bulk: address,
         };
         let session = RequestId([boot_counter as u8; 16]);
-        self.apply(Command::RegisterNode { node: NodeId(node), info, boot_counter, session })
+        self.apply(Command::RegisterNode { node: NodeId(node), info, gossip: String::new(), boot_counter, session })
     }
 
     fn apply(&mut self, command: Command) -> Response {

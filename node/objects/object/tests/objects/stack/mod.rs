@@ -100,6 +100,7 @@ impl Stack {
                 grpc: String::new(),
                 bulk: String::new(),
             },
+            gossip: String::new(),
             boot_counter,
             renewal: None,
             first_map: None,
