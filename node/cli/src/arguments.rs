@@ -93,7 +93,7 @@ pub struct ConnectionArgs {
 pub enum Command {
     /// Create a cluster directory with the configuration, certificates and keys of every node. It starts nothing.
     Init(InitArgs),
-    /// Run a node, or list, add, replace and remove the nodes of a datacenter.
+    /// Run or check a node, or list, add, replace and remove the nodes of a datacenter.
     Node(NodeArgs),
     /// List, add, drain and remove the data disks of nodes.
     #[command(subcommand)]
@@ -275,6 +275,15 @@ pub struct NodeArgs {
 pub enum NodeCommand {
     /// List the nodes of a datacenter: rack, state, and what they store.
     List,
+    /// Check a node.toml and the files that it names, without starting the node or contacting anything.
+    Check {
+        /// The node.toml.
+        #[arg(long)]
+        config: PathBuf,
+        /// The data directory, if it differs from the one in node.toml.
+        #[arg(long, env = "MERIDIAN_DATA", value_name = "D")]
+        data: Option<PathBuf>,
+    },
     /// Stop placing new data on a node, and move its volumes and mirrors to other nodes.
     Drain {
         /// The name or number of the node.

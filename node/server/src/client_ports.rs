@@ -46,7 +46,7 @@ impl ClientPorts {
         Ok(Self { access, key_limits, ..Self::with_tls(config.client_tls.as_ref())? })
     }
 
-    fn with_tls(section: Option<&ClientTlsSection>) -> Result<Self, ConfigError> {
+    pub(crate) fn with_tls(section: Option<&ClientTlsSection>) -> Result<Self, ConfigError> {
         let open = |section: &ClientTlsSection| {
             let files = |certificate: &PathBuf, key: &PathBuf| IdentityFiles {
                 certificate: certificate.clone(),

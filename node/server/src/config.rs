@@ -8,6 +8,7 @@ pub mod address;
 mod disks;
 mod exposure;
 mod feature_level;
+mod named_files;
 mod node_limits;
 mod secrets;
 mod services;

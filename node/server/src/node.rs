@@ -15,6 +15,7 @@ mod group_plans;
 mod joining;
 mod listeners;
 mod map_changes;
+mod preflight;
 mod recovery;
 mod replication;
 mod storage;
@@ -23,6 +24,7 @@ mod view;
 mod workers;
 
 pub use consensus::JOIN_WAIT_MS_MAX;
+pub use preflight::check_files;
 pub use recovery::{RecoveryReport, RecoveryRequest, StopsForRecovery, cancel_recovery, recover};
 pub use replication::replication_config;
 

@@ -336,9 +336,7 @@ impl ClusterPlan {
         let named = |host: &str| host.replace("{node}", &node.name).replace("{datacenter}", &datacenter.name);
         let own = node.s3.host();
         let hosts = [Some(own.as_str()), self.wan_address.as_deref(), self.public_address.as_deref()];
-        let mut names: BTreeSet<String> = hosts.into_iter().flatten().map(named).collect();
-        names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-        write_client_certificate(authority, home, names)
+        write_client_certificate(authority, home, hosts.into_iter().flatten().map(named).collect())
     }
 
     fn ready_file(&self, datacenters: &[DatacenterSection], secrets: &Secrets, ca_pem: &str) -> Result<ReadyFile> {
@@ -383,12 +381,13 @@ fn tree(site: &Site, datacenter: DatacenterId, lost: Option<usize>) -> Result<Tr
 }
 
 /// Writes a certificate for the client ports into the node directory `home`. The certificate is valid for the host
-/// names in `names`.
-pub fn write_client_certificate(
+/// names in `names`, and for loopback.
+fn write_client_certificate(
     authority: &Authority,
     home: &Path,
-    names: BTreeSet<String>,
+    mut names: BTreeSet<String>,
 ) -> Result<ClientTlsSection> {
+    names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     let made = authority.issue_for_clients(names.into_iter().collect())?;
     let (certificate, key) = ("client-tls/cert.pem".into(), "client-tls/key.pem".into());
     let section = ClientTlsSection { certificate, key, further: Vec::new() };

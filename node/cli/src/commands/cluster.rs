@@ -1,6 +1,7 @@
-//! `meridian init`, `meridian ready`, `meridian status`.
+//! `meridian init`, `meridian node check`, `meridian ready`, `meridian status`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -8,7 +9,7 @@ use meridian_admin_api::{AdminApi, Check, NodeSummary, Readiness, Status, Vdisk,
 use meridian_admin_client::drill::time;
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
-use meridian_server::config::{LimitsSection, RestSection};
+use meridian_server::config::{LimitsSection, NodeConfig, RestSection};
 use meridian_server::setup::sites::{EqualSites, Site};
 use meridian_server::setup::{ClusterPlan, read_ready};
 use meridian_types::short_bytes;
@@ -17,7 +18,7 @@ use serde::Deserialize;
 use crate::arguments::{ConnectionArgs, InitArgs};
 use crate::client::{find_ready, get_ready, read_ca};
 use crate::commands::{health, layouts, snapshots, verify};
-use crate::output::{say, say_json, table};
+use crate::output::{say, say_json, show, table};
 
 /// Writes a cluster's configuration and prints how to run it.
 pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
@@ -62,6 +63,16 @@ fn sites(args: &InitArgs) -> Result<Vec<Site>> {
     let numbered = EqualSites::numbered(args.datacenters, args.nodes, args.racks, &args.address)?;
     let names = if args.sites.is_empty() { numbered.names.clone() } else { args.sites.clone() };
     EqualSites { names, same_ports: args.same_ports, ..numbered }.sites()
+}
+
+/// `meridian node check`.
+pub(super) fn check_node(connection: &ConnectionArgs, path: &Path, data: Option<&Path>) -> Result<ExitCode> {
+    let mut config = NodeConfig::load(path)?;
+    config.data = data.map_or(config.data, Path::to_owned);
+    meridian_server::node::check_files(&config)?;
+    let (node, datacenter) = (config.member.name.as_str(), config.datacenter.name.as_str());
+    let valid = serde_json::json!({ "node": node, "datacenter": datacenter });
+    show(connection, &valid, || format!("The configuration of {node} and the files that it names are valid."))
 }
 
 /// Prints whether the node serves requests. The command is meant for health checks and scripts.

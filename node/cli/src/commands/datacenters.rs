@@ -90,6 +90,7 @@ async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<Ex
     let beside = connection.ready_file.as_deref().and_then(|file| file.parent());
     let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
     let files = ClusterFiles::open(&path)?;
+    super::membership::name_files_left_out(&files.settings);
     let ready_file = connection.ready_file.clone().or_else(|| Some(files.ready_file()));
     let client = ConnectionArgs { ready_file, ..connection.clone() }.client()?;
     let entry = DatacenterEntry { no_copies: args.no_copies, ..files.entry(&plan(args))? };

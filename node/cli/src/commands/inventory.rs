@@ -21,6 +21,7 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
             let request = DrainRequest { node: node.clone(), draining: !undo };
             (vec![client.drain_node(&request).await?], false)
         }
+        NodeCommand::Check { config, data } => return super::cluster::check_node(connection, config, data.as_deref()),
         NodeCommand::Add(args) => return membership::add(connection, args).await,
         NodeCommand::Remove(args) => return membership::remove(connection, args).await,
         NodeCommand::Replace(args) => return membership::replace(connection, args).await,

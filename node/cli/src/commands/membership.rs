@@ -12,7 +12,7 @@ use meridian_admin_api::{
 use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
-use meridian_server::setup::new_node::{ClusterDirectory, NewAddresses};
+use meridian_server::setup::new_node::{ClusterDirectory, ModelNode, NewAddresses};
 use meridian_types::{short_bytes, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -259,7 +259,16 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
 fn open(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ClusterDirectory> {
     let beside = connection.ready_file.as_deref().and_then(|file| file.parent());
     let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
-    ClusterDirectory::open(&path, &args.name, args.datacenter.as_deref())
+    let directory = ClusterDirectory::open(&path, &args.name, args.datacenter.as_deref())?;
+    name_files_left_out(&directory.settings);
+    Ok(directory)
+}
+
+/// Says which files the operator has to bring to the machines of new nodes.
+pub(super) fn name_files_left_out(settings: &ModelNode) {
+    for path in settings.files_left_out() {
+        remark(format!("node.toml names {}, which is not copied; provide it on each new machine", path.display()));
+    }
 }
 
 /// A client for the datacenter of the new node.

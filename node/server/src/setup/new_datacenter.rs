@@ -19,7 +19,7 @@ use crate::UsageError;
 use crate::config::address::Address;
 use crate::config::{DatacenterSection, MemberSection, NodeFile, NodeSection};
 use crate::private_files::write_atomically;
-use crate::setup::new_node::{ModelNode, load_authority, member, write_client_tls, write_identity};
+use crate::setup::new_node::{ModelNode, load_authority, member, write_identity};
 use crate::setup::sites::{DATACENTER_PORTS, NODE_PORTS, NODES_MAX, datacenter_ports};
 use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
 
@@ -42,7 +42,7 @@ pub struct DatacenterPlan {
 pub struct ClusterFiles {
     path: PathBuf,
     ready: ReadyFile,
-    settings: ModelNode,
+    pub settings: ModelNode,
 }
 
 impl ClusterFiles {
@@ -76,9 +76,9 @@ impl ClusterFiles {
         if plan.racks == 0 || plan.racks > plan.nodes {
             return Err(refused(format!("--racks {}: choose 1 to the number of nodes ({})", plan.racks, plan.nodes)));
         }
-        let known: Vec<&Address> =
-            self.settings.model.datacenters.iter().flat_map(|dc| &dc.nodes).map(|node| &node.s3).collect();
-        let hosts: BTreeSet<String> = known.iter().map(|address| address.host()).collect();
+        let known = self.settings.model.datacenters.iter().flat_map(|dc| &dc.nodes);
+        let known: Vec<Address> = known.map(|node| node.s3.or_host_of(&node.grpc)).collect();
+        let hosts: BTreeSet<String> = known.iter().map(Address::host).collect();
         let address = match (&plan.address, hosts.first()) {
             (Some(host), _) => host.clone(),
             (None, Some(host)) if hosts.len() == 1 && host == "127.0.0.1" => host.clone(),
@@ -86,7 +86,7 @@ impl ClusterFiles {
         };
         let ready = self.ready.datacenters.iter().flat_map(|dc| &dc.nodes);
         let ready = ready.filter_map(|node| node.s3.rsplit_once(':')?.1.parse::<u16>().ok());
-        let ports: BTreeSet<u16> = known.iter().map(|address| address.port()).chain(ready).collect();
+        let ports: BTreeSet<u16> = known.iter().map(Address::port).chain(ready).collect();
         let (first, last) = (ports.first().copied().unwrap_or(9000), ports.last().copied().unwrap_or(9000));
         let behind = first.checked_add(((last - first) / DATACENTER_PORTS + 1).saturating_mul(DATACENTER_PORTS));
         let base = plan.port_base.or_else(|| if hosts.contains(&address) { behind } else { Some(first) });
@@ -97,6 +97,7 @@ impl ClusterFiles {
         let nodes = (0..plan.nodes).map(|index| node_entry(plan, &address, base + step * index, index));
         let nodes = nodes.collect::<Result<Vec<_>>>()?;
         for node in &nodes {
+            self.settings.check_reach(node)?;
             let config = self.home(&plan.name, &node.name).join("node.toml");
             if config.exists() {
                 return Err(refused(format!("{} exists already; choose another name", config.display())));
@@ -129,7 +130,7 @@ impl ClusterFiles {
         entry: &DatacenterEntry,
         public: Option<&String>,
     ) -> Result<Vec<PathBuf>> {
-        let ModelNode { model, secrets, key_list } = &self.settings;
+        let ModelNode { model, secrets, .. } = &self.settings;
         let authority = load_authority(&self.path, &model.cluster.name)?;
         let own = DatacenterSection { id: added.id, name: entry.name.clone(), nodes: members(&entry.nodes, member)? };
         let other = |other: &DatacenterEntry| -> Result<DatacenterSection> {
@@ -142,9 +143,7 @@ impl ClusterFiles {
         for node in &entry.nodes {
             let home = self.home(&entry.name, &node.name);
             write_identity(&authority, &home, &node.name, &entry.name, secrets)?;
-            if let Some(keys) = key_list {
-                write_atomically(&home.join(&model.encryption.keys), keys)?;
-            }
+            self.settings.copy_files(&home)?;
             let section = NodeSection {
                 name: node.name.clone(),
                 data: "data".into(),
@@ -157,10 +156,7 @@ impl ClusterFiles {
                 joins: false,
                 datacenter_joins: true,
             };
-            let client_tls = match &model.client_tls {
-                Some(_) => Some(write_client_tls(&authority, &home, node, public)?),
-                None => None,
-            };
+            let client_tls = self.settings.write_client_tls(&authority, &home, node, public)?;
             let file = NodeFile { node: section, client_tls, datacenters: datacenters.clone(), ..model.clone() };
             let config = home.join("node.toml");
             write_atomically(&config, toml::to_string(&file)?.as_bytes())?;

@@ -7,7 +7,7 @@
 //! Invariants: nothing that exists is overwritten, except `ready.json` (the list of the cluster's endpoints), to which
 //! the new node is added; every file is accessible only to its owner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -38,8 +38,8 @@ pub struct NewAddresses {
 pub struct ModelNode {
     pub model: NodeFile,
     pub secrets: Secrets,
-    /// The content of its `kms.toml`, if it has one.
-    pub key_list: Option<Vec<u8>>,
+    /// The content of its `kms.toml`, and of the files that its `node.toml` names by a relative path.
+    files: BTreeMap<PathBuf, Vec<u8>>,
 }
 
 impl ModelNode {
@@ -65,8 +65,56 @@ impl ModelNode {
         let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()));
         let model: NodeFile = toml::from_str(&read(home.join("node.toml"))?).context("read node.toml")?;
         let secrets = toml::from_str(&read(home.join(&model.node.secrets))?).context("read the secrets")?;
-        let key_list = read_if_present(&home.join(&model.encryption.keys))?;
-        Ok(Self { model, secrets, key_list })
+        let mut files = BTreeMap::new();
+        for path in model.named_files().into_iter().chain([&model.encryption.keys]).filter(|path| path.is_relative()) {
+            files.extend(read_if_present(&home.join(path))?.map(|content| (path.clone(), content)));
+        }
+        Ok(Self { model, secrets, files })
+    }
+
+    /// The named files that new nodes do not get: those with an absolute path, and those that are missing here.
+    pub fn files_left_out(&self) -> Vec<&PathBuf> {
+        self.model.named_files().into_iter().filter(|path| !self.files.contains_key(*path)).collect()
+    }
+
+    /// Writes the files into the directory of a new node. One that nodes share, such as `../ca.pem`, stays as it is.
+    pub(super) fn copy_files(&self, home: &Path) -> Result<()> {
+        for (path, content) in &self.files {
+            let path = home.join(path);
+            if !path.exists() {
+                create_directory(path.parent().unwrap_or(home))?;
+                write_atomically(&path, content)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Issues the certificate for the client ports of a new node, if the cluster uses TLS there.
+    pub(super) fn write_client_tls(
+        &self,
+        authority: &Authority,
+        home: &Path,
+        node: &NodeEntry,
+        public: Option<&String>,
+    ) -> Result<Option<ClientTlsSection>> {
+        let Some(model) = &self.model.client_tls else { return Ok(None) };
+        let mut names: BTreeSet<String> = public.cloned().into_iter().collect();
+        names.insert(node.s3.parse::<Address>()?.host());
+        names.insert(node.grpc_outside.parse::<Address>()?.host());
+        let own = crate::setup::write_client_certificate(authority, home, names)?;
+        Ok(Some(ClientTlsSection { further: model.further.clone(), ..own }))
+    }
+
+    /// Refuses a node on another machine while the only node of the cluster listens for nodes on loopback.
+    pub(super) fn check_reach(&self, new: &NodeEntry) -> Result<()> {
+        let known: Vec<&MemberSection> = self.model.datacenters.iter().flat_map(|dc| &dc.nodes).collect();
+        match known[..] {
+            [MemberSection { name, grpc, .. }] if grpc.is_loopback() && !new.grpc.parse::<Address>()?.is_loopback() => {
+                let advice = "restart it with `meridian server --peer-address HOST`, or change its node.toml";
+                Err(UsageError(format!("{} could not reach {name} at {grpc}; {advice}", new.name)).into())
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -123,10 +171,7 @@ pub struct ClusterDirectory {
     ready: ReadyFile,
     /// The index of the datacenter in `ready`.
     datacenter: usize,
-    /// The configuration and the secrets of an existing node. The new node copies them.
-    model: NodeFile,
-    secrets: Secrets,
-    key_list: Option<Vec<u8>>,
+    pub settings: ModelNode,
 }
 
 impl ClusterDirectory {
@@ -147,8 +192,8 @@ impl ClusterDirectory {
             let names: Vec<&str> = ready.datacenters.iter().map(|dc| dc.name.as_str()).collect();
             UsageError(format!("name the datacenter of {name} with --datacenter: {}", names.join(", ")))
         })?;
-        let ModelNode { model, secrets, key_list } = ModelNode::find(path, &ready, Some(found))?;
-        Ok(Self { path: path.to_owned(), ready, datacenter: found, model, secrets, key_list })
+        let settings = ModelNode::find(path, &ready, Some(found))?;
+        Ok(Self { path: path.to_owned(), ready, datacenter: found, settings })
     }
 
     pub fn datacenter(&self) -> &str {
@@ -176,10 +221,10 @@ impl ClusterDirectory {
     /// `UsageError` if each node has its own host, and no host is given for the new node.
     pub fn entry(&self, name: &str, rack: &str, given: &NewAddresses) -> Result<NodeEntry> {
         let datacenter = self.datacenter();
-        let all = || self.model.datacenters.iter().flat_map(|dc| &dc.nodes);
-        let named = self.model.datacenters.iter().filter(|dc| dc.name == datacenter).flat_map(|dc| &dc.nodes);
+        let all = || self.settings.model.datacenters.iter().flat_map(|dc| &dc.nodes);
+        let named = self.settings.model.datacenters.iter().filter(|dc| dc.name == datacenter).flat_map(|dc| &dc.nodes);
         let named: Vec<&MemberSection> = named.collect();
-        let hosts: BTreeSet<String> = named.iter().map(|node| node.s3.host()).collect();
+        let hosts: BTreeSet<String> = named.iter().map(|node| node.s3.or_host_of(&node.grpc).host()).collect();
         let host = match (&given.address, hosts.first()) {
             (Some(host), _) => host.replace("{node}", name).replace("{datacenter}", datacenter),
             (None, Some(host)) if hosts.len() == 1 && (named.len() > 1 || host == "127.0.0.1") => host.clone(),
@@ -202,7 +247,7 @@ impl ClusterDirectory {
             let port = base.checked_add(offset).context("the ports end at 65535")?;
             Ok(Address::new(host, port).map_err(|error| UsageError(error.to_string()))?.to_string())
         };
-        Ok(NodeEntry {
+        let entry = NodeEntry {
             id: 0,
             name: name.to_owned(),
             rack: rack.to_owned(),
@@ -213,7 +258,9 @@ impl ClusterDirectory {
             gossip: address(&host, 4)?,
             grpc_outside: address(&outside, 2)?,
             bulk_outside: address(&outside, 3)?,
-        })
+        };
+        self.settings.check_reach(&entry)?;
+        Ok(entry)
     }
 
     /// Writes the node's directory, adds the node to `ready.json`, and removes `replaced` from that file.
@@ -227,12 +274,10 @@ impl ClusterDirectory {
         if config.exists() {
             return Err(UsageError(format!("{} exists already", config.display())).into());
         }
-        let authority = load_authority(&self.path, &self.model.cluster.name)?;
-        write_identity(&authority, &home, &node.name, &datacenter, &self.secrets)?;
-        if let Some(keys) = &self.key_list {
-            write_atomically(&home.join(&self.model.encryption.keys), keys)?;
-        }
-        let mut file = self.model.clone();
+        let authority = load_authority(&self.path, &self.settings.model.cluster.name)?;
+        write_identity(&authority, &home, &node.name, &datacenter, &self.settings.secrets)?;
+        self.settings.copy_files(&home)?;
+        let mut file = self.settings.model.clone();
         file.node = NodeSection {
             name: node.name.clone(),
             data: "data".into(),
@@ -241,7 +286,7 @@ impl ClusterDirectory {
             feature_level_max: None,
             test_only_feature_level: None,
             smart_reports: None,
-            disks: self.model.node.disks.clone(),
+            disks: self.settings.model.node.disks.clone(),
             joins: true,
             // The new node gets the catalog (buckets and users) from the existing nodes of its datacenter, not from
             // other datacenters.
@@ -252,13 +297,10 @@ impl ClusterDirectory {
             *section = DatacenterSection { nodes: members.clone(), ..section.clone() };
         }
         let public = given.public_address.as_ref();
-        file.client_tls = match &self.model.client_tls {
-            Some(_) => Some(write_client_tls(&authority, &home, node, public)?),
-            None => None,
-        };
+        file.client_tls = self.settings.write_client_tls(&authority, &home, node, public)?;
         write_atomically(&config, toml::to_string(&file)?.as_bytes())?;
 
-        let scheme = if self.model.client_tls.is_some() { "https" } else { "http" };
+        let scheme = if self.settings.model.client_tls.is_some() { "https" } else { "http" };
         let endpoint = |address: &str| -> Result<String> {
             let address: Address = address.parse()?;
             let reached = match public {
@@ -288,18 +330,4 @@ pub fn member(node: &NodeEntry) -> Result<MemberSection> {
         bulk: node.bulk.parse()?,
         gossip: node.gossip.parse()?,
     })
-}
-
-/// Issues a certificate for the node's client ports, and writes it into the node's directory.
-pub fn write_client_tls(
-    authority: &Authority,
-    home: &Path,
-    node: &NodeEntry,
-    public: Option<&String>,
-) -> Result<ClientTlsSection> {
-    let mut names: BTreeSet<String> = public.cloned().into_iter().collect();
-    names.insert(node.s3.parse::<Address>()?.host());
-    names.insert(node.grpc_outside.parse::<Address>()?.host());
-    names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-    crate::setup::write_client_certificate(authority, home, names)
 }
