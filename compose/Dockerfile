@@ -20,9 +20,11 @@ RUN [ -z "$PACKAGES" ] || { apt-get update && apt-get install -y --no-install-re
 ENV MERIDIAN_DATA=/data
 VOLUME ["/data"]
 STOPSIGNAL SIGTERM
-# Like every client command, `meridian ready` reads MERIDIAN_ENDPOINT. Set it to the REST port of this node.
+# `meridian ready` finds the node of `meridian server`. With `meridian node`, set MERIDIAN_ENDPOINT to its REST port.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s --retries=3 CMD ["meridian", "ready"]
 ENTRYPOINT ["meridian"]
+CMD ["server"]
+EXPOSE 9000 9001
 
 FROM runtime AS prebuilt
 ARG PREBUILT=compose/Dockerfile

@@ -17,11 +17,16 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import boto3
 import command_reference
 import pytest
+from botocore.config import Config
 from conftest import check_program, free_ports
+from nodes import eventually
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted(
@@ -56,6 +61,7 @@ def script(pages, port_base, path):
                 lines.append(f"echo '== docs/{page}:{line} skipped, not installed: {missing[0]}'")
                 continue
             code = PORT.sub(lambda port: str(port_base + int(port[1])), code)
+            code = code.replace("--address :", "--address 127.0.0.1:")  # tests listen only on loopback
             if language == "python":
                 code = f"python3 - <<'END_OF_PYTHON'\n{code}END_OF_PYTHON\n"
             if "background" in marks:
@@ -64,10 +70,11 @@ def script(pages, port_base, path):
     return "\n".join(lines)
 
 
-def follow(pages, tmp_path):
-    """Runs the code blocks of the pages in an empty home directory and returns what they printed."""
+def follow(pages, tmp_path, port_base=None, then=""):
+    """Runs the code blocks of the pages in an empty home directory and returns what they printed. `then` is
+    a last command, which runs before the processes in the background are stopped."""
     program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
-    port_base, home, tools = free_ports(), tmp_path / "home", tmp_path / "bin"
+    port_base, home, tools = port_base or free_ports(), tmp_path / "home", tmp_path / "bin"
     home.mkdir()
     tools.mkdir()
     wrapper = tools / "meridian"
@@ -86,7 +93,7 @@ def follow(pages, tmp_path):
     log = tmp_path / "output"
     with open(log, "wb") as output:
         process = subprocess.Popen(
-            ["bash", "-c", script(pages, port_base, path)],
+            ["bash", "-c", f"{script(pages, port_base, path)}\n{then}"],
             cwd=home,
             env=env,
             stdin=subprocess.DEVNULL,
@@ -121,6 +128,45 @@ def test_quick_start_and_clients(tmp_path):
 def test_a_cluster_with_tls_is_deployed_operated_and_restored(tmp_path):
     printed = follow(["deploy.md", "operate.md", "troubleshooting.md", "backup.md", "sizing.md"], tmp_path)
     assert printed.count("written in dc-a") == 1, printed
+
+
+def test_one_node_grows_to_two_datacenters_while_a_client_writes(tmp_path):
+    port, home, written, done = free_ports(), tmp_path / "home", [], threading.Event()
+
+    def client(offset):
+        keys = {"aws_access_key_id": "admin", "aws_secret_access_key": "example-secret", "region_name": "us-east-1"}
+        once = Config(retries={"total_max_attempts": 1})
+        return boto3.client("s3", endpoint_url=f"http://127.0.0.1:{port + offset}", config=once, **keys)
+
+    def write_and_check():
+        try:
+            eventually((home / "hello.txt").exists, TIMEOUT_S)
+            first, second = client(0), client(100)
+            while not (home / "grown").exists() and not done.wait(0.2):
+                key = str(len(written))
+                first.put_object(Bucket="photos", Key=key, Body=key * 20_000)
+                written.append(key)
+            (home / "written").touch()
+            eventually(lambda: done.is_set() or (home / "stopped").exists(), TIMEOUT_S)
+            for key in written:
+                assert second.get_object(Bucket="photos", Key=key)["Body"].read().decode() == key * 20_000
+        finally:
+            (home / "written").touch()
+            (home / "checked").touch()
+
+    # Reads from dc-b prove that it has the bytes only if dc-a is off.
+    then = """touch grown; until [ -e written ]; do sleep 0.1; done
+        meridian replication wait --until now --in dc-b --timeout 2m
+        kill -9 $(jobs -p | head -3); touch stopped; until [ -e checked ]; do sleep 0.1; done
+        kill -9 $(jobs -p) || true; trap - EXIT"""
+    with ThreadPoolExecutor() as pool:
+        checked = pool.submit(write_and_check)
+        try:
+            printed = follow(["one-node.md"], tmp_path, port, then)
+        finally:
+            done.set()
+        checked.result()
+    assert printed.count("written on one node") == 1 and len(written) > 10, printed
 
 
 def test_a_bucket_is_restored_after_an_attack(tmp_path):

@@ -20,6 +20,7 @@ pub mod plan;
 pub mod remotes;
 pub mod restore;
 pub mod secrets;
+pub mod server;
 pub mod snapshots;
 pub mod sso;
 pub mod users;
@@ -73,8 +74,8 @@ const EVERYWHERE: &str = "Options of every command";
 /// How client commands find a cluster. These options can be given before or after the command.
 #[derive(Debug, Clone, Args)]
 pub struct ConnectionArgs {
-    /// The ready.json that `meridian init` or `meridian dev` wrote. It contains the addresses and the administrator's
-    /// keys. Without this option, commands use the cluster of `meridian dev`, or the cluster in /etc/meridian.
+    /// The ready.json of the cluster, with its addresses and the administrator's keys. Default: the one in
+    /// MERIDIAN_DATA, that of `meridian dev`, or the one in /etc/meridian.
     #[arg(long, global = true, env = "MERIDIAN_READY_FILE", value_name = "F", help_heading = EVERYWHERE)]
     pub ready_file: Option<PathBuf>,
     /// The REST address of one node, such as http://127.0.0.1:9001. The keys are read from MERIDIAN_ACCESS_KEY and
@@ -91,6 +92,9 @@ pub struct ConnectionArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Run one node from a directory, which is set up at the first start. Options are stored there, and hold until
+    /// they are given anew. `node add` and `dc add` grow the node into a cluster.
+    Server(server::ServerArgs),
     /// Create a cluster directory with the configuration, certificates and keys of every node. It starts nothing.
     Init(InitArgs),
     /// Run or check a node, or list, add, replace and remove the nodes of a datacenter.

@@ -206,8 +206,8 @@ fn names(ready: &ReadyFile, endpoint: &str) -> bool {
 /// file.
 const PACKAGE_READY_FILE: &str = "/etc/meridian/ready.json";
 
-/// Reads the ready file at `named`. If `named` is `None`, reads the ready file of the default development cluster. If
-/// that file does not exist, reads the ready file of the Debian package.
+/// Reads the ready file at `named`. If `named` is `None`, reads the first that exists of these: that of the server in
+/// `MERIDIAN_DATA`, that of the default development cluster, and that of the Debian package.
 pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
     read_ready(&ready_path(named)?)
 }
@@ -217,7 +217,18 @@ pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
 /// # Errors
 /// `UsageError` if no file is named, and none of the default files exists.
 pub fn ready_path(named: Option<&Path>) -> Result<PathBuf> {
-    first_ready_path(named, [development_directory().join("ready.json"), PACKAGE_READY_FILE.into()])
+    let of_server = std::env::var_os("MERIDIAN_DATA").map(|data| Path::new(&data).join("ready.json"));
+    first_ready_path(
+        named,
+        of_server.into_iter().chain([development_directory().join("ready.json"), PACKAGE_READY_FILE.into()]),
+    )
+}
+
+/// The cluster directory for new nodes: `named`, or else that of the ready file, or else the current directory.
+pub fn cluster_directory(named: Option<&Path>, connection: &ConnectionArgs) -> PathBuf {
+    let beside = connection.ready_file.as_deref().and_then(Path::parent);
+    let of_server = std::env::var_os("MERIDIAN_DATA").map(PathBuf::from).filter(|it| it.join("ready.json").exists());
+    named.or(beside).map(Path::to_owned).or(of_server).unwrap_or_else(|| PathBuf::from("."))
 }
 
 /// The default directory of `meridian dev`.
@@ -228,7 +239,7 @@ pub fn development_directory() -> PathBuf {
     base.join("meridian/dev")
 }
 
-fn first_ready_path(named: Option<&Path>, defaults: [PathBuf; 2]) -> Result<PathBuf> {
+fn first_ready_path(named: Option<&Path>, defaults: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf> {
     let advice = "no cluster is given: set --ready-file or MERIDIAN_READY_FILE to its ready.json, or --endpoint with \
                   MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY";
     let found = named.map(Path::to_owned).or_else(|| defaults.into_iter().find(|path| path.exists()));

@@ -38,7 +38,7 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
     with_all_descriptors();
     let cli = Cli::parse_from(mount::words_of_helper(&words).unwrap_or(words));
     init_logging(matches!(cli.command, Command::Node(_)));
-    if matches!(cli.command, Command::Node(NodeArgs { command: None, .. }) | Command::Dev(_)) {
+    if matches!(cli.command, Command::Node(NodeArgs { command: None, .. }) | Command::Dev(_) | Command::Server(_)) {
         meridian_workers::end_process_on_panic();
     }
     rustls::crypto::aws_lc_rs::default_provider().install_default().expect("the first provider of this process");
@@ -94,6 +94,7 @@ fn report(error: anyhow::Error) -> ExitCode {
 
 async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
+        Command::Server(args) => running::server(&args, &cli.connection).await,
         Command::Init(args) => commands::init(&args, cli.connection.json),
         Command::Node(NodeArgs { command: Some(command), .. }) => {
             commands::node_command(&cli.connection, &command).await

@@ -1,7 +1,8 @@
-//! The commands that run nodes in this process: `meridian node` and `meridian dev`.
+//! The commands that run nodes in this process: `meridian server`, `meridian node` and `meridian dev`.
 
 mod dev;
 mod restart;
+mod server;
 
 use std::process::ExitCode;
 
@@ -12,17 +13,35 @@ use meridian_server::node::{ProcessMemory, RunningNode};
 
 pub use self::dev::dev;
 use self::restart::Restart;
+pub use self::server::server;
 use crate::arguments::NodeArgs;
 use crate::signals::StopSignals;
 
 /// Runs one node until it receives a signal to stop.
 pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
-    let mut stop = StopSignals::listen()?;
+    let stop = StopSignals::listen()?;
     let config = args.config.as_deref().ok_or_else(|| UsageError("node needs --config node.toml".to_owned()))?;
     let mut config = NodeConfig::load(config)?;
     if let Some(data) = &args.data {
         config.data = data.clone();
     }
+    let name = config.member.name.clone();
+    run_node(config, stop, Notice::Always, || tracing::info!(node = %name, "ready")).await
+}
+
+/// Whether a node waits for `timing.stop_notice_ms` before it stops, so that load balancers move to other nodes.
+#[derive(PartialEq)]
+enum Notice {
+    Always,
+    UnlessAlone,
+}
+
+async fn run_node(
+    config: NodeConfig,
+    mut stop: StopSignals,
+    notice: Notice,
+    on_ready: impl FnOnce(),
+) -> Result<ExitCode> {
     let memory = ProcessMemory::new(&config.limits);
     let name = config.member.name.clone();
     let restart = Restart::new(vec![config.data.clone()]);
@@ -47,7 +66,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     };
     let working = async {
         node[0].wait_ready().await;
-        tracing::info!(node = %name, "ready");
+        on_ready();
         panic_if_requested(&node[0]);
         std::future::pending::<()>().await;
     };
@@ -60,9 +79,11 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
         return restart::again(node.into(), &mut stop).await;
     }
     let [node] = node;
-    let notice = node.announce_stop();
-    tracing::info!(node = %name, notice_ms = notice.as_millis() as u64, "stopping; a second signal skips the delay");
-    let _ = tokio::time::timeout(notice, stop.received()).await;
+    let delay = node.announce_stop();
+    if notice == Notice::Always || node.has_siblings() {
+        tracing::info!(node = %name, notice_ms = delay.as_millis() as u64, "stopping; a second signal skips the delay");
+        let _ = tokio::time::timeout(delay, stop.received()).await;
+    }
     node.stop().await;
     Ok(ExitCode::SUCCESS)
 }

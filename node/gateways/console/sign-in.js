@@ -67,8 +67,8 @@ export async function signInPage(enter, error) {
     h(
       "p.note",
       {},
-      ["The administrator's keys are in ", h("code", {}, "ready.json"), ", which ", h("code", {}, "meridian init")],
-      " has written. Other users see their buckets.",
+      ["The administrator's keys are in the cluster's ", h("code", {}, "ready.json"), "."],
+      " Other users see their buckets.",
     ),
     h("p.note", {}, "The secret key stays in this tab: it signs the requests here and is never sent."),
   ];

@@ -20,11 +20,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use meridian_events::WebhookConfig;
-use meridian_types::{ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, ReplicaCode, limits};
+use meridian_types::{
+    BucketName, ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, ReplicaCode, limits,
+};
 use serde::{Deserialize, Serialize};
 
-pub use self::disks::DeclaredDisk;
 use crate::config::address::Address;
+
+pub use self::disks::DeclaredDisk;
 
 pub use exposure::{AuditSection, Exposure, MonitoringSection, ProxiesSection, WebsiteSection};
 pub use node_limits::LimitsSection;
@@ -511,6 +514,8 @@ pub struct NodeConfig {
     pub exposure: Exposure,
     pub services: Services,
     pub secrets: Secrets,
+    /// Created before clients are served, unless they exist. `meridian server` sets them.
+    pub buckets: Vec<BucketName>,
 }
 
 impl NodeConfig {
@@ -672,6 +677,7 @@ impl NodeConfig {
             webhooks,
             timing: file.timing,
             secrets,
+            buckets: Vec::new(),
         })
     }
 }

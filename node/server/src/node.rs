@@ -126,7 +126,8 @@ impl RunningNode {
         joining::begin(&replication).await?;
         serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
         let view =
-            clients::serve(config, ports, &storage, &consensus, &replication, &maintenance, for_clients, &workers)?;
+            clients::serve(config, ports, &storage, &consensus, &replication, &maintenance, for_clients, &workers)
+                .await?;
         Ok(Self { view, replication, consensus, storage, workers, recovery, _identity: identity })
     }
 
@@ -164,8 +165,13 @@ impl RunningNode {
     pub fn needs_repair(&self, is_retry_due: bool) -> bool {
         match self.storage.repair_failure {
             None => self.storage.store.damage().is_some(),
-            Some(_) => is_retry_due && self.consensus.control.nodes().len() > 1,
+            Some(_) => is_retry_due && self.has_siblings(),
         }
+    }
+
+    /// Whether the datacenter has other nodes.
+    pub fn has_siblings(&self) -> bool {
+        self.consensus.control.nodes().len() > 1
     }
 
     /// Makes the node report "not ready" while it continues to serve requests. Returns how long the node should stay in

@@ -14,6 +14,7 @@
 
 pub mod new_datacenter;
 pub mod new_node;
+pub mod single_node;
 pub mod sites;
 
 use std::collections::BTreeSet;
@@ -103,7 +104,7 @@ pub fn node_files(directory: &Path) -> Result<Vec<PathBuf>> {
 /// `UsageError` if the file does not exist or is not a ready file.
 pub fn read_ready(path: &Path) -> Result<ReadyFile> {
     let refused = |problem: String| {
-        let advice = "`meridian init` and `meridian dev` write ready.json";
+        let advice = "`meridian server`, `meridian init` and `meridian dev` write ready.json";
         UsageError(format!("{}: {problem}; {advice}", path.display()))
     };
     let text = std::fs::read_to_string(path).map_err(|error| refused(error.to_string()))?;

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::arguments::datacenters::AddDatacenterArgs;
 use crate::arguments::{ConnectionArgs, DatacenterCommand};
+use crate::client::cluster_directory;
 use crate::commands::leaving_datacenters;
 use crate::output::{remark, say, say_json, show, table};
 
@@ -87,8 +88,7 @@ struct Addition {
 }
 
 async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<ExitCode> {
-    let beside = connection.ready_file.as_deref().and_then(|file| file.parent());
-    let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
+    let path = cluster_directory(args.dir.as_deref(), connection);
     let files = ClusterFiles::open(&path)?;
     super::membership::name_files_left_out(&files.settings);
     let ready_file = connection.ready_file.clone().or_else(|| Some(files.ready_file()));

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::secrets::advise_rotation;
 use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
+use crate::client::cluster_directory;
 use crate::output::{remark, say, say_json};
 
 /// How often the state of a leaving node is polled.
@@ -257,8 +258,7 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
 }
 
 fn open(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ClusterDirectory> {
-    let beside = connection.ready_file.as_deref().and_then(|file| file.parent());
-    let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
+    let path = cluster_directory(args.dir.as_deref(), connection);
     let directory = ClusterDirectory::open(&path, &args.name, args.datacenter.as_deref())?;
     name_files_left_out(&directory.settings);
     Ok(directory)

@@ -164,7 +164,7 @@ fn welcome(ready: &ReadyFile, directory: &Path, elapsed: Duration) -> String {
     let [write, read] = [curl(&first.region), curl(&last.region).replace("-fsS", "-fs")];
     let (access_key, secret_key) = (&ready.access_key, &ready.secret_key);
     [
-        format!("Ready after {:.1} s.\n\n{endpoints}", elapsed.as_secs_f64()),
+        format!("Ready after {:.1} s.\n\n{endpoints}\nConsole: {}/ui\n", elapsed.as_secs_f64(), first.rest),
         format!(
             "Try it: write in {}, read in {} (Ctrl-C stops the cluster; its data stays in {keep}):\n",
             first.name, last.name

@@ -1,6 +1,7 @@
 //! The web console at `/ui`: static files in the binary, and an S3 endpoint for the console's own requests.
 //!
 //! ```text
+//! GET  /                   leads to /ui
 //! GET  /ui, /ui/FILE       the pages                                                    unsigned: they hold no data
 //! GET  /ui/sign-in…        the ways to sign in, and the addresses of the other ports    unsigned
 //! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
@@ -19,7 +20,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use meridian_admin_api::ClaimMapping;
 use meridian_http_api::{S3Handler, refuse};
 use meridian_http_listener::{Peer, RequestBody};
@@ -166,7 +167,9 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
         .paths("{file}", &[("file", "The name of the file")])
         .response::<String>(200, ANY, "The file")
         .errors(&[NOT_FOUND]);
+    let root = Description::new("root", "The way to the web console").status(307, "See /ui");
     Routes::new("node")
+        .add(Method::GET, "/", || async { Redirect::temporary("/ui") }, root)
         .add(Method::GET, "/ui", || async { ASSETS[0].response() }, page.clone())
         .add(Method::GET, "/ui/", || async { ASSETS[0].response() }, page.variant("Directory"))
         .add(Method::GET, "/ui/sign-in", sign_in_options, options)

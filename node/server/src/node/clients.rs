@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use meridian_backup::BackupJobs;
 use meridian_blobs::Blobs;
 use meridian_drives::Drives;
@@ -12,13 +12,15 @@ use meridian_env::local_disk;
 use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
 use meridian_history::{ForkJobs, RestoreJobs, ScheduleJobs};
 use meridian_import::{ImportJobs, Imports};
+use meridian_index::BucketSettings;
 use meridian_jobs::Jobs;
 use meridian_lifecycle::{Lifecycle, LifecycleCounts, LifecycleJobs, Mover};
 use meridian_maintenance::Maintenance;
-use meridian_object::{Objects, ObjectsConfig, Spool};
+use meridian_object::{ObjectError, Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
 use meridian_rest::{BlobAuth, NodeMetrics, NodeView, PublicAddresses, RequestKind, RestConfig};
 use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config, WebsitePort};
+use meridian_types::BucketName;
 
 use crate::client_ports::ClientPorts;
 use crate::config::{BlobAuthSetting, NodeConfig};
@@ -34,7 +36,7 @@ use crate::secrets::key_list::KeyFile;
 use crate::secrets::users::Users;
 
 /// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.
-pub(super) fn serve(
+pub(super) async fn serve(
     config: NodeConfig,
     mut ports: ClientPorts,
     storage: &Storage,
@@ -77,6 +79,8 @@ pub(super) fn serve(
         let audit = Audit::open(AuditConfig { directory: config.data.join("audit"), target, datacenter, node })?;
         ports.audit.insert(audit).start_worker(serving);
     }
+
+    create_buckets(&objects, &config.buckets).await?;
 
     let metrics = Arc::new(NodeMetrics::new());
     let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));
@@ -165,6 +169,21 @@ pub(super) fn serve(
     };
     serving.run_to_end("REST port", |_| meridian_rest::serve(rest, listeners.rest));
     Ok(view)
+}
+
+/// Creates the missing buckets for the administrator. Clients that have connected wait meanwhile, so none misses one.
+async fn create_buckets(objects: &Objects, names: &[BucketName]) -> Result<()> {
+    let owner = objects.accounts().administrator().id.clone();
+    for name in names {
+        let outcome = match objects.buckets().head_bucket(name).await {
+            Err(ObjectError::NoSuchBucket(_)) => {
+                objects.buckets().create_bucket(name, BucketSettings::default(), &owner).await.map(drop)
+            }
+            found => found.map(drop),
+        };
+        outcome.with_context(|| format!("create the bucket {name}"))?;
+    }
+    Ok(())
 }
 
 fn events(config: &NodeConfig, consensus: &Consensus) -> Result<Events> {
