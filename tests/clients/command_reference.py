@@ -59,7 +59,9 @@ def describe(program, words, lines):
     """Appends the documentation of a command and of its subcommands to `lines`."""
     help_text = sections(program, words)
     about, _, usage = " ".join(help_text[""]).partition(" Usage: ")
-    commands = [name for name, _ in help_text.get("Commands", []) if name != "help"]
+    # The first page has a heading for each task.
+    headings = ["Commands"] if words else [heading for heading in help_text if heading not in ("", COMMON)]
+    commands = [name for heading in headings for name, _ in help_text.get(heading, []) if name != "help"]
     if words:
         lines += ["", f"{'##' if len(words) == 1 else '###'} {' '.join(words)}", "", sentence(about)]
         # If the subcommand is optional, the help has a second usage line for the subcommand. Drop that line.

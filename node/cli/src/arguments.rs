@@ -16,6 +16,7 @@ pub mod kms;
 pub mod mount;
 pub mod nfs;
 pub mod operator;
+mod overview;
 pub mod plan;
 pub mod remotes;
 pub mod restore;
@@ -61,6 +62,7 @@ pub use workload::Workload;
 /// Meridian: an object store that spans datacenters.
 #[derive(Debug, Parser)]
 #[command(name = "meridian", bin_name = "meridian", version = version::text(), propagate_version = true)]
+#[command(help_template = overview::help_template())]
 pub struct Cli {
     #[command(flatten)]
     pub connection: ConnectionArgs,
@@ -195,6 +197,11 @@ pub enum Command {
     Agent(AgentArgs),
     /// Measure the speed of a cluster over S3 and the blob API. Everything that is read is verified.
     Bench(BenchArgs),
+    /// Write the manual pages of all commands into a directory.
+    Manual {
+        /// The directory, such as /usr/local/share/man/man1.
+        dir: PathBuf,
+    },
     /// Print a completion script for a shell.
     Completion {
         /// The shell.
@@ -436,8 +443,6 @@ pub struct VerifyArgs {
     pub all: bool,
 }
 
-/// The default number of partitions for `meridian dev`. Partitions run in parallel. Having more partitions than
-/// processors adds no parallelism, and only means that fewer writes are batched into each log entry.
 #[derive(Debug, Subcommand)]
 pub enum HealthCommand {
     /// List when the checks of a datacenter have appeared and ended, for the last 30 days.
@@ -462,6 +467,8 @@ pub enum JobsCommand {
     },
 }
 
+/// The default number of partitions for `meridian dev`. Partitions run in parallel. Having more partitions than
+/// processors adds no parallelism, and only means that fewer writes are batched into each log entry.
 fn dev_partitions() -> u16 {
     const PARTITIONS_MAX: usize = 16;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -622,12 +629,14 @@ pub fn parse_limit(text: &str) -> Result<usize, String> {
     text.parse().ok().filter(|limit| *limit > 0).ok_or_else(|| "must be a number above 0".to_owned())
 }
 
-/// Parses a size such as `1024`, `1KiB`, `4MiB`, `1GiB` or `2TiB`.
+/// Parses a size such as `1024`, `1KiB`, `4MiB`, `1.5GiB` or `2TiB`. A fraction of a byte is dropped.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let number: u64 =
-        text[..digits].parse().map_err(|_| format!("{text:?}: expected a number with KiB, MiB, GiB or TiB"))?;
-    let shift = match &text[digits..] {
+    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').len();
+    let (whole, fraction) = text[..digits].split_once('.').unwrap_or((&text[..digits], ""));
+    let number = format!("{whole}{fraction}").parse::<u64>().ok().zip(10_u128.checked_pow(fraction.len() as u32));
+    let (number, scale) = number.ok_or_else(|| format!("{text:?}: expected a number with KiB, MiB, GiB or TiB"))?;
+    let shift = match text[digits..].trim_start() {
+        "" | "B" if scale > 1 => return Err(format!("{text:?}: a fraction needs a unit, such as GiB")),
         "" | "B" => 0,
         "KiB" | "K" | "k" => 10,
         "MiB" | "M" => 20,
@@ -635,7 +644,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         "TiB" | "T" => 40,
         unit => return Err(format!("unknown unit {unit:?}: use KiB, MiB, GiB or TiB")),
     };
-    number.checked_mul(1 << shift).ok_or_else(|| format!("{text:?} is too large"))
+    u64::try_from((u128::from(number) << shift) / scale).map_err(|_| format!("{text:?} is too large"))
 }
 
 #[cfg(test)]
@@ -705,6 +714,7 @@ mod tests {
         assert_eq!(parse_duration("2m").unwrap(), Duration::from_secs(120));
         assert!(parse_duration("soon").is_err() && parse_duration("5 days").is_err());
         assert_eq!(parse_size("4MiB").unwrap(), 4 << 20);
-        assert!(parse_size("99999999999GiB").is_err() && parse_size("x").is_err());
+        assert_eq!(["1.5GiB", "0.25 TiB", "0.001K"].map(parse_size), [Ok(3 << 29), Ok(1 << 38), Ok(1)]);
+        assert!(["99999999999GiB", "x", "1.5", "1.2.3GiB", ".GiB"].iter().all(|text| parse_size(text).is_err()));
     }
 }

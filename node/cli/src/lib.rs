@@ -19,6 +19,7 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use futures::future::LocalBoxFuture;
 use meridian_admin_api::AdminError;
@@ -167,6 +168,12 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Csi(args) => csi::csi(&cli.connection, &args).await,
         Command::Agent(args) => csi::agent(&cli.connection, &args).await,
         Command::Bench(args) => bench::bench(&cli.connection, &args).await,
+        Command::Manual { dir } => {
+            private_files::allow_reading_new_files();
+            let written = std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(Cli::command(), &dir));
+            written.with_context(|| format!("write to {}", dir.display()))?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "meridian", &mut script);

@@ -19,6 +19,11 @@ pub fn restrict_new_files() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
 
+/// Lets everybody read new files. It is for commands that write only documentation.
+pub fn allow_reading_new_files() {
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+}
+
 /// Applies `tighten` to a node's data directory. Also follows `meta` and `volumes` if they are symbolic links, for
 /// example to other disks.
 pub fn tighten_data(data: &Path) {

@@ -37,7 +37,16 @@ pub async fn class(connection: &ConnectionArgs, command: ClassCommand) -> Result
 }
 
 fn rows_of(classes: &[ClassInfo]) -> Table {
-    let mut rows = table(&["NAME", "COPIES", "DISKS", "COMPRESSION", "LAYOUTS", "VOLUMES", "DATA", "OCCUPIED"]);
+    let mut rows = table(&[
+        "NAME",
+        "COPIES",
+        "DISKS",
+        "COMPRESSION",
+        "LAYOUTS",
+        "VOLUMES",
+        "DATA, ONE COPY",
+        "OCCUPIED IN EACH DC",
+    ]);
     for class in classes {
         let copies = class.datacenters.as_ref().map(|names| names.join(", ")).or(class.replication.clone());
         let occupied = class.occupied_bytes.iter().map(|(name, bytes)| format!("{name} {}", short_bytes(*bytes)));

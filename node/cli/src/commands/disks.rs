@@ -22,7 +22,7 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
     let (request, outcome) = match command {
         DiskCommand::List => return list(connection).await,
         DiskCommand::Add { disk, disk_type, device } => {
-            (DiskRequest { disk_type, device, ..of(disk, DiskAction::Add) }, "is in use")
+            (DiskRequest { disk_type, device, ..of(disk, DiskAction::Add) }, "is added, and now takes new data")
         }
         DiskCommand::Drain { disk, undo: true } => (of(disk, DiskAction::Undrain), "is no longer drained"),
         DiskCommand::Drain { disk, .. } => (of(disk, DiskAction::Drain), "is being drained; see `meridian disk list`"),
@@ -101,7 +101,7 @@ async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
         }
         notes.extend(node.problem.as_ref().map(|problem| format!("{}: {problem}", node.node)));
     }
-    say(rows)?;
+    say(format!("{rows}\n{}", super::inventory::of_one_datacenter("disks")))?;
     for line in notes.iter().chain(&warnings).chain(listing.silent.values()) {
         say(line)?;
     }

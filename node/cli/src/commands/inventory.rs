@@ -37,11 +37,11 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
         "STATE",
         "GOSSIP",
         "DRAINING",
-        "REPLICAS",
-        "PRIMARIES",
+        "VOLUME REPLICAS",
+        "AS PRIMARY",
         "MIRRORS",
         "SIZE",
-        "LEADS",
+        "PARTITIONS LED",
         "S3",
     ]);
     for node in nodes {
@@ -61,7 +61,15 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
         ]);
     }
     say(rows)?;
+    if is_list {
+        say(of_one_datacenter("nodes"))?;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The line below a table that has only the rows of the datacenter that has responded.
+pub(super) fn of_one_datacenter(rows: &str) -> String {
+    format!("\nThese are the {rows} of one datacenter. --endpoint chooses another.")
 }
 
 /// Lists the volumes of the datacenter, or only the volume `wanted`.
@@ -93,7 +101,7 @@ pub async fn volumes(connection: &ConnectionArgs, wanted: Option<u32>) -> Result
         "LENGTH",
         "IN USE",
         "ON DISK",
-        "LIVE",
+        "NODE LIVE",
     ]);
     let bytes = |length: Option<u64>| length.map_or_else(|| "?".to_owned(), short_bytes);
     for volume in volumes {
@@ -117,6 +125,6 @@ pub async fn volumes(connection: &ConnectionArgs, wanted: Option<u32>) -> Result
             ]);
         }
     }
-    say(rows)?;
+    say(format!("{rows}\n{}", of_one_datacenter("volumes")))?;
     Ok(ExitCode::SUCCESS)
 }

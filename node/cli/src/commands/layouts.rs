@@ -109,14 +109,14 @@ fn show(connection: &ConnectionArgs, listing: &LayoutListing, is_done: bool) -> 
     if connection.json {
         return say_json(listing).map(|_| code);
     }
-    let mut rows = table(&["CLASS", "DATA", "STORED", "FACTOR"]);
+    let mut rows = table(&["CLASS", "DATA, ONE COPY", "STORED IN ALL DCS", "FACTOR"]);
     for (class, ClassBytes { data_bytes, stored_bytes }) in classes(nodes(listing)) {
         let factor =
             if data_bytes > 0 { format!("{:.2}", stored_bytes as f64 / data_bytes as f64) } else { String::new() };
         rows.add_row(vec![class, short_bytes(data_bytes), short_bytes(stored_bytes), factor]);
     }
     say(format!("{rows}\n"))?;
-    let mut rows = table(&["DC", "CODED VOLUMES", "SEGMENTS", "SIZE", "MISSING", "CONVERTING"]);
+    let mut rows = table(&["DC", "CODED VOLUMES", "SEGMENTS", "SIZE", "SEGMENTS MISSING", "VOLUMES CONVERTING"]);
     for DatacenterLayouts { datacenter, summary: it, .. } in &listing.datacenters {
         let counts = [it.coded_volumes, it.segments].map(|count| count.to_string());
         let more = [short_bytes(it.segment_bytes), it.missing_segments.to_string(), it.converting_volumes.to_string()];

@@ -6,7 +6,7 @@ use meridian_types::short_bytes;
 use crate::arguments::Limit;
 
 /// The column headers for the values that `cells` returns.
-pub(super) const HEADER: [&str; 3] = ["OBJECTS", "SIZE", "QUOTA"];
+pub(super) const HEADER: [&str; 3] = ["OBJECTS", "SIZE, ALL VERSIONS", "QUOTA"];
 
 pub(super) fn cells(usage: Option<&UsageInfo>, quota: &QuotaInfo) -> [String; 3] {
     let (objects, size) = match usage {
