@@ -125,9 +125,9 @@ class Vault(Server):
         assert response.ok, response.text
         return response.json() if response.content else None
 
-    def token(self, *verbs):
+    def token(self, *verbs, **limits):
         """A token with the policy of docs/reference/kms.md, or a part of it."""
         rights = {"encrypt": '["create", "update"]', "decrypt": '["update"]'}
         policy = "\n".join(f'path "transit/{verb}/meridian-*" {{ capabilities = {rights[verb]} }}' for verb in verbs)
         self.call(f"sys/policy/{'-'.join(verbs)}", policy=policy)
-        return self.call("auth/token/create", policies=["-".join(verbs)])["auth"]["client_token"]
+        return self.call("auth/token/create", policies=["-".join(verbs)], **limits)["auth"]["client_token"]

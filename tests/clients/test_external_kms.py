@@ -102,3 +102,13 @@ def test_a_token_that_can_not_decrypt_writes_nothing(both):
     file.write_text(vault.token("encrypt", "decrypt"))
     assert refusal.startswith("503") and "403" in refusal
     assert put("half") == "ok"
+
+
+def test_the_token_of_an_agent_is_accepted_and_renewed(both):
+    nodes, vault = both
+    file, token = nodes.home("dc-a-1") / "kms_token", vault.token("encrypt", "decrypt", period="1h")
+    file.write_text(token)
+    eventually(lambda: "last_renewal_time" in vault.call("auth/token/lookup", token=token)["data"])
+    for mode, code in [(0o660, 2), (0o644, 2), (0o640, 0)]:
+        file.chmod(mode)
+        nodes.cli("node", "check", "--config", file.with_name("node.toml"), codes=(code,))

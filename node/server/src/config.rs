@@ -744,9 +744,14 @@ pub(crate) fn located(text: &str, error: &toml::de::Error) -> String {
 }
 
 fn check_private(name: &str, path: &Path) -> Result<(), ConfigError> {
+    check_mode(name, path, 0o600)
+}
+
+/// Refuses a file that gives its group or others more permissions than `mode_max` does.
+fn check_mode(name: &str, path: &Path, mode_max: u32) -> Result<(), ConfigError> {
     let metadata = std::fs::metadata(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    if metadata.permissions().mode() & 0o077 != 0 {
-        return Err(field(name, format!("{} can be read by others", path.display()), "chmod 600 it"));
+    if metadata.permissions().mode() & 0o077 & !mode_max != 0 {
+        return Err(field(name, format!("{} can be read by others", path.display()), format!("chmod {mode_max:o} it")));
     }
     Ok(())
 }

@@ -32,6 +32,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use self::bucket_default::{DefaultEncryption, DefaultMethod};
 use self::kms::Kms;
+use self::transit::renewal::TokenRenewal;
 use self::transit::{Transit, TransitConfig};
 
 /// The id of the built-in key. This key seals the data keys of SSE-S3. It is also used for SSE-KMS if no key id is
@@ -124,7 +125,7 @@ impl NewEncryption {
 pub(crate) struct DataKeys {
     kms: Kms,
     cluster_keys: ClusterKeys,
-    transit: Option<Transit>,
+    transit: Option<Arc<Transit>>,
 }
 
 /// The key that seals a data key, and what is stored to find it again.
@@ -150,8 +151,12 @@ impl DataKeys {
         if let Some(transit) = &self.transit { transit.probe().await } else { Ok(()) }
     }
 
+    pub(crate) fn token_renewal(&self) -> Option<TokenRenewal> {
+        self.transit.clone().map(TokenRenewal::new)
+    }
+
     pub(crate) fn new(kms: Kms, cluster_keys: ClusterKeys, transit: Option<TransitConfig>) -> Self {
-        Self { kms, cluster_keys, transit: transit.map(Transit::new) }
+        Self { kms, cluster_keys, transit: transit.map(|config| Arc::new(Transit::new(config))) }
     }
 
     /// Creates the data key of a new object, or of an upload.

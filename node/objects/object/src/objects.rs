@@ -150,12 +150,15 @@ impl Objects {
         Self { rows, buckets, parts: Arc::new(parts), is_here_only: false }
     }
 
-    /// Starts the workers that finish what failed nodes have left behind, and the one that follows `kms.toml`.
+    /// Starts the workers that finish what failed nodes have left behind, and those of the keys and the KMS.
     pub fn start_workers(&self, workers: &Workers) {
         workers.spawn(LeftWriteFreezes::new(self.buckets.clone()));
         workers.spawn(FormerHomes::new(self.buckets.clone()));
         finish_left_renames(self.rows.clone(), workers);
         workers.spawn(ListedKeys::new(self.kms()));
+        if let Some(renewal) = self.parts.data_keys.token_renewal() {
+            workers.spawn(renewal);
+        }
     }
 
     /// Returns a handle for one request. The handle records the reads and writes of its operations in `trace`.

@@ -11,8 +11,8 @@ use meridian_s3_client::HttpClient;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
-use super::webhooks::secret_line;
-use super::{ConfigError, NodeFile, field};
+use super::webhooks::{one_line, secret_line};
+use super::{ConfigError, NodeFile, check_mode, field};
 
 /// How long a reply of the KMS or the directory is used, in seconds.
 const CACHE_S_DEFAULT: u64 = 60;
@@ -23,7 +23,7 @@ const CACHE_S_MAX: u64 = 24 * 3600;
 #[serde(deny_unknown_fields)]
 pub struct KmsSection {
     pub url: String,
-    /// A private file.
+    /// A file that only its owner and its group can read.
     pub token: PathBuf,
     pub ca: Option<PathBuf>,
     pub namespace: Option<String>,
@@ -83,7 +83,9 @@ fn transit(section: KmsSection, base: &Path) -> Result<TransitConfig, ConfigErro
         return Err(field("kms.url", format!("is {url:?}"), advice));
     }
     let token = base.join(section.token);
-    secret_line("kms.token", &token)?;
+    // An agent runs as another user, and shares the token with the node's group.
+    check_mode("kms.token", &token, 0o640)?;
+    one_line("kms.token", &token)?;
     let namespace = section.namespace.map(|text| text.parse()).transpose();
     Ok(TransitConfig {
         url,

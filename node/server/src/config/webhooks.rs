@@ -91,6 +91,10 @@ pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<Webh
 /// The one line of a private file.
 pub(super) fn secret_line(at: &str, path: &Path) -> Result<HeaderValue, ConfigError> {
     check_private(at, path)?;
+    one_line(at, path)
+}
+
+pub(super) fn one_line(at: &str, path: &Path) -> Result<HeaderValue, ConfigError> {
     let value = HeaderValue::from_str(read(path)?.trim()).ok().filter(|it| it.to_str().is_ok_and(|it| !it.is_empty()));
     let mut value = value.ok_or_else(|| field(at, format!("{} is not one line", path.display()), "use plain ASCII"))?;
     value.set_sensitive(true);

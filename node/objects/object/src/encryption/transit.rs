@@ -8,6 +8,8 @@
 //!
 //! Source: <https://openbao.org/api-docs/secret/transit/>
 
+pub(super) mod renewal;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use meridian_env::{Cache, entropy};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_s3_client::HttpClient;
@@ -71,11 +73,18 @@ pub(super) struct Transit {
     current: Mutex<BTreeMap<String, Current>>,
     /// By name and ciphertext: the wrapping key, and when the KMS was asked.
     opened: Cache<(String, String), (WrappingKey, Instant), CACHED_KEYS_MAX>,
+    token_end: Mutex<Option<renewal::TokenEnd>>,
 }
 
 impl Transit {
     pub fn new(config: TransitConfig) -> Self {
-        Self { config, requests: Semaphore::new(REQUESTS_MAX), current: Mutex::default(), opened: Cache::default() }
+        Self {
+            config,
+            requests: Semaphore::new(REQUESTS_MAX),
+            current: Mutex::default(),
+            opened: Cache::default(),
+            token_end: Mutex::default(),
+        }
     }
 
     /// The wrapping key for a new object, and its ciphertext.
@@ -124,35 +133,44 @@ impl Transit {
         Ok(key)
     }
 
-    /// Returns the text of `field` in the response.
-    /// Checks that the KMS responds, and accepts the token. It sends a ciphertext that no key can open.
+    /// Checks that the KMS responds, and accepts the token for some time yet. It sends a ciphertext that no key can
+    /// open.
     pub async fn probe(&self) -> Result<(), ObjectError> {
         // A narrow policy may allow only the keys that are in use.
         let name = self.current.lock().keys().next().cloned().unwrap_or_else(|| PROBED_KEY.to_owned());
         match self.call("decrypt", &name, serde_json::json!({ "ciphertext": "vault:v1:" }), "plaintext").await {
-            Ok(_) | Err(ObjectError::Refused { .. }) => Ok(()),
-            Err(error) => Err(error),
+            Ok(_) | Err(ObjectError::Refused { .. }) => {}
+            Err(error) => return Err(error),
         }
+        let Some(left) = self.token_end.lock().and_then(|end| end.near()) else { return Ok(()) };
+        let left = meridian_types::short_duration(left.as_millis() as u64);
+        Err(ObjectError::unavailable(format!("the token for the KMS ends in {left}, and can't be renewed; replace it")))
     }
 
-    async fn call(&self, verb: &str, name: &str, body: Value, field: &str) -> Result<Zeroizing<String>, ObjectError> {
-        let name = name_in_kms(&self.config.key_prefix, name);
+    async fn send(&self, method: Method, url: String, body: Value) -> Result<(StatusCode, Value), String> {
         let exchange = async {
             let _slot = self.requests.acquire().await;
-            let mut request = Request::post(format!("{}/{verb}/{name}", self.config.url));
+            let body = if method == Method::GET { Bytes::new() } else { Bytes::from(body.to_string()) };
+            let mut request = Request::builder().method(method).uri(url);
             if let Some(namespace) = &self.config.namespace {
                 request = request.header("x-vault-namespace", namespace);
             }
-            let request = request.header("x-vault-token", self.token().await?).body(Bytes::from(body.to_string()));
+            let request = request.header("x-vault-token", self.token().await?).body(body);
             let request = request.map_err(|error| error.to_string())?;
             self.config.client.call(request, DEADLINE).await.map_err(|error| error.to_string())
         };
         let late = || Err(format!("no response within {} s", DEADLINE.as_secs()));
-        let response = tokio::time::timeout(DEADLINE, exchange).await.unwrap_or_else(|_| late());
-        let response = response.map_err(|reason| self.unavailable(&reason))?;
-        let reply: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let response = tokio::time::timeout(DEADLINE, exchange).await.unwrap_or_else(|_| late())?;
+        Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
+    }
+
+    /// Returns the text of `field` in the response.
+    async fn call(&self, verb: &str, name: &str, body: Value, field: &str) -> Result<Zeroizing<String>, ObjectError> {
+        let name = name_in_kms(&self.config.key_prefix, name);
+        let sent = self.send(Method::POST, format!("{}/{verb}/{name}", self.config.url), body).await;
+        let (status, reply) = sent.map_err(|reason| self.unavailable(&reason))?;
         let reason = reply["errors"][0].as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
-        match (response.status(), reply["data"][field].as_str()) {
+        match (status, reply["data"][field].as_str()) {
             (StatusCode::OK, Some(text)) => Ok(Zeroizing::new(text.to_owned())),
             (StatusCode::BAD_REQUEST, _) => Err(ObjectError::Refused {
                 code: RefusalCode::KmsInvalidState,
