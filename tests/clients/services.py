@@ -64,7 +64,8 @@ class Provider(Server):
 
 
 class Directory(Server):
-    """ann is in `readers`, boss in `admins`, and eve in no group. Each has the password `NAME-secret`."""
+    """ann is in `readers`, boss in `admins`, and eve in no group. ned is in `team`, which is in `unit`, which is in
+    `team` and in `readers`. Each has the password `NAME-secret`."""
 
     def __init__(self, port, directory):
         if not Path("/usr/sbin/slapd").exists():
@@ -76,13 +77,13 @@ class Directory(Server):
             f"database mdb\nsuffix {BASE}\nrootdn cn=root,{BASE}\nrootpw root-secret\ndirectory {directory}\n"
         )
         entries = [f"dn: {BASE}\nobjectClass: dcObject\nobjectClass: organization\no: example\n"]
-        for name in ["ann", "boss", "eve"]:
+        for name in ["ann", "boss", "eve", "ned"]:
             classes = "objectClass: person\nobjectClass: uidObject"
             entries.append(f"dn: uid={name},{BASE}\n{classes}\ncn: {name}\nsn: x\nuserPassword: {name}-secret\n")
-        for group, name in [("readers", "ann"), ("admins", "boss")]:
-            entries.append(
-                f"dn: cn={group},{BASE}\nobjectClass: groupOfNames\nmember: {BASE}\nmember: uid={name},{BASE}\n"
-            )
+        groups = {"readers": "uid=ann cn=unit", "admins": "uid=boss", "team": "uid=ned cn=unit", "unit": "cn=team"}
+        for group, names in groups.items():
+            members = "".join(f"member: {name},{BASE}\n" for name in names.split())
+            entries.append(f"dn: cn={group},{BASE}\nobjectClass: groupOfNames\nmember: {BASE}\n{members}")
         options = ["-f", directory / "slapd.conf"]
         subprocess.run(["/usr/sbin/slapadd", *options], input="\n".join(entries), text=True, check=True)
         self.url = f"ldap://127.0.0.1:{port}"
@@ -96,6 +97,7 @@ class Directory(Server):
             bind_password = "ldap_password"
             user_base = "{BASE}"
             group_base = "{BASE}"
+            nested_groups = true
             admin_group = "admins"
             cache_seconds = 1"""
         nodes.configure(section, ldap_password="root-secret")

@@ -207,6 +207,11 @@ def test_an_ldap_user_who_leaves_a_group_loses_its_rights(nodes):
     eventually(lambda: reads(nodes, keys) == "ok")
 
 
+def test_an_ldap_user_is_in_the_groups_of_its_groups(nodes):
+    keys = with_password(nodes, "ned", "ned-secret")
+    assert reads(nodes, keys) == "ok" and nodes.admin("GET", "users", keys=keys).status_code == 403
+
+
 def test_only_the_right_password_signs_in(nodes):
     wrong = [("ann", ""), ("ann", "boss-secret"), ("a*", "ann-secret"), ("nobody", "x"), ("eve", "eve-secret")]
     assert {with_password(nodes, *pair) for pair in wrong} == {"AccessDenied"}

@@ -4,6 +4,7 @@
 //! 5.1.2). What the directory has said about a user counts for at most `LdapConfig::refresh`. A wrong name and a wrong
 //! password get the same error.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,10 @@ const USERS_MAX: usize = 4096;
 const LOGIN_LENGTH_MAX: usize = 256;
 /// After a failed look-up, the requests of that user fail at once for this long.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+/// The levels of nested groups, and the groups of one user on all of them. Beyond either the look-up fails, because a
+/// group that is left out may deny something.
+const NESTING_MAX: usize = 16;
+const NESTED_GROUPS_MAX: usize = 1024;
 /// It need not exist.
 const PROBED_LOGIN: &str = "meridian-probe";
 /// The result codes of a bind that concern the server: busy, unavailable.
@@ -46,6 +51,8 @@ pub struct LdapConfig {
     pub group_base: String,
     /// Contains `{dn}` or `{username}`.
     pub group_filter: String,
+    /// A user is also in the groups that its groups are in. `group_filter` then contains `{dn}`.
+    pub nested_groups: bool,
     pub admin_group: Option<String>,
     /// The id of the account that the users belong to. `None`: that of the administrator.
     pub account: Option<String>,
@@ -128,16 +135,14 @@ impl Directory {
     }
 
     async fn search(&self, mut ldap: Ldap, login: &str, password: Option<&str>) -> Result<Option<Person>, LdapError> {
-        let LdapConfig { user_base, user_filter, name_attribute, group_base, group_filter, .. } = &self.config;
+        let LdapConfig { user_base, user_filter, name_attribute, .. } = &self.config;
         let own_password = String::from_utf8_lossy(self.config.bind_password.as_bytes());
         ldap.simple_bind(&self.config.bind_dn, &own_password).await?.success()?;
         let users = ldap.search(user_base, Scope::Subtree, &filled(user_filter, login, ""), [name_attribute]).await?;
         let Ok([user]) = <[_; 1]>::try_from(users.success()?.0) else { return Ok(None) };
         let user = SearchEntry::construct(user);
         let Some(name) = values(&user, name_attribute).min().cloned() else { return Ok(None) };
-        let groups = ldap.search(group_base, Scope::Subtree, &filled(group_filter, &name, &user.dn), ["cn"]).await?;
-        let groups: Vec<SearchEntry> = groups.success()?.0.into_iter().map(SearchEntry::construct).collect();
-        let groups = groups.iter().flat_map(|group| values(group, "cn")).cloned().collect();
+        let groups = self.groups(&mut ldap, &name, &user.dn).await?;
         if let Some(password) = password {
             let bound = ldap.simple_bind(&user.dn, password).await?;
             if bound.rc != 0 && !SERVER_FAULTS.contains(&bound.rc) {
@@ -146,6 +151,28 @@ impl Directory {
             bound.success()?;
         }
         Ok(Some(Person { dn: user.dn, name, groups }))
+    }
+
+    /// Needs one search for each level of nesting. Groups may contain each other.
+    async fn groups(&self, ldap: &mut Ldap, name: &str, dn: &str) -> Result<Vec<String>, LdapError> {
+        let LdapConfig { group_base, group_filter, nested_groups, .. } = &self.config;
+        let (mut filter, mut seen, mut names) = (filled(group_filter, name, dn), BTreeSet::new(), Vec::new());
+        for _ in 0..=NESTING_MAX {
+            let found = ldap.search(group_base, Scope::Subtree, &filter, ["cn"]).await?.success()?.0;
+            let new: Vec<SearchEntry> =
+                found.into_iter().map(SearchEntry::construct).filter(|it| seen.insert(it.dn.clone())).collect();
+            names.extend(new.iter().flat_map(|group| values(group, "cn")).cloned());
+            if new.is_empty() || !nested_groups {
+                return Ok(names);
+            }
+            if seen.len() > NESTED_GROUPS_MAX {
+                break;
+            }
+            filter =
+                format!("(|{})", new.iter().map(|group| filled(group_filter, name, &group.dn)).collect::<String>());
+        }
+        let limits = format!("{NESTED_GROUPS_MAX} groups, or {NESTING_MAX} levels of them");
+        Err(std::io::Error::other(format!("{name} is in more than {limits}")).into())
     }
 }
 

@@ -53,6 +53,7 @@ pub struct LdapSection {
     pub name_attribute: Option<String>,
     pub group_base: String,
     pub group_filter: Option<String>,
+    pub nested_groups: Option<bool>,
     pub admin_group: Option<String>,
     pub account: Option<String>,
     pub cache_seconds: Option<u64>,
@@ -116,6 +117,10 @@ fn ldap(section: LdapSection, base: &Path) -> Result<LdapConfig, ConfigError> {
     if !group_filter.contains("{username}") && !group_filter.contains("{dn}") {
         return Err(field("ldap.group_filter", "would put every user into these groups", "write (member={dn})"));
     }
+    let nested_groups = section.nested_groups.unwrap_or(false);
+    if nested_groups && !(group_filter.starts_with('(') && group_filter.contains("{dn}")) {
+        return Err(field("ldap.nested_groups", "needs a group_filter that finds groups too", "write (member={dn})"));
+    }
     if section.admin_group.is_some() && section.account.is_some() {
         return Err(field("ldap.admin_group", "needs the administrator's account", "remove ldap.account"));
     }
@@ -131,6 +136,7 @@ fn ldap(section: LdapSection, base: &Path) -> Result<LdapConfig, ConfigError> {
         name_attribute: section.name_attribute.unwrap_or_else(|| "uid".to_owned()),
         group_base: section.group_base,
         group_filter,
+        nested_groups,
         admin_group: section.admin_group,
         account: section.account,
         refresh: cache("ldap.cache_seconds", section.cache_seconds)?,
