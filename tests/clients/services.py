@@ -51,16 +51,16 @@ class Server:
 class Provider(Server):
     """It has a new key at each start."""
 
-    def __init__(self, port, redirect="http://127.0.0.1/ui", tls=()):
+    def __init__(self, port, console="http://127.0.0.1", tls=()):
         if not Path(os.environ.get("OIDC_MODULES", "/nowhere"), "node_modules").exists():
             pytest.skip("oidc-provider is not installed")
-        super().__init__(port, ["node", Path(__file__).with_name("identity_provider.mjs"), port, redirect, *tls[1:]])
+        super().__init__(port, ["node", Path(__file__).with_name("identity_provider.mjs"), port, console, *tls[1:]])
         self.name, self.ca = f"127.0.0.1:{port}", str(tls[0]) if tls else True
         self.url = f"{'https' if tls else 'http'}://{self.name}"
 
-    def token(self, **claims):
+    def token(self, algorithm="RS256", **claims):
         claims = {"iss": self.url, "aud": "app", "sub": "ann", "exp": int(time.time()) + 600, **claims}
-        return requests.post(self.url + "/mint", json.dumps(claims), verify=self.ca, timeout=30).text
+        return requests.post(f"{self.url}/mint/{algorithm}", json.dumps(claims), verify=self.ca, timeout=30).text
 
 
 class Directory(Server):

@@ -423,6 +423,7 @@ def test_providers_are_added_and_removed_with_buttons(console, cluster):
     one.dialog().get_by_label("Issuer").fill("https://login.example")
     one.dialog().get_by_label("Claim with groups").fill("groups")
     one.dialog().get_by_label("Clients").fill("app")
+    one.dialog().get_by_label("Save without contacting").check()
     one.press("Save", one.dialog())
     expect(one.row("login.example")).to_contain_text("claims and roles")
     assert json.loads(cluster.cli("sso", "list", "--json"))[0]["settings"]["client_ids"] == ["app"]

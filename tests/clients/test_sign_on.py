@@ -6,6 +6,8 @@ import hmac
 import json
 import re
 import ssl
+import subprocess
+import sys
 import time
 import urllib.request
 
@@ -27,9 +29,10 @@ def nodes(tmp_path_factory):
     with (
         Nodes(home, "--datacenters", 2) as nodes,
         Directory(nodes.spare_port, home / "ldap") as nodes.ldap,
-        Provider(nodes.spare_port + 1, nodes.nodes["dc-a-1"]["rest"] + "/ui") as nodes.oidc,
+        Provider(nodes.spare_port + 1, nodes.nodes["dc-a-1"]["rest"]) as nodes.oidc,
     ):
         nodes.ldap.configure(nodes)
+        nodes.set("timing", write_ms_max=10_000)
         website = f'[website]\nlisten = "127.0.0.1:{nodes.spare_port + 2}"\ndomains = ["web.test"]'
         hook = '[[webhook]]\nname = "hook"\nurl = "http://127.0.0.1:1/"'
         nodes.configure(f'[audit]\nfile = "audit.log"\n{website}\n{hook}', "dc-a-1")
@@ -92,6 +95,62 @@ def test_claims_become_groups_and_policies(nodes):
         assert with_token(nodes, nodes.oidc.token(groups=groups)) == "AccessDenied"
 
 
+def test_the_libraries_of_aws_sign_in_with_the_role_sso(nodes, tmp_path):
+    token, account = nodes.oidc.token(groups=["readers"]), nodes.client("sts").get_caller_identity()["Account"]
+    (tmp_path / "token").write_text(token)
+    env = {"AWS_ENDPOINT_URL": nodes.nodes["dc-a-1"]["s3"], "AWS_WEB_IDENTITY_TOKEN_FILE": tmp_path / "token"}
+    env |= {"AWS_ROLE_ARN": f"arn:aws:iam::{account}:role/sso", "AWS_DEFAULT_REGION": "us-east-1", "HOME": tmp_path}
+    program = "import boto3; boto3.client('s3').get_object(Bucket='shared', Key='file')"
+    subprocess.run([sys.executable, "-c", program], env=env, check=True)
+    for arn in ["", "arn:minio:iam:::role/any", "arn:aws:iam:::role/sso"]:
+        assert reads(nodes, with_token(nodes, token, RoleArn=arn, RoleSessionName="ann")) == "ok"
+    assert with_token(nodes, token, RoleArn="arn:aws:iam:::role/mistyped", RoleSessionName="ann") == "AccessDenied"
+
+
+def test_groups_have_the_names_that_providers_send(nodes, tmp_path):
+    policy = tmp_path / "policy"
+    policy.write_text(json.dumps({"Statement": {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}}))
+    for name in ["/staff/storage", "acme/R&D 100%"]:
+        token = nodes.oidc.token(groups=[name])
+        with pytest.raises(ClientError, match=f'its claim groups has "{name}"; its claim policy is missing'):
+            nodes.client("sts").assume_role_with_web_identity(
+                RoleArn="arn:aws:iam:::role/sso", RoleSessionName="ann", WebIdentityToken=token
+            )
+        nodes.cli("group", "create", name)
+        nodes.cli("group", "policy", "put", name, "read", "--file", policy)
+        assert reads(nodes, with_token(nodes, token)) == "ok"
+
+
+def test_tokens_as_other_providers_sign_and_address_them(nodes):
+    readers = {"groups": ["readers"]}
+    for token in [nodes.oidc.token("ES512", **readers), nodes.oidc.token(aud="account", azp="app", **readers)]:
+        assert reads(nodes, with_token(nodes, token)) == "ok"
+    signed, other = nodes.oidc.token("ES512", groups=["admins"]), nodes.oidc.token("ES512", **readers)
+    forged = f"{signed.rpartition('.')[0]}.{other.rpartition('.')[2]}"
+    for token in [forged, nodes.oidc.token(aud="account", azp="other", **readers)]:
+        assert with_token(nodes, token) == "InvalidIdentityToken"
+
+
+def test_session_tags_come_from_the_token(nodes):
+    claim, home = "https://aws.amazon.com/tags", "arn:aws:s3:::shared/${aws:PrincipalTag/team}/*"
+    nodes.group("tagged", ("s3:PutObject", home))
+    nested, flat = {claim: {"principal_tags": {"team": ["red"]}}}, {f"{claim}/principal_tags/team": "red"}
+    for tags in [nested, flat]:
+        keys = with_token(nodes, nodes.oidc.token(groups=["tagged"], **tags))
+        assert (writes(nodes, keys, "red/a"), writes(nodes, keys, "blue/a")) == ("ok", "AccessDenied")
+    many = {f"key{number}": ["v" * 256] for number in range(40)}
+    for wrong in [{"aws:Key/jwt:sub": ["root"]}, {"team": ["a", "b"]}, {"team": ["a"], "Team": ["b"]}, many]:
+        token = nodes.oidc.token(groups=["tagged"], **{claim: {"principal_tags": wrong}})
+        assert isinstance(with_token(nodes, token), str)
+    iam = nodes.client("iam")
+    provider = {"Federated": iam.list_open_id_connect_providers()["OpenIDConnectProviderList"][0]["Arn"]}
+    for name, more in [("plain", []), ("tagging", ["sts:TagSession"])]:
+        allow = {"Effect": "Allow", "Principal": provider, "Action": ["sts:AssumeRoleWithWebIdentity", *more]}
+        role = iam.create_role(RoleName=name, AssumeRolePolicyDocument=json.dumps({"Statement": allow}))["Role"]
+        keys = with_token(nodes, nodes.oidc.token(**nested), RoleArn=role["Arn"], RoleSessionName="ann")
+        assert isinstance(keys, tuple) if more else keys == "AccessDenied"
+
+
 def test_an_administrator_from_outside_is_named_in_the_audit_trail(nodes):
     token = nodes.oidc.token(groups=["admins"], preferred_username="carol")
     assert nodes.admin("POST", "groups", {"name": "new"}, with_token(nodes, token)).ok
@@ -142,7 +201,9 @@ def test_a_service_account_assumes_a_role_of_another_account(nodes, tmp_path):
     with Provider(nodes.spare_port + 4, tls=tls) as cluster:
         settings = {"Url": cluster.url, "ClientIDList": ["app"]}
         assert code(iam.create_open_id_connect_provider, **settings) == "AccessDenied"
-        nodes.cli("sso", "add", cluster.url, "--client", "unused")
+        assert "--thumbprint" in nodes.cli("sso", "add", cluster.url, "--client", "unused", codes=(2,))
+        assert cluster.url not in nodes.cli("sso", "list")
+        nodes.cli("sso", "add", cluster.url, "--client", "unused", "--thumbprint", thumbprint)
         arn = iam.create_open_id_connect_provider(**settings)["OpenIDConnectProviderArn"]
         provider = {"OpenIDConnectProviderArn": arn}
         assert code(iam.create_open_id_connect_provider, **settings) == "EntityAlreadyExists"
@@ -348,3 +409,38 @@ def test_the_console_refuses_a_sign_in_that_it_did_not_begin(nodes, one):
     expect(one.page.get_by_role("alert")).to_contain_text("did not begin in this tab")
     enter(one, nodes, "mallory")
     expect(one.page.get_by_role("alert")).to_contain_text("names no group and no policy")
+
+
+def test_the_console_refuses_a_code_that_comes_back_at_the_address_of_another_provider(nodes, one):
+    one.press(f"Sign in with {nodes.oidc.name}")
+    expect(one.page.get_by_label("Login")).to_be_visible()
+    one.page.goto(one.rest + "/ui")
+    state = json.loads(one.page.evaluate("sessionStorage.getItem('meridian-sign-in')"))["state"]
+    one.page.goto(f"{one.rest}/ui/from/other.example?code=theirs&state={state}")
+    expect(one.page.get_by_role("alert")).to_contain_text("did not begin in this tab")
+
+
+def test_a_client_with_a_secret_gets_its_groups_from_the_userinfo_endpoint(nodes, one, tmp_path):
+    """It changes the provider and the cluster key, so it runs last."""
+    secret, oidc = tmp_path / "secret", nodes.oidc
+    add = ["sso", "add", oidc.url, "--client", "app", "--console-client", "confidential", "--scope", "profile"]
+    add += ["--groups-claim", "groups", "--admin-group", "admins", "--userinfo"]
+    assert f"/ui/from/{oidc.name}" in nodes.cli(*add)
+    one.page.reload()
+    enter(one, nodes, "dora+admins")
+    expect(one.page.get_by_role("alert")).to_contain_text("invalid_client")
+    secret.write_text("a secret:+%\n")
+    nodes.cli(*add, "--client-secret-file", secret)
+    assert "a secret" not in nodes.cli("sso", "list", "--json") + (nodes.home("dc-a-1") / "audit.log").read_text()
+    nodes.cli("secrets", "rotate", "cluster-key")
+    retire = ["secrets", "rotate", "cluster-key", "--retire", "--end-sessions"]
+    eventually(lambda: "error:" not in nodes.cli(*retire, codes=(0, 1)), 300)  # It waits for running writes.
+    one.press(f"Sign in with {oidc.name}")
+    one.heading("Capacity")
+
+    own, other = (requests.post(oidc.url + "/access", "ann+readers", timeout=30).text for _ in range(2))
+    at_hash = base64.urlsafe_b64encode(hashlib.sha256(own.encode()).digest()[:16]).decode().rstrip("=")
+    token = oidc.token(sub="ann+readers", at_hash=at_hash)
+    assert reads(nodes, with_token(nodes, token, WebIdentityAccessToken=own)) == "ok"
+    assert with_token(nodes, token) == with_token(nodes, token, WebIdentityAccessToken=other) == "InvalidIdentityToken"
+    assert isinstance(with_token(nodes, oidc.token(sub="eve", at_hash=at_hash), WebIdentityAccessToken=own), str)

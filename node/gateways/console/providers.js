@@ -1,7 +1,7 @@
 // The OpenID Connect providers, on the page Access.
 
 import { warnOfOldRights } from "./access.js";
-import { button, command, edit, field, h, section, table } from "./dom.js";
+import { button, checkbox, command, edit, field, h, section, table } from "./dom.js";
 
 /** @type {[name: string, label: string, note: string][]} */
 const MAPPING = [
@@ -9,7 +9,7 @@ const MAPPING = [
   ["policy_claim", "Claim with policies", "Without both claims, a token can only assume roles."],
   ["name_claim", "Claim with the user's name", "Default: sub."],
   ["admin_group", "Group of administrators", "Its members administer the cluster."],
-  ["console_client", "Client of the console", "A public client with PKCE. It redirects to this page."],
+  ["console_client", "Client of the console", "Its redirect URI is shown in the list of providers."],
 ];
 
 const words = (/** @type {string} */ text) => text.match(/[^\s,]+/g) ?? [];
@@ -22,17 +22,24 @@ function editProvider(context, old) {
     field("Clients", "clients", { value: settings?.client_ids.join(" ") }, "The audiences of accepted tokens."),
     MAPPING.map(([name, label, note]) => field(label, name, { value: settings?.mapping?.[name] }, note)),
     field("Scopes", "scopes", { value: settings?.mapping?.scopes.join(" ") }, "Besides openid."),
+    field("Client secret", "secret", { type: "password", autocomplete: "off" }, "For a client that is not public."),
+    old?.has_client_secret && checkbox("Remove the stored secret", "isPublic"),
+    checkbox("Also read claims from the userinfo endpoint", "userinfo", settings?.mapping?.userinfo),
+    checkbox("Save without contacting the provider", "noCheck"),
     command("meridian sso add URL --console-client ID --groups-claim groups"),
   ];
-  edit(context, "Identity provider", fields, "Save", async ({ url, clients, scopes, ...claims }) => {
+  edit(context, "Identity provider", fields, "Save", async (values) => {
+    const { url, clients, scopes, secret, isPublic, userinfo, noCheck, ...claims } = values;
     const given = Object.entries(claims).filter(([, value]) => value);
+    const mapping = { ...Object.fromEntries(given), scopes: words(scopes), userinfo: Boolean(userinfo) };
     const changed = {
       url,
       client_ids: [...new Set(words(`${clients} ${claims.console_client}`))],
       thumbprints: settings?.thumbprints ?? [],
-      mapping: given.length ? { ...Object.fromEntries(given), scopes: words(scopes) } : null,
+      mapping: given.length || userinfo ? mapping : null,
     };
-    warnOfOldRights(await context.api.admin("PUT", "providers", {}, { account, settings: changed }));
+    const request = { account, settings: changed, client_secret: secret || (isPublic ? "" : null) };
+    warnOfOldRights(await context.api.admin("PUT", "providers", {}, { ...request, no_check: Boolean(noCheck) }));
   });
 }
 
@@ -50,6 +57,7 @@ export async function providerSection(context) {
     it.account,
     it.settings.client_ids.join(", "),
     it.settings.mapping ? "claims and roles" : "roles",
+    it.settings.mapping?.console_client ? h("code", {}, location.origin + it.redirect_path) : "",
     h(
       "div.row",
       {},
@@ -60,7 +68,7 @@ export async function providerSection(context) {
   return section(
     "Single sign-on",
     null,
-    table(["Issuer", "Account", "Clients", "Rights from", ""], rows, "No identity provider is registered."),
+    table(["Issuer", "Account", "Clients", "Rights from", "Redirect URI", ""], rows, "No provider is registered."),
     button("New provider", () => editProvider(context)),
   );
 }

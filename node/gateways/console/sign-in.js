@@ -10,17 +10,18 @@ const PENDING = "meridian-sign-in";
 
 const urlSafe = (/** @type {string} */ base64) => base64.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 const random = () => urlSafe(btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32)))));
-const redirectUri = () => `${location.origin}/ui`;
 
 /** @param {any} provider */
-async function leaveFor({ id, issuer, client_id: client, scopes }) {
+async function leaveFor({ id, issuer, client_id: client, scopes, redirect_path: path }) {
   const url = new URL(await signInFacts("/" + id));
   const [state, nonce, verifier] = [random(), random(), random()];
-  sessionStorage.setItem(PENDING, JSON.stringify({ id, issuer, state, nonce, verifier, hash: location.hash }));
+  const redirect = new URL(path, location.origin).href;
+  const pending = { id, issuer, state, nonce, verifier, redirect, hash: location.hash };
+  sessionStorage.setItem(PENDING, JSON.stringify(pending));
   const query = {
     response_type: "code",
     client_id: client,
-    redirect_uri: redirectUri(),
+    redirect_uri: redirect,
     scope: ["openid", ...scopes].join(" "),
     state,
     nonce,
@@ -37,9 +38,12 @@ export async function keysFromProvider() {
   if (!query.has("state")) return null;
   const pending = JSON.parse(sessionStorage.getItem(PENDING) ?? "null");
   sessionStorage.removeItem(PENDING);
+  // The code of one provider must never be sent to another.
+  const isFromThere = location.origin + location.pathname === pending?.redirect;
   history.replaceState(null, "", "/ui" + (pending?.hash ?? ""));
   const bare = (/** @type {string} */ url) => url.replace(/\/+$/, "");
-  if (query.get("state") !== pending?.state || bare(query.get("iss") ?? pending.issuer) !== bare(pending.issuer)) {
+  const isExpected = isFromThere && query.get("state") === pending.state;
+  if (!isExpected || bare(query.get("iss") ?? pending.issuer) !== bare(pending.issuer)) {
     throw new RequestError(403, "This sign-in did not begin in this tab.", "Sign in again.");
   }
   const code = query.get("code");
@@ -50,7 +54,7 @@ export async function keysFromProvider() {
     ProviderId: pending.id,
     Code: code,
     CodeVerifier: pending.verifier,
-    RedirectUri: redirectUri(),
+    RedirectUri: pending.redirect,
     Nonce: pending.nonce,
   });
 }

@@ -202,7 +202,7 @@ calls! {
     /// List the OpenID Connect providers
     GET "providers" list_providers() -> Vec<ProviderInfo>;
     /// Register an OpenID Connect provider, or replace its settings
-    PUT "providers" put_provider() body ProviderRequest -> RightsChanged;
+    PUT "providers" put_provider() body ProviderRequest -> RightsChanged, 30 s;
     /// Remove an OpenID Connect provider, and end its sessions
     POST "providers/remove" remove_provider() body ProviderRequest -> RightsChanged;
 

@@ -49,10 +49,13 @@ pub struct ProviderInfo {
     /// The name of the account that trusts it, or its id if it was deleted.
     pub account: String,
     pub settings: ProviderSettings,
+    pub has_client_secret: bool,
+    /// The path of the console's redirect URI for this provider.
+    pub redirect_path: String,
 }
 
 /// A request to register, replace or remove a provider.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderRequest {
     /// The name of a user of the account. Default: the administrator.
@@ -60,6 +63,12 @@ pub struct ProviderRequest {
     pub account: Option<String>,
     /// A removal needs only the `url`, and empty `client_ids`.
     pub settings: ProviderSettings,
+    /// The secret of the console's client. An empty one removes it. Default: it stays as it is.
+    #[serde(default)]
+    pub client_secret: Option<String>,
+    /// Store the settings without fetching the provider's keys first.
+    #[serde(default)]
+    pub no_check: bool,
 }
 
 /// A user; field names are part of the interface.
@@ -197,7 +206,7 @@ pub struct Revived {
 pub struct ProviderSettings {
     /// The issuer: the claim `iss` of its tokens.
     pub url: String,
-    /// The claim `aud` of a token must contain one of these.
+    /// The claim `aud` or `azp` of a token must contain one of these.
     pub client_ids: Vec<String>,
     /// The SHA-1, in hex, of certificates that are trusted for the provider besides the CAs.
     #[serde(default)]
@@ -211,6 +220,12 @@ impl ProviderSettings {
     /// The URL without its scheme, as in ARNs and condition keys.
     pub fn name(&self) -> &str {
         self.url.split_once("://").map_or(&*self.url, |(_, rest)| rest)
+    }
+
+    /// The path of the console to which this provider sends users back. A path of its own tells the console which
+    /// provider has responded (RFC 9700, section 4.4.2.2).
+    pub fn redirect_path(&self) -> String {
+        format!("/ui/from/{}", self.name().trim_end_matches('/'))
     }
 
     pub fn is_issuer(&self, url: &str) -> bool {
@@ -230,8 +245,11 @@ pub struct ClaimMapping {
     pub name_claim: Option<String>,
     /// The members of this group administer the cluster.
     pub admin_group: Option<String>,
-    /// The client with which the console signs users in. It has no secret.
+    /// The client with which the console signs users in.
     pub console_client: Option<String>,
     /// The scopes that the console requests besides `openid`.
     pub scopes: Vec<String>,
+    /// Claims that are missing in a token are read from the provider's userinfo endpoint.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub userinfo: bool,
 }

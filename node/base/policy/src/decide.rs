@@ -133,19 +133,23 @@ pub fn decide_assume(caller: &UserCaller, role: &str, account: &str, trust: &Pol
 
 /// Whether the holder of a token from an identity provider may assume a role. `provider` has the names by which the
 /// trust policy may refer to the provider. An allow must use one of them: `*` would admit every user of every provider.
+/// Session tags need `sts:TagSession`, as in `decide_assume`.
 pub fn decide_web_identity(provider: &[&str], role: &str, trust: &Policy, context: &Context) -> bool {
     let names = |principals: &Principals| principals.federated.iter().any(|it| provider.contains(&it.as_str()));
-    let action = "sts:assumerolewithwebidentity";
-    let mut is_allowed = false;
-    for statement in trust.statements.iter().filter(|it| it.covers(action, role, context, trust.has_variables())) {
-        match (statement.effect, &statement.principals) {
-            (Effect::Allow, Some(Rule::Is(principals))) => is_allowed |= names(principals),
-            (Effect::Deny, Some(Rule::Is(principals))) if principals.everyone || names(principals) => return false,
-            (Effect::Deny, Some(Rule::IsNot(principals))) if !names(principals) => return false,
-            _ => {}
+    let is_allowed = |action| {
+        let mut is_allowed = false;
+        for statement in trust.statements.iter().filter(|it| it.covers(action, role, context, trust.has_variables())) {
+            match (statement.effect, &statement.principals) {
+                (Effect::Allow, Some(Rule::Is(principals))) => is_allowed |= names(principals),
+                (Effect::Deny, Some(Rule::Is(principals))) if principals.everyone || names(principals) => return false,
+                (Effect::Deny, Some(Rule::IsNot(principals))) if !names(principals) => return false,
+                _ => {}
+            }
         }
-    }
-    is_allowed
+        is_allowed
+    };
+    let has_tags = context.get("aws:TagKeys").is_some_and(|keys| !keys.is_empty());
+    is_allowed("sts:assumerolewithwebidentity") && (!has_tags || is_allowed("sts:tagsession"))
 }
 
 /// Whether a caller may use a named KMS encryption key for objects of a bucket. Keys have no policies of their own, so

@@ -3,6 +3,7 @@
 //! ```text
 //! GET  /                   leads to /ui
 //! GET  /ui, /ui/FILE       the pages                                                    unsigned: they hold no data
+//! GET  /ui/from/ISSUER     the start page, for a user whom that provider sends back
 //! GET  /ui/sign-in…        the ways to sign in, and the addresses of the other ports    unsigned
 //! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
 //! ```
@@ -123,6 +124,7 @@ struct SignInProvider {
     issuer: String,
     client_id: String,
     scopes: Vec<String>,
+    redirect_path: String,
 }
 
 /// A node without a quorum must still show the form for access keys.
@@ -134,7 +136,8 @@ impl ConsoleState {
         let offered = |provider: Provider| {
             let ClaimMapping { console_client, scopes, .. } = provider.settings.mapping.clone()?;
             let (id, issuer) = (provider.row.name.clone(), provider.settings.url.clone());
-            Some((provider, SignInProvider { id, issuer, client_id: console_client?, scopes }))
+            let redirect_path = provider.settings.redirect_path();
+            Some((provider, SignInProvider { id, issuer, client_id: console_client?, scopes, redirect_path }))
         };
         providers.into_iter().flatten().flatten().filter_map(offered).collect()
     }
@@ -167,11 +170,13 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
         .paths("{file}", &[("file", "The name of the file")])
         .response::<String>(200, ANY, "The file")
         .errors(&[NOT_FOUND]);
+    let returned = page.variant("AfterSignIn").paths("{issuer}", &[("issuer", "A provider's URL without its scheme")]);
     let root = Description::new("root", "The way to the web console").status(307, "See /ui");
     Routes::new("node")
         .add(Method::GET, "/", || async { Redirect::temporary("/ui") }, root)
         .add(Method::GET, "/ui", || async { ASSETS[0].response() }, page.clone())
         .add(Method::GET, "/ui/", || async { ASSETS[0].response() }, page.variant("Directory"))
+        .add(Method::GET, "/ui/from/{*issuer}", || async { ASSETS[0].response() }, returned)
         .add(Method::GET, "/ui/sign-in", sign_in_options, options)
         .add(Method::GET, "/ui/sign-in/{provider}", sign_in_page, provider)
         .add(Method::GET, "/ui/{file}", file, asset)

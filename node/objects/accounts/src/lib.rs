@@ -3,6 +3,7 @@
 //! This crate says who has sent a request, and which policies apply. The gateways check signatures and policies.
 
 mod accounts;
+mod client_secret;
 mod disabling;
 mod identity;
 mod key_format;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Query, Rights};
-use meridian_index::{MemberKind, UserRow, queries};
+use meridian_index::{AccessKey, MemberKind, UserRow, queries};
 use meridian_rows::{ObjectError, index_error};
 use meridian_sigv4::{Purpose, SealError, SecretKey};
 use meridian_types::PartitionId;
@@ -140,13 +140,21 @@ impl Accounts {
 
     /// Opens the secret of an access key, if its holder was found and the key is active.
     fn opened(&self, rights: Option<Rights>, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
-        let Some(rights) = rights.filter(|rights| self.has_its_account(rights)) else { return Ok(None) };
+        let Some(rights) = rights.filter(|it| it.user.profile.kind == MemberKind::User && self.has_its_account(it))
+        else {
+            return Ok(None);
+        };
         let user = &rights.user;
         let key = user.access_keys.get(access_key).and_then(|register| register.value.as_ref());
         let Some(key) = key.filter(|key| key.active && Standings::of(&rights).admit_key(access_key, key)) else {
             return Ok(None);
         };
-        let damaged = |what: &str| ObjectError::Storage(format!("the secret of user {}: {what}", user.name));
+        let secret_key = SecretKey::new(self.unsealed(&user.name, access_key, key)?);
+        Ok(Some(KeyHolder { identity: Arc::new(identity(rights)), secret_key }))
+    }
+
+    pub(crate) fn unsealed(&self, holder: &str, access_key: &str, key: &AccessKey) -> Result<String, ObjectError> {
+        let damaged = |what: &str| ObjectError::Storage(format!("the secret of user {holder}: {what}"));
         let sealed = unsealed_text(&key.secret_key).ok_or_else(|| damaged("is not base64"))?;
         let opened = self.cluster_keys.open(Purpose::SecretKey, access_key, &sealed);
         let opened = opened.map_err(|error| match error {
@@ -155,10 +163,7 @@ impl Accounts {
             SealError::UnknownKey(_) | SealError::RetiredKey(_) => ObjectError::unavailable(error.to_string()),
             _ => damaged(&error.to_string()),
         })?;
-        let secret = std::str::from_utf8(&opened).map_err(|_| damaged("is not text"))?;
-        let secret_key = SecretKey::new(secret);
-        let identity = Arc::new(identity(rights));
-        Ok(Some(KeyHolder { identity, secret_key }))
+        Ok(std::str::from_utf8(&opened).map_err(|_| damaged("is not text"))?.to_owned())
     }
 
     /// The quotas that cover an account: its own, and that of its driver. Each has the id and the name of its account.

@@ -6,22 +6,28 @@
 //!
 //! Source: <https://openid.net/specs/openid-connect-core-1_0.html>, section 3.1.3.7; RFC 7636
 
+mod es512;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, SHA384, SHA512, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::Request;
-use http::header::CONTENT_TYPE;
-use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{DecodingKey, Validation};
 use meridian_admin_api::ProviderSettings;
 use meridian_authorities::{Authorities, with_thumbprints};
 use meridian_env::Cache;
 use meridian_s3_client::HttpClient;
+use meridian_sigv4::percent_encoded;
 use parking_lot::Mutex;
 use rustls::RootCertStore;
 use serde_json::Value;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::identity::SignOnError;
@@ -36,12 +42,13 @@ const REFETCH_PAUSE: Duration = Duration::from_secs(5);
 const KEYS_MAX: usize = 100;
 /// The most providers in the cache.
 const ISSUERS_MAX: usize = 256;
-/// Concurrent exchanges of codes. Anonymous clients can cause them.
+/// Concurrent exchanges of codes and requests for claims. Anonymous clients can cause them.
 const EXCHANGES_MAX: usize = 32;
 /// The allowed difference between the clocks of the provider and the node, for the start of a token's validity.
 const LEEWAY_S: u64 = 60;
 /// In bytes, as in AWS STS.
 const TOKEN_LENGTH_MAX: usize = 20_000;
+const TAGS_CLAIM: &str = "https://aws.amazon.com/tags";
 
 /// A token whose signature, issuer, audience and times are verified.
 #[derive(Debug, Clone)]
@@ -57,6 +64,18 @@ impl WebToken {
     pub fn texts(&self, claim: &str) -> Vec<&str> {
         let nested = || claim.split('.').try_fold(&self.claims, |value, name| value.get(name));
         self.claims.get(claim).or_else(nested).map(texts).unwrap_or_default()
+    }
+
+    /// The session tags, in either of the two forms that AWS defines. `None` if a tag does not have exactly one value.
+    ///
+    /// Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/id_session-tags.html>
+    pub fn session_tags(&self) -> Option<Vec<(&str, &str)>> {
+        let nested = self.claims[TAGS_CLAIM]["principal_tags"].as_object().into_iter().flatten();
+        let flat = self.claims.as_object().into_iter().flatten().filter_map(|(name, value)| {
+            Some((name.strip_prefix(TAGS_CLAIM)?.strip_prefix("/principal_tags/")?, value))
+        });
+        let tags = nested.map(|(key, value)| (key.as_str(), value)).chain(flat);
+        tags.map(|(key, value)| <[&str; 1]>::try_from(texts(value)).ok().map(|[value]| (key, value))).collect()
     }
 }
 
@@ -81,10 +100,24 @@ pub(crate) fn peek(token: &str) -> Result<Value, SignOnError> {
     claims.flatten().ok_or_else(|| invalid("it is no JSON Web Token"))
 }
 
-/// The first client of the provider that the claims name as their audience.
+fn header(token: &str) -> Option<Value> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?).ok()
+}
+
+/// The first client of the provider that the claims name as their audience, or else as the party that they were issued
+/// to. The access tokens of Keycloak name their client only in that way.
 pub(crate) fn audience<'s>(settings: &'s ProviderSettings, claims: &Value) -> Option<&'s String> {
     let is_issuer = claims["iss"].as_str().is_some_and(|issuer| settings.is_issuer(issuer));
-    settings.client_ids.iter().find(|id| is_issuer && texts(&claims["aud"]).contains(&id.as_str()))
+    let named = |claim: &str| settings.client_ids.iter().find(|id| texts(&claims[claim]).contains(&id.as_str()));
+    named("aud").or_else(|| named("azp")).filter(|_| is_issuer)
+}
+
+/// Whether the claim `at_hash` of an ID token says that `access_token` was issued with it.
+pub(crate) fn is_issued_with(claims: &Value, access_token: &str) -> bool {
+    [&SHA256, &SHA384, &SHA512].into_iter().any(|algorithm| {
+        let hash = digest(algorithm, access_token.as_bytes());
+        claims["at_hash"] == URL_SAFE_NO_PAD.encode(&hash.as_ref()[..algorithm.output_len() / 2])
+    })
 }
 
 pub(crate) fn invalid(reason: &str) -> SignOnError {
@@ -94,7 +127,8 @@ pub(crate) fn invalid(reason: &str) -> SignOnError {
 /// What a provider has published.
 struct Published {
     discovery: Value,
-    keys: Vec<Jwk>,
+    /// JSON Web Keys.
+    keys: Vec<Value>,
     fetched: Instant,
 }
 
@@ -123,28 +157,33 @@ impl Issuers {
         token: &str,
         now_unix_ms: u64,
     ) -> Result<WebToken, SignOnError> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| invalid("its header is not understood"))?;
-        if header.crit.is_some() {
+        let header = header(token).ok_or_else(|| invalid("its header is not understood"))?;
+        if header.get("crit").is_some() {
             return Err(invalid("it has critical extensions"));
         }
-        let mut validation = Validation::new(header.alg);
-        // The library would use the system's clock. `checked` covers these claims.
-        (validation.validate_exp, validation.validate_aud) = (false, false);
+        let signed_claims = |key: &Value| {
+            if header["alg"] == "ES512" {
+                return peek(token).ok().filter(|_| es512::is_signed_by(token, key));
+            }
+            let mut validation = Validation::new(header["alg"].as_str()?.parse().ok()?);
+            // The library would use the system's clock. `checked` covers these claims.
+            (validation.validate_exp, validation.validate_aud) = (false, false);
+            let key = DecodingKey::from_jwk(&serde_json::from_value::<Jwk>(key.clone()).ok()?).ok()?;
+            Some(jsonwebtoken::decode::<Value>(token, &key, &validation).ok()?.claims)
+        };
         let verified = |published: &Published| {
-            let keys = published.keys.iter().filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
-            let mut keys = keys.filter_map(|key| DecodingKey::from_jwk(key).ok());
-            keys.find_map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation).ok())
+            published
+                .keys
+                .iter()
+                .filter(|key| header["kid"].is_null() || key["kid"] == header["kid"])
+                .find_map(signed_claims)
         };
         let issuer = self.issuer(settings).await;
         let found = match verified(&*issuer.published(settings, KEYS_FRESH).await?) {
             None => verified(&*issuer.published(settings, REFETCH_PAUSE).await?), // the keys may be new
             found => found,
         };
-        checked(
-            settings,
-            found.ok_or_else(|| invalid("no key of the provider has signed it"))?.claims,
-            now_unix_ms / 1000,
-        )
+        checked(settings, found.ok_or_else(|| invalid("no key of the provider has signed it"))?, now_unix_ms / 1000)
     }
 
     /// An address from the provider's discovery document.
@@ -155,27 +194,84 @@ impl Issuers {
 
     /// Fetches the provider's documents. The cache would hide a failure for `KEYS_AGE_MAX`.
     pub async fn probe(&self, settings: &ProviderSettings) -> Result<(), SignOnError> {
-        self.issuer(settings).await.fetch(settings).await.map(drop).map_err(|reason| unreachable(settings, &reason))
+        let fetched = self.issuer(settings).await.fetch(settings).await;
+        let published = fetched.map_err(|reason| unreachable(settings, &reason))?;
+        if published.keys.is_empty() {
+            return Err(unreachable(settings, "it has published no public key for signatures"));
+        }
+        let mapping = settings.mapping.clone().unwrap_or_default();
+        let of_console = mapping.console_client.iter().flat_map(|_| ["authorization_endpoint", "token_endpoint"]);
+        let mut needed = of_console.chain(mapping.userinfo.then_some("userinfo_endpoint"));
+        needed
+            .try_for_each(|name| endpoint(&published.discovery, name).map(drop))
+            .map_err(|it| unreachable(settings, &it))
     }
 
-    /// Returns the ID token, which is not verified yet.
+    async fn slot(&self, settings: &ProviderSettings) -> Result<SemaphorePermit<'_>, SignOnError> {
+        let slot = tokio::time::timeout(DEADLINE, self.exchanges.acquire()).await.ok().and_then(Result::ok);
+        slot.ok_or_else(|| unreachable(settings, "too many users are signing in"))
+    }
+
+    /// Returns the ID token, which is not verified yet, and the access token.
     pub async fn exchange(
         &self,
         settings: &ProviderSettings,
         client_id: &str,
+        secret: Option<&str>,
         code: &AuthorizationCode<'_>,
-    ) -> Result<String, SignOnError> {
-        let slot = tokio::time::timeout(DEADLINE, self.exchanges.acquire()).await;
-        let _slot = slot.map_err(|_| unreachable(settings, "too many users are signing in"))?;
+    ) -> Result<(String, String), SignOnError> {
+        let (_slot, issuer) = (self.slot(settings).await?, self.issuer(settings).await);
+        let published = issuer.published(settings, KEYS_FRESH).await?;
+        let methods = texts(&published.discovery["token_endpoint_auth_methods_supported"]);
+        let needs_form = methods.contains(&"client_secret_post") && !methods.contains(&"client_secret_basic");
         let form = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([("grant_type", "authorization_code"), ("client_id", client_id), ("code", code.code)])
             .extend_pairs([("code_verifier", code.verifier), ("redirect_uri", code.redirect_uri)])
+            .extend_pairs(secret.filter(|_| needs_form).map(|secret| ("client_secret", secret)))
             .finish();
-        let request = Request::post(self.endpoint(settings, "token_endpoint").await?);
+        let mut request = Request::post(self.endpoint(settings, "token_endpoint").await?);
+        if let Some(secret) = secret.filter(|_| !needs_form) {
+            // RFC 6749, section 2.3.1
+            let parts = [client_id, secret].map(|text| percent_encoded(text.as_bytes(), false));
+            request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(parts.join(":"))));
+        }
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(Bytes::from(form));
-        let reply = self.issuer(settings).await.json(request).await.map_err(|reason| unreachable(settings, &reason))?;
-        let refusal = || format!("the provider has refused the code: {}", reply["error"]);
-        reply["id_token"].as_str().map(str::to_owned).ok_or_else(|| SignOnError::Invalid(refusal()))
+        let reply = issuer.json(request).await.map_err(|reason| unreachable(settings, &reason))?;
+        let refusal = || SignOnError::Invalid(format!("the provider has refused the code: {}", reply["error"]));
+        let text = |name: &str| reply[name].as_str().map(str::to_owned);
+        Ok((text("id_token").ok_or_else(refusal)?, text("access_token").unwrap_or_default()))
+    }
+
+    /// Adds the claims of the userinfo endpoint that are missing in `token`, if the settings say so. `access_token`
+    /// must be of the same sign-in: for another client, the provider may name other groups.
+    pub async fn add_userinfo(
+        &self,
+        settings: &ProviderSettings,
+        token: &mut WebToken,
+        access_token: &str,
+    ) -> Result<(), SignOnError> {
+        if !settings.mapping.as_ref().is_some_and(|mapping| mapping.userinfo) {
+            return Ok(());
+        }
+        let (_slot, issuer) = (self.slot(settings).await?, self.issuer(settings).await);
+        let request = Request::get(self.endpoint(settings, "userinfo_endpoint").await?);
+        let request = request.header(AUTHORIZATION, format!("Bearer {access_token}")).body(Bytes::new());
+        let request = request.map_err(|_| invalid("its access token is not one line"))?;
+        let response = issuer.client.call(request, DEADLINE).await;
+        let response = response.map_err(|error| unreachable(settings, &error.to_string()))?;
+        if response.status().is_client_error() {
+            return Err(invalid("the userinfo endpoint refuses it; send an access token as WebIdentityAccessToken"));
+        }
+        let found = serde_json::from_slice::<Value>(response.body()).ok().filter(|_| response.status().is_success());
+        let Some(Value::Object(found)) = found.filter(|found| found["sub"] == token.subject) else {
+            return Err(unreachable(settings, "its userinfo endpoint has not returned the user's claims as JSON"));
+        };
+        for (name, value) in found {
+            if token.claims.get(&name).is_none() {
+                token.claims[name] = value;
+            }
+        }
+        Ok(())
     }
 
     async fn issuer(&self, settings: &ProviderSettings) -> Arc<Issuer> {
@@ -213,10 +309,9 @@ impl Issuer {
         }
         let set = self.json(Request::get(endpoint(&discovery, "jwks_uri")?).body(Bytes::new())).await?;
         let keys = set["keys"].as_array().ok_or("it has published no keys")?.iter().take(KEYS_MAX);
-        let keys = keys.filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
         // With a published symmetric key, everyone could sign.
-        let keys = keys.filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
-        let keys = keys.filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption)).collect();
+        let keys = keys.filter(|key| matches!(key["kty"].as_str(), Some("RSA" | "EC" | "OKP")) && key["use"] != "enc");
+        let keys: Vec<Value> = keys.cloned().collect();
         Ok(Published { discovery, keys, fetched: Instant::now() })
     }
 

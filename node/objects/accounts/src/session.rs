@@ -96,6 +96,13 @@ pub struct Session {
     pub token: String,
 }
 
+impl Session {
+    /// Whether the token is short enough to be accepted. Policies and tags make it long.
+    pub fn is_usable(&self) -> bool {
+        self.token.len() <= TOKEN_LENGTH_MAX
+    }
+}
+
 /// The identity that sent a session's request.
 #[derive(Debug, Clone)]
 pub struct SessionHolder {

@@ -15,6 +15,7 @@ use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
 use meridian_rows::ObjectError;
 
 use crate::accounts::Accounts;
+use crate::client_secret;
 use crate::disabling::Standings;
 use crate::identity::{CONDITION_TAG, Identity, Members, SignOnError, documents_of, policy_arn};
 use crate::managed_policies::{MANAGED_ARN, managed_policy};
@@ -28,6 +29,8 @@ const PROVIDERS_MAX: usize = 100;
 /// The names of groups and policies are stored in the token of a session. This is their total length, in bytes.
 const NAMES_LENGTH_MAX: usize = 1024;
 const NAME_LENGTH_MAX: usize = 255;
+/// In an error.
+const NAMES_SHOWN_MAX: usize = 30;
 /// Takes the place of a provider's id for the users of the directory.
 const DIRECTORY_ID: &str = "AIDPLDAP";
 
@@ -63,7 +66,19 @@ impl Accounts {
         Some(problems.join("; ")).filter(|text| !text.is_empty())
     }
 
+    /// Checks the settings, and fetches the provider's keys from this node.
+    ///
+    /// # Errors
+    /// `InvalidArgument` says why the provider could not be used.
+    #[boxed]
+    pub async fn try_provider(&self, account: &str, settings: &ProviderSettings) -> Result<(), ObjectError> {
+        check_provider(settings, account == self.administrator().id).map_err(wrong)?;
+        let advice = "correct the URL or give --thumbprint; --no-check stores it anyway";
+        self.outside.oidc.probe(settings).await.map_err(|failure| wrong(("url", &format!("{failure}; {advice}"))))
+    }
+
     /// Registers a provider for an account. With `replaces`, an existing one with this URL gets the new settings.
+    /// It keeps its tags and its client secret unless they are given. An empty secret stands for none.
     ///
     /// # Errors
     /// `InvalidArgument`; `UserRefused` if it exists or there are too many; `Unavailable`.
@@ -73,11 +88,13 @@ impl Accounts {
         account: &str,
         settings: ProviderSettings,
         tags: Option<BTreeMap<String, String>>,
+        secret: Option<&str>,
         replaces: bool,
     ) -> Result<(), ObjectError> {
-        let wrong =
-            |(argument, reason): (_, &str)| ObjectError::InvalidArgument { argument, reason: reason.to_owned() };
         check_provider(&settings, account == self.administrator().id).map_err(wrong)?;
+        let has_client = settings.mapping.as_ref().is_some_and(|mapping| mapping.console_client.is_some());
+        let secret = secret.or((!has_client).then_some(""));
+        secret.iter().try_for_each(|secret| client_secret::check(secret, has_client)).map_err(wrong)?;
         let (mut own, name) = (self.providers().await?, settings.name().to_owned());
         own.retain(|it| it.row.account() == account);
         let refused = |refusal| Err(ObjectError::UserRefused { name: name.clone(), refusal });
@@ -91,12 +108,16 @@ impl Accounts {
             let (path, tags) = ("/".to_owned(), tags.unwrap_or_default());
             let profile = Profile { display_name: name, path, document, tags, ..Profile::default() };
             let new = NewMember { account: account.to_owned(), kind: MemberKind::Provider, profile };
-            return self.create_member(new).await.map(drop);
+            let provider = Provider { row: self.create_member(new).await?, settings };
+            return self.set_client_secret(&provider, secret.unwrap_or_default()).await;
         }
         if !replaces {
             return refused(UserRefusal::Exists);
         }
-        for Provider { row, .. } in same {
+        for provider @ Provider { row, .. } in same {
+            if let Some(secret) = secret {
+                self.set_client_secret(provider, secret).await?;
+            }
             let tags = tags.clone().unwrap_or_else(|| row.profile.tags.clone());
             let profile = Profile { document: document.clone(), tags, ..row.profile.clone() };
             self.change_user(&row.name, UserChange::Profile(profile)).await?;
@@ -138,6 +159,26 @@ impl Accounts {
         Ok((provider, token))
     }
 
+    /// Adds the claims of the userinfo endpoint to a verified token, if the provider's settings say so. `text` is the
+    /// token as it was sent, which must be an access token unless `access_token` is given.
+    ///
+    /// # Errors
+    /// `Invalid` if the access token is of another sign-in, or is refused; `Unreachable`.
+    #[boxed]
+    pub async fn add_userinfo(
+        &self,
+        provider: &Provider,
+        token: &mut WebToken,
+        text: &str,
+        access_token: Option<&str>,
+    ) -> Result<(), SignOnError> {
+        let is_read = provider.settings.mapping.as_ref().is_some_and(|mapping| mapping.userinfo);
+        if is_read && access_token.is_some_and(|it| it != text && !oidc::is_issued_with(&token.claims, it)) {
+            return Err(oidc::invalid("its claim at_hash does not name this access token"));
+        }
+        self.outside.oidc.add_userinfo(&provider.settings, token, access_token.unwrap_or(text)).await
+    }
+
     /// The address of the provider's page for signing in. This also shows that the provider can be used.
     ///
     /// # Errors
@@ -156,12 +197,15 @@ impl Accounts {
         let found = self.providers().await?.into_iter().find(|it| it.row.name == id);
         let found = found.and_then(|it| Some((it.settings.mapping.as_ref()?.console_client.clone()?, it)));
         let (client, provider) = found.ok_or_else(|| SignOnError::Invalid("there is no such provider".to_owned()))?;
-        let token = self.outside.oidc.exchange(&provider.settings, &client, code).await?;
+        let secret = self.client_secret(&provider)?;
+        let (token, access_token) =
+            self.outside.oidc.exchange(&provider.settings, &client, secret.as_deref(), code).await?;
         let settings = ProviderSettings { client_ids: vec![client], ..provider.settings.clone() };
-        let token = self.outside.oidc.verify(&settings, &token, self.rows.now_unix_ms()).await?;
+        let mut token = self.outside.oidc.verify(&settings, &token, self.rows.now_unix_ms()).await?;
         if token.claims["nonce"] != code.nonce {
             return Err(oidc::invalid("it belongs to another sign-in"));
         }
+        self.outside.oidc.add_userinfo(&settings, &mut token, &access_token).await?;
         Ok((provider, token))
     }
 
@@ -184,7 +228,8 @@ impl Accounts {
         let policies: Vec<String> = policies.map(str::to_owned).collect();
         let denied = |reason: &str| Err(SignOnError::Denied(format!("the token of {} {reason}", token.subject)));
         if groups.is_empty() && policies.is_empty() {
-            return denied("names no group and no policy that exists here");
+            let claims: String = groups_claim.iter().chain(&policy_claim).map(|it| described(token, it)).collect();
+            return denied(&format!("names no group and no policy that exists here{claims}"));
         }
         if groups.iter().chain(&policies).map(|name| name.len() + 1).sum::<usize>() > NAMES_LENGTH_MAX {
             return denied("names too many groups and policies");
@@ -270,6 +315,25 @@ impl Accounts {
             identity.tags.insert(format!("{CONDITION_TAG}ldap:{key}"), value);
         }
         Ok(Some(identity))
+    }
+}
+
+fn wrong((argument, reason): (&'static str, &str)) -> ObjectError {
+    ObjectError::InvalidArgument { argument, reason: reason.to_owned() }
+}
+
+/// What a token says in a claim, for the user who has got no rights from it.
+fn described(token: &WebToken, claim: &str) -> String {
+    let listed = |names: Vec<&str>| {
+        let more = if names.len() > NAMES_SHOWN_MAX { ", ..." } else { "" };
+        names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ") + more
+    };
+    let claims = || token.claims.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+    match token.texts(claim) {
+        names if names.is_empty() => {
+            format!("; its claim {claim} is missing or empty, and it has {}", listed(claims()))
+        }
+        names => format!("; its claim {claim} has {}", listed(names)),
     }
 }
 

@@ -154,7 +154,9 @@ impl Accounts {
     /// `UserRefused`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn change_group(&self, name: &str, change: GroupChange) -> Result<(), ObjectError> {
-        check_text("name", name)?;
+        // Providers name groups by paths, such as `/staff/storage`.
+        check_text("name", &name.replace('/', "_"))
+            .map_err(|_| invalid("name", "must be 1 to 256 bytes without control characters"))?;
         self.propose_user(name, CatalogOperation::ChangeGroup { name: name.to_owned(), change }).await
     }
 
@@ -216,7 +218,7 @@ impl Accounts {
         }
     }
 
-    fn sealed(&self, key: &PlainKey, standings: &Standings) -> AccessKey {
+    pub(crate) fn sealed(&self, key: &PlainKey, standings: &Standings) -> AccessKey {
         let plain = key.secret_key.as_bytes();
         let nonce = entropy::secret::<NONCE_LENGTH>();
         let sealed = self.cluster_keys.seal(Purpose::SecretKey, &key.access_key, plain, nonce);

@@ -89,10 +89,19 @@ impl Form {
     /// # Errors
     /// `ValidationError`, `InvalidInput`, `LimitExceeded`.
     pub fn tags(&self) -> Result<BTreeMap<String, String>, IamError> {
+        let field = |number: usize, part: &str| self.text(&format!("Tags.member.{number}.{part}"));
+        Self::checked_tags(
+            (1..).map_while(|number| Some((field(number, "Key")?, field(number, "Value").unwrap_or_default()))),
+        )
+    }
+
+    /// # Errors
+    /// As `tags`.
+    pub fn checked_tags<'t>(
+        given: impl IntoIterator<Item = (&'t str, &'t str)>,
+    ) -> Result<BTreeMap<String, String>, IamError> {
         let mut tags = BTreeMap::new();
-        for number in 1.. {
-            let Some(key) = self.text(&format!("Tags.member.{number}.Key")) else { break };
-            let value = self.text(&format!("Tags.member.{number}.Value")).unwrap_or_default();
+        for (key, value) in given {
             if key.is_empty() || key.chars().count() > TAG_KEY_LENGTH_MAX || key.to_lowercase().starts_with("aws:") {
                 return Err(IamError::invalid("tags.key", "must have 1 to 128 characters and not begin with aws:"));
             }

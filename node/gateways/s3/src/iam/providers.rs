@@ -23,7 +23,7 @@ impl Call<'_> {
             let text = "An administrator of the cluster must register this URL first: meridian sso add URL.";
             return Err(IamError::new("AccessDenied", 403, text));
         }
-        accounts.put_provider(self.account(), settings, Some(self.form.tags()?), false).await?;
+        accounts.put_provider(self.account(), settings, Some(self.form.tags()?), None, false).await?;
         Ok(element("OpenIDConnectProviderArn", &arn))
     }
 
@@ -70,7 +70,7 @@ impl Call<'_> {
                 settings.client_ids.extend(action.starts_with("Add").then(|| client.to_owned()));
             }
         }
-        accounts.put_provider(self.account(), settings, None, true).await?;
+        accounts.put_provider(self.account(), settings, None, None, true).await?;
         Ok(String::new())
     }
 

@@ -3,7 +3,7 @@
 //! `AssumeRoleWithLDAPIdentity`, and `AssumeRoleWithWebIdentity` without a role, have the parameters that MinIO's
 //! clients send. `AssumeRoleWithAuthorizationCode` is for the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_object::{AuthorizationCode, Objects, Provider, Session, SessionOf, SignOnError, SignedOn, WebToken};
 use meridian_policy::{Context, DocumentKind, Policy, decide_web_identity};
@@ -20,6 +20,10 @@ pub(super) const ACTIONS: [&str; 3] =
     ["AssumeRoleWithAuthorizationCode", "AssumeRoleWithLDAPIdentity", "AssumeRoleWithWebIdentity"];
 /// The longest session without a role, in seconds.
 const SESSION_S_MAX: u32 = 12 * 3600;
+/// AWS's libraries always name a role. With these, the claims decide. Any other missing role is an error, because a
+/// mistyped name must not give more rights than the role would.
+const ROLE_OF_CLAIMS: &str = "sso";
+const MINIO_ARN: &str = "arn:minio:iam:";
 
 pub(super) struct Issued {
     pub session: Session,
@@ -42,12 +46,13 @@ struct Proof {
 /// `context` has the condition keys of the request.
 pub(super) async fn run(objects: &Objects, action: &str, form: &Form, context: Context) -> Result<Issued, IamError> {
     let (accounts, policy) = (objects.accounts(), session_policy(form)?);
-    let proof = match (action, form.text("RoleArn")) {
+    let proof = match (action, form.text("RoleArn").filter(|arn| !arn.is_empty())) {
+        ("AssumeRoleWithWebIdentity", None) => with_token(objects, form, None).await?,
+        ("AssumeRoleWithWebIdentity", Some(arn)) if arn.starts_with(MINIO_ARN) => {
+            with_token(objects, form, None).await?
+        }
         ("AssumeRoleWithWebIdentity", Some(arn)) => with_role(objects, form, arn, context).await?,
         (_, Some(_)) => return Err(IamError::invalid("roleArn", "is not allowed with this action")),
-        ("AssumeRoleWithWebIdentity", None) => {
-            with_claims(objects, accounts.verify_token(form.required("WebIdentityToken")?, None).await?).await?
-        }
         ("AssumeRoleWithAuthorizationCode", None) => {
             let [id, code, verifier, redirect_uri, nonce] =
                 ["ProviderId", "Code", "CodeVerifier", "RedirectUri", "Nonce"].map(|name| form.required(name));
@@ -73,7 +78,7 @@ pub(super) async fn run(objects: &Objects, action: &str, form: &Form, context: C
     };
     let Proof { signed_on: SignedOn { of, tags }, account, life_s_max, token, role_user } = proof;
     let policy = with_policies(objects, form, &account, policy).await?;
-    let issued = issue(objects, of, tags, life_s(form, ASSUMED_S_DEFAULT.min(life_s_max), life_s_max)?, policy, None);
+    let issued = issue(objects, of, tags, life_s(form, ASSUMED_S_DEFAULT.min(life_s_max), life_s_max)?, policy, None)?;
     let facts = token.into_iter().flat_map(|(provider, token)| {
         [("SubjectFromWebIdentityToken", token.subject), ("Audience", token.audience), ("Provider", provider.arn())]
     });
@@ -83,18 +88,45 @@ pub(super) async fn run(objects: &Objects, action: &str, form: &Form, context: C
     Ok(Issued { result: format!("{}{role_user}{facts}", credentials_element(&issued)), session: issued.0, details })
 }
 
+/// Condition keys ignore case, so keys must differ in more than that.
+fn session_tags(token: &WebToken) -> Result<BTreeMap<String, String>, IamError> {
+    let refused = |text| IamError::new("InvalidIdentityToken", 400, text);
+    let tags =
+        Form::checked_tags(token.session_tags().ok_or_else(|| refused("A session tag needs exactly one value."))?)?;
+    if tags.keys().map(|key| key.to_lowercase()).collect::<BTreeSet<_>>().len() < tags.len() {
+        return Err(refused("Two session tags differ only in case."));
+    }
+    Ok(tags)
+}
+
+async fn with_token(objects: &Objects, form: &Form, account: Option<&str>) -> Result<Proof, IamError> {
+    let (accounts, text) = (objects.accounts(), form.required("WebIdentityToken")?);
+    let (provider, mut token) = accounts.verify_token(text, account).await?;
+    accounts.add_userinfo(&provider, &mut token, text, form.text("WebIdentityAccessToken")).await?;
+    with_claims(objects, (provider, token)).await
+}
+
 async fn with_claims(objects: &Objects, (provider, token): (Provider, WebToken)) -> Result<Proof, IamError> {
-    let signed_on = objects.accounts().sign_on_with_claims(&provider, &token).await?;
+    let mut signed_on = objects.accounts().sign_on_with_claims(&provider, &token).await?;
+    signed_on.tags.extend(session_tags(&token)?);
     let (account, token) = (provider.row.account().to_owned(), Some((provider, token)));
     Ok(Proof { signed_on, account, life_s_max: SESSION_S_MAX, token, role_user: String::new() })
 }
 
 async fn with_role(objects: &Objects, form: &Form, arn: &str, mut context: Context) -> Result<Proof, IamError> {
     let (session, accounts) = (session_name(form)?, objects.accounts());
-    let (account, _) = split_role_arn(arn, &accounts.administrator().id)?;
+    let (account, role_name) = split_role_arn(arn, &accounts.administrator().id)?;
+    let role = role_by_arn(objects, arn, account).await?;
+    if role.is_none() && role_name == ROLE_OF_CLAIMS {
+        return with_token(objects, form, Some(account)).await;
+    }
     let (provider, token) = accounts.verify_token(form.required("WebIdentityToken")?, Some(account)).await?;
     let denied = || IamError::new("AccessDenied", 403, "Not authorized to perform sts:AssumeRoleWithWebIdentity");
-    let role = role_by_arn(objects, arn, account).await?.ok_or_else(denied)?;
+    let (role, mut tags) = (role.ok_or_else(denied)?, session_tags(&token)?);
+    for (key, value) in &tags {
+        context.add(&format!("aws:RequestTag/{key}"), value.clone());
+        context.add("aws:TagKeys", key.clone());
+    }
     let name = provider.settings.name();
     // Condition keys ignore case, so a claim `SUB` must not add a value to `sub`.
     let claims = token.claims.as_object().into_iter().flatten().filter(|(claim, _)| **claim == claim.to_lowercase());
@@ -113,11 +145,13 @@ async fn with_role(objects: &Objects, form: &Form, arn: &str, mut context: Conte
         element("AssumedRoleId", &format!("{}:{session}", role.profile.id)),
     ];
     let keys = [("sub", &token.subject), ("aud", &token.audience)];
-    let tags = keys.map(|(claim, value)| (format!("{}{name}:{claim}", meridian_object::CONDITION_TAG), value.clone()));
+    tags.extend(
+        keys.map(|(claim, value)| (format!("{}{name}:{claim}", meridian_object::CONDITION_TAG), value.clone())),
+    );
     let (session, audience) = (session.to_owned(), token.audience.clone());
     let of = SessionOf::WebRole { role: role.name, session, provider: provider.row.name.clone(), audience };
     Ok(Proof {
-        signed_on: SignedOn { of, tags: tags.into() },
+        signed_on: SignedOn { of, tags },
         account: account.to_owned(),
         life_s_max: role.profile.session_s_max,
         role_user: format!("<AssumedRoleUser>{}</AssumedRoleUser>", role_user.concat()),

@@ -122,7 +122,7 @@ impl Sts<'_> {
         let source = self.0.source.as_ref().ok_or_else(|| {
             IamError::new("AccessDenied", 403, "A session from single sign-on can't create another session.")
         })?;
-        let issued = issue(self.0.objects, of, tags, life_s, policy, Some(source));
+        let issued = issue(self.0.objects, of, tags, life_s, policy, Some(source))?;
         self.0.outcome.note_result("AccessKeyId", &issued.0.access_key);
         Ok(credentials_element(&issued))
     }
@@ -140,14 +140,16 @@ pub(super) fn issue(
     life_s: u32,
     policy: Option<String>,
     source: Option<&SourceKey>,
-) -> (Session, u64) {
+) -> Result<(Session, u64), IamError> {
     let now_unix_ms = objects.now_unix_ms();
     let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;
     // This can't overwrite a tag of the caller, because callers may not use this tag name.
     tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms));
     let claims =
         SessionClaims { of, issued_unix_ms: now_unix_ms, expires_unix_ms, policy, tags, source: source.cloned() };
-    (objects.accounts().create_session(&claims), expires_unix_ms)
+    let session = Some(objects.accounts().create_session(&claims)).filter(Session::is_usable);
+    let refusal = || IamError::new("PackedPolicyTooLarge", 400, "The policies and tags of the session are too large.");
+    Ok((session.ok_or_else(refusal)?, expires_unix_ms))
 }
 
 pub(super) fn credentials_element((session, expires_unix_ms): &(Session, u64)) -> String {
