@@ -144,11 +144,12 @@ async fn delete_after_a_missed_commit(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     pass(5).await;
     scene.put("dc-a-1", "key", 50_000).await?;
-    // Any two nodes may have the volume.
-    let cuts = [scene.impair("dc-a-1", "dc-a-2,dc-a-3", BULK_CUT)?, scene.impair("dc-a-2", "dc-a-3", BULK_CUT)?];
+    // Any two nodes may have the volume, and a notice travels on the stream of the gRPC port if there is one.
+    let cuts = [scene.impair("dc-a-1", "dc-a-2,dc-a-3", Link::CUT)?, scene.impair("dc-a-2", "dc-a-3", Link::CUT)?];
     scene.at("dc-a").iter().for_each(|node| scene.simulator().reset_connections(node.machine.number));
     pass(5).await;
     cuts.into_iter().try_for_each(|cut| scene.heal_links(cut))?;
+    pass(10).await;
     scene.delete("dc-a-2", "key").await.map(drop)
 }
 
