@@ -79,6 +79,13 @@ replicas_of() {
     kubectl get statefulset "$1" -o 'jsonpath={.spec.replicas}'
 }
 
+delete_claims() { # POD
+    local volume
+    for volume in $(kubectl get statefulset "${1%-*}" -o 'jsonpath={.spec.volumeClaimTemplates[*].metadata.name}'); do
+        kubectl delete persistentvolumeclaim "$volume-$1" --ignore-not-found --wait=false
+    done
+}
+
 is_removed() {
     meridian node list --ready-file "$directory/ready.json" --json | tr -d ' \n' |
         grep -oE '\{"[^{}]*"name":"[^"]*"[^{}]*' |
@@ -135,9 +142,9 @@ case "$command" in
                 "${hosts[@]}" >/dev/null
             retire "$pod" "$old"
         fi
-        # The volume claim is deleted together with the pod. The StatefulSet creates both again.
+        # The volume claims are deleted together with the pod. The StatefulSet creates them again.
         apply_secret "$pod"
-        kubectl delete persistentvolumeclaim "data-$pod" --ignore-not-found --wait=false
+        delete_claims "$pod"
         kubectl delete pod "$pod" --ignore-not-found --wait=false
         ;;
     remove)
@@ -150,7 +157,7 @@ case "$command" in
         fi
         kubectl scale statefulset "$subject" --current-replicas="$replicas" --replicas="$((replicas - 1))"
         kubectl delete secret "$pod" --ignore-not-found
-        kubectl delete persistentvolumeclaim "data-$pod" --ignore-not-found --wait=false
+        delete_claims "$pod"
         echo "Also set 'nodes: $((replicas - 1))' for $subject in the values of the Helm release."
         ;;
     *) fail "unknown command $command" ;;

@@ -91,6 +91,22 @@ kubectl config set-context test --cluster test --user admin --namespace meridian
 kubectl config use-context test >/dev/null
 wait_until "the API server responds" kubectl get --raw /readyz
 kubectl create namespace meridian >/dev/null
+# The kinds of the Prometheus Operator, without their schemas.
+for kind in ServiceMonitor PrometheusRule; do
+    kubectl create -f - >/dev/null <<END
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: ${kind,,}s.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {kind: $kind, plural: ${kind,,}s}
+  versions:
+    - {name: v1, served: true, storage: true,
+       schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+END
+    wait_until "the API server knows $kind" kubectl get "${kind,,}s"
+done
 for values in meridian/values.yaml test-values.yaml; do
     helm template test meridian --namespace meridian -f "$values" |
         kubectl apply --server-side --dry-run=server --validate=strict -f - >"$work/accepted" ||
@@ -100,8 +116,13 @@ sed 's/ (server dry run)//; s/^/   /' "$work/accepted"
 helm install test meridian --namespace meridian -f test-values.yaml >"$work/notes" || fail "helm install"
 [ "$(kubectl get service dc-a-clients -o 'jsonpath={.spec.ports[*].name}')" = s3 ] ||
     fail "the Service for clients should have only the S3 port"
-[[ "$(kubectl get networkpolicy dc-a -o 'jsonpath={.spec.ingress[*].ports[*].port}')" =~ ^9000( 9002 9003)?$ ]] ||
-    fail "the network policy should not open the REST port"
+helm template test meridian -s templates/network-policy.yaml | grep -q 'port: 9001' &&
+    fail "the network policy should not open the REST port by default"
+[ "$(kubectl get services -l meridian/service=nodes,meridian/datacenter=dc-a -o name)" = service/dc-a ] ||
+    fail "the ServiceMonitor should find each node once"
+rules=$(kubectl get prometheusrule -l release=prometheus -o yaml | grep -c ' alert: ')
+[ "$rules" = "$(grep -c ' alert: ' meridian/alerts.yml)" ] ||
+    fail "the chart should have all alert rules"
 agent() { kubectl get daemonset meridian-csi-agent -o "jsonpath={.spec$1}"; }
 [ "$(agent .updateStrategy.type)" = OnDelete ] || fail "an upgrade should not replace the agents"
 printf 'a"\\' | tee "$work/MERIDIAN_ACCESS_KEY" >"$work/MERIDIAN_SECRET_KEY"
@@ -125,14 +146,22 @@ export PATH="$work/bin:$PATH" MERIDIAN_NODE_ADDRESS=127.0.0.1 MERIDIAN_PUBLIC_AD
 export MERIDIAN_READY_FILE="$work/cluster/ready.json"
 meridian init --dir "$work/cluster" --datacenters 1 --nodes 3 --partitions 2 --port-base "$port_base" >/dev/null
 ./nodes.sh secrets "$work/cluster"
+kubectl create secret generic kms --from-literal=kms-token=example >/dev/null
+kubectl create configmap oidc --from-file=oidc.pem="$work/cluster/ca/ca.pem" >/dev/null
 
 declare -A running
 pod_spec() { kubectl get statefulset dc-a -o "jsonpath={.spec.template.spec$1}"; }
 # Runs a pod as the kubelet would: with the files of its Secret, the init container, and its disk.
 run_pod() {
     local pod=$1 home="$work/pods/$1" path file
-    rm -rf "$home/cluster" "$home/nodes"
-    mkdir -p "$home/cluster"
+    rm -rf "$home/cluster" "$home/nodes" "$home/files"
+    mkdir -p "$home/cluster" "$home/files"
+    local sources='.volumes[?(@.name=="files")].projected.sources[*]'
+    kubectl get secret "$(pod_spec "$sources.secret.name")" -o 'jsonpath={.data.kms-token}' |
+        base64 -d >"$home/files/kms-token"
+    kubectl get configmap "$(pod_spec "$sources.configMap.name")" -o 'jsonpath={.data.oidc\.pem}' \
+        >"$home/files/oidc.pem"
+    chmod 0440 "$home"/files/*
     local items='.spec.template.spec.volumes[?(@.name=="nodes")].projected.sources[*].secret.items[*]'
     kubectl get statefulset dc-a -o "jsonpath={range $items}"'{.key} {.path}{"\n"}{end}' |
         grep -F " $pod/" | while read -r file path; do
@@ -142,8 +171,9 @@ run_pod() {
         base64 -d "$home/encoded" >"$home/nodes/$path"
         chmod 0440 "$home/nodes/$path"
     done
-    pod_spec '.initContainers[0].command[2]' | sed "s|/nodes/|$home&|g; s|/cluster/|$home&|g" >"$home/init"
-    POD_NAME=$pod sh -eu "$home/init" || fail "the init container of $pod"
+    of_init() { pod_spec ".initContainers[0]$1" | sed -E "s#/(nodes|cluster|files|disks)/#$home&#g"; }
+    POD_NAME=$pod SETTINGS=$(of_init '.env[0].value') sh -euc "$(of_init '.command[2]')" ||
+        fail "the init container of $pod"
     MERIDIAN_DATA="$home/data" meridian node --config "$home/cluster/node.toml" 2>>"$work/$pod.log" &
     running[$pod]=$!
     pids+=($!)
@@ -161,6 +191,8 @@ is_state() { [ "$(state_of "$1")" = "$2" ]; }
 for pod in dc-a-1 dc-a-2 dc-a-3; do run_pod "$pod"; done
 wait_until "three nodes are members" is_state dc-a-3 "member live"
 wait_until "the datacenter is ready" meridian ready --endpoint "http://127.0.0.1:$((port_base + 1))"
+[ "$({ meridian disk list || true; } | grep -cE 'dc-a-1 .*/disks/(a|b)/node')" = 2 ] ||
+    fail "a pod should use its disks"
 # For its first seconds, a cluster refuses to add nodes. It does not know yet that all nodes support this operation.
 wait_until "a node can be added" ./nodes.sh add "$work/cluster" dc-a
 [ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 4 ] ||

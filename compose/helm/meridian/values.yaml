@@ -16,6 +16,11 @@ datacenters:
       # need not be replicated, because Meridian replicates the data itself.
       class: ""
       size: 100Gi
+      # Further volumes of each pod, such as {name: a, size: 4Ti, class: local-hdd, type: hdd}. They get the objects,
+      # and the volume above keeps the metadata. Kubernetes can't add them to an existing StatefulSet.
+      disks: []
+    # Like `settings` below, for this datacenter alone.
+    settings: ""
     # Where the pods run, for example a zone.
     nodeSelector: {}
     tolerations: []
@@ -29,6 +34,24 @@ datacenters:
 
 # Whether the cluster was created with `meridian init --tls`.
 tls: true
+
+# Sections that are appended to the node.toml of every node, such as [kms], [oidc] or [ldap].
+settings: ""
+# Secrets and ConfigMaps with the files that the settings name. Each key becomes a private file beside node.toml when a
+# pod starts. It is also in /files, where it follows later changes.
+files:
+  secrets: []
+  configMaps: []
+
+# For the Prometheus Operator: a ServiceMonitor for each datacenter, and the alert rules.
+monitoring:
+  enabled: false
+  rules: true
+  # The labels by which your Prometheus selects them, such as {release: prometheus}.
+  labels: {}
+  interval: 15s
+  # If the settings have [monitoring], the `name` and the `key` of the Secret with its token.
+  token: {}
 
 # The Service for clients of each datacenter.
 service:

@@ -15,3 +15,16 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- define "meridian.image" -}}
 {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 {{- end }}
+
+{{/* What is appended to the node.toml of each pod. Takes the root context and the datacenter. */}}
+{{- define "meridian.settings" -}}
+{{ .root.Values.settings }}
+{{ .datacenter.settings | default "" }}
+{{- range .datacenter.storage.disks }}
+[[node.disks]]
+path = "/disks/{{ .name }}/node"
+{{- with .type }}
+type = {{ . | quote }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -8,6 +8,7 @@ kind: Service
 metadata:
   name: {{ $datacenter.name }}
   labels: {{- include "meridian.labels" $context | nindent 4 }}
+    meridian/service: nodes
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

@@ -1,5 +1,6 @@
 {{- range $datacenter := .Values.datacenters }}
 {{- $context := dict "root" $ "datacenter" $datacenter }}
+{{- $hasFiles := or $.Values.files.secrets $.Values.files.configMaps }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -74,7 +75,17 @@ spec:
                   exit 1
               fi
               cp -rLf "/nodes/$POD_NAME/." /cluster/
+              {{- if $hasFiles }}
+              cp -Lf /files/* /cluster/
+              {{- end }}
+              {{- range $datacenter.storage.disks }}
+              mkdir -p /disks/{{ .name }}/node
+              {{- end }}
+              chmod u+w /cluster/node.toml
+              printf '\n%s\n' "$SETTINGS" >>/cluster/node.toml
           env:
+            - name: SETTINGS
+              value: {{ include "meridian.settings" $context | quote }}
             - name: POD_NAME
               valueFrom:
                 fieldRef:
@@ -87,6 +98,12 @@ spec:
           volumeMounts:
             - {name: nodes, mountPath: /nodes, readOnly: true}
             - {name: cluster, mountPath: /cluster}
+            {{- if $hasFiles }}
+            - {name: files, mountPath: /files, readOnly: true}
+            {{- end }}
+            {{- range $datacenter.storage.disks }}
+            - {name: disk-{{ .name }}, mountPath: /disks/{{ .name }}}
+            {{- end }}
       containers:
         - name: node
           image: {{ include "meridian.image" $ }}
@@ -132,9 +149,27 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: cluster, mountPath: /cluster, readOnly: true}
+            {{- if $hasFiles }}
+            - {name: files, mountPath: /files, readOnly: true}
+            {{- end }}
+            {{- range $datacenter.storage.disks }}
+            - {name: disk-{{ .name }}, mountPath: /disks/{{ .name }}}
+            {{- end }}
       volumes:
         - name: cluster
           emptyDir: {medium: Memory, sizeLimit: 16Mi}
+        {{- if $hasFiles }}
+        - name: files
+          projected:
+            defaultMode: 0440
+            sources:
+              {{- range $.Values.files.secrets }}
+              - secret: {name: {{ . | quote }}}
+              {{- end }}
+              {{- range $.Values.files.configMaps }}
+              - configMap: {name: {{ . | quote }}}
+              {{- end }}
+        {{- end }}
         - name: nodes
           projected:
             defaultMode: 0440
@@ -163,4 +198,16 @@ spec:
         resources:
           requests:
             storage: {{ $datacenter.storage.size }}
+    {{- range $datacenter.storage.disks }}
+    - metadata:
+        name: disk-{{ .name }}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .class | default $datacenter.storage.class }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .size }}
+    {{- end }}
 {{- end }}
