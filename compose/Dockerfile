@@ -15,8 +15,9 @@ RUN groupadd --gid 10001 meridian && useradd --uid 10001 --gid 10001 --no-create
     && install -d -o meridian -g meridian -m 0700 /cluster /data
 # The CSI driver needs mount, util-linux and e2fsprogs, which the base has. xfsprogs is optional: it brings Python.
 ARG PACKAGES
-RUN [ -z "$PACKAGES" ] || { apt-get update && apt-get install -y --no-install-recommends $PACKAGES \
-    && rm -rf /var/lib/apt/lists/*; }
+# Identity providers, remotes and webhooks are verified with the system's CAs.
+RUN dpkg -s ca-certificates $PACKAGES >/dev/null 2>&1 || { apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates $PACKAGES && rm -rf /var/lib/apt/lists/*; }
 ENV MERIDIAN_DATA=/data
 VOLUME ["/data"]
 STOPSIGNAL SIGTERM

@@ -21,7 +21,7 @@ base_image() {
         flock -w 300 .ci apt-get install -y -qq --no-install-recommends debootstrap >/dev/null 2>&1
     local root
     root=$(mktemp -d)
-    debootstrap --variant=minbase "$debian_release" "$root" >"$root.log" 2>&1 ||
+    debootstrap --variant=minbase --include=ca-certificates "$debian_release" "$root" >"$root.log" 2>&1 ||
         { echo "error: debootstrap failed: $(tail -n 1 "$root.log")" >&2; rm -rf "$root"; return 1; }
     rm -rf "$root"/var/cache/apt/archives/*.deb "$root"/var/lib/apt/lists/* "$root"/usr/share/{doc,man,locale}/*
     tar -C "$root" -c . | docker import - "$local_base" >/dev/null

@@ -54,6 +54,10 @@ install -D -m 0644 $packages/meridian.default "$root/etc/default/meridian"
 install -D -m 0644 $packages/README.md "$documents/README.md"
 install -D -m 0644 "$out/$name.cdx.json" "$documents/sbom.cdx.json"
 gzip -9n "$documents/sbom.cdx.json"
+maintainer=${MERIDIAN_MAINTAINER:-The Meridian developers <developers@meridian.invalid>}
+gzip -9n <CHANGELOG.md >"$documents/NEWS.gz"
+printf 'meridian (%s) unstable; urgency=medium\n\n  * See NEWS.gz.\n\n -- %s  %s\n' \
+    "$version" "$maintainer" "$(date -uR -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$documents/changelog.gz"
 cat >"$documents/copyright" <<END
 Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/
 Upstream-Name: meridian
@@ -67,6 +71,10 @@ END
 if completion=$("$work/meridian" completion bash 2>/dev/null); then # This fails for a cross-compiled binary.
     install -d "$root/usr/share/bash-completion/completions"
     echo "$completion" >"$root/usr/share/bash-completion/completions/meridian"
+    "$work/meridian" manual "$root/usr/share/man/man1"
+    gzip -9n "$root"/usr/share/man/man1/*
+    install -d "$root/usr/share/man/man8"
+    ln -s ../man1/meridian-mount.1.gz "$root/usr/share/man/man8/mount.meridian.8.gz"
 fi
 mkdir -p "$work/debian" "$root/DEBIAN"
 echo "Source: meridian" >"$work/debian/control"
@@ -76,9 +84,9 @@ cat >"$root/DEBIAN/control" <<END
 Package: meridian
 Version: $version
 Architecture: $arch
-Maintainer: ${MERIDIAN_MAINTAINER:-The Meridian developers <developers@meridian.invalid>}
+Maintainer: $maintainer
 Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
-Depends: $libraries, passwd, init-system-helpers
+Depends: $libraries, ca-certificates, passwd, init-system-helpers
 Recommends: time-daemon
 Suggests: fuse3, smartmontools
 Section: net

@@ -57,6 +57,10 @@ touch "$work/etc/dc-b/dc-b-1/node.toml"
 start_node | grep -q "name one as MERIDIAN_CONFIG" || fail "start-node should refuse to choose between two nodes"
 
 . .ci/skipped.sh
+install_for_tests lintian:lintian
+lintian --fail-on error "$dist"/*.deb || fail "lintian finds an error"
+[[ "$(dpkg-deb -c "$dist"/*.deb)" = */man1/meridian-server.1.gz* ]] || fail "the package has no manual pages"
+
 skip() { skip_test packages "the installation: $1"; }
 start_engine || skip "$engine_missing"
 base=$(base_image) || skip "a Debian base image can neither be pulled nor made"
@@ -72,6 +76,8 @@ files() {
         -o -path /var/log -o -path /var/cache \
         -o -path /var/lib/apt -o -path /var/lib/meridian/\* -o -path /etc/\*- \) -prune -o -print | sort
 }
+inside sh -c '[ -e /etc/ssl/certs/ca-certificates.crt ] || { apt-get update && apt-get install -y ca-certificates; }' \
+    >/dev/null
 files >"$work/before"
 docker cp "$dist"/*.deb "$container:/tmp/meridian.deb" >/dev/null
 install_package() {
