@@ -98,6 +98,13 @@ reference: build ## generate docs/reference/commands.md from the help texts of t
 	. .ci/env.sh
 	python3 tests/clients/command_reference.py "$$CARGO_TARGET_DIR/debug/meridian"
 
+docs: ## build the documentation site, with search, into DIR or the cache folder; needs mdbook or micromamba
+	. .ci/env.sh
+	export PATH="$$PATH:$$MERIDIAN_CACHE/stores/mdbook/bin"
+	command -v mdbook >/dev/null ||
+	    micromamba create -y -q -p "$$MERIDIAN_CACHE/stores/mdbook" --override-channels -c conda-forge mdbook
+	python3 -B docs/build_site.py "$(or $(DIR),$$CARGO_TARGET_DIR/site)"
+
 callgrind: install ## compare instruction counts of hot paths with .ci/callgrind.baseline; RECORD=1 replaces it
 	bash .ci/callgrind.sh $(if $(RECORD),--record)
 
@@ -202,7 +209,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: vdisk-test vdisk-speed test-integrations slow-parts
+.PHONY: docs vdisk-test vdisk-speed test-integrations slow-parts
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

@@ -28,7 +28,7 @@ install_from_conda() { # FOLDER PACKAGE
         { not_installed+=("$2"); return 1; }
 }
 # Debian does not package these. Its `mc` is Midnight Commander, so the tests look into $stores first.
-for pair in terraform vault minio:minio-server mc:minio-client weed:seaweedfs garage; do
+for pair in terraform vault minio:minio-server mc:minio-client weed:seaweedfs garage mdbook; do
     name=${pair%:*}
     [ -x "$stores/$name/bin/$name" ] || { [ "$name" != mc ] && command -v "$name" >/dev/null; } ||
         install_from_conda "$name" "${pair#*:}"

@@ -186,6 +186,15 @@ def test_the_reference_of_commands_is_up_to_date():
     assert generated == command_reference.PAGE.read_text(), "run `make reference`"
 
 
+@pytest.mark.integration
+def test_the_site_has_every_page_and_no_broken_link(tmp_path):
+    if not shutil.which("mdbook"):
+        pytest.skip("mdbook is not installed")
+    done = subprocess.run([sys.executable, ROOT / "docs/build_site.py", tmp_path], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "MINIO_ROOT_USER" in next(tmp_path.glob("searchindex*.js")).read_text()
+
+
 def anchors(page):
     """The anchors of a page's headings, as GitHub makes them."""
     without_code = re.sub(r"^```.*?^```$", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
