@@ -47,6 +47,21 @@ find_compose || skip "$engine_missing"
     skip "containers named dc-a-1 … are already running: is the tour up?"
 base_image >/dev/null || skip "a Debian base image can neither be pulled nor made"
 build_image "$binary"
+
+echo "== the default command, with the variables of MinIO ($(elapsed))"
+single=$(docker run -d --rm -p 127.0.0.1::9000 -e MINIO_ROOT_USER=admin -e MINIO_ROOT_PASSWORD=example-secret \
+    -e MINIO_DEFAULT_BUCKETS=photos "${MERIDIAN_IMAGE:-meridian}")
+url="http://$(docker port "$single" 9000/tcp | head -1)"
+s3() {
+    curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 -u admin:example-secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "$@"
+}
+result=0
+curl -fs --retry 60 --retry-delay 1 --retry-all-errors "$url/minio/health/live" &&
+    s3 -T LICENSE "$url/photos/licence" && s3 "$url/photos/licence" | cmp - LICENSE &&
+    docker exec "$single" sh -c 'meridian ready && test -s /etc/ssl/certs/ca-certificates.crt' || result=1
+docker stop "$single" >/dev/null
+[ "$result" = 0 ] || fail "the image should serve by itself, and have the CA certificates"
+
 for each in compose/three-*.yml; do "${compose[@]}" -f "$each" config -q || fail "$each is not accepted"; done
 
 # Extracts the shell blocks of the tour, one script per section. Later sections use the definitions of section 2.

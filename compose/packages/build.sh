@@ -63,7 +63,7 @@ Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/
 Upstream-Name: meridian
 
 Files: *
-Copyright: The Meridian developers
+Copyright: 2026 The Meridian developers
 License: Apache-2.0
  The full text is in /usr/share/common-licenses/Apache-2.0.
  The licences of the included libraries are in sbom.cdx.json.gz.
@@ -86,21 +86,21 @@ Version: $version
 Architecture: $arch
 Maintainer: $maintainer
 Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
-Depends: $libraries, ca-certificates, passwd, init-system-helpers
+Depends: $libraries, ca-certificates, passwd, init-system-helpers (>= 1.54~)
 Recommends: time-daemon
 Suggests: fuse3, smartmontools
 Section: net
 Priority: optional
 Description: object store that spans datacenters
- Each datacenter accepts S3 reads and writes by itself, also while the network to
- the others is down. Changes are replicated in the background.
+ Each datacenter accepts S3 reads and writes by itself, also while the network
+ to the others is down. Changes are replicated in the background.
 END
 echo /etc/default/meridian >"$root/DEBIAN/conffiles"
 install -m 0755 $packages/debian/* "$root/DEBIAN/"
 (cd "$root" && find . -path ./DEBIAN -prune -o -type f -printf '%P\0' | sort -z | xargs -0 md5sum) \
     >"$root/DEBIAN/md5sums"
 find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
-dpkg-deb --root-owner-group -Zzstd --build "$root" "$out/meridian_${version}_$arch.deb" >/dev/null
+dpkg-deb --root-owner-group -Zxz -z3 --build "$root" "$out/meridian_${version}_$arch.deb" >/dev/null
 
 # The tarball.
 folder="$work/$name"
