@@ -110,10 +110,13 @@ def test_new_nodes_get_the_present_address_and_then_fix_it(server):
     with server.running(**MINIO):
         code, text = server.cli("node", "add", "dc-a-2", "--address", "192.0.2.1")
         assert code == 2 and "--peer-address" in text
-    with server.running("--peer-address", "127.0.0.2"):
+    with server.running("--peer-address", "127.0.0.2", "--bucket", "old"):
+        server.client(KEYS).put_object(Bucket="old", Key="key", Body=bytes(100_000))
         for words in [["node", "add", "dc-a-2"], ["dc", "add", "dc-b"]]:
             code, text = server.cli(*words, "--json")
             assert code == 0, text
+        # Otherwise there is a moment in which dc-b is a member, and seems to have everything.
+        eventually(lambda: json.loads(server.cli("dc", "list", "--json")[1])[1]["bytes_to_copy"] >= 100_000)
     for home in ["dc-a/dc-a-2", "dc-b/dc-b-1"]:
         listed = (server.directory / home / "node.toml").read_text()
         assert all(f'"127.0.0.2:{server.port + offset}"' in listed for offset in [2, 3, 4]), listed

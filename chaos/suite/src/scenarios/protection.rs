@@ -201,7 +201,7 @@ async fn new_writes_overtake_filling_mirrors(scene: Scene<'_>) -> Result<()> {
     );
     scene.impair("dc-c", "dc-a,dc-b", Link { us_per_byte: 2, delay_us: 20_000, ..Link::default() })?;
     let left = |list: &serde_json::Value| row(list, "name", "dc-c")["bytes_to_copy"].as_u64().unwrap_or(0);
-    scene.shown("dc-b", "dc list", |list| left(list) > 0).await?;
+    scene.shown("dc-b", "dc list", |list| row(list, "name", "dc-c")["state"] == "member" && left(list) > 0).await?;
     let (mut size, mut longest) = (200_000, Duration::ZERO);
     while left(&scene.json("dc-b", "dc list").await) > 0 {
         size += 1;

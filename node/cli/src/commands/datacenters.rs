@@ -55,7 +55,7 @@ fn progress(datacenter: &DatacenterListing) -> String {
     }
     match &datacenter.copy {
         Some(copy) => copied(copy),
-        None if datacenter.state == "joining" => "waiting for its nodes: start them".to_owned(),
+        None if datacenter.state == "joining" => "start its nodes, unless they run".to_owned(),
         None if datacenter.bytes_to_copy > 0 => {
             format!("{} of older data left to copy", short_bytes(datacenter.bytes_to_copy))
         }

@@ -346,7 +346,7 @@ fn catalog_of(row: &DatacenterStatus) -> String {
 /// report. `None` if the cluster has only one datacenter.
 fn exposure_of(name: &str, status: &ReplicationStatus) -> Option<String> {
     let known = status.exposure.iter().find(|row| row.datacenter == name);
-    let unknown = || format!("If {name} were lost now: not known, because it never reported to {}", status.asked);
+    let unknown = || format!("If {name} were lost now: not known; {} has no report of it", status.asked);
     known.map(exposure).or_else(|| (status.datacenters.len() > 1).then(unknown))
 }
 
@@ -371,7 +371,10 @@ fn exposure(row: &Exposure) -> String {
         line.push_str(&format!("; deleted blobs that would return: up to {}", short_count(row.deletes_without_copy)));
     }
     if row.unmirrored_bytes > 0 {
-        line.push_str(&format!("; {} with no other copy by policy", short_bytes(row.unmirrored_bytes)));
+        line.push_str(&format!(
+            "; {} in volumes without a copy in another datacenter",
+            short_bytes(row.unmirrored_bytes)
+        ));
     }
     if row.returning_writes > 0 || row.returning_bytes > 0 {
         line.push_str(&format!(

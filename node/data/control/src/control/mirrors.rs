@@ -166,6 +166,12 @@ impl Mirroring<'_> {
         self.control.inner.placement.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
     }
 
+    /// The datacenters that take copies, but that no plan includes at present. Those that join are among them.
+    pub fn unplanned_datacenters(&self) -> BTreeSet<DatacenterId> {
+        let known = self.control.inner.placement.datacenters();
+        &(&known.all - &known.members) - &known.without_copies
+    }
+
     /// The number of datacenters that should store a forgotten datacenter's volume with this code, and those that get
     /// it only if that number can't be reached without them.
     pub fn inherited_copies(&self, code: ReplicaCode) -> (usize, BTreeSet<DatacenterId>) {
