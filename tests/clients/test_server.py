@@ -22,8 +22,8 @@ MINIO = {"MINIO_ROOT_USER": KEYS[0], "MINIO_ROOT_PASSWORD": KEYS[1]}
 
 
 class Server:
-    def __init__(self, home, port):
-        self.home, self.directory, self.port = home, home / "store", port
+    def __init__(self, home, port, name="store"):
+        self.home, self.directory, self.port = home, home / name, port
         self.url = f"http://127.0.0.1:{port}"
 
     def words(self, *options):
@@ -120,6 +120,7 @@ def test_new_nodes_get_the_present_address_and_then_fix_it(server):
     for home in ["dc-a/dc-a-2", "dc-b/dc-b-1"]:
         listed = (server.directory / home / "node.toml").read_text()
         assert all(f'"127.0.0.2:{server.port + offset}"' in listed for offset in [2, 3, 4]), listed
+    assert "name the one with ready.json" in Server(server.directory / "dc-a", server.port, "dc-a-1").refusal()
     assert "keep that" in server.refusal("--peer-address", "127.0.0.3")
     assert "secrets rotate" in server.refusal(MINIO_ROOT_USER="another", MINIO_ROOT_PASSWORD="another-secret")
     assert json.loads((server.directory / "ready.json").read_text())["access_key"] == KEYS[0]

@@ -94,8 +94,10 @@ pub struct ConnectionArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run one node from a directory, which is set up at the first start. Options are stored there, and hold until
-    /// they are given anew. `node add` and `dc add` grow the node into a cluster.
+    /// Run one node from a directory, which is set up at the first start.
+    ///
+    /// Options are stored there, and hold until they are given anew. `node add` and `dc add` grow the node into a
+    /// cluster.
     Server(server::ServerArgs),
     /// Create a cluster directory with the configuration, certificates and keys of every node. It starts nothing.
     Init(InitArgs),
@@ -275,7 +277,7 @@ pub struct NodeArgs {
     /// The node.toml of the node to run.
     #[arg(long, required = true)]
     pub config: Option<PathBuf>,
-    /// The data directory, if it differs from the one in node.toml.
+    /// The data directory, if it differs from the one in node.toml. The directory of `meridian server` does not count.
     #[arg(long, env = "MERIDIAN_DATA", value_name = "D")]
     pub data: Option<PathBuf>,
     #[command(subcommand)]

@@ -160,7 +160,11 @@ async fn call(
     let uri = request.uri().clone();
     http.call(request, deadline).await.map_err(|error| match error {
         SendError::Timeout(_) => anyhow::anyhow!("{uri} did not respond within {} s", deadline.as_secs()),
-        failed => anyhow::Error::from(failed).context(format!("reach {endpoint}; is the {server} running?")),
+        failed => {
+            let other = if endpoint.starts_with("https:") { "without" } else { "with" };
+            anyhow::Error::from(failed)
+                .context(format!("reach {endpoint}; is the {server} running? Does it serve {other} TLS?"))
+        }
     })
 }
 
@@ -174,6 +178,9 @@ fn admin_signer(access_key: String, secret_key: String) -> Signer {
 
 /// A client for `endpoint`, with the errors of `tls_config`.
 pub fn http_client(endpoint: &str, ca_pem: Option<&str>) -> Result<HttpClient> {
+    if !endpoint.contains("://") {
+        bail!(UsageError(format!("--endpoint {endpoint:?}: write http://HOST:PORT or https://HOST:PORT")));
+    }
     Ok(HttpClient::new(tls_config(endpoint, ca_pem)?, Some(CONNECT_TIMEOUT)))
 }
 
@@ -242,8 +249,10 @@ pub fn development_directory() -> PathBuf {
 fn first_ready_path(named: Option<&Path>, defaults: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf> {
     let advice = "no cluster is given: set --ready-file or MERIDIAN_READY_FILE to its ready.json, or --endpoint with \
                   MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY";
-    let found = named.map(Path::to_owned).or_else(|| defaults.into_iter().find(|path| path.exists()));
-    found.ok_or_else(|| UsageError(advice.to_owned()).into())
+    let defaults: Vec<PathBuf> = defaults.into_iter().collect();
+    let found = named.map(Path::to_owned).or_else(|| defaults.iter().find(|path| path.exists()).cloned());
+    let tried = || defaults.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+    found.ok_or_else(|| UsageError(format!("{advice} (there is none of {})", tried())).into())
 }
 
 #[cfg(test)]

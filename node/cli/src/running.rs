@@ -21,10 +21,7 @@ use crate::signals::StopSignals;
 pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     let stop = StopSignals::listen()?;
     let config = args.config.as_deref().ok_or_else(|| UsageError("node needs --config node.toml".to_owned()))?;
-    let mut config = NodeConfig::load(config)?;
-    if let Some(data) = &args.data {
-        config.data = data.clone();
-    }
+    let config = NodeConfig::load_with_data(config, args.data.as_deref())?;
     let name = config.member.name.clone();
     run_node(config, stop, Notice::Always, || tracing::info!(node = %name, "ready")).await
 }

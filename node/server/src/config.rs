@@ -26,6 +26,7 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::config::address::Address;
+use crate::identity::METADATA;
 
 pub use self::disks::DeclaredDisk;
 
@@ -533,6 +534,14 @@ impl NodeConfig {
         Self::check(file, base, secrets)
     }
 
+    /// Like `load`, with the data directory of `--data` or `MERIDIAN_DATA`. That variable also names the directory of
+    /// `meridian server`. It holds a whole cluster, whose nodes each keep their own data directory.
+    pub fn load_with_data(path: &Path, data: Option<&Path>) -> Result<Self, ConfigError> {
+        let config = Self::load(path)?;
+        let is_of_cluster = |data: &Path| data.join("ready.json").exists() && !data.join(METADATA).exists();
+        Ok(Self { data: data.filter(|data| !is_of_cluster(data)).map_or(config.data, Path::to_owned), ..config })
+    }
+
     /// Checks a configuration whose paths are relative to `base`.
     pub fn check(file: NodeFile, base: &Path, secrets: Secrets) -> Result<Self, ConfigError> {
         if file.version != CONFIG_VERSION {
@@ -732,7 +741,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
 
 fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| {
-        let message = format!("{}; correct the file, or write a new one with `meridian init`", located(text, &error));
+        let message = format!("{}; correct it, and try `meridian node check`", located(text, &error));
         ConfigError::Parse { path: path.to_owned(), message }
     })
 }

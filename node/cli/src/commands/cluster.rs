@@ -67,8 +67,7 @@ fn sites(args: &InitArgs) -> Result<Vec<Site>> {
 
 /// `meridian node check`.
 pub(super) fn check_node(connection: &ConnectionArgs, path: &Path, data: Option<&Path>) -> Result<ExitCode> {
-    let mut config = NodeConfig::load(path)?;
-    config.data = data.map_or(config.data, Path::to_owned);
+    let config = NodeConfig::load_with_data(path, data)?;
     meridian_server::node::check_files(&config)?;
     let (node, datacenter) = (config.member.name.as_str(), config.datacenter.name.as_str());
     let valid = serde_json::json!({ "node": node, "datacenter": datacenter });

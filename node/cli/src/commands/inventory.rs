@@ -41,7 +41,7 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
         "AS PRIMARY",
         "MIRRORS",
         "SIZE",
-        "PARTITIONS LED",
+        "RAFT GROUPS LED",
         "S3",
     ]);
     for node in nodes {

@@ -49,8 +49,7 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
 
 /// A dry run only reports what would be lost.
 async fn recover(args: &RecoverArgs, json: bool) -> Result<ExitCode> {
-    let mut config = NodeConfig::load(&args.config)?;
-    config.data = args.data.clone().unwrap_or(config.data);
+    let config = NodeConfig::load_with_data(&args.config, args.data.as_deref())?;
     if args.cancel {
         meridian_server::node::cancel_recovery(&config).await?;
         let name = config.member.name.to_string();

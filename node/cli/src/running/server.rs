@@ -86,9 +86,11 @@ fn keys_of_minio() -> Result<Option<(String, String)>> {
 fn buckets(args: &ServerArgs) -> Result<Vec<BucketName>> {
     let of_minio = variable(MINIO_BUCKETS).unwrap_or_default();
     let names = of_minio.split([',', ';', ' ']).filter(|name| !name.is_empty());
-    let refused =
-        |name: &str| UsageError(format!("{MINIO_BUCKETS}: {name:?} is no bucket name; set policies with a client"));
-    let names = names.map(|name| Ok(name.parse::<BucketName>().map_err(|_| refused(name))?));
+    let refused = |name: &str, error| {
+        let cause = if name.contains(':') { "set its policy with a client".to_owned() } else { error };
+        UsageError(format!("{MINIO_BUCKETS}: {name:?} is no bucket name: {cause}"))
+    };
+    let names = names.map(|name| Ok(name.parse::<BucketName>().map_err(|error| refused(name, error.to_string()))?));
     args.buckets.iter().cloned().map(Ok).chain(names).collect()
 }
 

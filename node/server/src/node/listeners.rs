@@ -49,7 +49,8 @@ pub(super) fn unusable_identity(error: IdentityError) -> anyhow::Error {
 
 /// The error for an address that this node can't listen on. `key` is the name of the setting in `[[datacenter.node]]`.
 pub(super) fn unbindable(key: &str, address: SocketAddr, error: &std::io::Error) -> ConfigError {
-    let advice = "stop the program that uses it, or give the node another address in every node.toml";
+    let advice = "stop the program that uses it, or choose another address: with --address for `meridian server`, \
+        and otherwise in every node.toml";
     field(format!("datacenter.node.{key}"), format!("{address} can't be listened on: {error}"), advice)
 }
 

@@ -198,6 +198,7 @@ fn create(directory: &Path, partitions: u16) -> Result<()> {
         let advice = match entry?.file_name().to_string_lossy().as_ref() {
             // The others remain of a first start that was interrupted.
             "lost+found" | "ca" | "dc-a" | "ready.partial" => continue,
+            _ if directory.join("node.toml").exists() => "it is that of one node; name the one with ready.json",
             _ if directory.join(".minio.sys").exists() => "it is MinIO's; use another one, and then `meridian import`",
             _ => "use an empty directory, and --bucket to create buckets",
         };

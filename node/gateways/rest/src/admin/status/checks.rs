@@ -11,6 +11,8 @@ use meridian_admin_api::{
 use meridian_maintenance::{CheckKind, is_disk_full};
 use meridian_types::{short_bytes, short_duration};
 
+const MONTH_MS: u64 = 31 * 24 * 3_600_000;
+
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Certificates are announced this many days before they expire.
 const EXPIRY_WARNING_DAYS: u64 = 30;
@@ -183,7 +185,10 @@ impl Facts<'_> {
         for row in &self.replication.datacenters {
             let name = &row.name;
             if self.is_unreachable(name) {
-                let left = row.log_lasts_ms.map(|ms| format!("; its logs last for {}", short_duration(ms)));
+                let left = row.log_lasts_ms.map(|ms| match ms {
+                    MONTH_MS.. => "; its logs last for a month or more".to_owned(),
+                    _ => format!("; its logs last for {}", short_duration(ms)),
+                });
                 let text =
                     format!("can't reach {name}, and deletes free no space meanwhile{}", left.unwrap_or_default());
                 found.push(CheckKind::DatacenterUnreachable.of(name, text, step));
