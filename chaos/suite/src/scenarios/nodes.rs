@@ -77,6 +77,8 @@ async fn dead_node_with_a_mirror(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     scene.put_all("dc-a", "large", 400_000..400_008).await?;
     pass(20).await;
+    // Otherwise balancing may move the mirror before the node is missed, and nothing is at risk.
+    scene.run("dc-b", "repair pause").await?;
     let volumes = scene.json("dc-a", "volume list").await;
     let sealed = rows(&volumes).find(|it| it["state"] == "sealed" && it["committed"].as_u64() > Some(400_000));
     let dead =
@@ -86,7 +88,8 @@ async fn dead_node_with_a_mirror(scene: Scene<'_>) -> Result<()> {
     let status = scene.json("dc-a", "replication status").await;
     ensure!(row(&status["exposure"], "datacenter", "dc-a")["writes_without_copy"].as_u64() > Some(0), "{status}");
     scene.start(dead);
-    Ok(())
+    scene.settle().await?;
+    scene.run("dc-b", "repair resume").await.map(drop)
 }
 
 /// The primary seals a volume with an append that its secondary never received, and is then lost. The earlier object
