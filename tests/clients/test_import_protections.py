@@ -15,6 +15,7 @@ from email.header import decode_header, make_header
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import MIB, Cluster, free_ports, fresh_name
+from nodes import eventually
 from test_import import DEADLINE_S, KEYS, client_of, command, mc_of, minio, seaweedfs, start, wait_for  # noqa: F401
 
 ARN = "arn:aws:s3:::"
@@ -108,7 +109,7 @@ def test_keys_that_the_source_stores_literally_are_imported(cluster, second_clus
         return [(it["kind"], it["state"], it["done"], it["left"]) for it in listed if it["bucket"] == bucket]
 
     wait_for(cluster, name, "following")
-    assert jobs() == [("import", "following", len(keys), 0)]
+    eventually(lambda: jobs() == [("import", "following", len(keys), 0)])  # Each pass counts the keys again.
     assert command(cluster, "cut-over", name)["skipped"] == 0
     cluster.settle()
     assert jobs() == []

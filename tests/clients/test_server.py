@@ -111,7 +111,7 @@ def test_new_nodes_get_the_present_address_and_then_fix_it(server):
         code, text = server.cli("node", "add", "dc-a-2", "--address", "192.0.2.1")
         assert code == 2 and "--peer-address" in text
     with server.running("--peer-address", "127.0.0.2", "--bucket", "old"):
-        server.client(KEYS).put_object(Bucket="old", Key="key", Body=bytes(100_000))
+        server.client(KEYS).put_object(Bucket="old", Key="key", Body=os.urandom(100_000))
         for words in [["node", "add", "dc-a-2"], ["dc", "add", "dc-b"]]:
             code, text = server.cli(*words, "--json")
             assert code == 0, text

@@ -311,7 +311,8 @@ impl JobKind for ImportJobs {
                 let job = JobReport::new(&row.name, runner.clone(), format!("{:?}", bucket.state));
                 let problem = Some(bucket.problem).filter(|text| !text.is_empty());
                 jobs.push(JobReport {
-                    done: Some(bucket.imported),
+                    // Not `imported`: a key that a client has read first is done too.
+                    done: Some(it.objects.saturating_sub(it.objects_left)),
                     left: Some(it.objects_left),
                     left_ms: it.left_ms,
                     problem,
