@@ -117,6 +117,8 @@ check: install ## check format, clippy warnings, licences and style rules
 	bash .ci/install.sh lints
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+	# The program of `make dev`, which has no operator.
+	cargo clippy --locked --workspace --bin meridian --no-default-features -- -D warnings
 	bash .ci/deny.sh
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	cargo test --locked -q --workspace --test tidy

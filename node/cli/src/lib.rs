@@ -29,7 +29,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::arguments::{Cli, Command, NodeArgs, ParkedCommand, ReplicationCommand, VolumeCommand, mount};
-use crate::consumers::{csi, nfs, operator, vdisk};
+use crate::consumers::{csi, nfs, vdisk};
 
 /// Runs the command that `words` name. The first word is the name of the program. This function sets up the whole
 /// process, so call it once, before any thread starts.
@@ -159,7 +159,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Vdisk(args) => vdisk::vdisk(&cli.connection, args).await,
         Command::Plan(args) => plan::plan(&args, cli.connection.json),
         #[cfg(feature = "operator")]
-        Command::Operator(args) => operator::operator(&cli.connection, args).await,
+        Command::Operator(args) => consumers::operator::operator(&cli.connection, args).await,
         #[cfg(not(feature = "operator"))]
         Command::Operator(_) => {
             let advice = "this program was built without the operator: use that of `make build` or `make release`";
