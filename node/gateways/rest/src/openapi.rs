@@ -54,19 +54,14 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
     }
 
     /// Takes a box, so that axum's code for a route is compiled once, and not for each handler.
-    fn add_boxed(mut self, method: Method, path: &str, handler: BoxedHandler<S>, mut description: Description) -> Self {
-        if method == Method::HEAD {
-            description.operation.responses.responses.values_mut().for_each(|response| {
-                if let RefOr::T(response) = response {
-                    response.content.clear();
-                }
-            });
-        } else {
+    fn add_boxed(mut self, method: Method, path: &str, handler: BoxedHandler<S>, description: Description) -> Self {
+        if method != Method::HEAD {
             let filter = MethodFilter::try_from(method.clone()).expect("the routes use only standard methods");
             let handler = move |State(state): State<S>, request: Request| handler(request, state);
             self.router = self.router.route(path, on(filter, handler));
         }
-        description.operation.tags = Some(vec![self.tag.to_owned()]);
+        let tag = self.tag;
+        let description = description.then(move |draft| draft.operation.tags = Some(vec![tag.to_owned()]));
         self.operations.push((method, path.replace("{*", "{"), description));
         self
     }
@@ -89,6 +84,12 @@ impl Document {
     pub fn text(&self) -> String {
         let (mut paths, mut components) = (Paths::new(), Components::new());
         for (method, path, description) in &self.operations {
+            let Draft { mut operation, schemas } = description.draft();
+            for response in operation.responses.responses.values_mut().filter(|_| method == Method::HEAD) {
+                if let RefOr::T(response) = response {
+                    response.content.clear();
+                }
+            }
             let method = match *method {
                 Method::GET => HttpMethod::Get,
                 Method::HEAD => HttpMethod::Head,
@@ -97,8 +98,8 @@ impl Document {
                 Method::DELETE => HttpMethod::Delete,
                 _ => unreachable!("no route has the method {method}"),
             };
-            paths.add_path_operation(path, vec![method], description.operation.clone());
-            components.schemas.extend(description.schemas.iter().cloned());
+            paths.add_path_operation(path, vec![method], operation);
+            components.schemas.extend(schemas);
         }
         let signature = "AWS Signature Version 4, service `meridian`, of a key with the admin policy";
         let signature = ApiKey::Header(ApiKeyValue::with_description("Authorization", signature));
@@ -117,16 +118,26 @@ impl Document {
 
     /// The names that stand for more than one schema.
     #[cfg(test)]
-    pub fn ambiguous_names(&self) -> std::collections::BTreeSet<&str> {
-        let all: Vec<_> = self.operations.iter().flat_map(|(_, _, description)| &description.schemas).collect();
+    pub fn ambiguous_names(&self) -> std::collections::BTreeSet<String> {
+        let all: Vec<_> = self.operations.iter().flat_map(|(_, _, description)| description.draft().schemas).collect();
         let differs = |name: &str, schema| all.iter().any(|(other, its)| other == name && its != schema);
-        all.iter().filter(|(name, schema)| differs(name, schema)).map(|(name, _)| name.as_str()).collect()
+        all.iter().filter(|(name, schema)| differs(name, schema)).map(|(name, _)| name.clone()).collect()
     }
 }
 
-/// One operation, and the named schemas that it refers to.
+/// How one operation is documented. The steps run only when somebody asks for the document, because all operations
+/// with their schemas take 25 MB.
 #[derive(Clone)]
 pub(crate) struct Description {
+    id: String,
+    steps: Vec<Step>,
+}
+
+type Step = Arc<dyn Fn(&mut Draft) + Send + Sync>;
+
+/// One operation, and the named schemas that it refers to.
+#[derive(Default)]
+struct Draft {
     operation: Operation,
     schemas: Vec<(String, RefOr<Schema>)>,
 }
@@ -134,92 +145,121 @@ pub(crate) struct Description {
 impl Description {
     /// `id` is unique in the document; generated clients name their functions after it.
     pub fn new(id: &str, summary: &str) -> Self {
-        let mut operation = Operation::new();
-        (operation.operation_id, operation.summary) = (Some(id.to_owned()), Some(summary.to_owned()));
-        operation.security = Some(Vec::new());
-        Self { operation, schemas: Vec::new() }
+        let summary = summary.to_owned();
+        Self { id: id.to_owned(), steps: Vec::new() }.then(move |draft| {
+            (draft.operation.summary, draft.operation.security) = (Some(summary.clone()), Some(Vec::new()));
+        })
+    }
+
+    fn then(mut self, step: impl Fn(&mut Draft) + Send + Sync + 'static) -> Self {
+        self.steps.push(Arc::new(step));
+        self
+    }
+
+    fn draft(&self) -> Draft {
+        let mut draft = Draft::default();
+        draft.operation.operation_id = Some(self.id.clone());
+        self.steps.iter().for_each(|step| step(&mut draft));
+        draft
     }
 
     /// The same operation with another id.
-    pub fn named(mut self, id: &str) -> Self {
-        self.operation.operation_id = Some(id.to_owned());
-        self
+    pub fn named(self, id: &str) -> Self {
+        Self { id: id.to_owned(), ..self }
     }
 
     /// A copy for another method or path, whose id has this ending.
     pub fn variant(&self, ending: &str) -> Self {
-        self.clone().named(&format!("{}{ending}", self.operation.operation_id.as_deref().unwrap_or_default()))
+        self.clone().named(&format!("{}{ending}", self.id))
     }
 
     /// The operation needs the signature of an administrator.
-    pub fn signed(mut self) -> Self {
-        self.operation.security = Some(vec![SecurityRequirement::new(SIGNATURE, [""; 0])]);
-        self.errors(&[(403, "The request has no valid signature or token")])
+    pub fn signed(self) -> Self {
+        self.then(|draft| draft.operation.security = Some(vec![SecurityRequirement::new(SIGNATURE, [""; 0])]))
+            .errors(&[(403, "The request has no valid signature or token")])
     }
 
     /// The operation needs a signature or a token, unless `rest.blob_auth` is `open`.
     pub fn authorized(self) -> Self {
-        let mut signed = self.signed();
-        let others = [SecurityRequirement::new(TOKEN, [""; 0]), SecurityRequirement::default()];
-        signed.operation.security.get_or_insert_default().extend(others);
-        signed
+        self.signed().then(|draft| {
+            let others = [SecurityRequirement::new(TOKEN, [""; 0]), SecurityRequirement::default()];
+            draft.operation.security.get_or_insert_default().extend(others);
+        })
     }
 
     /// Those of the `known` parameters, each with its meaning, that occur in `path`.
     pub fn paths(self, path: &str, known: &[(&str, &str)]) -> Self {
         let present = known.iter().filter(|(name, _)| path.contains(&format!("{{{name}}}")));
         present.fold(self, |described, (name, text)| {
-            described.parameter(name, text, (ParameterIn::Path, Required::True), String::schema())
+            described.parameter(name, text, (ParameterIn::Path, Required::True), String::schema)
         })
     }
 
     /// An optional parameter of the query.
     pub fn query<T: PartialSchema>(self, name: &str, text: &str) -> Self {
-        self.parameter(name, text, (ParameterIn::Query, Required::False), T::schema())
+        self.parameter(name, text, (ParameterIn::Query, Required::False), T::schema)
     }
 
-    fn parameter(mut self, name: &str, text: &str, place: (ParameterIn, Required), schema: RefOr<Schema>) -> Self {
-        let mut parameter = Parameter::new(name);
-        (parameter.parameter_in, parameter.required) = place;
-        (parameter.description, parameter.schema) = (Some(text.to_owned()), Some(schema));
-        self.operation.parameters.get_or_insert_default().push(RefOr::T(parameter));
-        self
+    fn parameter(self, name: &str, text: &str, place: (ParameterIn, Required), schema: fn() -> RefOr<Schema>) -> Self {
+        let (name, text) = (name.to_owned(), text.to_owned());
+        self.then(move |draft| {
+            let mut parameter = Parameter::new(&name);
+            (parameter.parameter_in, parameter.required) = place.clone();
+            (parameter.description, parameter.schema) = (Some(text.clone()), Some(schema()));
+            draft.operation.parameters.get_or_insert_default().push(RefOr::T(parameter));
+        })
     }
 
     /// One of the forms that the request body may have.
-    pub fn body<T: ToSchema>(mut self, media_type: &str) -> Self {
-        let content = self.content::<T>();
-        if let RefOr::T(body) = self.operation.request_body.get_or_insert_with(|| RefOr::T(RequestBody::new())) {
-            body.content.insert(media_type.to_owned(), content);
-        }
-        self
+    pub fn body<T: ToSchema>(self, media_type: &str) -> Self {
+        self.body_of(media_type.to_owned(), Draft::content::<T>)
+    }
+
+    fn body_of(self, media_type: String, content: ContentOf) -> Self {
+        self.then(move |draft| {
+            let content = content(draft);
+            if let RefOr::T(body) = draft.operation.request_body.get_or_insert_with(|| RefOr::T(RequestBody::new())) {
+                body.content.insert(media_type.clone(), content);
+            }
+        })
     }
 
     /// A response, or a further form of its body.
-    pub fn response<T: ToSchema>(mut self, status: u16, media_type: &str, text: &str) -> Self {
-        let content = self.content::<T>();
-        self.response_of(status, text).content.insert(media_type.to_owned(), content);
-        self
+    pub fn response<T: ToSchema>(self, status: u16, media_type: &str, text: &str) -> Self {
+        self.status(status, text).response_content(status, media_type.to_owned(), Draft::content::<T>)
+    }
+
+    fn response_content(self, status: u16, media_type: String, content: ContentOf) -> Self {
+        self.then(move |draft| {
+            let content = content(draft);
+            draft.response_of(status, "").content.insert(media_type.clone(), content);
+        })
     }
 
     /// A response without a body.
-    pub fn status(mut self, status: u16, text: &str) -> Self {
-        self.response_of(status, text);
-        self
+    pub fn status(self, status: u16, text: &str) -> Self {
+        let text = text.to_owned();
+        self.then(move |draft| _ = draft.response_of(status, &text))
     }
 
     /// Headers of a response that is described already.
-    pub fn headers(mut self, status: u16, names: &[&str]) -> Self {
-        let headers = names.iter().map(|name| ((*name).to_owned(), RefOr::T(Header::new(String::schema()))));
-        self.response_of(status, "").headers.extend(headers);
-        self
+    pub fn headers(self, status: u16, names: &[&str]) -> Self {
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        self.then(move |draft| {
+            let headers = names.iter().map(|name| (name.clone(), RefOr::T(Header::new(String::schema()))));
+            draft.response_of(status, "").headers.extend(headers);
+        })
     }
 
     /// Error responses, each with its status and meaning.
     pub fn errors(self, errors: &[(u16, &str)]) -> Self {
         errors.iter().fold(self, |described, (status, text)| described.response::<ErrorBody>(*status, JSON, text))
     }
+}
 
+type ContentOf = fn(&mut Draft) -> RefOr<utoipa::openapi::Content>;
+
+impl Draft {
     fn response_of(&mut self, status: u16, text: &str) -> &mut Response {
         let responses = &mut self.operation.responses.responses;
         match responses.entry(status.to_string()).or_insert_with(|| RefOr::T(Response::new(text))) {
@@ -264,11 +304,12 @@ impl<T> Described for Extension<T> {}
 /// The parameters are named in the path of the route.
 impl<T> Described for Path<T> {}
 
-impl<T: IntoParams> Described for Query<T> {
-    fn describe(mut description: Description) -> Description {
-        let parameters = T::into_params(|| Some(ParameterIn::Query));
-        description.operation.parameters.get_or_insert_default().extend(parameters.into_iter().map(RefOr::T));
-        description
+impl<T: IntoParams + 'static> Described for Query<T> {
+    fn describe(description: Description) -> Description {
+        let parameters: fn() -> Vec<Parameter> = || T::into_params(|| Some(ParameterIn::Query));
+        description.then(move |draft| {
+            draft.operation.parameters.get_or_insert_default().extend(parameters().into_iter().map(RefOr::T));
+        })
     }
 }
 

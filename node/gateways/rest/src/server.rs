@@ -95,8 +95,8 @@ pub struct RestConfig {
 struct OpenState {
     view: Arc<dyn NodeView>,
     metrics: Arc<NodeMetrics>,
-    /// The OpenAPI document.
-    document: Bytes,
+    /// The OpenAPI document, once it was asked for.
+    document: Arc<tokio::sync::OnceCell<Bytes>>,
 }
 
 /// Serves until `config.workers` stop, then waits a bounded time for requests in flight.
@@ -244,12 +244,9 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         audit: config.audit.clone(),
     };
     config.workers.spawn(HealthWatch::new(admin_state.clone(), Arc::clone(&config.metrics)));
-    let Apis { open: open_routes, admin, console, blob, files, document } = Apis::new();
-    let open = OpenState {
-        view: Arc::clone(&config.view),
-        metrics: Arc::clone(&config.metrics),
-        document: document.text().into(),
-    };
+    let Apis { open: open_routes, admin, console, blob, files, document: _ } = Apis::new();
+    let open =
+        OpenState { view: Arc::clone(&config.view), metrics: Arc::clone(&config.metrics), document: Arc::default() };
     let token = config.monitoring_token.clone().map(|token| (admin_state.clone(), token));
     let accounts = config.objects.accounts().clone();
     let router = open_routes
@@ -283,7 +280,8 @@ async fn writable(State(state): State<OpenState>) -> Response {
 }
 
 async fn openapi(State(state): State<OpenState>) -> Response {
-    ([(header::CONTENT_TYPE, JSON)], state.document).into_response()
+    let text = state.document.get_or_init(async || Apis::new().document.text().into()).await;
+    ([(header::CONTENT_TYPE, JSON)], text.clone()).into_response()
 }
 
 async fn metrics(State(state): State<OpenState>) -> Response {
