@@ -83,7 +83,15 @@ def test_generated_keys_are_printed_once_and_given_keys_replace_them(server):
         assert [it["Name"] for it in server.client(KEYS).list_buckets()["Buckets"]] == ["first", "second", "third"]
         with pytest.raises(ClientError, match="InvalidAccessKeyId"):
             server.client(generated).list_buckets()
-        assert server.cli("ready")[0] == server.cli("bucket", "list")[0] == 0
+        assert server.cli("ready")[0] == server.cli("bucket", "set", "first", "--quota", "1MB")[0] == 0
+        assert max(map(len, server.cli("bucket", "list")[1].splitlines())) <= 80
+        assert "History: off.\n" in server.cli("bucket", "show", "first")[1]
+
+
+def test_the_manual_names_values_and_variables(server, tmp_path):
+    assert server.cli("manual", tmp_path)[0] == 0
+    assert "config <CONFIG>" in (tmp_path / "meridian-node-check.1").read_text()
+    assert "MERIDIAN_ACCESS_KEY" in (tmp_path / "meridian-server.1").read_text()
 
 
 def test_wrong_settings_create_nothing(server):
@@ -117,6 +125,8 @@ def test_new_nodes_get_the_present_address_and_then_fix_it(server):
             assert code == 0, text
         # Otherwise there is a moment in which dc-b is a member, and seems to have everything.
         eventually(lambda: json.loads(server.cli("dc", "list", "--json")[1])[1]["bytes_to_copy"] >= 100_000)
+        eventually(lambda: "start its nodes" in server.cli("status")[1])
+        assert "READY" not in server.cli("status")[1]
     for home in ["dc-a/dc-a-2", "dc-b/dc-b-1"]:
         listed = (server.directory / home / "node.toml").read_text()
         assert all(f'"127.0.0.2:{server.port + offset}"' in listed for offset in [2, 3, 4]), listed
@@ -136,6 +146,7 @@ def test_a_script_for_the_container_of_minio_works(server, tmp_path):
         mc mb --ignore-existing local/public
         mc anonymous set download local/public
         echo served > file && mc cp file local/public/
+        mc admin user list local 2>&1 | grep -q 'meridian user'
         curl -fs {server.url}/public/file"""
     env = {**MINIO, "HOME": tmp_path, "PATH": f"{os.path.dirname(program('mc'))}:{os.environ['PATH']}"}
     with subprocess.Popen(server.words("--console-address", f"127.0.0.1:{server.port + 50}"), env=env) as run:

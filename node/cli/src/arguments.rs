@@ -631,22 +631,27 @@ pub fn parse_limit(text: &str) -> Result<usize, String> {
     text.parse().ok().filter(|limit| *limit > 0).ok_or_else(|| "must be a number above 0".to_owned())
 }
 
-/// Parses a size such as `1024`, `1KiB`, `4MiB`, `1.5GiB` or `2TiB`. A fraction of a byte is dropped.
+/// Parses a size such as `1024`, `1KiB`, `4MiB`, `1.5GiB` or `2TB`. MB and the like are powers of 1000. A
+/// fraction of a byte is dropped.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').len();
     let (whole, fraction) = text[..digits].split_once('.').unwrap_or((&text[..digits], ""));
     let number = format!("{whole}{fraction}").parse::<u64>().ok().zip(10_u128.checked_pow(fraction.len() as u32));
     let (number, scale) = number.ok_or_else(|| format!("{text:?}: expected a number with KiB, MiB, GiB or TiB"))?;
-    let shift = match text[digits..].trim_start() {
+    let factor: u128 = match text[digits..].trim_start() {
         "" | "B" if scale > 1 => return Err(format!("{text:?}: a fraction needs a unit, such as GiB")),
-        "" | "B" => 0,
-        "KiB" | "K" | "k" => 10,
-        "MiB" | "M" => 20,
-        "GiB" | "G" => 30,
-        "TiB" | "T" => 40,
+        "" | "B" => 1,
+        "KiB" | "K" | "k" => 1 << 10,
+        "MiB" | "M" => 1 << 20,
+        "GiB" | "G" => 1 << 30,
+        "TiB" | "T" => 1 << 40,
+        "kB" | "KB" => 1000,
+        "MB" => 1000_u128.pow(2),
+        "GB" => 1000_u128.pow(3),
+        "TB" => 1000_u128.pow(4),
         unit => return Err(format!("unknown unit {unit:?}: use KiB, MiB, GiB or TiB")),
     };
-    u64::try_from((u128::from(number) << shift) / scale).map_err(|_| format!("{text:?} is too large"))
+    u64::try_from(u128::from(number) * factor / scale).map_err(|_| format!("{text:?} is too large"))
 }
 
 #[cfg(test)]
@@ -715,7 +720,7 @@ mod tests {
         assert_eq!(parse_duration("500ms").unwrap(), Duration::from_millis(500));
         assert_eq!(parse_duration("2m").unwrap(), Duration::from_secs(120));
         assert!(parse_duration("soon").is_err() && parse_duration("5 days").is_err());
-        assert_eq!(parse_size("4MiB").unwrap(), 4 << 20);
+        assert_eq!(["4MiB", "1.5MB"].map(parse_size), [Ok(4 << 20), Ok(1_500_000)]);
         assert_eq!(["1.5GiB", "0.25 TiB", "0.001K"].map(parse_size), [Ok(3 << 29), Ok(1 << 38), Ok(1)]);
         assert!(["99999999999GiB", "x", "1.5", "1.2.3GiB", ".GiB"].iter().all(|text| parse_size(text).is_err()));
     }

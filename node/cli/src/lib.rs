@@ -8,6 +8,7 @@ mod bench;
 mod client;
 mod commands;
 mod consumers;
+mod manual;
 mod output;
 mod plan;
 mod running;
@@ -170,7 +171,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Bench(args) => bench::bench(&cli.connection, &args).await,
         Command::Manual { dir } => {
             private_files::allow_reading_new_files();
-            let written = std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(Cli::command(), &dir));
+            let written = std::fs::create_dir_all(&dir).and_then(|()| manual::write(Cli::command(), &dir));
             written.with_context(|| format!("write to {}", dir.display()))?;
             Ok(ExitCode::SUCCESS)
         }

@@ -101,14 +101,14 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
                 let history = client.set_bucket_history(&name, &WindowRequest { window_ms }).await?;
                 let mut json = serde_json::to_value(&changed)?;
                 json["history"] = serde_json::to_value(&history)?;
-                let rows = changed.map(|bucket| format!("{}\n\n", rows_of(&[bucket]))).unwrap_or_default();
+                let rows = changed.map(|bucket| format!("{}\n\n", described(&bucket))).unwrap_or_default();
                 return show(connection, &json, || format!("{rows}{}", snapshots::summary(&history)));
             }
             changed.expect("the command line requires at least one change")
         }
     };
     let drive = one.drive.as_ref().map(|drive| format!("\n\n{}", drive_table(drive))).unwrap_or_default();
-    show(connection, &one, || format!("{}{drive}", rows_of(std::slice::from_ref(&one))))
+    show(connection, &one, || format!("{}{drive}", described(&one)))
 }
 
 fn drive_table(drive: &DriveInfo) -> Table {
@@ -136,7 +136,7 @@ async fn show_one(connection: &ConnectionArgs, client: &AdminClient, name: &str)
     };
     let drive = bucket.drive.as_ref().map(|drive| format!("\n\n{}", drive_table(drive))).unwrap_or_default();
     let origin = fork::origin(&bucket);
-    show(connection, &json, || format!("{}{drive}{origin}\n\n{history}\nDuplicates: {duplicates}.", rows_of(&[bucket])))
+    show(connection, &json, || format!("{}{drive}{origin}\n\n{history}\nDuplicates: {duplicates}.", described(&bucket)))
 }
 
 async fn take_over(connection: &ConnectionArgs, name: &str, home: String) -> Result<ExitCode> {
@@ -163,43 +163,34 @@ async fn take_over(connection: &ConnectionArgs, name: &str, home: String) -> Res
 /// can be reached.
 fn max_loss(bucket: &BucketInfo) -> String {
     let Some(LossBudgetInfo { max_loss_ms: Some(max_loss_ms), when_unreachable }) = &bucket.max_loss else {
-        return "any".to_owned();
+        return "any write that has no remote copy yet".to_owned();
     };
     format!("{}, else {}", short_duration(*max_loss_ms), when_unreachable.as_deref().unwrap_or("refuse"))
 }
 
 fn rows_of(buckets: &[BucketInfo]) -> Table {
     let [objects, size, quota] = HEADER;
-    let mut rows = table(&[
-        "NAME",
-        "OWNER",
-        objects,
-        size,
-        quota,
-        "CREATED",
-        "VERSIONING",
-        "REPLICATION",
-        "HOME",
-        "MAX LOSS",
-        "CLASS",
-        "CONFIGURATIONS",
-    ]);
+    let mut rows = table(&["NAME", "OWNER", objects, size, quota, "CLASS"]);
     for bucket in buckets {
         let [objects, size, quota] = usage::cells(bucket.usage.as_ref(), &bucket.quota);
-        rows.add_row(vec![
-            bucket.name.clone(),
-            bucket.owner_name.as_ref().unwrap_or(&bucket.owner).clone(),
-            objects,
-            size,
-            quota,
-            time_of(bucket.created_unix_ms),
-            bucket.versioning.clone(),
-            bucket.replication.clone().unwrap_or_else(|| "default".to_owned()),
-            bucket.home.clone().unwrap_or_else(|| "every datacenter".to_owned()),
-            max_loss(bucket),
-            bucket.class.clone().unwrap_or_else(|| meridian_object::STANDARD_CLASS.to_owned()),
-            bucket.configurations.join(", "),
-        ]);
+        let owner = bucket.owner_name.as_ref().unwrap_or(&bucket.owner).clone();
+        let class = bucket.class.clone().unwrap_or_else(|| meridian_object::STANDARD_CLASS.to_owned());
+        rows.add_row(vec![bucket.name.clone(), owner, objects, size, quota, class]);
     }
     rows
+}
+
+/// The row of a bucket, and its settings.
+fn described(bucket: &BucketInfo) -> String {
+    let configurations = Some(bucket.configurations.join(", ")).filter(|names| !names.is_empty());
+    let settings = [
+        ("Created", time_of(bucket.created_unix_ms)),
+        ("Versioning", bucket.versioning.clone()),
+        ("Replica code", bucket.replication.clone().unwrap_or_else(|| "that of its class".to_owned())),
+        ("Home", bucket.home.clone().unwrap_or_else(|| "every datacenter".to_owned())),
+        ("May lose", max_loss(bucket)),
+        ("Configurations", configurations.unwrap_or_else(|| "none".to_owned())),
+    ];
+    let lines: String = settings.iter().map(|(name, value)| format!("\n{name}: {value}.")).collect();
+    format!("{}\n{lines}", rows_of(std::slice::from_ref(bucket)))
 }

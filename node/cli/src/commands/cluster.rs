@@ -115,7 +115,12 @@ pub async fn status(connection: &ConnectionArgs, details: bool) -> Result<ExitCo
         return Ok(code);
     }
     let Readiness { ready, missing, .. } = &status.readiness;
-    let state = if *ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
+    let state = match status.checks.iter().filter(|check| !check.is_muted()).count() {
+        _ if !ready => format!("NOT READY: {}", missing.join("; ")),
+        0 => "READY".to_owned(),
+        1 => "serves, but 1 check needs attention".to_owned(),
+        count => format!("serves, but {count} checks need attention"),
+    };
     say(format!("cluster {}   datacenter {}   {state}\n", status.cluster, status.datacenter))?;
     let now_ms = SystemClock::new().wall().unix_ms();
     let checks: Vec<String> = status.checks.iter().map(|check| health::lines(check, now_ms)).collect();

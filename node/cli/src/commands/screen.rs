@@ -389,8 +389,8 @@ fn exposure(row: &Exposure) -> String {
     }
     if row.stale {
         line.push_str(&format!(
-            "; and what it has acknowledged since its last report. `meridian dc forget {} --dry-run` counts the known \
-             writes exactly",
+            "; and what it has acknowledged since its last report. The figures are upper bounds: `meridian dc forget \
+             {} --dry-run` counts the known writes exactly",
             row.datacenter
         ));
     }

@@ -57,7 +57,11 @@ pub async fn snapshot(connection: &ConnectionArgs, command: SnapshotCommand) -> 
 }
 
 pub(crate) fn summary(history: &BucketHistory) -> String {
-    let since = history.since_unix_ms.map(|since| format!(" Every moment since {} can still be read.", time_of(since)));
+    let has_window = history.window_ms.is_some() || !history.ending_windows.is_empty();
+    let since = history
+        .since_unix_ms
+        .filter(|_| has_window)
+        .map(|since| format!(" Every moment since {} can still be read.", time_of(since)));
     let mut lines = vec![format!("History: {}.{}", window(history), since.unwrap_or_default())];
     lines.push(match history.schedule {
         Some(SnapshotSchedule { every_ms, keep, lock }) => {

@@ -42,7 +42,8 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
         }
         UserCommand::List => {
             let users = client.list_users().await?;
-            show(connection, &users, || users_table(&users))
+            let note = "The administrator of ready.json, `admin`, has no row.";
+            show(connection, &users, || format!("{}\n\n{note}", users_table(&users)))
         }
         UserCommand::Show { name } => {
             let user = client.show_user(&name).await?;

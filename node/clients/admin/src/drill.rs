@@ -115,7 +115,17 @@ impl<'a> Drill<'a> {
 
     /// Says what a drill of this length would do. It changes nothing.
     pub async fn forecast(&self, length: Duration) -> Result<DrillReport> {
-        let (status, buckets) = (self.survivors[0].status().await?, self.survivors[0].client.list_buckets().await?);
+        let mut asked = Err(anyhow::anyhow!("there is no other datacenter"));
+        for site in &self.survivors {
+            asked = async { anyhow::Ok((site.status().await?, site.client.list_buckets().await?)) }.await;
+            if asked.is_ok() {
+                break;
+            }
+        }
+        let lost = &self.lost.name;
+        let (status, buckets) = asked.with_context(|| {
+            format!("no datacenter but {lost} responds, so all would stop with it; see `meridian replication status`")
+        })?;
         Ok(DrillReport {
             form: 1,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -61,8 +61,9 @@ impl View {
         let silent: BTreeSet<NodeId> = stuck.flatten().copied().filter(is_silent).collect();
         let names = silent.iter().filter_map(|node| Some(map.node(*node)?.addresses.info.name.to_string()));
         let names = names.collect::<Vec<_>>().join(", ");
-        let advice = "if they are lost for good, see `meridian repair recover --help`";
-        (!names.is_empty()).then(|| format!("too few nodes are left to form a quorum: start {names}; {advice}"))
+        // A node that has just started has not heard of its siblings yet.
+        let advice = "If they run, wait some seconds. If they are lost for good, see `meridian repair recover --help`";
+        (!names.is_empty()).then(|| format!("too few nodes respond to form a quorum: start {names}. {advice}"))
     }
 
     /// Whether a partition can be written through this node, whichever node leads it: most of its voters are in `live`,

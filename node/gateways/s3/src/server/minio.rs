@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Frame;
@@ -28,7 +28,7 @@ use crate::auth::guard::Guard;
 use crate::auth::key_holder::KeyHolder;
 use crate::auth::policy_request::PolicyRequest;
 use crate::protocol::context::RequestContext;
-use crate::protocol::errors::{access_denied, invalid_request, not_implemented, slow_down, unavailable};
+use crate::protocol::errors::{access_denied, error, invalid_request, not_implemented, slow_down, unavailable};
 use crate::protocol::operation::{Operation, parameters, query_value};
 use crate::protocol::signature_fields::session_token;
 
@@ -55,6 +55,18 @@ pub(crate) struct MinioApi {
 /// Whether a listing is really a request for events.
 pub(crate) fn names_events(parts: &Parts) -> bool {
     parameters(parts.uri.query().unwrap_or_default()).any(|(name, _)| name == "events")
+}
+
+/// Refuses a request of `mc admin`. Without this, it would be one for the bucket `minio`, and the error would mislead.
+pub(crate) fn refuse_administration<B>(request: &Request<B>) -> S3Result<()> {
+    let is_of_client =
+        || request.headers().get(USER_AGENT).is_some_and(|it| it.to_str().is_ok_and(|it| it.contains("madmin-go")));
+    if request.uri().path().starts_with("/minio/admin/") && is_of_client() {
+        let text = "Meridian does not have MinIO's admin API. Use `meridian user`, `meridian bucket`, `meridian status` \
+            or the console.";
+        return Err(error(S3ErrorCode::NotImplemented, text));
+    }
+    Ok(())
 }
 
 impl MinioApi {

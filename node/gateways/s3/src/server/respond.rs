@@ -282,6 +282,7 @@ impl Responder {
         if let Some(health) = self.store.as_ref().and_then(|store| store.minio.health(&request, context)) {
             return health;
         }
+        super::minio::refuse_administration(&request)?;
         if let (&Method::OPTIONS, Some(objects)) = (request.method(), self.objects()) {
             context.set_operation("OptionsObject");
             return preflight(&objects.traced(&context.trace()), context.target.bucket(), request.headers())

@@ -184,7 +184,10 @@ impl Facts<'_> {
         }
         for row in &self.replication.datacenters {
             let name = &row.name;
-            if self.is_unreachable(name) {
+            if self.is_unreachable(name) && row.report_age_ms.is_none() && row.state == "joining" {
+                let text = format!("{name} was added, and has not responded yet; deletes free no space meanwhile");
+                found.push(CheckKind::DatacenterUnreachable.of(name, text, "start its nodes, unless they run"));
+            } else if self.is_unreachable(name) {
                 let left = row.log_lasts_ms.map(|ms| match ms {
                     MONTH_MS.. => "; its logs last for a month or more".to_owned(),
                     _ => format!("; its logs last for {}", short_duration(ms)),
