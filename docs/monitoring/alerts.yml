@@ -58,7 +58,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook: docs/operate.md#secrets-and-certificates
+          runbook: docs/secrets.md#secrets-and-certificates
       - alert: MeridianCertificateExpiresSoon
         expr: meridian_certificate_expiry_seconds - time() < 7 * 86400
         for: 10m
@@ -67,7 +67,7 @@ groups:
           summary: >-
             The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Then other nodes
             refuse it
-          runbook: docs/operate.md#secrets-and-certificates
+          runbook: docs/secrets.md#secrets-and-certificates
 
   - name: meridian-replication
     rules:

@@ -126,7 +126,8 @@ def test_quick_start_and_clients(tmp_path):
 
 
 def test_a_cluster_with_tls_is_deployed_operated_and_restored(tmp_path):
-    printed = follow(["deploy.md", "operate.md", "troubleshooting.md", "backup.md", "sizing.md"], tmp_path)
+    pages = ["deploy.md", "operate.md", "resize.md", "secrets.md", "troubleshooting.md", "backup.md", "sizing.md"]
+    printed = follow(pages, tmp_path)
     assert printed.count("written in dc-a") == 1, printed
 
 
