@@ -107,6 +107,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
         wanted: BTreeMap::new(),
         calls: BTreeMap::new(),
         advanced_at: BTreeMap::new(),
+        short_logs: ShortLogs::default(),
         last_call: 0,
         pulls: 0,
         proposed_bytes: 0,
@@ -137,6 +138,7 @@ struct MetadataLane {
     calls: BTreeMap<PartitionId, (u64, Instant)>,
     /// When each stream has last received something new, or has turned to another node because it had not.
     advanced_at: BTreeMap<PartitionId, Instant>,
+    short_logs: ShortLogs,
     last_call: u64,
     /// Calls in flight.
     pulls: usize,
@@ -443,7 +445,14 @@ impl MetadataLane {
         for partition in requested {
             let batch = batches.remove(&u32::from(partition.0));
             self.leave_standstill(via, partition, batch.as_ref());
+            let is_short =
+                through.is_none() && batch.as_ref().is_some_and(|it| it.refusal == Refusal::AheadOfSource as i32);
+            let may_lag = self.short_logs.may_lag(partition, is_short, Instant::now());
             match batch {
+                Some(_) if may_lag => {
+                    let reason = format!("a replica in {} has not applied all entries yet", via.peer.name);
+                    self.step(partition, Event::PullFailed { reason });
+                }
                 Some(batch) => {
                     let event = self.batch_event(via, batch);
                     let event = if event == Event::NeedsFullSync { self.outdated(partition, via) } else { event };
@@ -581,4 +590,36 @@ async fn check_hello(lanes: &Lanes, source: &Source, reply: &HelloReply) -> Resu
     let incarnation = meridian_types::Incarnation(reply.incarnation);
     let record = PeerRecord { datacenter: id, node, boot_counter, session, incarnation };
     lanes.local.control.register_peer(record).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// Since when the source has said of each log, without a break, that it ends before the cursor.
+///
+/// Any replica of the source responds to pulls. So after a change of nodes, one that lags says the same as a source
+/// that went back in time. Only the latter still says it when other nodes have been asked.
+#[derive(Default)]
+struct ShortLogs(BTreeMap<PartitionId, Instant>);
+
+impl ShortLogs {
+    /// Notes a response. Returns true if its log is too short, and a replica that lags may still be the cause.
+    fn may_lag(&mut self, partition: PartitionId, is_short: bool, now: Instant) -> bool {
+        if !is_short {
+            self.0.remove(&partition);
+            return false;
+        }
+        now - *self.0.entry(partition).or_insert(now) < 2 * STANDSTILL_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_log_that_stays_too_short_holds_its_stream() {
+        let (mut logs, start) = (ShortLogs::default(), Instant::now());
+        let responses = [(0, true), (1, false), (2, true), (3, true), (4, true)];
+        let excused =
+            responses.map(|(at, is_short)| logs.may_lag(PartitionId(0), is_short, start + at * STANDSTILL_MAX));
+        assert_eq!(excused, [true, false, true, true, false]);
+    }
 }

@@ -323,7 +323,11 @@ pub(crate) fn link_state(facts: &SourceFacts, pending_entries: u64) -> (LinkStat
                 _ => None,
             });
             let parked = || facts.parked.iter().next().map(|(volume, why)| format!("volume {volume} is parked: {why}"));
-            let retrying = || facts.retrying.iter().next().map(|(volume, why)| format!("volume {volume}: {why}"));
+            let retrying = || {
+                let (volume, why) = facts.retrying.iter().next()?;
+                let subject = format!("volume {volume}: ");
+                Some(format!("{subject}{}", why.strip_prefix(&subject).unwrap_or(why)))
+            };
             let reason = backing_off.or_else(parked).or_else(retrying).unwrap_or_default();
             (if pending_entries > 0 { LinkState::CatchingUp } else { LinkState::Ok }, reason)
         }
