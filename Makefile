@@ -21,19 +21,22 @@ install: ## install missing build dependencies
 	bash .ci/install.sh
 	. .ci/env.sh; discard_builds_of_other_clones
 
-build: install ## build the program and the simulation, in the profile of dev, test and chaos
+console: ## bundle the web console, which the program embeds
+	bash .ci/console.sh
+
+build: install console ## build the program and the simulation, in the profile of dev, test and chaos
 	bash .ci/build.sh --bins
 
-release: install ## build the optimised binary
+release: install console ## build the optimised binary
 	. .ci/env.sh; build_rocksdb_archive 2; use_rocksdb_archive 2; name_commit
 	cargo build --locked --release --bin meridian
 	echo "built $$CARGO_TARGET_DIR/release/meridian"
 
-dist-binary: install
+dist-binary: install console
 	. .ci/env.sh; build_rocksdb_archive 2; use_rocksdb_archive 2; name_commit
 	cargo build --locked --profile dist --bin meridian
 
-dev: install ## run a cluster of three datacenters in one process; Ctrl-C stops it
+dev: install console ## run a cluster of three datacenters in one process; Ctrl-C stops it
 	bash .ci/build.sh --bin meridian --no-default-features
 	. .ci/env.sh
 	exec "$$CARGO_TARGET_DIR/debug/meridian" dev $(if $(DIR),--dir $(DIR)) $(ARGS)
@@ -116,6 +119,8 @@ check: install ## check format, clippy warnings, licences and style rules
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	bash .ci/install.sh lints
 	cargo fmt --all --check
+	bash .ci/console.sh checks
+	npm run --silent --prefix node/gateways/console check-format
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	# The program of `make dev`, which has no operator.
 	cargo clippy --locked --workspace --bin meridian --no-default-features -- -D warnings
@@ -211,7 +216,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: docs vdisk-test vdisk-speed test-integrations slow-parts
+.PHONY: console docs vdisk-test vdisk-speed test-integrations slow-parts
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

@@ -46,7 +46,7 @@ discard_builds_of_other_clones() {
 # current time. A source file that compiles the path of its clone into a program counts as different.
 copy_modification_times() {
     local path other
-    find . -name .git -prune -o -print0 | while IFS= read -r -d '' path; do
+    find . \( -name .git -o -name node_modules \) -prune -o -print0 | while IFS= read -r -d '' path; do
         other="${1:-/nonexistent}/$path"
         if [ -d "$path" ] && [ -d "$other" ] && [ "$(ls -A "$path")" = "$(ls -A "$other")" ]; then
             touch -r "$other" "$path"

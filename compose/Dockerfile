@@ -33,9 +33,10 @@ COPY ${PREBUILT} /usr/local/bin/meridian
 USER 10001:10001
 
 FROM ${BUILDER_BASE} AS builder
-RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev && rm -rf /var/lib/apt/lists/*
+RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev npm && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+RUN bash .ci/console.sh
 # For `meridian --version`: --build-arg MERIDIAN_COMMIT=$(git rev-parse --short=12 HEAD)
 ARG MERIDIAN_COMMIT
 RUN cargo build --locked --profile dist --bin meridian && strip -o /meridian target/dist/meridian

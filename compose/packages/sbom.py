@@ -2,7 +2,7 @@
 
 The output lists the crates of Cargo.lock that `meridian` needs. Crates that only tests use are omitted. Licences come
 from the sources of the crates in Cargo's cache, so run a build first. The C and C++ libraries (RocksDB, zstd, lz4,
-jemalloc, AWS-LC) are part of the crates whose names end with `-sys`.
+jemalloc, AWS-LC) are part of the crates whose names end with `-sys`. The libraries of the console follow the crates.
 """
 
 import json
@@ -79,6 +79,19 @@ def component(package):
     return entry
 
 
+def console_components():
+    """The libraries that the console's bundle may contain. The bundler itself is not one."""
+    packages = json.loads((ROOT / "node/gateways/console/package-lock.json").read_text())["packages"]
+    found = {}
+    for path, package in packages.items():
+        name = path.rpartition("node_modules/")[2]
+        if name and not package.get("dev") and "esbuild" not in name:
+            purl = f"pkg:npm/{name.replace('@', '%40')}@{package['version']}"
+            found[purl] = {"type": "library", "bom-ref": purl, "purl": purl, "name": name}
+            found[purl] |= {"version": package["version"], "licenses": [{"expression": package["license"]}]}
+    return list(found.values())
+
+
 def main():
     version, commit = sys.argv[1], (sys.argv[2:] or [""])[0]
     needed = needed_packages()
@@ -96,7 +109,8 @@ def main():
             component(package)
             for package, _ in sorted(needed.values(), key=lambda it: reference(it[0]))
             if package is not program
-        ],
+        ]
+        + console_components(),
         "dependencies": [
             {"ref": name, "dependsOn": sorted(map(reference, found))} for name, (_, found) in sorted(needed.items())
         ],

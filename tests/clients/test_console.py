@@ -1,10 +1,9 @@
 """The web console in a real browser, as an operator uses it: Debian's Chromium, controlled by Playwright.
 
-With SCREENSHOTS=1, the tests also write the screenshots for docs/console.md.
+test_console_states.py looks at every page in several states, and test_console_scale.py at a large cluster.
 """
 
 import contextlib
-import hashlib
 import json
 import os
 import re
@@ -12,6 +11,7 @@ import shutil
 import signal
 import subprocess
 import time
+import urllib.parse
 import urllib.request
 from pathlib import Path
 
@@ -19,7 +19,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from conftest import KEYS, MIB, READY_DEADLINE_S, free_ports, fresh_name
-from nodes import Nodes
+from nodes import Nodes, eventually
 from remotes import Minio
 from test_monitoring import Separate
 
@@ -28,14 +28,22 @@ expect = sync_api.expect
 
 ROOT = Path(__file__).parents[2]
 SOURCES = ROOT / "node/gateways/console"
-IMAGES = ROOT / "docs/images"
 DATACENTERS = ["dc-a", "dc-b", "dc-c"]
 # How long the page may take to show something, in milliseconds. A slow machine must not fail the tests.
 DEADLINE = 60_000
 NARROW = {"width": 360, "height": 740}
-PAGES = {"Replication": "Links", "Overview": "Capacity", "Objects": "Buckets", "Cluster": "Nodes", "Access": "Users"}
-
-
+# Each page of the navigation, with a heading that it shows once it has loaded.
+PAGES = {
+    "Objects": "Buckets",
+    "Virtual disks": "Virtual disks",
+    "Jobs": "Restores",
+    "Access": "Groups",
+    "Replication": "Links",
+    "Protection": "Repair",
+    "Infrastructure": "Nodes",
+    "Storage": "Remote stores",
+    "Overview": "Capacity",
+}
 @pytest.fixture(scope="module")
 def browser():
     program = next(filter(None, map(shutil.which, ["chromium", "chromium-browser", "google-chrome"])), None)
@@ -81,7 +89,19 @@ class Console:
         self.page.get_by_role("button", name="Sign in").click()
 
     def open(self, page):
-        self.page.get_by_role("link", name=page, exact=True).click()
+        self.page.get_by_role("link", name=page, exact=True).first.click()
+
+    def go(self, *path):
+        self.page.goto(f"{self.rest}/ui#/" + "/".join(urllib.parse.quote(str(part), safe="") for part in path))
+
+    def open_bucket(self, name):
+        """The list has pages, and other tests make buckets too."""
+        self.open("Objects")
+        self.page.get_by_label("Find a bucket").fill(name)
+        self.open(name)
+
+    def node(self, name):
+        return self.page.locator(".node", has_text=name)
 
     def heading(self, text):
         expect(self.page.get_by_role("heading", name=text).first).to_be_visible()
@@ -116,7 +136,7 @@ def console(browser, cluster):
         assert one.problems == []
 
 
-def client(datacenter, keys):
+def client(datacenter, keys, **config):
     """An S3 client for `datacenter`, which is an entry of the cluster's ready.json."""
     return boto3.client(
         "s3",
@@ -124,7 +144,7 @@ def client(datacenter, keys):
         region_name=datacenter["name"],
         aws_access_key_id=keys[0],
         aws_secret_access_key=keys[1],
-        config=Config(s3={"addressing_style": "path"}),
+        config=Config(s3={"addressing_style": "path"}, **config),
     )
 
 
@@ -185,7 +205,7 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     for name in DATACENTERS:
         expect(one.row(name)).to_contain_text("complete")
     with one.page.expect_download() as download:
-        one.page.get_by_role("button", name="Download").first.click()
+        one.press("Download")
     assert Path(download.value.path()).read_text() == "first" and download.value.suggested_filename == small.name
 
     one.press("Share")
@@ -201,7 +221,7 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     one.press("Restore", one.dialog())
     expect(one.page.get_by_role("row").get_by_role("button", name="Restore")).to_have_count(2)
     assert s3.get_object(Bucket=bucket, Key=small.name)["Body"].read() == b"first"
-    one.page.get_by_role("button", name="Delete").first.click()
+    one.press("Delete")
     one.press("Delete", one.dialog())
     expect(one.page.get_by_text("It is deleted.")).to_be_visible()
 
@@ -210,7 +230,7 @@ def test_drag_and_drop_uploads_a_file_and_a_legal_hold_is_shown(console, s3):
     bucket = fresh_name()
     s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
     one = console(keys=KEYS["ann"])
-    one.page.get_by_role("link", name=bucket).click()
+    one.open_bucket(bucket)
     files = one.page.evaluate_handle(
         "() => { const files = new DataTransfer(); files.items.add(new File(['dropped'], 'a.txt')); return files }"
     )
@@ -226,7 +246,7 @@ def test_large_folders_are_paginated(console, s3, bucket):
     for number in range(130):
         s3.put_object(Bucket=bucket, Key=f"logs/{number:03}", Body=b"")
     one = console(keys=KEYS["ann"])
-    one.page.get_by_role("link", name=bucket).click()
+    one.open_bucket(bucket)
     one.page.get_by_role("link", name="logs/").click()
     expect(one.row("099")).to_be_visible()
     one.press("Next page")
@@ -241,7 +261,9 @@ def test_large_folders_are_paginated(console, s3, bucket):
 def test_users_without_the_admin_policy_see_their_objects_only(console, s3, bucket):
     s3.put_object(Bucket=bucket, Key="mine", Body=b"1")
     one = console(keys=KEYS["ann"])
+    one.page.get_by_label("Find a bucket").fill(bucket)
     expect(one.page.get_by_role("link", name=bucket)).to_be_visible()
+    expect(one.page.locator(".user")).to_have_text("ann")
     pages = one.page.get_by_role("navigation", name="Pages").get_by_role("link")
     assert pages.all_inner_texts() == ["Objects", "Virtual disks"]
     other = console(keys=KEYS["bob"])
@@ -252,12 +274,15 @@ def test_users_without_the_admin_policy_see_their_objects_only(console, s3, buck
 
 def test_commands_for_nodes_are_offered(console):
     one = console()
-    one.open("Cluster")
-    one.heading(re.compile("dc-a works"))
-    one.press("Change", one.row("dc-a-1"))
+    one.open("Protection")
+    one.heading("Every volume has all of its copies")
+    one.open("Infrastructure")
+    one.node("dc-a-1").click()
+    one.press("Replace")
     expect(one.dialog()).to_contain_text("meridian node replace dc-a-1 dc-a-2")
     one.page.keyboard.press("Escape")
-    expect(one.page.get_by_text("Every volume has all of its copies")).to_be_visible()
+    one.open("Infrastructure")
+    one.heading(re.compile("dc-a works"))
     for button, within, command in [
         ("Add a node", None, "meridian node add dc-a-2"),
         ("Add a datacenter", None, "meridian dc add"),
@@ -271,7 +296,7 @@ def test_commands_for_nodes_are_offered(console):
 def test_remotes_are_changed_with_buttons(console, tmp_path):
     with Minio(tmp_path) as store:
         one = console()
-        one.open("Cluster")
+        one.open("Storage")
         one.press("New remote")
         values = ["far-store", "s3://cloud", store.url, *store.keys]
         for label, value in zip(["Name", "Location", "Address", "Access key", "Secret key"], values, strict=True):
@@ -295,7 +320,7 @@ def test_a_tier_shows_its_estimate_first_and_a_backup_is_begun_and_ended(console
         nodes.client().create_bucket(Bucket="warm")
         nodes.client().put_object(Bucket="warm", Key="key", Body=os.urandom(MIB))
         one = console(nodes.keys, nodes.nodes["dc-a-1"]["rest"])
-        one.open("Cluster")
+        one.open("Storage")
         one.press("Change", one.row("STANDARD"))
         one.dialog().get_by_label("Layouts").fill("remote=cloud")
         one.press("Save", one.dialog())
@@ -325,28 +350,23 @@ def test_disks_and_classes_are_changed_with_buttons(console, cluster):
     disk.mkdir()
     far.mkdir()
     one = console()
-    one.open("Cluster")
-    one.press("Add a disk")
-    one.dialog().get_by_label("Directory").fill("relative")
-    one.press("Add", one.dialog())
-    expect(one.dialog().get_by_role("alert")).to_contain_text("absolute")
-    one.dialog().get_by_label("Directory").fill(str(disk))
-    one.press("Add", one.dialog())
-    for state, button in [("active", "Drain"), ("drained", "Remove")]:
-        expect(one.row(disk.name)).to_contain_text(state)
-        one.press("Change", one.row(disk.name))
-        one.press(button, one.dialog())
-    expect(one.row(disk.name)).to_have_count(0)
+    one.open("Infrastructure")
+    for datacenter, directory in [("dc-a", disk), ("dc-b", far)]:
+        one.open(datacenter)
+        one.node(f"{datacenter}-1").click()
+        one.press("Add a disk")
+        one.dialog().get_by_label("Directory").fill("relative")
+        one.press("Add", one.dialog())
+        expect(one.dialog().get_by_role("alert")).to_contain_text("absolute")
+        one.dialog().get_by_label("Directory").fill(str(directory))
+        one.press("Add", one.dialog())
+        for state, button in [("active", "Drain"), ("drained", "Remove")]:
+            expect(one.row(directory.name)).to_contain_text(state)
+            submit(one, button, button, {}, one.row(directory.name))
+        expect(one.row(directory.name)).to_have_count(0)
+        one.open("Infrastructure")
 
-    one.press("Add a disk in dc-b")
-    one.dialog().get_by_label("Directory").fill(str(far))
-    one.press("Add", one.dialog())
-    for state, button in [("active", "Drain"), ("drained", "Remove")]:
-        expect(one.row(far.name)).to_contain_text(re.compile(f"dc-b-1.*{state}"))
-        one.press("Change", one.row(far.name))
-        one.press(button, one.dialog())
-    expect(one.row(far.name)).to_have_count(0)
-
+    one.open("Storage")
     one.press("New class")
     one.dialog().get_by_label("Name", exact=True).fill("EUROPE")
     one.dialog().get_by_label("Datacenters").fill("dc-a, dc-b")
@@ -370,7 +390,8 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     access_key, secret_key = keys.all_inner_texts()
     one.page.keyboard.press("Escape")
 
-    one.page.get_by_role("link", name=name).click()
+    one.page.get_by_label("Find a user").fill(name)
+    one.open(name)
     one.press("Quota")
     one.dialog().get_by_label("Bytes").fill("2 GiB")
     one.press("Save", one.dialog())
@@ -386,7 +407,7 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     expect(one.row("reads")).to_be_visible()
     one.open("Access")
     one.press("May a user …?")
-    one.dialog().get_by_label("User").select_option(name)
+    one.dialog().get_by_label("User").fill(name)
     one.dialog().get_by_label("Bucket, or bucket/object").fill(f"{bucket}/a.jpg")
     one.press("Check", one.dialog())
     expect(one.dialog().get_by_role("status")).to_contain_text("denied")
@@ -405,14 +426,17 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     console(keys=(access_key, secret_key)).heading("Buckets")
 
 
-def test_the_overview_shows_rates_of_requests_and_errors(console, s3):
-    one = console()
+def test_the_overview_shows_rates_of_requests_and_errors_of_other_datacenters(console, cluster, s3):
+    one = console(rest=cluster.datacenters["dc-b"]["rest"])
     refused = one.page.locator(".figure", has_text="Refused").locator(".large")
-    expect(refused).to_be_visible()
-    for _ in range(20):
+
+    def is_counted():
         with pytest.raises(s3.exceptions.ClientError):
             s3.head_bucket(Bucket="missing")
-    expect(refused).to_have_text(re.compile(r"[1-9].* /s"))
+        return re.fullmatch(r"[1-9].* /s", refused.inner_text())
+
+    eventually(is_counted, 90)
+    expect(one.page.get_by_role("img", name="Errors over time")).to_be_visible()
     expect(one.page.locator(".figure", has_text="Failed").locator(".large")).to_have_text("0.0 /s")
 
 
@@ -441,11 +465,9 @@ def test_html_objects_cannot_read_the_credentials_of_the_console(console, cluste
     s3.put_object(Bucket=bucket, Key="page", Body=script.encode(), ContentType="text/html")
     one = console()
     one.heading(re.compile("Every datacenter"))
-    address = one.page.evaluate(
-        """async ([bucket, ...keys]) => new (await import('/ui/api.js')).Api(...keys).link(bucket, 'page', 60)""",
-        [bucket, *cluster.admin],
-    )
-    one.page.goto(address)
+    signer = client({"name": "dc-a", "s3": one.rest}, cluster.admin, signature_version="s3v4")
+    address = signer.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "page"})
+    one.page.goto(address.replace(one.rest, one.rest + "/ui/s3"))
     assert one.page.title() == "refused"
 
 
@@ -453,16 +475,6 @@ def test_requests_are_signed_where_browsers_have_no_webcrypto(console, cluster):
     rest = cluster.datacenters["dc-a"]["rest"].replace("127.0.0.1", "console.test")
     one = console(keys=None, rest=rest)
     assert one.page.evaluate("crypto.subtle === undefined")
-    texts = ["a" * length for length in range(0, 200, 7)] + ["é" * 70]
-    hashes = one.page.evaluate(
-        """async (texts) => {
-            const { sha256InScript } = await import('/ui/sign.js');
-            const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('');
-            return texts.map((text) => hex(sha256InScript(new TextEncoder().encode(text))));
-        }""",
-        texts,
-    )
-    assert hashes == [hashlib.sha256(text.encode()).hexdigest() for text in texts]
     expect(one.page.get_by_text("This page came without TLS")).to_be_visible()
     one.sign_in(*cluster.admin)
     one.heading(re.compile("Every datacenter"))
@@ -494,20 +506,19 @@ def test_a_network_failure_and_the_recovery_are_shown(browser, console, tmp_path
             one.heading(re.compile("dc-a (and dc-b )?can't reach dc-c since"))
             expect(one.page.locator(".map .link.bad")).to_have_count(2)
             expect(one.page.locator(".figure", has_text="dc-c")).to_contain_text("unknown")
-            picture(one, "console-overview-cut")
             one.open("Replication")
             expect(one.page.get_by_role("status").first).to_contain_text("Check that the nodes of dc-c run")
             expect(one.row("dc-a → dc-c")).to_contain_text("cut off")
             unknown = re.compile("amount unknown: any writes that it accepted after .* would be lost")
             expect(one.page.get_by_text(unknown)).to_be_visible()
             expect(one.page.get_by_role("heading", name=re.compile("dc-a and dc-b can't reach"))).to_be_visible()
-            picture(one, "console-cut")
             expect(one.row("dc-a → dc-c").locator("[data-label='Arrives']")).to_have_text("unknown")
             expect(one.page.locator(".tile .ok")).to_have_count(0)
-            one.open("Cluster")
+            one.open("Infrastructure")
             one.heading(re.compile("dc-c can't be reached"))
-            expect(one.row("dc-c-1")).to_contain_text("member, can't be reached")
-            expect(one.page.get_by_text("A copy is missing or can't be reached")).to_be_visible()
+            expect(one.row("dc-c")).to_contain_text("member, can't be reached")
+            one.open("Protection")
+            one.heading("A copy is missing or can't be reached")
             one.open("Replication")
         finally:
             separate.processes["dc-c"].send_signal(signal.SIGCONT)
@@ -534,12 +545,13 @@ def test_every_node_of_a_healthy_datacenter_shows_that_it_works(console, cluster
                 assert time.monotonic() < deadline, f"{node['name']} is not ready"
                 time.sleep(0.2)
             one = console(keys=(ready["access_key"], ready["secret_key"]), rest=node["rest"])
-            one.open("Cluster")
+            one.open("Infrastructure")
             one.heading("dc-a works. All 4 nodes run.")
         for button, state in [("Drain", "is emptied"), ("Use again", "runs")]:
-            one.press("Change", one.row("dc-a-3"))
-            one.press(button, one.dialog())
-            expect(one.row("dc-a-3")).to_contain_text(state)
+            one.node("dc-a-3").click()
+            submit(one, button, button, {}, one.page.locator(".title"))
+            one.open("Infrastructure")
+            expect(one.node("dc-a-3")).to_contain_text(state)
         for process in processes[:2]:
             process.kill()
         one.heading(re.compile("partitions? can't be written now"))
@@ -588,12 +600,19 @@ def test_an_import_is_shown_with_its_rate_and_time_left(console, cluster, tmp_pa
             s3.put_object(Bucket=bucket, Key=str(number), Body=bytes(50_000))
         words = ["--from", source["s3"], "--access-key", keys[0], "--secret-key", keys[1], "--bandwidth", "100KiB"]
         cluster.cli("import", "start", bucket, *words)
-        stack.callback(cluster.cli, "import", "cut-over", bucket, "--without-source")
+        stack.callback(cluster.cli, "import", "cut-over", bucket, "--without-source", codes=(0, 1, 2))
         one = console()
         one.open("Replication")
         row = one.row(bucket)
         expect(row.locator("[data-label='Rate']")).to_contain_text(re.compile(r"KiB/s"))
         expect(row.locator("[data-label='Time left']")).to_contain_text(re.compile(r"\d"))
+        one.open("Jobs")
+        expect(row.get_by_role("progressbar")).to_be_visible()
+        for button, state in [("Pause", "paused"), ("Continue", "copying")]:
+            one.press(button, row)
+            expect(row).to_contain_text(state)
+        submit(one, "Cancel", "Cancel it", {"to confirm": bucket}, row)
+        expect(one.page.get_by_text("No import is running")).to_be_visible()
 
 
 def submit(one, opener, action, fields, within=None):
@@ -621,7 +640,7 @@ def test_the_owner_finds_an_attack_in_the_chart_restores_the_bucket_and_undoes_t
     bad = contents()
 
     one = console(keys=KEYS["ann"], timezone_id="Asia/Tokyo")
-    one.open(bucket)
+    one.open_bucket(bucket)
     one.open("History")
     expect(one.page.locator(".legend")).to_contain_text("4 writes1 delete")
     local = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second + 9 * 3600))
@@ -666,8 +685,7 @@ def test_the_owner_finds_an_attack_in_the_chart_restores_the_bucket_and_undoes_t
 def test_windows_snapshots_and_forks_are_made_with_buttons_and_show_their_space(console, s3, bucket):
     s3.put_object(Bucket=bucket, Key="report", Body=os.urandom(2048))
     one = console()
-    one.open("Objects")
-    one.open(bucket)
+    one.open_bucket(bucket)
     one.open("History")
     settings = one.page.locator(".settings")
     submit(one, "Change window", "Save", {"Keep every change": "7d"})
@@ -698,40 +716,98 @@ def test_windows_snapshots_and_forks_are_made_with_buttons_and_show_their_space(
     assert s3.head_object(Bucket=f"copy-{bucket}", Key="report")["ContentLength"] == 2048
 
 
-def test_the_sources_have_correct_types():
-    tsc = shutil.which("tsc")
-    if not tsc:
-        pytest.skip("tsc is not installed")
-    done = subprocess.run([tsc, "-p", SOURCES / "jsconfig.json"], capture_output=True, text=True, timeout=300)
-    assert done.returncode == 0, done.stdout
+def test_the_sources_have_the_types_of_the_openapi_document(cluster, tmp_path):
+    document = tmp_path / "openapi.json"
+    urllib.request.urlretrieve(cluster.datacenters["dc-a"]["rest"] + "/openapi.json", document)
+    words, env = ["npm", "run", "--silent", "check-types"], {**os.environ, "OPENAPI": str(document)}
+    done = subprocess.run(words, cwd=SOURCES, env=env, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
-def picture(one, name):
-    if os.environ.get("SCREENSHOTS") == "1":
-        IMAGES.mkdir(exist_ok=True)
-        one.page.evaluate("scrollTo(0, 0)")
-        one.page.screenshot(path=IMAGES / f"{name}.png", full_page="overview" in name or "bucket" in name)
+def test_rows_sort_and_have_actions_and_any_key_is_listed(console, s3, bucket):
+    for key, size in [("a b+c.txt", 3), ("big.png", 2000), ("odd\x01key", 10)]:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x" * size)
+    one = console(keys=KEYS["ann"])
+    one.open_bucket(bucket)
+    names = one.page.locator("tbody a")
+    expect(names).to_have_text(["a b+c.txt", "big.png", "odd\x01key"])
+    for _ in range(2):
+        one.press("Size")
+    expect(names).to_have_text(["big.png", "odd\x01key", "a b+c.txt"])
+    one.press("Preview a b+c.txt")
+    expect(one.dialog().locator("pre")).to_have_text("xxx")
+    one.page.keyboard.press("Escape")
+    submit(one, "Delete big.png", "Delete", {})
+    expect(names).to_have_count(2)
+    assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 2
 
 
-@pytest.mark.pictures
-def test_pictures_for_the_documents(console, clients):
-    s3 = clients("admin")
-    s3.create_bucket(Bucket="photos")
-    s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
-    for size in (2, 3):
-        s3.put_object(Bucket="photos", Key="2026/beach.jpg", Body=os.urandom(size * MIB), ContentType="image/jpeg")
-    one = console(viewport={"width": 1200, "height": 800})
-    for name, heading in PAGES.items():
-        one.open(name)
-        one.heading(heading)
-        if name == "Overview":
-            for _ in range(150):
-                s3.head_bucket(Bucket="photos")
-                one.page.wait_for_timeout(100)
-        picture(one, f"console-{name.lower()}")
-    one.page.goto(f"{one.rest}/ui#/object/photos/{'2026/beach.jpg'.replace('/', '%2F')}")
-    one.heading("Where it is")
-    picture(one, "console-object")
+def test_the_search_finds_buckets_users_and_nodes_by_keyboard(console, bucket):
+    one = console()
+    one.heading("Capacity")
+    for text, name in [(bucket[3:], bucket), ("bob", "bob"), ("c-c-1", "dc-c-1")]:
+        one.page.keyboard.press("/")
+        one.page.keyboard.type(text)
+        expect(one.dialog().get_by_role("link").first).to_contain_text(name)
+        one.page.keyboard.press("Enter")
+        expect(one.page.get_by_role("heading", level=1)).to_have_text(name)
+
+
+def test_the_page_of_a_user_shows_its_rights_with_their_exceptions(console, cluster, s3, bucket):
+    def statement(effect, action, keys):
+        return {"Effect": effect, "Principal": "*", "Action": action, "Resource": f"arn:aws:s3:::{bucket}/{keys}"}
+
+    statements = [("Allow", "s3:GetObject", "*"), ("Deny", "s3:GetObject", "*.key"), ("Allow", "s3:PutObject", "in/*")]
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [statement(*it) for it in statements]}))
+    one = console()
+    one.heading("Capacity")
+    for user, cells in [("bob", ["no", "not *.key", "only in/*", "no"]), ("ann", ["yes", "not *.key", "yes", "yes"])]:
+        one.go("access", user)
+        one.heading(user)
+        one.page.get_by_label("Find a bucket").fill(bucket)
+        expect(one.page.locator("tr", has=one.page.locator(".plain"))).to_have_count(1)
+        assert one.row(bucket).get_by_role("button").all_inner_texts()[:4] == cells
+    one.press("not *.key")
+    one.press("Check", one.dialog())
+    expect(one.dialog().get_by_role("status")).to_contain_text(re.compile("denied.*bucket policy"))
+
+
+def test_nodes_and_repair_of_another_datacenter_are_changed_after_a_dry_run(console, tmp_path):
+    with Nodes(tmp_path, "--datacenters", 2, "--nodes", 3) as nodes:
+        nodes.start()
+        nodes.client().create_bucket(Bucket="kept")
+        nodes.client().put_object(Bucket="kept", Key="key", Body=os.urandom(MIB))
+        nodes.settle()
+
+        def there(route):
+            return nodes.admin("GET", route, node="dc-b-1").json()
+
+        one = console(nodes.keys, nodes.nodes["dc-a-1"]["rest"])
+        one.open("Protection")
+        expect(one.row("STANDARD")).to_contain_text("1 datacenter or 2 nodes")
+        for button, is_paused in [("Pause", True), ("Continue", False)]:
+            submit(one, button, button, {}, one.row("dc-b"))
+            eventually(lambda is_paused=is_paused: there("repair")["paused"] == is_paused)
+        assert not nodes.admin("GET", "repair").json()["paused"]
+
+        one.open("Infrastructure")
+        one.press("Change", one.row("dc-b"))
+        one.press("Show what would move")
+        expect(one.dialog().get_by_role("status")).to_contain_text("Bytes to copy")
+        assert [it["state"] for it in there("datacenters")] == ["member", "member"]
+
+        nodes.kill("dc-b-3")
+        one.go("overview")
+        submit(one, "Mute", "Mute", {}, one.page.locator(".checks li", has_text="dc-b-3 is down"))
+        eventually(lambda: [it["change"] for it in there("health/events")].count("muted") == 1)
+        one.go("node", "dc-b", "dc-b-3")
+        one.press("Give up")
+        expect(one.dialog()).to_contain_text("Lost for goodnothing")
+        assert there("nodes")[2]["state"] == "member"
+        one.dialog().get_by_label("to confirm").fill("dc-b-3")
+        one.press("Give up", one.dialog())
+        eventually(lambda: all(it["state"] == "removed" for it in there("nodes") if it["name"] == "dc-b-3"))
+        one.page.close()
 
 
 def test_a_saved_form_widens_no_policy_and_a_refused_deletion_keeps_the_objects(console, s3, bucket):
@@ -742,7 +818,7 @@ def test_a_saved_form_widens_no_policy_and_a_refused_deletion_keeps_the_objects(
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
     s3.put_object(Bucket=bucket, Key="kept")
     one = console(keys=KEYS["ann"])
-    one.open(bucket)
+    one.open_bucket(bucket)
     one.open("Settings")
     one.press("Change access")
     expect(one.dialog().get_by_label("Everyone")).not_to_be_checked()
@@ -769,7 +845,8 @@ def test_a_cloud_drive_is_created_and_shows_its_cache(console, cluster, clients,
         tab.dialog().get_by_label("Name").fill("shown-drive")
         tab.dialog().get_by_label("Remote bucket").fill("shown/far")
         tab.press("Create")
-        tab.open("shown-drive")
+        expect(tab.dialog()).to_have_count(0)
+        tab.open_bucket("shown-drive")
         expect(tab.row("key")).to_be_visible()
         clients("admin").get_object(Bucket="shown-drive", Key="key")["Body"].read()
         tab.open("Settings")

@@ -18,7 +18,7 @@ from conftest import fresh_name
 from minio.credentials import LdapIdentityProvider
 from nodes import Nodes, eventually
 from services import Directory, Provider, certificate
-from test_console import Console, browser, expect, picture  # noqa: F401
+from test_console import Console, browser, expect  # noqa: F401
 
 PIXEL = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg=="
 
@@ -371,7 +371,6 @@ def test_the_life_of_a_bucket_in_the_console(nodes, one, tmp_path):
         "suffix .png",
     ]:
         expect(one.page.get_by_role("main")).to_contain_text(re.compile(text, re.I))
-    picture(one, "console-bucket")
     one.open("Objects")
     expect(one.row(bucket)).to_contain_text(re.compile("public.*admin"))
 

@@ -63,7 +63,7 @@ fn files(directory: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            if !path.ends_with("target") && !path.ends_with(".git") {
+            if !["target", ".git", "node_modules"].iter().any(|name| path.ends_with(name)) {
                 found.extend(files(&path, extensions));
             }
         } else if path.extension().is_some_and(|extension| extensions.iter().any(|wanted| extension == *wanted)) {

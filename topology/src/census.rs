@@ -85,7 +85,73 @@ pub struct Shortfall {
     pub has_lost_copy: bool,
 }
 
+/// Which losses leave a volume readable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tolerated {
+    Unreadable,
+    /// A remote has all of it.
+    InRemote,
+    /// Any so many nodes, or any so many datacenters.
+    Losses {
+        nodes: usize,
+        datacenters: usize,
+    },
+}
+
+/// A lower bound for the number of domains that must fail before these intact `files` can't deliver their volume.
+fn failures_needed<D: Ord + Copy>(files: &[&(FileHolder, ReportedFile)], domain: impl Fn(FileHolder) -> D) -> usize {
+    let wholes = files.iter().filter(|(_, file)| file.segment.is_none());
+    let mut counted: BTreeSet<D> = wholes.map(|(holder, _)| domain(*holder)).collect();
+    let mut failures = counted.len();
+    let mut layouts: BTreeMap<_, Vec<(D, u8)>> = BTreeMap::new();
+    for (holder, segment) in files.iter().filter_map(|(holder, file)| Some((*holder, file.segment?))) {
+        layouts.entry((segment.layout, segment.needed)).or_default().push((domain(holder), segment.index));
+    }
+    for ((_, needed), segments) in layouts {
+        // Domains that were counted already are taken as failed.
+        let mut held: BTreeMap<D, BTreeSet<u8>> = BTreeMap::new();
+        for (domain, index) in segments.into_iter().filter(|(domain, _)| !counted.contains(domain)) {
+            held.entry(domain).or_default().insert(index);
+        }
+        let mut left = held.values().flatten().collect::<BTreeSet<_>>().len();
+        let mut sizes: Vec<usize> = held.values().map(BTreeSet::len).collect();
+        sizes.sort_unstable();
+        while left >= needed.max(1) {
+            (left, failures) = (left.saturating_sub(sizes.pop().unwrap_or(left)), failures + 1);
+        }
+        counted.extend(held.into_keys());
+    }
+    failures
+}
+
 impl FileCensus {
+    /// The length of `volume`, and a lower bound for the losses that it survives. A mirror of an open volume counts
+    /// unless it has lost bytes, although the newest may be on their way. `None` if the volume holds nothing.
+    #[must_use]
+    pub fn tolerated(&self, volume: VolumeId) -> Option<(u64, Tolerated)> {
+        let length = Some(self.length_bytes(volume)).filter(|length| *length > 0)?;
+        if self.readable_bytes(volume) < length {
+            return Some((length, Tolerated::Unreadable));
+        }
+        let is_open = self.files(volume).any(|(_, file)| file.intact_bytes == u64::MAX);
+        let is_intact = |file: &ReportedFile| {
+            file.intact_bytes >= length || (is_open && file.intact_bytes > 0 && !file.has_lost_bytes)
+        };
+        let (remote, own): (Vec<&(FileHolder, ReportedFile)>, Vec<_>) =
+            self.files(volume).filter(|(_, file)| is_intact(file)).partition(|(holder, _)| holder.node == REMOTE_NODE);
+        if readable(remote.into_iter().map(|(_, file)| file)) >= length {
+            return Some((length, Tolerated::InRemote));
+        }
+        let (nodes, datacenters) = (failures_needed(&own, |it| it), failures_needed(&own, |it| it.datacenter));
+        Some((length, Tolerated::Losses { nodes: nodes.saturating_sub(1), datacenters: datacenters.saturating_sub(1) }))
+    }
+
+    /// Whether a file of `volume` is without bytes that it has had.
+    #[must_use]
+    pub fn has_lost_file(&self, volume: VolumeId) -> bool {
+        self.files(volume).any(|(_, file)| file.has_lost_bytes)
+    }
+
     /// Adds the files of all nodes of `datacenter`. Call it once for each datacenter.
     pub fn add_report(&mut self, datacenter: DatacenterId, files: impl IntoIterator<Item = ReportedFile>) {
         self.reporters.insert(datacenter);
@@ -254,6 +320,38 @@ mod tests {
     fn only_in(census: &FileCensus, datacenter: u8) -> Vec<(u64, bool)> {
         let found = census.only_on(|holder| holder.datacenter == dc(datacenter));
         found.iter().map(|shortfall| (shortfall.bytes, shortfall.has_lost_copy)).collect()
+    }
+
+    /// Compares with every set of losses, for every way to spread a 2+2 code and a mirror over three nodes.
+    #[test]
+    fn a_volume_survives_the_losses_that_it_is_said_to_tolerate() {
+        for case in 0..4_u32.pow(5) {
+            let place = |at: u32| case / 4_u32.pow(at) % 4;
+            let segment = |index: u8| {
+                let keys = (NeedleKey(0), NeedleKey(0));
+                let segment = Some(ReportedSegment { layout: LayoutId::default(), index, needed: 2, keys });
+                let node = place(index.into());
+                ReportedFile { segment, ..file(node, 100, if node == 3 { 0 } else { 100 }) }
+            };
+            let mirror = file(place(4), 100, if place(4) == 3 { 0 } else { 100 });
+            let census = census(&[(1, &[segment(0), segment(1), segment(2), segment(3), mirror])]);
+            let is_fatal = |lost: &u32| !census.unreadable_without(|it| lost >> it.node.0 & 1 == 1).is_empty();
+            let expected = match (0..8).filter(is_fatal).map(u32::count_ones).min().unwrap() {
+                0 => Tolerated::Unreadable,
+                least => Tolerated::Losses { nodes: least as usize - 1, datacenters: 0 },
+            };
+            assert_eq!(census.tolerated(volume()), Some((100, expected)), "{case}");
+        }
+        let keys = (NeedleKey(0), NeedleKey(0));
+        let coded = |random| {
+            [0, 1, 2].map(|index| {
+                let segment =
+                    Some(ReportedSegment { layout: LayoutId { shared: 0, local: 1, random }, index, needed: 2, keys });
+                ReportedFile { segment, ..file(index.into(), 100, 100) }
+            })
+        };
+        let in_each = census(&[(1, &coded(1)), (2, &coded(2))]).tolerated(volume());
+        assert_eq!(in_each, Some((100, Tolerated::Losses { nodes: 3, datacenters: 1 })));
     }
 
     #[test]

@@ -24,7 +24,7 @@ mod survival;
 mod tree;
 mod verification;
 
-pub use census::{FileCensus, FileHolder, REMOTE_NODE, ReportedFile, ReportedSegment, Shortfall};
+pub use census::{FileCensus, FileHolder, REMOTE_NODE, ReportedFile, ReportedSegment, Shortfall, Tolerated};
 pub use coding::{
     RepairLayout, SegmentMove, SegmentNode, SegmentNodes, Tolerance, decode_sources, default_ratio, plan_segment_moves,
     ratio_across, spread,

@@ -14,6 +14,7 @@ use meridian_wire::tls::Identity;
 use meridian_workers::Workers;
 use tokio_util::sync::DropGuard;
 
+use crate::admin_relay::AdminRelay;
 use crate::config::{PeerDatacenter, PeerNode, ReplicationConfig};
 use crate::datacenters::Datacenters;
 use crate::drill::Drill;
@@ -46,6 +47,7 @@ pub struct Replication {
     pub datacenters: Arc<Datacenters>,
     pub drill: Arc<Drill>,
     pub layouts: Arc<SharedLayouts>,
+    pub relay: Arc<AdminRelay>,
     workers: Workers,
     _running: Arc<DropGuard>,
 }
@@ -127,6 +129,7 @@ impl Replication {
                 Arc::clone(&layouts),
             ),
             drill: Drill::new(&local, &peers, &progress, workers.clone()),
+            relay: AdminRelay::new(&local, &peers),
             _running: Arc::new(workers.stop_on_drop()),
             local,
             peers,

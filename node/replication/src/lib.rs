@@ -21,6 +21,7 @@
 //! displayed figures come from the destination's committed cursors, durable mirrors and committed reports
 //! (status-from-destination).
 
+mod admin_relay;
 mod booting;
 mod config;
 mod datacenters;
@@ -41,6 +42,7 @@ mod requests;
 mod service;
 mod status;
 
+pub use admin_relay::{AdminHandler, AdminRelay};
 pub use booting::{PeerReports, query_peers};
 pub use config::{PeerDatacenter, PeerNode, ReplicationConfig, ReplicationLimits};
 pub use datacenters::Datacenters;

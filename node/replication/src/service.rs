@@ -26,12 +26,13 @@ use meridian_types::{BucketName, Incarnation, LogPosition, Timestamp, VolumeId};
 use meridian_wire::common::Caller;
 use meridian_wire::replication::replication_server::Replication as ReplicationRpc;
 use meridian_wire::replication::{
-    AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest, CloseNodeRequest, CloseReply,
-    CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply, CopyPartitionRequest, CountAsEmptyReply,
-    CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply, DisksRequest, ExplainReply, ExplainRequest,
-    HelloReply, HelloRequest, MirrorsReply, MirrorsRequest, NodeVolumesReply, PullLogsReply, PullLogsRequest,
-    RemainsReply, RemainsRequest, StatusReply, StatusRequest, VerificationReply, VerificationRequest, VolumesReply,
-    VolumesRequest, WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    AdminReply, AdminRequest, AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest,
+    CloseNodeRequest, CloseReply, CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply,
+    CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
+    DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsReply, MirrorsRequest,
+    NodeVolumesReply, PullLogsReply, PullLogsRequest, RemainsReply, RemainsRequest, StatusReply, StatusRequest,
+    VerificationReply, VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply,
+    WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Peer, PeerCertificates, fields};
 use tonic::{Request, Response, Status};
@@ -402,6 +403,13 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.peer(&shown, request.caller.as_ref())?;
         Ok(Response::new(DisksReply { outcome: self.disks.get().ok_or_else(starting)?(request.change, true).await }))
+    }
+
+    async fn admin(&self, request: Request<AdminRequest>) -> Result<Response<AdminReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.peer(&shown, request.caller.as_ref())?;
+        let handler = self.served()?.replication.relay.handler().ok_or_else(starting)?;
+        Ok(Response::new(AdminReply { outcome: handler(request.call).await }))
     }
 
     async fn close_links(&self, request: Request<CloseLinksRequest>) -> Result<Response<CloseLinksReply>, Status> {

@@ -5,22 +5,23 @@
 
 use crate::client::{AdminRequest, Call, DEADLINE_SECONDS, Pending, decoded};
 use crate::{
-    AccessExplanation, AccessQuestion, ActiveRequest, ActivityQuery, ActivityStep, AddedDatacenter, AddedNode,
+    AccessExplanation, AccessQuestion, ActiveRequest, ActivityQuery, ActivityStep, AddedDatacenter, AddedNode, AllJobs,
     AttachVdisk, Attachment, BacklogPage, BacklogParameters, BackupDestinations, BackupKeyPage, BackupKeysQuery,
     BackupQuery, BackupRequest, BackupRestoreRequest, BucketChangeRequest, BucketClassRequest, BucketHistory,
-    BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, ChangeRequest, ClassInfo, ClassRequest,
-    CloneVdisk, CompareRequest, ComparisonListing, ConflictPage, ConflictsParameters, Created, DatacenterEntry,
-    DatacenterListing, DepartureProgress, DepartureRequest, DetachVdisk, DiffPage, DiffQuery, DiskListing, DiskRequest,
-    Done, DrainRequest, DrillPosition, DriveSettings, Duplicates, EventRule, ExplainParameters, Explanation,
-    FailedOver, FallBackPage, ForkRequest, GroupInfo, GroupRequest, HealthEvent, HoldInfo, ImportReport, JobReport,
-    KeyInfo, KeyRequest, KmsKey, KmsKeyChanged, KmsKeyRequest, LayoutListing, LeaveRequest, LeavingDatacenter,
-    LinkPast, LinksReport, LinksRequest, LossBudgetInfo, LostWritePage, MoveVdisk, MuteRequest, NewVdisk, NewVdiskName,
-    NodeDisks, NodeEntry, NodeListing, OwnerLimits, ParkedVolume, PolicyRequest, PositionQuery, ProviderInfo,
-    ProviderRequest, QuotaInfo, ReinstateRequest, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest, RemoveRequest,
-    RemovedNode, RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport, RestoreRequest,
-    RestoreVdisk, Restored, RestoredPage, RetryRequest, Revived, RightsChanged, RuleReport, SealedReport,
-    SecretsListing, SecretsStep, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status,
-    StatusQuery, TakenOver, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot, VerificationListing,
+    BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, BucketRights, ChangeRequest, ClassInfo,
+    ClassRequest, CloneVdisk, CompareRequest, ComparisonListing, ConflictPage, ConflictsParameters, Created,
+    DatacenterEntry, DatacenterListing, DatacenterNodes, DepartureProgress, DepartureRequest, DetachVdisk, DiffPage,
+    DiffQuery, DiskListing, DiskRequest, Done, DrainRequest, DrillPosition, DriveSettings, Duplicates, EventRule,
+    ExplainParameters, Explanation, FailedOver, FallBackPage, ForkRequest, GroupInfo, GroupRequest, HealthEvent,
+    HoldInfo, ImportReport, JobReport, KeyInfo, KeyRequest, KmsKey, KmsKeyChanged, KmsKeyRequest, LayoutListing,
+    LeaveRequest, LeavingDatacenter, LinkPast, LinkPastQuery, LinksReport, LinksRequest, LossBudgetInfo, LostWritePage,
+    MoveVdisk, MuteRequest, NewVdisk, NewVdiskName, NodeDetails, NodeDisks, NodeEntry, NodeListing, Overview,
+    OwnerLimits, PageQuery, ParkedVolume, PolicyRequest, PositionQuery, Protection, ProviderInfo, ProviderRequest,
+    QuotaInfo, ReinstateRequest, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest, RemoveRequest, RemovedNode,
+    RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport, RestoreRequest, RestoreVdisk,
+    Restored, RestoredPage, RetryRequest, Revived, RightsChanged, RuleReport, SealedReport, SecretsListing,
+    SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status, StatusQuery,
+    TakenOver, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot, VerificationListing,
     VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest, WorkerListing, WritesReport,
     WritesRequest,
 };
@@ -67,6 +68,27 @@ calls! {
     POST "health/mute" mute_check() body MuteRequest -> MuteRequest;
     /// List the background workers of this node
     GET "workers" workers() -> WorkerListing;
+
+    /// Show who has signed the request; every user may call it
+    GET "signer" show_signer() -> Signer;
+    /// Summarise the checks, the space and the events of all datacenters
+    GET "overview" overview() -> Overview;
+    /// Show the requests and the growth of all datacenters over time
+    GET "traffic" traffic() query TrafficQuery -> Traffic;
+    /// Show what each class survives, and the repair in all datacenters
+    GET "protection" protection() -> Protection;
+    /// Summarise the nodes and disks of any datacenter
+    GET "datacenters/{datacenter}/nodes" nodes_in(datacenter) -> DatacenterNodes;
+    /// Show the disks and workers of any node
+    GET "datacenters/{datacenter}/nodes/{node}" show_node(datacenter, node) -> NodeDetails;
+    /// Drain a node of any datacenter, or use it again
+    POST "datacenters/{datacenter}/drain-node" drain_node_in(datacenter) body DrainRequest -> NodeListing, 30 s;
+    /// Remove a node of any datacenter
+    POST "datacenters/{datacenter}/remove-node" remove_node_in(datacenter) body RemoveRequest -> RemovedNode, 30 s;
+    /// Pause repair in any datacenter, or continue it
+    POST "datacenters/{datacenter}/repair" pause_repair_in(datacenter) body RepairRequest -> RepairListing, 30 s;
+    /// Mute a health check in any datacenter for a time
+    POST "datacenters/{datacenter}/mute" mute_check_in(datacenter) body MuteRequest -> MuteRequest, 30 s;
 
     /// List the nodes of this datacenter
     GET "nodes" nodes() -> Vec<NodeListing>;
@@ -127,7 +149,7 @@ calls! {
     GET "replication/backlog" backlog() query BacklogParameters -> BacklogPage, 30 s;
 
     /// Show the lag of each link in the last week
-    GET "replication/history" replication_history() -> Vec<LinkPast>;
+    GET "replication/history" replication_history() query LinkPastQuery -> Vec<LinkPast>;
 
     /// List the datacenters of the cluster with their states
     GET "datacenters" datacenters() -> Vec<DatacenterListing>;
@@ -157,7 +179,7 @@ calls! {
     POST "secrets" change_secrets() body SecretsStep -> SealedReport, 30 s;
 
     /// List the users
-    GET "users" list_users() -> Vec<UserInfo>;
+    GET "users" list_users() query PageQuery -> Vec<UserInfo>;
     /// Create a user; only this response contains its secret key
     POST "users" create_user() body UserRequest -> Created;
     /// Show a user
@@ -196,6 +218,8 @@ calls! {
     PUT "groups/{group}/policies/{policy}" put_group_policy(group, policy) body PolicyRequest -> RightsChanged;
     /// Remove a group's policy
     DELETE "groups/{group}/policies/{policy}" delete_group_policy(group, policy) -> RightsChanged;
+    /// List what a user may do with each bucket, 25 buckets at a time
+    GET "users/{user}/rights" list_rights(user) query PageQuery -> Vec<BucketRights>;
     /// Say whether a user may do something, and why
     POST "access" check_access() body AccessQuestion -> AccessExplanation;
 
@@ -212,7 +236,7 @@ calls! {
     POST "kms-keys" change_kms_key() body KmsKeyRequest -> KmsKeyChanged;
 
     /// List the buckets
-    GET "buckets" list_buckets() -> Vec<BucketInfo>;
+    GET "buckets" list_buckets() query PageQuery -> Vec<BucketInfo>;
     /// Create a bucket
     POST "buckets" create_bucket() body BucketRequest -> BucketInfo;
     /// Show a bucket
@@ -245,7 +269,7 @@ calls! {
     PUT "buckets/{bucket}/max-loss" set_bucket_loss_budget(bucket) body LossBudgetInfo -> BucketInfo;
 
     /// List the buckets with a window or holds, and their space
-    GET "histories" list_bucket_histories() -> Vec<BucketHistory>;
+    GET "histories" list_bucket_histories() query PageQuery -> Vec<BucketHistory>;
     /// Show the window, the snapshots and their space
     GET "buckets/{bucket}/history" show_bucket_history(bucket) -> BucketHistory;
     /// Set how long every change is kept
@@ -313,6 +337,10 @@ calls! {
     GET "jobs" list_jobs() -> Vec<JobReport>;
     /// Cancel a job; what it has done stays
     DELETE "jobs/{job}/{bucket}" cancel_job(job, bucket) -> Done;
+    /// List the first jobs and the conversions of all datacenters
+    GET "jobs/everywhere" list_all_jobs() -> AllJobs;
+    /// Cancel a job that runs in any datacenter
+    DELETE "datacenters/{datacenter}/jobs/{job}/{bucket}" cancel_job_in(datacenter, job, bucket) -> Done, 30 s;
 
     /// List the destinations of a bucket's backups
     GET "buckets/{bucket}/backups" list_backups(bucket) -> BackupDestinations;

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use crate::nodes::RemovedNode;
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeSummary {
     pub volumes: u64,
     /// The number of volumes in each state: `creating`, `open`, `sealing`, `sealed`.
@@ -19,7 +19,7 @@ pub struct VolumeSummary {
     pub incomplete: Vec<VolumeListing>,
 }
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CopiesSummary {
     pub copies: u64,
     pub unavailable: u64,

@@ -76,6 +76,7 @@ pub enum RecordKind {
     RestoreFenceRow = 185,
     VdiskLabel = 186,
     VdiskFenceRow = 187,
+    Traffic = 190,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 use meridian_admin_api::{
     AdminApi, BackupKeysQuery, BackupQuery, BackupRequest, BackupRestoreRequest, BackupStatus, BucketRequest,
-    ReplicationStatus, RestoredPage,
+    PageQuery, ReplicationStatus, RestoredPage,
 };
 use meridian_admin_client::AdminClient;
 use meridian_types::short_bytes;
@@ -120,7 +120,7 @@ async fn restore(
     bucket: &str,
     mut request: BackupRestoreRequest,
 ) -> Result<ExitCode> {
-    let known = client.list_buckets().await?;
+    let known = client.list_buckets(&PageQuery::default()).await?;
     let is_new = known.iter().all(|it| it.name != bucket);
     if is_new {
         let new = BucketRequest { name: bucket.to_owned(), ..BucketRequest::default() };

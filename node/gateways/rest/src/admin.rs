@@ -22,14 +22,20 @@ mod jobs;
 pub(crate) mod kms;
 mod layout_rules;
 pub(crate) mod nodes;
+mod overview;
 pub(crate) mod permit;
+mod protection;
+mod relay;
+pub(crate) mod relayed_calls;
 pub(crate) mod remotes;
 pub(crate) mod replication;
 pub(crate) mod restores;
+mod rights;
 pub(crate) mod secrets;
 pub(crate) mod snapshots;
 pub(crate) mod sso;
 pub(crate) mod status;
+pub(crate) mod traffic;
 pub(crate) mod usage;
 pub(crate) mod users;
 mod vdisks;
@@ -39,7 +45,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
@@ -108,11 +114,15 @@ pub trait NodeView: Send + Sync + 'static {
     /// # Errors
     /// Why the rules can't be read now.
     async fn events(&self) -> Result<Vec<RuleReport>, String>;
-    /// Whether a user may do something, and why.
+    /// Whether a user may do something, and why. With `is_example`, the object need not exist.
     ///
     /// # Errors
     /// `InvalidArgument` for a query that can't be evaluated; `UserRefused`, `Unavailable`, `Storage`.
-    async fn explain_access(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError>;
+    async fn explain_access(
+        &self,
+        question: &AccessQuestion,
+        is_example: bool,
+    ) -> Result<AccessExplanation, ObjectError>;
     /// Whether the signer of a verified request belongs to the bucket's account, and may perform `action`.
     ///
     /// # Errors
@@ -155,12 +165,33 @@ pub(crate) struct AdminState {
     pub jobs: meridian_jobs::Jobs,
     pub drives: meridian_drives::Drives,
     pub audit: Option<Arc<meridian_events::Audit>>,
+    pub traffic: Arc<traffic::OwnTraffic>,
+    /// Runs a relayed call on this node.
+    pub run_relayed: fn(relay::Relayed, AdminState) -> futures::future::BoxFuture<'static, String>,
+}
+
+impl AdminState {
+    /// The name of this datacenter.
+    fn datacenter(&self) -> &str {
+        self.replication.local.config.datacenter_name.as_str()
+    }
+}
+
+/// The signer of a verified request.
+#[derive(Clone)]
+struct SignedBy {
+    access_key: String,
+    /// `None` for the long-lived key of an administrator.
+    identity: Option<Arc<Identity>>,
 }
 
 /// The routes of all modules. They need the layer `authenticate`.
 pub(crate) fn routes() -> Routes<AdminState> {
     let modules = [
         status::routes,
+        overview::routes,
+        traffic::routes,
+        protection::routes,
         nodes::routes,
         disks::routes,
         volumes::routes,
@@ -170,6 +201,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
         drill::routes,
         secrets::routes,
         users::routes,
+        rights::routes,
         sso::routes,
         kms::routes,
         buckets::routes,
@@ -225,6 +257,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
                 };
                 parts.extensions.insert(permit);
                 parts.extensions.insert(SignedWith(secret));
+                parts.extensions.insert(SignedBy { access_key: access_key.clone(), identity: session.clone() });
                 let audited = match audit::begin(&state, &parts, &access_key, session, is_admin).await {
                     Ok(entry) => Audited::new(entry),
                     Err(failure) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
@@ -313,8 +346,19 @@ pub(crate) enum Unverified {
 
 /// The reports that explain an outage. If the users can't be read within `DIAGNOSIS_WAIT`, the administrators that this
 /// node knows may still read them.
-const DIAGNOSES: [&str; 5] =
-    ["/metrics", "/admin/v1/status", "/admin/v1/workers", "/admin/v1/nodes", "/admin/v1/replication/status"];
+const DIAGNOSES: [&str; 11] = [
+    "/metrics",
+    "/admin/v1/status",
+    "/admin/v1/workers",
+    "/admin/v1/nodes",
+    "/admin/v1/replication/status",
+    "/admin/v1/replication/history",
+    "/admin/v1/signer",
+    "/admin/v1/overview",
+    "/admin/v1/traffic",
+    "/admin/v1/datacenters/{datacenter}/nodes",
+    "/admin/v1/datacenters/{datacenter}/nodes/{node}",
+];
 const DIAGNOSIS_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The sender of a request whose signature is verified.
@@ -330,9 +374,10 @@ async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<Sig
     let (access_key, accounts) = (claim.access_key().to_owned(), state.objects.accounts());
     let token = parts.headers.get("x-amz-security-token").and_then(|token| token.to_str().ok());
     let current = state.keys.secret_of(claim.access_key());
+    let route = parts.extensions.get::<MatchedPath>().map_or(parts.uri.path(), MatchedPath::as_str);
     let secret = if token.is_some() {
         accounts.session_secret(&access_key)
-    } else if parts.method == "GET" && DIAGNOSES.contains(&parts.uri.path()) {
+    } else if parts.method == "GET" && DIAGNOSES.contains(&route) {
         let current = tokio::time::timeout(DIAGNOSIS_WAIT, current).await.ok().and_then(Result::ok);
         current.unwrap_or_else(|| state.keys.last_known_secret_of(&access_key))
     } else {

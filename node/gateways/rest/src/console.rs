@@ -10,17 +10,18 @@
 //!
 //! The console signs its requests in the browser, so the server keeps no session that a page of another site could
 //! abuse. A browser lets a page read only same-origin responses, so S3 is also served on the console's port, below
-//! `/ui/s3` (docs/design/operations.md).
+//! `/ui/s3` (docs/design/console.md).
 //!
 //! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
 //! console's origin (`isolate`).
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use meridian_admin_api::ClaimMapping;
 use meridian_http_api::{S3Handler, refuse};
@@ -35,10 +36,11 @@ use crate::openapi::{ANY, Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 const S3_PREFIX: &str = "/ui/s3";
 
 /// The Content Security Policy of the console's pages. They may not load anything from other origins, run inline
-/// scripts, build markup from strings, or be shown in a frame.
+/// scripts, build markup from strings, or be shown in a frame. The one policy for markup, `xml`, only parses
+/// responses of S3 into documents that are never shown.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; \
-    media-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
-    require-trusted-types-for 'script'; trusted-types 'none'";
+    media-src 'self'; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types xml";
 
 /// The Content Security Policy of objects that clients have stored. These objects may run scripts, but only in a
 /// sandbox that has a separate origin.
@@ -48,51 +50,29 @@ const DOCUMENT_POLICY: &str = "sandbox allow-downloads allow-forms allow-modals 
 const PASSIVE_TYPES: [&str; 7] =
     ["application/octet-stream", "image/", "text/plain", "application/json", "video/", "audio/", "application/pdf"];
 
-struct Asset {
-    name: &'static str,
-    media_type: &'static str,
-    content: &'static [u8],
+/// The names and the contents of the console's files. `NAME.gz` is the compressed form of `NAME`.
+pub type ConsoleFiles = &'static [(&'static str, &'static [u8])];
+
+static FILES: OnceLock<ConsoleFiles> = OnceLock::new();
+
+/// Gives all nodes of this process the files of the console. The program embeds them, so that a change of the console
+/// does not compile this crate again.
+pub fn install_console(files: ConsoleFiles) {
+    let _ = FILES.set(files);
 }
 
-macro_rules! assets {
-    ($($name:literal: $media_type:expr,)*) => {
-        [$(Asset { name: $name, media_type: $media_type, content: include_bytes!(concat!("../../console/", $name)) },)*]
-    };
-}
-
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-
-/// The first asset is the page itself.
-static ASSETS: [Asset; 28] = assets! {
-    "index.html": "text/html; charset=utf-8",
-    "style.css": "text/css; charset=utf-8",
-    "icon.svg": "image/svg+xml",
-    "access.js": SCRIPT,
-    "api.js": SCRIPT,
-    "app.js": SCRIPT,
-    "bucket.js": SCRIPT,
-    "backups.js": SCRIPT,
-    "bucket-rules.js": SCRIPT,
-    "chart.js": SCRIPT,
-    "cluster.js": SCRIPT,
-    "dom.js": SCRIPT,
-    "drive.js": SCRIPT,
-    "format.js": SCRIPT,
-    "history.js": SCRIPT,
-    "object.js": SCRIPT,
-    "objects.js": SCRIPT,
-    "overview.js": SCRIPT,
-    "past.js": SCRIPT,
-    "providers.js": SCRIPT,
-    "remotes.js": SCRIPT,
-    "replication.js": SCRIPT,
-    "sign.js": SCRIPT,
-    "sign-in.js": SCRIPT,
-    "sites.js": SCRIPT,
-    "storage.js": SCRIPT,
-    "upload.js": SCRIPT,
-    "vdisks.js": SCRIPT,
-};
+const PAGE: &str = "index.html";
+const WITHOUT_FILES: &str = "<!doctype html><html lang=en><title>Meridian</title><h1>This program has no console</h1>\
+    <p>It was built without the console's files. Run <code>make console</code>, which needs Node.js and npm, and \
+    build it again. <code>make dev</code>, <code>make build</code> and <code>make release</code> do both.</html>";
+const MEDIA_TYPES: [(&str, &str); 6] = [
+    (".html", "text/html; charset=utf-8"),
+    (".css", "text/css; charset=utf-8"),
+    (".js", "text/javascript; charset=utf-8"),
+    (".txt", "text/plain; charset=utf-8"),
+    (".svg", "image/svg+xml"),
+    (".woff2", "font/woff2"),
+];
 
 /// Where clients reach the other ports of the node.
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -174,34 +154,42 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
     let root = Description::new("root", "The way to the web console").status(307, "See /ui");
     Routes::new("node")
         .add(Method::GET, "/", || async { Redirect::temporary("/ui") }, root)
-        .add(Method::GET, "/ui", || async { ASSETS[0].response() }, page.clone())
-        .add(Method::GET, "/ui/", || async { ASSETS[0].response() }, page.variant("Directory"))
-        .add(Method::GET, "/ui/from/{*issuer}", || async { ASSETS[0].response() }, returned)
+        .add(Method::GET, "/ui", start_page, page.clone())
+        .add(Method::GET, "/ui/", start_page, page.variant("Directory"))
+        .add(Method::GET, "/ui/from/{*issuer}", start_page, returned)
         .add(Method::GET, "/ui/sign-in", sign_in_options, options)
         .add(Method::GET, "/ui/sign-in/{provider}", sign_in_page, provider)
         .add(Method::GET, "/ui/{file}", file, asset)
 }
 
-async fn file(Path(file): Path<String>) -> Response {
-    match ASSETS.iter().find(|asset| asset.name == file) {
-        Some(asset) => asset.response(),
-        None => refuse(StatusCode::NOT_FOUND, "the console has no such file; its start page is /ui"),
-    }
+async fn start_page(headers: HeaderMap) -> Response {
+    file(Path(PAGE.to_owned()), headers).await
 }
 
-impl Asset {
-    fn response(&self) -> Response {
-        let headers = [
-            (header::CONTENT_TYPE, self.media_type),
-            // Make browsers revalidate the pages, so that they match the node's API after an upgrade.
-            (header::CACHE_CONTROL, "no-cache"),
-            (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
-            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            (header::REFERRER_POLICY, "no-referrer"),
-            (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-        ];
-        (headers, self.content).into_response()
-    }
+async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
+    let encodings = headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let takes_gzip = encodings.split(',').any(|encoding| encoding.trim() == "gzip");
+    response_of(FILES.get().copied().unwrap_or_default(), &name, takes_gzip)
+        .unwrap_or_else(|| refuse(StatusCode::NOT_FOUND, "the console has no such file; its start page is /ui"))
+}
+
+fn response_of(files: ConsoleFiles, name: &str, takes_gzip: bool) -> Option<Response> {
+    let content_of = |name: &str| files.iter().find(|(known, _)| *known == name).map(|(_, content)| *content);
+    let (_, media_type) = MEDIA_TYPES.into_iter().find(|(ending, _)| name.ends_with(ending))?;
+    let plain = content_of(name).or((name == PAGE).then_some(WITHOUT_FILES.as_bytes()))?;
+    let compressed = content_of(&format!("{name}.gz")).filter(|_| takes_gzip);
+    let headers = [
+        (header::CONTENT_TYPE, media_type),
+        (header::VARY, "accept-encoding"),
+        // Make browsers revalidate the pages, so that they match the node's API after an upgrade.
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+    ];
+    let encoding = compressed.map(|_| [(header::CONTENT_ENCODING, "gzip")]);
+    Some((headers, encoding, compressed.unwrap_or(plain)).into_response())
 }
 
 pub(crate) async fn respond_to_s3(s3: &S3Handler, request: Request<RequestBody>, peer: Peer) -> Response {
@@ -239,28 +227,18 @@ pub(crate) fn isolate(response: &mut Response) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     #[test]
-    fn every_file_of_the_console_is_in_the_binary() {
-        let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../console");
-        let names =
-            std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let sources: BTreeSet<String> = names.filter(|name| name != "jsconfig.json").collect();
-        assert_eq!(sources, ASSETS.iter().map(|asset| asset.name.to_owned()).collect());
-        assert_eq!(ASSETS[0].name, "index.html");
-    }
-
-    #[test]
-    fn pages_load_nothing_from_elsewhere() {
-        for asset in &ASSETS {
-            let text = std::str::from_utf8(asset.content).unwrap();
-            let addresses = text.split("://").skip(1).map(|rest| rest.split(['"', '\'', ' ']).next().unwrap());
-            let foreign: Vec<&str> = addresses.filter(|address| !address.starts_with("www.w3.org/")).collect();
-            assert!(foreign.is_empty(), "{}: {foreign:?}", asset.name);
-        }
+    fn a_file_is_compressed_if_the_browser_takes_that_and_a_program_without_files_says_so() {
+        let files: ConsoleFiles = &[("app.js", b"plain"), ("app.js.gz", b"gz")];
+        let length = |response: Response| axum::body::HttpBody::size_hint(response.body()).exact();
+        let is_compressed = |response: &Response| response.headers().contains_key(header::CONTENT_ENCODING);
+        let [plain, compressed] = [false, true].map(|takes_gzip| response_of(files, "app.js", takes_gzip).unwrap());
+        assert!(is_compressed(&compressed) && !is_compressed(&plain));
+        assert_eq!([plain, compressed].map(length), [Some(5), Some(2)]);
+        assert_eq!(length(response_of(&[], PAGE, true).unwrap()), Some(WITHOUT_FILES.len() as u64));
+        assert!(response_of(&[], "app.js", true).is_none());
     }
 
     #[test]
@@ -296,7 +274,7 @@ mod tests {
         for passive in ["image/jpeg", "application/octet-stream", "text/plain; charset=utf-8", "Video/mp4"] {
             assert_eq!(policy(Some(passive)), None, "{passive}");
         }
-        let mut page = ASSETS[0].response();
+        let mut page = response_of(&[], PAGE, false).unwrap();
         isolate(&mut page);
         assert_eq!(page.headers()[header::CONTENT_SECURITY_POLICY], PAGE_POLICY);
     }

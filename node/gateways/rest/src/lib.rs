@@ -28,7 +28,7 @@ mod server;
 pub use admin::status::disk_checks;
 pub use admin::{AdminKeys, NodeView};
 pub use blob::{Assigned, BlobAuth};
-pub use console::PublicAddresses;
+pub use console::{ConsoleFiles, PublicAddresses, install_console};
 pub use meridian_http_api::{S3Body, S3Handler};
 pub use meridian_webdav::DavMethod;
 pub use metrics::{NodeMetrics, RequestKind};

@@ -2,14 +2,16 @@
 //! node therefore has its own recorder, and its REST port reports only its own metrics.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
 
 /// Upper bounds of the latency buckets, in seconds.
-const LATENCY_BUCKETS_SECONDS: [f64; 14] =
+pub(crate) const LATENCY_BUCKETS_SECONDS: [f64; 14] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
 
 /// The HELP texts. Every metric must have a HELP text. tests/clients/test_operators.py checks this against the output
@@ -150,6 +152,33 @@ pub struct NodeMetrics {
     /// The rendered text of the gauges that `replace_gauge` sets. Their series can disappear. The recorder would keep
     /// every series forever, so these gauges bypass it.
     replaced: Mutex<BTreeMap<&'static str, String>>,
+    /// The S3 requests since `take_counts`.
+    counts: RequestCounts<AtomicU64>,
+}
+
+/// The S3 requests of some time. It is stored (docs/formats/node-directory.md).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RequestCounts<N = u64> {
+    /// The responses with a status of 4xx, and those with one of 5xx.
+    pub refused: N,
+    pub failed: N,
+    /// The announced lengths of the bodies of successful requests and their responses.
+    pub received_bytes: N,
+    pub sent_bytes: N,
+    /// The number of requests in each range of `LATENCY_BUCKETS_SECONDS`, and of the slower ones.
+    pub latencies: [N; LATENCY_BUCKETS_SECONDS.len() + 1],
+}
+
+impl RequestCounts {
+    pub fn plus(&self, other: &Self) -> Self {
+        Self {
+            refused: self.refused.saturating_add(other.refused),
+            failed: self.failed.saturating_add(other.failed),
+            received_bytes: self.received_bytes.saturating_add(other.received_bytes),
+            sent_bytes: self.sent_bytes.saturating_add(other.sent_bytes),
+            latencies: std::array::from_fn(|at| self.latencies[at].saturating_add(other.latencies[at])),
+        }
+    }
 }
 
 /// The metrics of one kind of request.
@@ -181,7 +210,13 @@ impl NodeMetrics {
             .expect("the buckets are not empty")
             .build_recorder();
         let handle = recorder.handle();
-        let metrics = Self { recorder, handle, requests: RwLock::default(), replaced: Mutex::default() };
+        let metrics = Self {
+            recorder,
+            handle,
+            requests: RwLock::default(),
+            replaced: Mutex::default(),
+            counts: RequestCounts::default(),
+        };
         metrics.describe();
         metrics
     }
@@ -205,6 +240,36 @@ impl NodeMetrics {
         let metrics = self.request_metrics(kind, operation, status);
         metrics.count(duration);
         self.requests.write().entry((kind, status)).or_default().insert(operation.to_owned(), metrics);
+    }
+
+    /// Counts one completed S3 request, with the lengths of its body and of its response.
+    pub fn s3_request(&self, operation: &str, status: u16, duration: Duration, (received, sent): (u64, u64)) {
+        self.request(RequestKind::S3, operation, status, duration);
+        let (counts, seconds) = (&self.counts, duration.as_secs_f64());
+        let add = |counter: &AtomicU64, amount| _ = (amount > 0).then(|| counter.fetch_add(amount, Ordering::Relaxed));
+        add(&counts.latencies[LATENCY_BUCKETS_SECONDS.partition_point(|bound| *bound < seconds)], 1);
+        match status {
+            500.. => add(&counts.failed, 1),
+            400.. => add(&counts.refused, 1),
+            // These responses announce a length, and have no body.
+            _ if status == 304 || operation.starts_with("Head") => {}
+            _ => {
+                add(&counts.received_bytes, received);
+                add(&counts.sent_bytes, sent);
+            }
+        }
+    }
+
+    /// The S3 requests since the last call.
+    pub(crate) fn take_counts(&self) -> RequestCounts {
+        let (counts, take) = (&self.counts, |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed));
+        RequestCounts {
+            refused: take(&counts.refused),
+            failed: take(&counts.failed),
+            received_bytes: take(&counts.received_bytes),
+            sent_bytes: take(&counts.sent_bytes),
+            latencies: counts.latencies.each_ref().map(take),
+        }
     }
 
     fn request_metrics(&self, kind: RequestKind, operation: &str, status: u16) -> RequestMetrics {

@@ -125,7 +125,7 @@ impl Document {
     }
 }
 
-/// How one operation is documented. The steps run only when somebody asks for the document, because all operations
+/// How one operation is documented. The steps run only when a client asks for the document, because all operations
 /// with their schemas take 25 MB.
 #[derive(Clone)]
 pub(crate) struct Description {

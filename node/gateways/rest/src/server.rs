@@ -32,6 +32,7 @@ use unread::end_with_unread_body;
 
 use crate::admin::history::History;
 use crate::admin::status::HealthWatch;
+use crate::admin::traffic::TrafficRecorder;
 use crate::admin::{self, AdminKeys, AdminState, NodeView, SIGV4_SERVICE};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
 use crate::console::{self, ConsoleState, PublicAddresses, isolate, respond_to_s3, uri_for_s3};
@@ -89,6 +90,8 @@ pub struct RestConfig {
     /// With it, metrics and topology need this token, or the signature of an administrator.
     pub monitoring_token: Option<axum::http::HeaderValue>,
     pub addresses: PublicAddresses,
+    /// The file in which the node keeps the past of its requests.
+    pub traffic_file: std::path::PathBuf,
 }
 
 #[derive(Clone)]
@@ -120,8 +123,9 @@ pub async fn serve(config: RestConfig, listener: TcpListener) {
         access: config.access.clone(),
         proxies: config.proxies.clone(),
     };
-    let history = History::start(&config.replication, &config.workers);
-    let (gateway, keys) = (Arc::new(Gateway::new(&config, &history)), Arc::clone(&config.key_limits));
+    let admin_state = admin_state(&config);
+    let _relayed_calls = admin::relayed_calls::serve(&admin_state);
+    let (gateway, keys) = (Arc::new(Gateway::new(&config, admin_state)), Arc::clone(&config.key_limits));
     let s3 = Arc::clone(&config.s3);
     let is_logged = config.access.is_some();
     let ids = Arc::new(RequestIds::new());
@@ -157,7 +161,7 @@ struct Gateway {
 }
 
 impl Gateway {
-    fn new(config: &RestConfig, history: &Arc<History>) -> Self {
+    fn new(config: &RestConfig, admin_state: AdminState) -> Self {
         let (keys, view) = (Arc::clone(&config.keys), Arc::clone(&config.view));
         let blobs = BlobState::new(
             config.objects.clone(),
@@ -167,7 +171,7 @@ impl Gateway {
             config.blob_auth,
             config.tls.is_some(),
         );
-        Self { router: router(config, &blobs, history), blobs, metrics: Arc::clone(&config.metrics) }
+        Self { router: router(config, &blobs, admin_state), blobs, metrics: Arc::clone(&config.metrics) }
     }
 
     /// Handles one request. The most frequent requests bypass the router, because the router's layers account for a
@@ -228,7 +232,8 @@ fn open_routes() -> Routes<OpenState> {
         .add(Method::GET, "/openapi.json", openapi, itself)
 }
 
-fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Router {
+/// Also starts the workers of the admin interface.
+fn admin_state(config: &RestConfig) -> AdminState {
     let admin_state = AdminState {
         view: Arc::clone(&config.view),
         replication: config.replication.clone(),
@@ -237,13 +242,24 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         keys: Arc::clone(&config.keys),
         verifier: Arc::new(Verifier::new(SIGV4_SERVICE)),
         unauthenticated: Arc::clone(&config.unauthenticated),
-        history: Arc::clone(history),
+        history: History::start(&config.replication, &config.workers),
         imports: Arc::clone(&config.imports),
         jobs: config.jobs.clone(),
         drives: config.drives.clone(),
         audit: config.audit.clone(),
+        traffic: Arc::default(),
+        run_relayed: admin::relayed_calls::run,
     };
     config.workers.spawn(HealthWatch::new(admin_state.clone(), Arc::clone(&config.metrics)));
+    config.workers.spawn(TrafficRecorder::new(
+        admin_state.clone(),
+        Arc::clone(&config.metrics),
+        config.traffic_file.clone(),
+    ));
+    admin_state
+}
+
+fn router(config: &RestConfig, blobs: &BlobState, admin_state: AdminState) -> Router {
     let Apis { open: open_routes, admin, console, blob, files, document: _ } = Apis::new();
     let open =
         OpenState { view: Arc::clone(&config.view), metrics: Arc::clone(&config.metrics), document: Arc::default() };

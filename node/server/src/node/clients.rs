@@ -18,7 +18,7 @@ use meridian_lifecycle::{Lifecycle, LifecycleCounts, LifecycleJobs, Mover};
 use meridian_maintenance::Maintenance;
 use meridian_object::{ObjectError, Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
-use meridian_rest::{BlobAuth, NodeMetrics, NodeView, PublicAddresses, RequestKind, RestConfig};
+use meridian_rest::{BlobAuth, NodeMetrics, NodeView, PublicAddresses, RestConfig};
 use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config, WebsitePort};
 use meridian_types::BucketName;
 
@@ -134,6 +134,7 @@ pub(super) async fn serve(
         },
         proxies: exposure.proxies.clone(),
         audit: ports.audit.clone(),
+        traffic_file: view.config.data.join("traffic"),
         monitoring_token: exposure.monitoring_token.clone(),
         view: Arc::clone(&view) as Arc<dyn NodeView>,
         replication: replication.clone(),
@@ -268,6 +269,7 @@ struct S3Requests(Arc<NodeMetrics>);
 
 impl RequestObserver for S3Requests {
     fn observe(&self, report: &RequestReport<'_>) {
-        self.0.request(RequestKind::S3, report.operation, report.status, report.latency);
+        let lengths = (report.request_bytes.unwrap_or(0), report.response_bytes.unwrap_or(0));
+        self.0.s3_request(report.operation, report.status, report.latency, lengths);
     }
 }

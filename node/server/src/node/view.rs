@@ -283,8 +283,12 @@ impl NodeView for View {
         self.events.report(self.storage.clock.wall()).await.map_err(|error| error.to_string())
     }
 
-    async fn explain_access(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError> {
-        self.access.explain(question).await
+    async fn explain_access(
+        &self,
+        question: &AccessQuestion,
+        is_example: bool,
+    ) -> Result<AccessExplanation, ObjectError> {
+        self.access.explain(question, is_example).await
     }
 
     async fn allows_owner(

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::Path;
 use meridian_admin_api::{
     BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
-    DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, QuotaInfo, TakenOver, WritesAtRisk,
+    DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, PageQuery, QuotaInfo, TakenOver, WritesAtRisk,
 };
 use meridian_object::{
     ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, STANDARD_CLASS,
@@ -20,6 +20,7 @@ use super::drives::{CACHE_SIZE_BYTES_DEFAULT, drive_info};
 use super::handlers::{Refusal, Reply, Sent, routes};
 use super::usage::{known_usage, quota_info, quota_of, usage_info};
 use crate::admin::permit::Permit;
+use crate::openapi::QueryResult;
 
 routes! {
     list_buckets create_bucket show_bucket count_duplicates change_bucket delete_bucket fork_bucket set_bucket_owner
@@ -32,9 +33,16 @@ pub(super) fn bucket_named(name: &str) -> Result<BucketName, Refusal> {
     name.parse().map_err(|_| Refusal::not_found(format!("there is no bucket {name:?}")))
 }
 
-async fn list_buckets(state: AdminState, permit: Permit) -> Reply<Vec<BucketInfo>> {
+/// With a limit, the page omits the buckets of virtual disks.
+pub(super) async fn page_of(state: &AdminState, permit: &Permit, page: &PageQuery) -> Result<Vec<BucketRow>, Refusal> {
     let mut rows = state.objects.buckets().list_buckets().await?;
     rows.retain(|row| permit.driver().is_none_or(|driver| row.owner == driver.account));
+    rows.retain(|row| page.limit.is_none() || !row.name.is_of_vdisk());
+    Ok(page.select(rows, |row| row.name.as_str()))
+}
+
+async fn list_buckets(state: AdminState, permit: Permit, page: QueryResult<PageQuery>) -> Reply<Vec<BucketInfo>> {
+    let rows = page_of(&state, &permit, &page?.0).await?;
     let usage = known_usage(&state.objects).await;
     Ok(Json(rows.iter().map(|row| seen_by(bucket_info(&state.objects, row, usage.as_ref()), &permit)).collect()))
 }

@@ -24,8 +24,9 @@ use crate::openapi::{
 };
 
 /// The parameters that the path of a route may have.
-const PATH_PARAMETERS: [(&str, &str); 11] = [
+const PATH_PARAMETERS: [(&str, &str); 12] = [
     ("datacenter", "The name of a datacenter"),
+    ("node", "The name of a node"),
     ("user", "The name of a user"),
     ("group", "The name of a group"),
     ("key", "An access key"),
@@ -103,6 +104,11 @@ impl Described for AdminState {}
 pub(super) struct Sent<T>(serde_json::Result<T>);
 
 impl<T> Sent<T> {
+    /// A body that another node has read.
+    pub fn given(body: T) -> Self {
+        Self(Ok(body))
+    }
+
     pub fn read(self) -> Result<T, Refusal> {
         self.0.map_err(Refusal::bad_request)
     }
@@ -140,7 +146,7 @@ pub(super) type Reply<T> = Result<Json<T>, Refusal>;
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub status: StatusCode,
-    message: String,
+    pub message: String,
 }
 
 impl Refusal {

@@ -7,21 +7,25 @@
 //! Invariants: memory use is bounded by `LINKS_MAX` and by the maximum number of points at each resolution; a point of
 //! the coarse resolution shows the worst state during its interval, so that a short outage stays visible.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use meridian_admin_api::{LagPoint, LinkPast, LinkStatus};
+use meridian_admin_api::{LagPoint, LinkPast, LinkPastQuery, LinkStatus};
 use meridian_replication::Replication;
 use meridian_workers::Workers;
 use parking_lot::Mutex;
 
 use super::AdminState;
-use super::handlers::routes;
+use super::handlers::{Reply, routes};
+use crate::openapi::QueryResult;
 
 /// The maximum number of links: enough for 20 datacenters. A link is the replication from one datacenter to another.
 const LINKS_MAX: usize = 380;
+/// The number of links in a chart.
+const SLOWEST_MAX: usize = 6;
 /// The interval and the number of points of each series. `FINE` covers one hour, and `COARSE` one week.
 const FINE: Series = Series { interval_ms: 15_000, points_max: 240 };
 const COARSE: Series = Series { interval_ms: 1_800_000, points_max: 336 };
@@ -103,8 +107,14 @@ routes! {
     replication_history
 }
 
-async fn replication_history(state: AdminState) -> Json<Vec<LinkPast>> {
-    Json(state.history.links())
+async fn replication_history(state: AdminState, query: QueryResult<LinkPastQuery>) -> Reply<Vec<LinkPast>> {
+    let mut links = state.history.links();
+    if let Some(is_week) = query?.week {
+        links.iter_mut().for_each(|link| if is_week { link.hour.clear() } else { link.week.clear() });
+        links.sort_by_key(|link| Reverse(link.hour.iter().chain(&link.week).map(|point| point.1).max()));
+        links.truncate(SLOWEST_MAX);
+    }
+    Ok(Json(links))
 }
 
 #[cfg(test)]

@@ -1,22 +1,32 @@
 //! The nodes of this datacenter, for `meridian node`.
 
 use axum::Json;
+use axum::extract::Path;
 use axum::http::StatusCode;
 use meridian_admin_api::{AddedNode, DrainRequest, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode};
 use meridian_replication::ReplicationError;
 
 use super::AdminState;
 use super::handlers::{Refusal, Reply, Sent, routes};
+use super::relay::Relayed;
 
 routes! {
-    nodes drain_node remove_node add_node
+    nodes drain_node drain_node_in remove_node remove_node_in add_node
 }
 
 async fn nodes(state: AdminState) -> Json<Vec<NodeListing>> {
     Json(state.replication.nodes.list())
 }
 
-async fn drain_node(state: AdminState, request: Sent<DrainRequest>) -> Reply<NodeListing> {
+async fn drain_node_in(
+    state: AdminState,
+    Path(datacenter): Path<String>,
+    request: Sent<DrainRequest>,
+) -> Reply<NodeListing> {
+    Relayed::Drain(request.read()?).in_datacenter(&state, &datacenter).await
+}
+
+pub(super) async fn drain_node(state: AdminState, request: Sent<DrainRequest>) -> Reply<NodeListing> {
     let request = request.read()?;
     state.replication.nodes.drain(&request.node, request.draining).await.map(Json).map_err(|error| match error {
         ReplicationError::NoSuchNode { .. } => Refusal::not_found(error),
@@ -24,7 +34,15 @@ async fn drain_node(state: AdminState, request: Sent<DrainRequest>) -> Reply<Nod
     })
 }
 
-async fn remove_node(state: AdminState, request: Sent<RemoveRequest>) -> Reply<RemovedNode> {
+async fn remove_node_in(
+    state: AdminState,
+    Path(datacenter): Path<String>,
+    request: Sent<RemoveRequest>,
+) -> Reply<RemovedNode> {
+    Relayed::Remove(request.read()?).in_datacenter(&state, &datacenter).await
+}
+
+pub(super) async fn remove_node(state: AdminState, request: Sent<RemoveRequest>) -> Reply<RemovedNode> {
     let RemoveRequest { node, removal, dry_run } = request.read()?;
     changed(match removal {
         Removal::Lost => state.replication.nodes.lose_node(&node, dry_run).await,

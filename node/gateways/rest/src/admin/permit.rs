@@ -2,7 +2,7 @@
 //!
 //! Invariants: only the handlers of `OWNER_PATHS` are reached without the admin policy, and each gets its bucket from
 //! `Permit::bucket`. A refusal does not reveal whether the bucket exists. The module `vdisks` is open too, and has
-//! its own checks.
+//! its own checks. Every user may ask for its own name.
 
 use std::sync::Arc;
 
@@ -93,5 +93,5 @@ pub(super) fn is_for_owners(parts: &Parts) -> bool {
     let route = parts.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
     let below = route.and_then(|route| route.strip_prefix("/admin/v1/buckets/{bucket}/")?.split('/').next());
     below.is_some_and(|below| OWNER_PATHS.contains(&below))
-        || route.is_some_and(|route| route.starts_with("/admin/v1/vdisk"))
+        || route.is_some_and(|route| route.starts_with("/admin/v1/vdisk") || route == "/admin/v1/signer")
 }

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::{Path, Query};
 use meridian_admin_api::{
-    ActivityQuery, ActivityStep, BucketHistory, Done, HoldInfo, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule,
-    WindowRequest,
+    ActivityQuery, ActivityStep, BucketHistory, Done, HoldInfo, PageQuery, SnapshotLockRequest, SnapshotRequest,
+    SnapshotSchedule, WindowRequest,
 };
 use meridian_history::History;
 use meridian_object::Schedule;
@@ -26,8 +26,8 @@ routes! {
 }
 
 /// Only for administrators.
-async fn list_bucket_histories(state: AdminState) -> Reply<Vec<BucketHistory>> {
-    Ok(Json(History::of(state.objects.buckets()).histories().await?))
+async fn list_bucket_histories(state: AdminState, page: QueryResult<PageQuery>) -> Reply<Vec<BucketHistory>> {
+    Ok(Json(page?.select(History::of(state.objects.buckets()).histories().await?, |history| &history.bucket)))
 }
 
 async fn show_bucket_history(state: AdminState, permit: Permit, Path(bucket): Path<String>) -> Reply<BucketHistory> {

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::Query;
+use axum::extract::{Path, Query};
 use meridian_admin_api::{Check, HealthEvent, MuteRequest, Status, StatusQuery, WorkerListing};
 use meridian_boxed::boxed;
 use meridian_history::History;
@@ -17,6 +17,7 @@ use meridian_vdisks::Vdisks;
 use self::checks::Facts;
 use super::AdminState;
 use super::handlers::{Refusal, Reply, Sent, routes};
+use super::relay::Relayed;
 use crate::openapi::QueryResult;
 
 pub use self::checks::disk_checks;
@@ -26,7 +27,7 @@ pub(crate) use self::watch::HealthWatch;
 const VDISKS_WAIT: Duration = Duration::from_secs(3);
 
 routes! {
-    status health_events mute_check workers
+    status health_events mute_check mute_check_in workers
 }
 
 async fn status(state: AdminState, query: QueryResult<StatusQuery>) -> Reply<Status> {
@@ -43,7 +44,7 @@ async fn status(state: AdminState, query: QueryResult<StatusQuery>) -> Reply<Sta
 
 /// The status with the checks of all datacenters, but without the histories.
 #[boxed]
-async fn examined(state: &AdminState, with_vdisks: bool) -> Status {
+pub(super) async fn examined(state: &AdminState, with_vdisks: bool) -> Status {
     let vdisks = async {
         let vdisks = Some(Vdisks::new(&state.objects, true)).filter(|_| with_vdisks)?;
         let disks = tokio::time::timeout(VDISKS_WAIT, vdisks.all()).await.ok()?.ok()?;
@@ -77,7 +78,15 @@ async fn health_events(state: AdminState) -> Json<Vec<HealthEvent>> {
     Json(state.maintenance.health.events())
 }
 
-async fn mute_check(state: AdminState, request: Sent<MuteRequest>) -> Reply<MuteRequest> {
+async fn mute_check_in(
+    state: AdminState,
+    Path(datacenter): Path<String>,
+    request: Sent<MuteRequest>,
+) -> Reply<MuteRequest> {
+    Relayed::Mute(request.read()?).in_datacenter(&state, &datacenter).await
+}
+
+pub(super) async fn mute_check(state: AdminState, request: Sent<MuteRequest>) -> Reply<MuteRequest> {
     let request = request.read()?;
     let kind = HealthLog::mutable(&request.id, request.for_ms).map_err(Refusal::bad_request)?;
     state.maintenance.health.mute(kind, request.for_ms).await.map_err(Refusal::unavailable)?;

@@ -8,7 +8,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use meridian_admin_api::{
-    AccessExplanation, AccessQuestion, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo, KeyRequest,
+    AccessExplanation, AccessQuestion, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo, KeyRequest, PageQuery,
     PolicyRequest, QuotaInfo, Revived, RightsChanged, UserInfo, UserRequest,
 };
 use meridian_object::{
@@ -21,6 +21,7 @@ use super::audit::Audited;
 use super::handlers::{Refusal, Reply, Sent, routes};
 use super::usage::{known_usage, quota_info, quota_of, usage_info};
 use crate::admin::permit::Permit;
+use crate::openapi::QueryResult;
 
 /// Call this after the change.
 pub(super) async fn rights_changed(state: &AdminState) -> RightsChanged {
@@ -37,16 +38,16 @@ routes! {
 type Names = Path<(String, String)>;
 
 async fn check_access(state: AdminState, question: Sent<AccessQuestion>) -> Reply<AccessExplanation> {
-    Ok(Json(state.view.explain_access(&question.read_as("request")?).await?))
+    Ok(Json(state.view.explain_access(&question.read_as("request")?, false).await?))
 }
 
-async fn list_users(state: AdminState, permit: Permit) -> Reply<Vec<UserInfo>> {
+async fn list_users(state: AdminState, permit: Permit, page: QueryResult<PageQuery>) -> Reply<Vec<UserInfo>> {
     let mut rows = state.objects.accounts().list_users().await?;
     if let Some(driver) = permit.driver() {
         let accounts = driver.accounts_among(&rows);
         rows.retain(|row| accounts.contains(row.account()) && driver.owns_name(&row.name));
     }
-    Ok(Json(with_usage(&state.objects, rows).await?))
+    Ok(Json(with_usage(&state.objects, page?.select(rows, |row| &row.name)).await?))
 }
 
 async fn create_user(

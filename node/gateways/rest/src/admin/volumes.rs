@@ -4,6 +4,7 @@
 //! bounded length. It lists at most `LISTED_MAX` incomplete volumes.
 
 use axum::Json;
+use axum::extract::Path;
 use meridian_admin_api::{
     CopyListing, LayoutListing, RepairListing, RepairRequest, VerificationListing, VerifyRequest, VolumeListing,
     VolumeSummary,
@@ -11,13 +12,14 @@ use meridian_admin_api::{
 
 use super::AdminState;
 use super::handlers::{Refusal, Reply, Sent, routes};
+use super::relay::Relayed;
 
 /// Maximum number of volumes that are listed.
 const LISTED_MAX: usize = 50;
 
 routes! {
-    volumes volume_summary volume_layouts compact_volumes confirm_deletes repair pause_repair verification
-    verify_volumes
+    volumes volume_summary volume_layouts compact_volumes confirm_deletes repair pause_repair pause_repair_in
+    verification verify_volumes
 }
 
 async fn volumes(state: AdminState) -> Json<Vec<VolumeListing>> {
@@ -45,7 +47,15 @@ async fn repair(state: AdminState) -> Json<RepairListing> {
     Json(state.maintenance.repair.listing().await)
 }
 
-async fn pause_repair(state: AdminState, request: Sent<RepairRequest>) -> Reply<RepairListing> {
+async fn pause_repair_in(
+    state: AdminState,
+    Path(datacenter): Path<String>,
+    request: Sent<RepairRequest>,
+) -> Reply<RepairListing> {
+    Relayed::PauseRepair(request.read()?).in_datacenter(&state, &datacenter).await
+}
+
+pub(super) async fn pause_repair(state: AdminState, request: Sent<RepairRequest>) -> Reply<RepairListing> {
     state.maintenance.repair.pause_repair(request.read()?.paused).await.map(Json).map_err(Refusal::unavailable)
 }
 
@@ -57,12 +67,12 @@ async fn verify_volumes(state: AdminState, request: Sent<VerifyRequest>) -> Repl
     state.maintenance.scrub.verify_now(request.read()?).await.map(Json).map_err(Refusal::not_found)
 }
 
-fn is_available(copy: &CopyListing) -> bool {
+pub(super) fn is_available(copy: &CopyListing) -> bool {
     // Only its own datacenter knows the node of a segment.
     (copy.live == Some(true) || (copy.live.is_none() && copy.node.is_none())) && copy.length.is_some()
 }
 
-fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
+pub(super) fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
     let mut summary = VolumeSummary::default();
     for volume in volumes {
         summary.volumes += 1;

@@ -15,6 +15,7 @@ use super::upload::{Refused, Upload, with_upload};
 use crate::openapi::{BAD_REQUEST, Description, JSON};
 
 #[derive(Serialize, ToSchema)]
+#[schema(as = StoredBlob)]
 struct Stored<'a> {
     name: &'a str,
     size: u64,

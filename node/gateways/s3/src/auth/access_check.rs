@@ -39,10 +39,12 @@ impl AccessCheck {
         Self { guard: Guard::new(objects.clone()), objects }
     }
 
+    /// With `is_example`, the key stands for any such object, so it does not matter that it is missing.
+    ///
     /// # Errors
     /// `InvalidArgument` for an action that is not one of S3 or of history; `UserRefused`, `NoSuchBucket`;
     /// `Unavailable`, `Storage`.
-    pub async fn explain(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError> {
+    pub async fn explain(&self, question: &AccessQuestion, is_example: bool) -> Result<AccessExplanation, ObjectError> {
         let of_history = HISTORY_ACTIONS.into_iter().find(|it| it.eq_ignore_ascii_case(&question.action));
         let action = if of_history.is_some() { LIST_BUCKET } else { question.action.as_str() };
         let (operation, is_versioned) = operation_of(action, question.key.is_some())?;
@@ -78,7 +80,7 @@ impl AccessCheck {
         let refusal = self.guard.check(request, path, &context).await.err();
         let caller = self.guard.caller(principal.as_ref()).map_err(|_| unreadable("a policy of the user"))?;
         let of_user = caller.as_ref().map_or(Caller::Anonymous, Caller::User);
-        let mut facts = Facts { allowed: refusal.is_none(), user: caller.as_ref(), owns: true, obstacle: None };
+        let mut facts = Facts { allowed: false, user: caller.as_ref(), owns: true, obstacle: None };
         let mut resource = format!("arn:aws:s3:::{}", question.bucket);
         let mut found;
         if let (Some(rule), Some(row)) = (rule, context.granted.bucket()) {
@@ -101,6 +103,8 @@ impl AccessCheck {
             found = own_statements(user.as_ref(), &question.action, resource, &self.guard.all_keys(request, ""))?;
             facts.obstacle = Some(Obstacle::NotAllowed);
         }
+        let refusal = refusal.filter(|_| !(is_example && matches!(facts.obstacle, Some(Obstacle::HiddenAbsence))));
+        facts.allowed = refusal.is_none();
         let is_locked_out = self.has_only_disabled_keys(question.user.as_deref()).await?;
         let reason = match refusal {
             // The user can't sign any request.

@@ -62,8 +62,8 @@ pub(crate) fn refuse_administration<B>(request: &Request<B>) -> S3Result<()> {
     let is_of_client =
         || request.headers().get(USER_AGENT).is_some_and(|it| it.to_str().is_ok_and(|it| it.contains("madmin-go")));
     if request.uri().path().starts_with("/minio/admin/") && is_of_client() {
-        let text = "Meridian does not have MinIO's admin API. Use `meridian user`, `meridian bucket`, `meridian status` \
-            or the console.";
+        let text = "Meridian does not have MinIO's admin API. Use `meridian user`, `meridian bucket`, \
+            `meridian status` or the console.";
         return Err(error(S3ErrorCode::NotImplemented, text));
     }
     Ok(())

@@ -1,0 +1,44 @@
+// Bundles the console into dist/, which the program embeds (node/build.rs). Types are not checked here, because they
+// come from the program's OpenAPI document. A file that has not changed is left alone, so that cargo links nothing.
+
+import { build } from "esbuild";
+import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { basename } from "node:path";
+import { gzipSync } from "node:zlib";
+
+const { outputFiles, metafile } = await build({
+  entryPoints: { app: "src/main.tsx", style: "src/style.css" },
+  outdir: "dist",
+  bundle: true,
+  minify: true,
+  format: "esm",
+  target: ["es2022", "chrome111", "firefox115", "safari16.4"],
+  loader: { ".woff2": "file" },
+  assetNames: "[name]",
+  legalComments: "none",
+  metafile: true,
+  write: false,
+});
+
+/** The licences of the libraries of which something is in the bundle. */
+function licences() {
+  const inputs = Object.values(metafile.outputs).flatMap((output) => Object.keys(output.inputs));
+  const folders = inputs.map((path) => /^.*node_modules\/(@[^/]+\/)?[^/]+/.exec(path)?.[0]).filter(Boolean);
+  return [...new Set(folders)].sort().map((folder) => {
+    const { name, version } = JSON.parse(readFileSync(`${folder}/package.json`, "utf8"));
+    const file = readdirSync(folder).find((name) => /^licen[cs]e/i.test(name));
+    return `${name} ${version}\n\n${readFileSync(`${folder}/${file}`, "utf8")}\n\n`;
+  });
+}
+
+const files = new Map(outputFiles.map(({ path, contents }) => [basename(path), Buffer.from(contents)]));
+for (const name of ["index.html", "icon.svg"]) files.set(name, readFileSync(`src/${name}`));
+files.set("licences.txt", Buffer.from(licences().join("")));
+for (const name of ["app.js", "style.css"]) files.set(`${name}.gz`, gzipSync(files.get(name), { level: 9 }));
+
+mkdirSync("dist", { recursive: true });
+for (const name of readdirSync("dist")) if (!files.has(name)) rmSync(`dist/${name}`);
+for (const [name, content] of files) {
+  const path = `dist/${name}`;
+  if (!existsSync(path) || !content.equals(readFileSync(path))) writeFileSync(path, content);
+}
