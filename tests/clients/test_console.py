@@ -226,6 +226,22 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     expect(one.page.get_by_text("It is deleted.")).to_be_visible()
 
 
+def test_a_dropped_directory_is_uploaded_with_its_subdirectories(console, s3, bucket, tmp_path):
+    keys = ["trip/a.txt", "trip/day one/b.txt"]
+    (tmp_path / "trip/day one").mkdir(parents=True)
+    for key in keys:
+        (tmp_path / key).write_text(key)
+    one = console(keys=KEYS["ann"])
+    one.open_bucket(bucket)
+    # A script can't make a directory for a drop; only the browser itself can.
+    box, devtools = one.page.locator(".drop").bounding_box(), one.context.new_cdp_session(one.page)
+    data = {"items": [], "files": [str(tmp_path / "trip")], "dragOperationsMask": 1}
+    for step in ["dragEnter", "dragOver", "drop"]:
+        devtools.send("Input.dispatchDragEvent", {"type": step, "x": box["x"] + 50, "y": box["y"] + 200, "data": data})
+    expect(one.page.get_by_text("Uploads are complete")).to_be_visible()
+    assert [s3.get_object(Bucket=bucket, Key=key)["Body"].read().decode() for key in keys] == keys
+
+
 def test_drag_and_drop_uploads_a_file_and_a_legal_hold_is_shown(console, s3):
     bucket = fresh_name()
     s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
@@ -807,6 +823,28 @@ def test_nodes_and_repair_of_another_datacenter_are_changed_after_a_dry_run(cons
         one.dialog().get_by_label("to confirm").fill("dc-b-3")
         one.press("Give up", one.dialog())
         eventually(lambda: all(it["state"] == "removed" for it in there("nodes") if it["name"] == "dc-b-3"))
+        one.page.close()
+
+
+def test_a_restore_in_another_datacenter_is_listed_and_cancelled(console, tmp_path):
+    with Nodes(tmp_path, "--datacenters", 2) as nodes:
+        nodes.set("encryption", customer_keys_over_http="true")
+        nodes.start()
+        s3 = nodes.client()
+        s3.create_bucket(Bucket="parent")
+        s3.put_object(Bucket="parent", Key="secret", Body=b"1", SSECustomerAlgorithm="AES256", SSECustomerKey=b"k" * 32)
+        nodes.cli("bucket", "fork", "parent", "child")
+        eventually(lambda: nodes.admin("POST", "buckets/child/snapshots", {"name": "good"}).ok)
+        s3.delete_object(Bucket="child", Key="secret")
+        # An inherited object with SSE-C can't be restored without its key, so the job stays.
+        eventually(lambda: nodes.admin("POST", "buckets/child/restore", {"to": "good"}).ok)
+        one = console(nodes.keys, nodes.nodes["dc-b-1"]["rest"])
+        one.open("Jobs")
+        row = one.page.locator("tr", has=one.page.get_by_role("progressbar"))
+        expect(row).to_contain_text(re.compile("childdc-afailed.*1 of 1 keys"))
+        submit(one, "Cancel", "Cancel it", {}, row)
+        expect(one.page.get_by_text("No restore is running")).to_be_visible()
+        assert nodes.admin("GET", "buckets/child/restore").json()["state"] == "cancelled"
         one.page.close()
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -103,3 +104,16 @@ def test_the_traffic_of_a_node_survives_its_restart(nodes):
     nodes.kill("dc-a-1")
     nodes.start()
     eventually(lambda: requests() >= 100)
+
+
+@pytest.mark.slow
+def test_the_overview_says_when_a_growing_site_will_be_full(browser, nodes):  # noqa: F811
+    one, s3 = Console(browser, nodes.nodes["dc-a-1"]["rest"]), nodes.client()
+    one.sign_in(*nodes.keys)
+    trend, deadline = one.page.get_by_text(re.compile("Grows by .* a day: full on")), time.monotonic() + 900
+    while not trend.count():
+        assert time.monotonic() < deadline
+        s3.put_object(Bucket="bucket-00002", Key=str(time.time()), Body=os.urandom(1 << 20))
+        one.page.wait_for_timeout(5000)
+    print(trend.inner_text())
+    one.context.close()

@@ -6,6 +6,7 @@ saved there; docs/images has some of these pictures.
 
 import contextlib
 import itertools
+import json
 import os
 import re
 import signal
@@ -113,6 +114,8 @@ def fill(nodes):
     assert nodes.admin("PUT", "users/ann/groups/readers").ok
     for bucket in ["photos", "logs", "invoices"]:
         s3.create_bucket(Bucket=bucket)
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::logs/day/*"}
+    s3.put_bucket_policy(Bucket="logs", Policy=json.dumps({"Statement": [statement]}))
     nodes.cli("bucket", "set", "photos", "--history", "7d", "--quota", "1GiB")
     s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
     rule = {"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 30}}
