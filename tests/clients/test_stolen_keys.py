@@ -188,7 +188,8 @@ def test_a_driver_reaches_only_what_it_manages(nodes):
         assert call("POST", "users", user).status_code == 403, user
     for owner in ["admin", "other", "east.guest"]:
         assert call("POST", "buckets", {"name": "new", "owner": owner}).status_code == 403, owner
-    filtered = {"listUsers", "createUser", "listBuckets", "createBucket", "showBucket"}
+    assert call("GET", "signer").json() == {"name": "east", "is_admin": False, "datacenter": "dc-a"}
+    filtered = {"listUsers", "createUser", "listBuckets", "createBucket", "showBucket", "showSigner"}
     for user in ["other", "east", "east.chief", "east.guest"]:
         for method, path, name in admin_calls(nodes):
             if name not in filtered and not path.startswith("vdisk"):
