@@ -114,8 +114,8 @@ pub struct VolumeStatus {
     /// Bytes of the file that are durable here. This exceeds `committed` while other replicas do not have all of them
     /// yet.
     pub durable: u64,
-    /// Appends were in flight when the process last stopped, and their outcome is still unknown. Bytes after
-    /// `committed` may have been acknowledged.
+    /// Bytes after `committed` may have been acknowledged: the outcome of the last appends before a stop is still
+    /// unknown, or the file is known to be too short and its seal has not decided the length yet.
     pub unsettled: bool,
     /// An unfinished copy of a sealed volume: a needle that is missing here may still exist in another replica.
     pub filling: bool,

@@ -211,7 +211,8 @@ impl Volume {
             mirror: self.role == ReplicaRole::Mirror,
             role: self.role,
             durable: tail.durable,
-            unsettled: !matches!(tail.phase, Phase::Sealed { .. }) && tail.committed < tail.found,
+            unsettled: !matches!(tail.phase, Phase::Sealed { .. })
+                && tail.committed < tail.found.max(tail.acknowledged),
             filling: tail.phase == Phase::Filling,
             needles: live.needles,
             bytes: live.bytes,
