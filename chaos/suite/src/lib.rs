@@ -9,6 +9,7 @@ mod backups;
 mod campaign;
 mod cloud;
 mod cluster;
+mod console;
 mod data_disks;
 mod faults;
 mod history;

@@ -138,6 +138,10 @@ impl<'o> Operator<'o> {
                     .await
             }
             Operation::RecoverMajority => self.recover_majority(pause).await,
+            Operation::ActFromAfar => {
+                let afar = Rc::clone(pick(&mut Random::new(self.random.next_u64()), &self.outside()));
+                crate::console::act_from_afar(cluster, &afar, &node, pause).await
+            }
             Operation::FlipBit => self.flip_bit().await,
             Operation::ChangeBackups => {
                 crate::backups::operate(cluster, &node, &mut self.random).await;
@@ -193,9 +197,11 @@ impl<'o> Operator<'o> {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }
             Operation::Upgrade | Operation::RotateSecret => true,
-            Operation::Drill | Operation::RemoveDatacenter | Operation::ServeWhileCutOff | Operation::TrustStatus => {
-                has_others
-            }
+            Operation::Drill
+            | Operation::ActFromAfar
+            | Operation::RemoveDatacenter
+            | Operation::ServeWhileCutOff
+            | Operation::TrustStatus => has_others,
         }
     }
 

@@ -114,6 +114,7 @@ pub enum Operation {
     FillDisks,
     LoseTwoNodes,
     RecoverMajority,
+    ActFromAfar,
 }
 
 impl Operation {
@@ -144,7 +145,7 @@ impl Operation {
             Self::UseClass,
             Self::NameDatacenters,
         ],
-        &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome, Self::TakeOverHome],
+        &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome, Self::TakeOverHome, Self::ActFromAfar],
         &[Self::TrustStatus, Self::FlipBit, Self::DrainNode, Self::LoseTwoNodes],
         &[Self::AddDisks, Self::ReplaceDisks, Self::UnplugDisk, Self::LoseDisk, Self::UseClass, Self::FillDisks],
     ];
@@ -285,7 +286,7 @@ impl Settings {
             Operation::FillDisks => true,
             Operation::RecoverMajority => self.nodes == 3 && self.local_copies() == 2 && self.code[0] > 0,
             Operation::LoseTwoNodes => self.nodes >= 5 && self.local_copies() > 1 && self.repair_after().is_some(),
-            Operation::NameDatacenters | Operation::TakeOverHome => self.datacenters > 1,
+            Operation::NameDatacenters | Operation::TakeOverHome | Operation::ActFromAfar => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
             }
