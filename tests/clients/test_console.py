@@ -811,6 +811,13 @@ def test_nodes_and_repair_of_another_datacenter_are_changed_after_a_dry_run(cons
         one.press("Show what would move")
         expect(one.dialog().get_by_role("status")).to_contain_text("Bytes to copy")
         assert [it["state"] for it in there("datacenters")] == ["member", "member"]
+        one.press("Begin the removal")
+        eventually(lambda: [it["state"] for it in there("datacenters")] == ["member", "leaving"])
+        expect(one.row("dc-b")).to_contain_text("leaving")
+        one.press("Change", one.row("dc-b"))
+        one.press("Show what would move")
+        one.press("Let it stay")
+        eventually(lambda: [it["state"] for it in there("datacenters")] == ["member", "member"])
 
         nodes.kill("dc-b-3")
         one.go("overview")
@@ -823,6 +830,33 @@ def test_nodes_and_repair_of_another_datacenter_are_changed_after_a_dry_run(cons
         one.dialog().get_by_label("to confirm").fill("dc-b-3")
         one.press("Give up", one.dialog())
         eventually(lambda: all(it["state"] == "removed" for it in there("nodes") if it["name"] == "dc-b-3"))
+        one.page.close()
+
+
+def test_a_conversion_is_cancelled_after_a_dry_run(console, tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes:
+        nodes.set("limits", coded_kib_min="1")
+        nodes.start()
+        nodes.client().create_bucket(Bucket="kept")
+        nodes.client().put_object(Bucket="kept", Key="key", Body=os.urandom(MIB))
+        nodes.cli("class", "set", "STANDARD", "--layout", "2+1")
+        # With a node down, there is no place for the third segment.
+        nodes.kill("dc-a-3")
+        nodes.cli("volume", "compact", "--no-wait", codes=(1,))
+
+        def layouts():
+            return nodes.admin("GET", "classes").json()[0]["layouts"]
+
+        eventually(lambda: nodes.admin("GET", "jobs/everywhere").json()["conversions"].get("dc-a"))
+        one = console(nodes.keys, nodes.nodes["dc-a-1"]["rest"])
+        one.open("Jobs")
+        one.page.get_by_role("button", name="Cancel").first.click()
+        one.press("Remove its layouts")
+        expect(one.dialog().get_by_role("status")).to_contain_text("That was a dry run")
+        assert layouts()
+        one.press("Remove its layouts")
+        expect(one.page.get_by_text("No conversion is waiting")).to_be_visible(timeout=30_000)
+        assert not layouts()
         one.page.close()
 
 

@@ -4,11 +4,12 @@ import { address } from "../addresses";
 import { type Schema, admin } from "../api/admin";
 import { count, counted, size, span, sum } from "../format";
 import { Badge, Command, Detailed, Note, Progress, Section, Silent, Title } from "../parts/basics";
-import { Button, confirm } from "../parts/dialogs";
-import { Live } from "../parts/live";
+import { Button, Form, Select, type Send, confirm, openDialog } from "../parts/dialogs";
+import { Live, refresh } from "../parts/live";
 import { Table } from "../parts/table";
 import { BackupTable } from "./buckets/backups";
 import { ImportTable } from "./buckets/imports";
+import { Effects } from "./storage/classes";
 
 type Job = Schema<"JobReport">;
 
@@ -48,6 +49,35 @@ function restoreRow(job: Job) {
   ];
 }
 
+/** A conversion follows from the layouts of a class, so cancelling it removes them. */
+async function cancelConversion() {
+  const classes = (await admin.get("classes")).filter((it) => it.layouts?.length);
+  if (!classes.length) throw new Error("No class has a layout. The volumes are already returning to whole copies.");
+  /** The class for which the user has seen the effects. */
+  let shown = "";
+  const send =
+    (close: () => void): Send =>
+    async ({ name }, { report }) => {
+      const isConfirmed = name === shown;
+      const it = await admin.put("classes", {}, { name, layouts: [], dry_run: !isConfirmed });
+      shown = name;
+      if (!isConfirmed) return report(<Effects of={it} next="Press the button again to cancel it." />);
+      close();
+      await refresh();
+    };
+  openDialog("Cancel a conversion", (close) => (
+    <Form action="Remove its layouts" send={send(close)} isDangerous>
+      <Select
+        label="Class"
+        name="name"
+        options={classes.map((it) => [it.name, `${it.name}: ${it.layouts.join(" ")}`])}
+      />
+      <p>It stops in all datacenters. The volumes that are converted already return to whole copies.</p>
+      <Command text="meridian class set CLASS --layout none" />
+    </Form>
+  ));
+}
+
 function conversionRow(node: Schema<"NodeLayouts">) {
   const rate = sum(node.running.map((it) => it.bytes / Math.max(1, it.seconds)));
   const left = node.waiting_bytes - sum(node.running.map((it) => it.bytes));
@@ -69,9 +99,9 @@ function conversionRow(node: Schema<"NodeLayouts">) {
     </>,
     <Detailed note={counted(node.waiting, "volume")}>{size(node.waiting_bytes)}</Detailed>,
     rate > 0 ? span((1000 * Math.max(0, left)) / rate) : "unknown",
-    <a class="button small" href={address("storage")}>
-      Change the class
-    </a>,
+    <Button kind="small" run={cancelConversion}>
+      Cancel
+    </Button>,
   ];
 }
 
@@ -119,10 +149,7 @@ export const JobsPage = () => (
             <Section title="Backups">
               <BackupTable backups={backups} />
             </Section>
-            <Section
-              title="Conversions"
-              note="Volumes get the erasure code or the tier of their class. To stop that, change the class."
-            >
+            <Section title="Conversions" note="Volumes get the erasure code or the tier of their class.">
               <Table
                 columns={["Node", "Doing", "Left#", "Time left#", ""]}
                 rows={Object.values(conversions).flat().map(conversionRow)}

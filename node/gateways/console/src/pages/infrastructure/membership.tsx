@@ -6,7 +6,8 @@ import { address } from "../../addresses";
 import { type Listed, admin } from "../../api/admin";
 import { count, counted, date, list, size } from "../../format";
 import { Badge, Command, Detailed, Facts, Note, Section } from "../../parts/basics";
-import { Button, Form, type Send, openDialog } from "../../parts/dialogs";
+import { Button, Form, type Send, closeDialogs, openDialog } from "../../parts/dialogs";
+import { refresh } from "../../parts/live";
 import { Table } from "../../parts/table";
 import type { Status } from "../replication/links";
 
@@ -53,17 +54,31 @@ const addDatacenter = () =>
     </>,
   );
 
-function changeDatacenter(name: string) {
+function changeDatacenter(name: string, state: string) {
+  /** The datacenter stops or resumes taking writes. Only the command takes the steps that are final. */
+  const setLeaving = async (isLeaving: boolean) => {
+    await admin.post("datacenters/leave", {}, { name, cancel: !isLeaving });
+    closeDialogs();
+    await refresh();
+  };
   const tryRemoval: Send = async (_, { report }) => {
     const it = await admin.post("datacenters/leave", {}, { name, dry_run: true });
+    const isLeaving = state === "leaving";
     report(
-      <Facts
-        rows={[
-          ["Writes that only it has", count(it.writes_left)],
-          ["Bytes to copy", size(it.bytes_left + it.mirrored_bytes)],
-          ["Waits for", it.waits_for.join("; ")],
-        ]}
-      />,
+      <>
+        <Facts
+          rows={[
+            ["Writes that only it has", count(it.writes_left)],
+            ["Bytes to copy", size(it.bytes_left + it.mirrored_bytes)],
+            ["Waits for", it.waits_for.join("; ")],
+          ]}
+        />
+        <div class="row">
+          <Button kind={isLeaving ? "" : "danger"} run={() => setLeaving(!isLeaving)}>
+            {isLeaving ? "Let it stay" : "Begin the removal"}
+          </Button>
+        </div>
+      </>,
     );
   };
   const tryLoss: Send = async (_, { report }) => {
@@ -85,6 +100,7 @@ function changeDatacenter(name: string) {
         <h3>Remove it</h3>
         <Note>
           It takes no more writes, and the others fetch what only it has. Point its clients at another datacenter first.
+          It can stay until this command has completed the removal:
         </Note>
         <Command text={`meridian dc remove ${name}`} />
       </Form>
@@ -128,7 +144,7 @@ export function Members({ members, status }: { members: Listed<"datacenters">[];
         ? `${report.nodes_live} of ${report.nodes_registered} run`
         : counted(nodes.length, "node"),
       !isGone && (
-        <Button kind="small" run={() => changeDatacenter(name)}>
+        <Button kind="small" run={() => changeDatacenter(name, state)}>
           Change
         </Button>
       ),

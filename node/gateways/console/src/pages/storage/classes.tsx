@@ -15,6 +15,25 @@ const LAYOUTS_NOTE =
   "Erasure codes, such as auto or 5+4,after=30d,scope=across. Empty: whole copies. With scope=across, a datacenter " +
   "that is cut off can't read most of these objects. remote=NAME,after=90d moves them to a tier.";
 
+/** The result of a dry run. `next` says how to make the change. */
+export function Effects({ of: { effects, estimate }, next }: { of: Class; next: string }) {
+  const requests = estimate ? estimate.write_requests + estimate.read_requests : 0;
+  return (
+    <>
+      {effects.map((text) => (
+        <p>{text}</p>
+      ))}
+      {estimate && requests > 0 && (
+        <p>
+          About {size(estimate.uploaded_bytes)} are uploaded and {size(estimate.downloaded_bytes)} downloaded, with{" "}
+          {counted(requests, "request")}.
+        </p>
+      )}
+      <strong>That was a dry run. {next}</strong>
+    </>
+  );
+}
+
 function editClass(old?: Class) {
   /** The layouts whose effects the user has seen. */
   let shown = old?.layouts.join(" ") ?? "";
@@ -32,23 +51,9 @@ function editClass(old?: Class) {
       const send = (dry_run: boolean) =>
         old ? admin.put("classes", {}, { ...body, dry_run }) : admin.post("classes", {}, { ...body, dry_run });
       if (layouts !== shown) {
-        const { effects, estimate } = await send(true);
+        const changed = await send(true);
         shown = layouts;
-        const requests = estimate ? estimate.write_requests + estimate.read_requests : 0;
-        return report(
-          <>
-            {effects.map((text) => (
-              <p>{text}</p>
-            ))}
-            {estimate && requests > 0 && (
-              <p>
-                About {size(estimate.uploaded_bytes)} are uploaded and {size(estimate.downloaded_bytes)} downloaded,
-                with {counted(requests, "request")}.
-              </p>
-            )}
-            <strong>That was a dry run. Save again to begin.</strong>
-          </>,
-        );
+        return report(<Effects of={changed} next="Save again to begin." />);
       }
       await send(false);
       close();
