@@ -542,8 +542,8 @@ impl World {
                     return Err(Violation::new("C4", what));
                 }
             }
-            if let Some((bucket, counts, rows)) = queries::miscounted(&site.kv).map_err(broken)? {
-                return Err(broken(format!("usage of {bucket:?} is {counts:?}, its rows say {rows:?}")));
+            if let Some(fault) = queries::wrong_index(&site.kv).map_err(broken)? {
+                return Err(broken(fault));
             }
             tally.add("C4 a full copy restores no deleted object", 1);
         }

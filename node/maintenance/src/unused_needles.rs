@@ -214,8 +214,8 @@ impl UnusedNeedles {
         let mut used: Used = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
         for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
             // A stale state is safe: its horizon is equally old.
-            let found =
-                meta.query_applied(partition, query::UsedIn { volumes: volumes.to_vec() }).await.map_err(in_words)?;
+            let firsts = volumes.iter().map(|volume| (*volume, NeedleKey(0))).collect();
+            let found = meta.query_applied(partition, query::UsedIn { firsts }).await.map_err(in_words)?;
             if found.horizon == Timestamp::ZERO {
                 return Err(format!("partition {partition} has no horizon yet"));
             }

@@ -30,11 +30,15 @@ pub struct PageQuery {
 }
 
 impl PageQuery {
+    /// Whether a name has the text of `contains`.
+    pub fn matches(&self, name: &str) -> bool {
+        self.contains.as_ref().is_none_or(|text| name.to_lowercase().contains(&text.to_lowercase()))
+    }
+
     /// The page of `all`, in the order of `name`.
     pub fn select<T>(&self, mut all: Vec<T>, name: impl Fn(&T) -> &str) -> Vec<T> {
-        let contains = self.contains.as_deref().unwrap_or_default().to_lowercase();
         let is_after = |name: &str| self.after.as_deref().is_none_or(|after| name > after);
-        all.retain(|it| is_after(name(it)) && (contains.is_empty() || name(it).to_lowercase().contains(&contains)));
+        all.retain(|it| is_after(name(it)) && self.matches(name(it)));
         all.sort_by(|one, other| name(one).cmp(name(other)));
         all.truncate(self.limit.unwrap_or(usize::MAX));
         all

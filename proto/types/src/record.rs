@@ -77,6 +77,10 @@ pub enum RecordKind {
     VdiskLabel = 186,
     VdiskFenceRow = 187,
     Traffic = 190,
+    ActivityRow = 191,
+    LifecycleMarkRow = 192,
+    AccountTotalsRow = 193,
+    SweepMarks = 194,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

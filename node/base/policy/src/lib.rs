@@ -29,5 +29,5 @@ pub use language::document::{
     DocumentKind, Effect, HISTORY_ACTIONS, Policy, PolicyError, READ_HISTORY, names_history_action,
 };
 pub use language::pattern::is_match;
-pub use language::principals::{KnownPrincipal, with_ids, with_names};
+pub use language::principals::{KnownPrincipal, principals_in, with_ids, with_names};
 pub use language::values::is_address_block;

@@ -46,7 +46,6 @@ use crate::history::row::Role;
 use crate::kv::Overlay;
 use crate::partition::{self, IndexMachine, LOG_HASH_LENGTH, PartitionState, horizon};
 use crate::record::Row;
-use crate::usage::Usage;
 use crate::{backups, keys};
 
 pub use stable::RELEASES_IN_COMMAND_MAX;
@@ -125,9 +124,13 @@ pub(crate) fn apply(
         Command::StepBackup { backup, step } => {
             Response::Progress { more: backups::apply_step(apply.view, backup, step.map(|step| *step))? }
         }
+        Command::MarkLifecycle { bucket, mark } => {
+            apply.mark_lifecycle(bucket, &mark)?;
+            Response::Done
+        }
         Command::History(step) => Response::Progress { more: !apply.history_step(*step)? },
     };
-    apply.put_usage();
+    apply.put_usage()?;
     if apply.state != before {
         let row = apply.state.to_record();
         apply.view.put(keys::STATE.to_vec(), row);
@@ -141,7 +144,7 @@ struct Apply<'v, 'b> {
     view: &'v mut Overlay<'b>,
     state: PartitionState,
     /// The counts that the command has read or changed.
-    usage: BTreeMap<BucketId, Usage>,
+    usage: BTreeMap<BucketId, usage::BucketChanges>,
     /// A local proposal must not create a reference to a needle (a stored blob) that is stamped at or below this
     /// timestamp (horizon-before-sweep). The field is zero for all commands except `Command::Local`.
     horizon: Timestamp,

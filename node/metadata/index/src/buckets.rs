@@ -6,5 +6,6 @@ pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod operations;
 pub(crate) mod row;
+pub(crate) mod sets;
 pub(crate) mod vdisks;
 pub(crate) mod write_freezes;

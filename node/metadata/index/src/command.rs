@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::comparison::compared_rows::Correction;
 use crate::record::{Row, row};
+use crate::usage::lifecycle::LifecycleMark;
 use crate::{
     BackupStep, BucketHome, CopiedPart, CopyPhase, CopyReason, EventMove, HistoryStep, ReclaimName, WriteFreezeAttempt,
 };
@@ -100,6 +101,8 @@ pub enum Command {
     /// Changes the rows of a backup, or without a step removes some. The response is `Response::Progress`, with `more`
     /// if the step is outdated or rows remain.
     StepBackup { backup: u64, step: Option<Box<BackupStep>> },
+    /// Stores what a pass of lifecycle has found. The response is `Response::Done`.
+    MarkLifecycle { bucket: BucketId, mark: Box<LifecycleMark> },
 }
 
 /// A batch of another datacenter's log, as pulled.

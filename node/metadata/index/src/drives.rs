@@ -5,13 +5,15 @@ pub(crate) mod row;
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::buckets::row::{BucketRow, StoredBucket};
+use crate::buckets::kinds::Having;
+use crate::buckets::row::BucketRow;
+use crate::buckets::sets::stored_with;
 use crate::error::IndexError;
 use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::objects::row::{ObjectVersion, VersionKind};
-use crate::record::{collect, decode, scan};
+use crate::record::{decode, scan};
 
 /// The rows that one page reads.
 const ROWS_MAX: usize = 1024;
@@ -60,8 +62,5 @@ pub(crate) fn drive_rows(
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn drives(kv: &dyn KvRead) -> Result<Vec<BucketRow>, IndexError> {
-    collect(kv, keys::BUCKETS, &keys::successor(keys::BUCKETS.to_vec()), usize::MAX, |key, value| {
-        let stored: StoredBucket = decode(key, value)?;
-        Ok((stored.row.kind() == crate::BucketKind::Drive).then_some(stored.row))
-    })
+    stored_with(kv, Having::DRIVE)
 }

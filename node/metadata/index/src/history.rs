@@ -31,10 +31,9 @@ use crate::renames::moves::is_elsewhere;
 
 pub use crate::history::losses::{LostCounts, count_lost};
 pub use crate::history::past_view::PastView;
-pub use crate::history::reports::{
-    Activity, DifferencePage, HeldSpace, KeyDifference, activity, differences, held_space,
-};
+pub use crate::history::reports::{DifferencePage, HeldSpace, KeyDifference, activity, differences, held_space};
 pub use crate::history::which::Which;
+pub use crate::usage::activity::Activity;
 
 pub(crate) fn history_state(kv: &dyn KvRead) -> Result<HistoryState, IndexError> {
     Ok(read(kv, keys::HISTORY_STATE)?.unwrap_or_default())
@@ -107,7 +106,7 @@ pub(crate) fn changes_after(
     limit: usize,
 ) -> Result<Vec<(Stamp, ObjectVersion)>, IndexError> {
     let mut found = Vec::new();
-    visit_changes(kv, &row_keys::rows_of(bucket, key), |logged, version| {
+    visit_changes(kv, &row_keys::rows_of(bucket, key), true, |logged, version| {
         if found.len() < limit && !fold::counts(moment, logged, version.stamp) {
             found.push((logged, version));
         }
@@ -116,15 +115,19 @@ pub(crate) fn changes_after(
     Ok(found)
 }
 
-/// Visits the changes of the object rows that start with `prefix`, and then the rows that stand for themselves.
+/// Visits the changes of the object rows that start with `prefix`, and then, if `with_standing` is set, the rows that
+/// stand for themselves.
 fn visit_changes(
     kv: &dyn KvRead,
     prefix: &[u8],
+    with_standing: bool,
     mut visit: impl FnMut(Stamp, ObjectVersion) -> Step,
 ) -> Result<(), IndexError> {
     let (start, end) = row_keys::changes(prefix);
     scan(kv, &start, &end, |row_key, value| change(row_key, value).map(|(logged, it)| visit(logged, it.version)))?;
-    for (start, end) in [prefix.to_vec(), keys::tombstone(prefix)].map(row_keys::under) {
+    for (start, end) in
+        [prefix.to_vec(), keys::tombstone(prefix)].map(row_keys::under).into_iter().filter(|_| with_standing)
+    {
         scan(kv, &start, &end, |row, value| {
             if has_head(kv, row)? && has_changes(kv, row)? {
                 return Ok(Step::Next);

@@ -358,6 +358,14 @@ pub(crate) fn parse_write_freeze(row: &[u8]) -> Option<BucketId> {
     Some(BucketId(row.get(1..)?.try_into().ok()?))
 }
 
+pub(crate) fn activity(bucket: BucketId, minute: u32) -> Vec<u8> {
+    join(ACTIVITY, &[&bucket.0, &minute.to_be_bytes()])
+}
+
+pub(crate) fn lifecycle_mark(bucket: BucketId) -> Vec<u8> {
+    join(LIFECYCLE_MARKS, &[&bucket.0])
+}
+
 pub(crate) fn bucket(name: &BucketName) -> Vec<u8> {
     join(BUCKETS, &[name.as_str().as_bytes()])
 }

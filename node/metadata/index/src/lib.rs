@@ -40,6 +40,7 @@ pub mod queries;
 pub mod query;
 mod reclaim;
 mod record;
+mod recount;
 mod recovery;
 mod renames;
 mod restores;
@@ -59,6 +60,7 @@ pub use backups::row::{BackupComparison, BackupEntry, BackupProgress, BackupRemo
 pub use backups::{BackupBacklog, progress as backup_progress};
 pub use buckets::forks::operations::ForkOperation;
 pub use buckets::forks::{Fork, ForkState, NameTurn};
+pub use buckets::kinds::Having;
 pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits};
 pub use buckets::merge::{BucketMerge, LostSetting, merge_bucket};
 pub use buckets::operations::{BucketOperation, BucketOutcome};
@@ -67,6 +69,7 @@ pub use buckets::row::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
     SettingStamp, StoredBucket, Versioning,
 };
+pub use buckets::sets::BucketRange;
 pub use buckets::vdisks::operations::VdiskOperation;
 pub use buckets::vdisks::{
     DESCRIPTOR_KEY, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, VdiskBucket, VdiskLabel, VdiskPass, VdiskWriter,
@@ -110,7 +113,7 @@ pub use objects::derived::directly_after;
 pub use objects::encryption::{Encryption, EncryptionMethod, KeyPosition};
 pub use objects::imports::ImportOperation;
 pub use objects::layers::{LayerItem, LayerPage, LayeredListing, list_layer};
-pub use objects::list::{ListPage, ListQuery, list};
+pub use objects::list::{ListPage, ListQuery, STOPPED_AT, list};
 pub use objects::listed::{ListedChecksum, ListedObject};
 pub use objects::locks::Guards;
 pub use objects::merge::{Merge, merge};
@@ -161,4 +164,5 @@ pub use tables::users::{merge_group, merge_user};
 pub use uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
 pub use uploads::{Part, UploadChecksum, UploadRow};
 pub use usage::contents::Contents;
+pub use usage::lifecycle::{LifecycleMark, LifecyclePass};
 pub use usage::{Stored, Usage};

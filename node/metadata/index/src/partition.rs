@@ -12,6 +12,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::record::{collect, decode, read, row, scan};
+use crate::usage::Usage;
 
 /// The stable times that this partition has committed, and how far each log has been released. An entry is released
 /// when every member datacenter has applied it. If the entry created a tombstone, that tombstone can then be removed.
@@ -62,6 +63,8 @@ pub struct PartitionState {
     /// The partition is being copied from another datacenter and is missing rows. With this flag, `apply` does not have
     /// to read the `CopyRow` each time.
     pub is_incomplete: bool,
+    /// What all buckets store together.
+    pub usage: Usage,
 }
 
 impl Default for PartitionState {
@@ -82,6 +85,7 @@ impl Default for PartitionState {
             versioned_buckets: 0,
             tombstones: 0,
             is_incomplete: false,
+            usage: Usage::default(),
         }
     }
 }

@@ -3,7 +3,8 @@
 //! to another node.
 
 pub use crate::apply::stable::is_stable_due;
-pub use crate::buckets::names::{bucket, bucket_by_id, buckets};
+pub use crate::buckets::names::{bucket, bucket_by_id};
+pub use crate::buckets::sets::{bucket_count, buckets_in, buckets_with};
 pub use crate::buckets::write_freezes::{is_deleted, is_frozen, open_write_freezes};
 pub use crate::conflicts::{conflicts, kept_loser};
 pub use crate::events::progress::event_progress;
@@ -18,10 +19,13 @@ pub use crate::partition::{
     whole_through,
 };
 pub use crate::reclaim::{reclaimable_after, released, removed_ranges, superseded_after, trimmable, trimmed_count};
+pub use crate::recount::wrong_index;
 pub use crate::renames::moves::prepared_moves;
 pub use crate::renames::old_names::{old_names, open_renames, removed_at, removed_names};
 pub use crate::scans::visit_chunks;
 pub use crate::tables::datacenters::{datacenter, datacenters};
-pub use crate::tables::members::{all_members, user, user_changes, users_of_administrator};
-pub use crate::uploads::uploads;
-pub use crate::usage::{miscounted, usage};
+pub use crate::tables::members::{all_members, user, user_changes};
+pub use crate::tables::user_fields::{user_by_email, user_by_id, users_in};
+pub use crate::uploads::{buckets_with_uploads, uploads};
+pub use crate::usage::lifecycle::lifecycle_mark;
+pub use crate::usage::{UsageRow, bucket_usage, usage, usage_row};

@@ -18,17 +18,18 @@ use serde::de::DeserializeOwned;
 
 use crate::error::IndexError;
 use crate::kv::KvRead;
-pub use kinds::{Account, BucketCount, MembersOf};
+pub use kinds::{Account, BucketCount, BucketsWith, Candidates, CountWith, MembersOf, Named, Principals, Providers};
 pub use kinds::{Activity, Differences, HeldSpace, ListAt, ListVersionsAt, RowAt, SharedOf};
 pub use kinds::{
-    AllApplied, AllMembers, AllUsage, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets,
-    Changes, Classes, Conflicts, Contents, Datacenters, DriveRows, Entries, FreezeOutcome, FullCopy, Group, Groups,
-    HasReached, Head, ImportedAt, IsPrepared, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListLayer,
-    ListVersions, LostVersions, MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read,
-    Remotes, RemovedAt, RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed,
-    StableMeta, UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users,
-    WholeThrough, WriteFreeze,
+    AllApplied, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets, Changes, Classes, Conflicts,
+    Contents, Datacenters, DriveRows, Entries, FreezeOutcome, FullCopy, Group, Groups, HasReached, Head, ImportedAt,
+    IsPrepared, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListLayer, ListVersions, LostVersions,
+    MayHaveRenames, MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read, Remotes, RemovedAt,
+    RemovedImports, RemovedNames, RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed, StableMeta,
+    UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, WholeThrough,
+    WriteFreeze,
 };
+pub use kinds::{TotalUsage, UsageOf};
 
 pub use crate::history::Which;
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};

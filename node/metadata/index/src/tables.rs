@@ -7,6 +7,7 @@ pub(crate) mod members;
 pub(crate) mod operations;
 pub(crate) mod remotes;
 pub(crate) mod table;
+pub(crate) mod user_fields;
 pub(crate) mod users;
 
 use meridian_types::Stamp;

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
-use crate::kv::KvRead;
+use crate::kv::{KvRead, Step};
 use crate::objects::attributes::Attributes;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::row::{Checksum, ChecksumAlgorithm};
-use crate::record::{collect, decode, read, row};
+use crate::record::{collect, decode, read, row, scan};
 
 /// A part of an upload in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,4 +104,18 @@ pub fn uploads(
         Some((key, Some(upload))) => keys::successor(keys::upload(bucket, key, upload)),
     };
     collect(kv, &first.max(resumed), &end, limit, |row, value| decode(row, value).map(Some))
+}
+
+/// The buckets that have an upload in this partition. Reads one row of each.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn buckets_with_uploads(kv: &dyn KvRead) -> Result<Vec<BucketId>, IndexError> {
+    let mut found = Vec::new();
+    scan(kv, keys::UPLOADS, &keys::successor(keys::UPLOADS.to_vec()), |row, _| {
+        let bucket = keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?;
+        found.push(bucket);
+        Ok(Step::Seek(keys::successor(keys::join(keys::UPLOADS, &[&bucket.0]))))
+    })?;
+    Ok(found)
 }

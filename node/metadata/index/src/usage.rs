@@ -4,11 +4,13 @@
 //!
 //! Invariant: the stored counts always match the rows (usage-equals-rows). `miscounted` checks this.
 
+pub(crate) mod activity;
 pub(crate) mod contents;
+pub(crate) mod lifecycle;
 
 use std::collections::BTreeMap;
 
-use meridian_types::BucketId;
+use meridian_types::{BucketId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -18,6 +20,7 @@ use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::objects::versions::object;
 use crate::record::{collect, decode, read, row, scan};
 use crate::uploads::Part;
+use crate::usage::activity::Activity;
 
 /// A number of items of one kind, and the sum of their sizes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,14 +98,51 @@ impl std::ops::Add for Usage {
     }
 }
 
-row!(Usage, UsageRow, 1);
+impl std::ops::Sub for Usage {
+    type Output = Self;
+
+    /// Never below zero.
+    fn sub(self, other: Self) -> Self {
+        Self {
+            objects: self.objects - other.objects,
+            versions: self.versions - other.versions,
+            parts: self.parts - other.parts,
+            uploads: self.uploads.saturating_sub(other.uploads),
+            markers: self.markers.saturating_sub(other.markers),
+        }
+    }
+}
+
+/// What a partition knows about a bucket without reading its rows. It is one row, so that a write pays for one. A
+/// bucket that stores nothing has none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageRow {
+    pub usage: Usage,
+    /// Grows with every command that changes an object row.
+    pub revision: u64,
+    /// No object row is stamped or was logged after this time.
+    pub(crate) newest: Timestamp,
+    /// No object row of a key without history is stamped after this time.
+    pub(crate) standing: Timestamp,
+    /// The latest minute with changes, and its counts. The earlier ones have rows of their own.
+    pub(crate) minute: u32,
+    pub(crate) activity: Activity,
+}
+
+row!(UsageRow, UsageRow, 1);
+
+/// # Errors
+/// `IndexError` when the store fails or the row is damaged.
+pub fn usage_row(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<UsageRow>, IndexError> {
+    read(kv, &keys::usage(bucket))
+}
 
 /// What a bucket stores in this partition.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn bucket_usage(kv: &dyn KvRead, bucket: BucketId) -> Result<Usage, IndexError> {
-    Ok(read(kv, &keys::usage(bucket))?.unwrap_or_default())
+    Ok(usage_row(kv, bucket)?.unwrap_or_default().usage)
 }
 
 /// What each bucket stores in this partition. Buckets that store nothing are omitted.
@@ -111,7 +151,7 @@ pub fn bucket_usage(kv: &dyn KvRead, bucket: BucketId) -> Result<Usage, IndexErr
 /// `IndexError` when the store fails or a row is damaged.
 pub fn usage(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
     let rows = collect(kv, keys::USAGE, &keys::successor(keys::USAGE.to_vec()), usize::MAX, |row, value| {
-        Ok(Some((keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?, decode(row, value)?)))
+        Ok(Some((keys::parse_bucket(row).ok_or_else(|| IndexError::key(row))?, decode::<UsageRow>(row, value)?.usage)))
     })?;
     Ok(rows.into_iter().collect())
 }

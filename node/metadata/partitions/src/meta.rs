@@ -533,6 +533,20 @@ impl Meta {
         self.command(partition, Command::MoveEvents { moves }, "the progress of webhooks").await.map(drop)
     }
 
+    /// Stores what a pass of lifecycle has found in a bucket. This node must lead the partition.
+    ///
+    /// # Errors
+    /// As `propose`; the call is safe to retry after any error.
+    pub async fn mark_lifecycle(
+        &self,
+        partition: PartitionId,
+        bucket: meridian_types::BucketId,
+        mark: meridian_index::LifecycleMark,
+    ) -> Result<(), MetaError> {
+        let command = Command::MarkLifecycle { bucket, mark: Box::new(mark) };
+        self.command(partition, command, "the position of lifecycle").await.map(drop)
+    }
+
     /// Commits a step of a backup, or without one removes some of its rows. Returns true if the step is outdated, or if
     /// rows remain. This node must lead the partition.
     ///

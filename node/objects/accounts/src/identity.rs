@@ -1,6 +1,6 @@
 //! The identity and the policies of a user, and the cache of identities that `lookup` fills.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_env::Cache;
@@ -34,7 +34,7 @@ pub enum SignOnError {
     Catalog(#[from] ObjectError),
 }
 
-/// The rows in which the names of groups and policies from outside are looked up.
+/// The rows that the names of groups and policies from outside may refer to.
 #[derive(Debug)]
 pub(crate) struct Members {
     pub rows: Vec<UserRow>,
@@ -133,18 +133,7 @@ pub struct ExplainedUser {
     pub policies: Vec<String>,
 }
 
-/// The users that administrators have made, by canonical id and by e-mail address.
-#[derive(Debug, Default)]
-pub(crate) struct UserDirectory {
-    pub(crate) by_id: HashMap<String, Arc<Identity>>,
-    pub(crate) id_by_email: HashMap<String, String>,
-    /// The quotas of the accounts that have one, by canonical id.
-    pub(crate) quotas: HashMap<String, Quota>,
-    /// The ids of the drivers that manage an account.
-    pub(crate) drivers: HashMap<String, Vec<String>>,
-}
-
-/// The most access keys in the cache.
+/// The most entries in each cache.
 const IDENTITIES_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -152,27 +141,29 @@ pub(crate) struct Remembered {
     /// The catalog's count of changes when these entries were cached. They are valid until that count changes.
     changes: u64,
     pub(crate) keys: Cache<String, KeyHolder, IDENTITIES_MAX>,
-    pub(crate) people: Option<Arc<UserDirectory>>,
+    /// By canonical id.
+    pub(crate) users: Cache<String, Option<Arc<Identity>>, IDENTITIES_MAX>,
+    pub(crate) quotas: Cache<String, Vec<(String, String, Quota)>, IDENTITIES_MAX>,
 }
 
 /// The look-ups cached since users last changed.
 #[derive(Default)]
 pub(crate) struct Identities {
     remembered: Mutex<Remembered>,
-    /// All members, with the catalog's count of changes when they were read.
-    members: Mutex<Option<(u64, Arc<Members>)>>,
-    /// Locked while the members are read.
+    /// The rows of all providers, with the catalog's count of changes when they were read.
+    providers: Mutex<Option<(u64, Arc<[UserRow]>)>>,
+    /// Locked while the providers are read.
     pub reading: tokio::sync::Mutex<()>,
 }
 
 impl Identities {
-    /// The members, if they were read at this count of changes or later.
-    pub(crate) fn members_since(&self, changes: u64) -> Option<Arc<Members>> {
-        self.members.lock().as_ref().filter(|(read, _)| *read >= changes).map(|(_, members)| Arc::clone(members))
+    /// The providers, if they were read at this count of changes or later.
+    pub(crate) fn providers_since(&self, changes: u64) -> Option<Arc<[UserRow]>> {
+        self.providers.lock().as_ref().filter(|(read, _)| *read >= changes).map(|(_, rows)| Arc::clone(rows))
     }
 
-    pub(crate) fn remember_members(&self, changes: u64, members: Arc<Members>) {
-        *self.members.lock() = Some((changes, members));
+    pub(crate) fn remember_providers(&self, changes: u64, rows: Arc<[UserRow]>) {
+        *self.providers.lock() = Some((changes, rows));
     }
 
     pub(crate) fn at<T>(&self, changes: u64, read: impl FnOnce(&mut Remembered) -> T) -> T {

@@ -2,7 +2,7 @@
 //! cached.
 //!
 //! The catalog (the partition that stores buckets and users) counts the changes of users and groups, whichever node
-//! made them. The cache is discarded when that count changes.
+//! made them. The cache is discarded when that count changes. Each entry returns with a few look-ups of rows.
 //!
 //! Invariants: access keys are looked up linearizably, so a revoked key stops working on all nodes of the datacenter
 //! at once; at most `IDENTITIES_MAX` keys are cached.
@@ -19,9 +19,7 @@ use meridian_types::PartitionId;
 
 use crate::accounts::Accounts;
 use crate::disabling::Standings;
-use crate::identity::{
-    ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, Members, UserDirectory, documents, identity, with_policies,
-};
+use crate::identity::{ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, Members, documents, identity, with_policies};
 use crate::key_format::check_key_version;
 use crate::quota::Quota;
 use crate::user::unsealed_text;
@@ -51,23 +49,35 @@ impl Accounts {
         Ok(found)
     }
 
-    /// All members and groups, as current as the result of `key_holder`.
+    /// The rows of all providers, as current as the result of `key_holder`.
     #[boxed]
-    pub(crate) async fn current_members(&self) -> Result<Arc<Members>, ObjectError> {
+    pub(crate) async fn provider_rows(&self) -> Result<Arc<[UserRow]>, ObjectError> {
         let changes = self.rows.look_up(query::UserChanges {}, |_| false).await?;
-        if let Some(members) = self.identities.members_since(changes) {
-            return Ok(members);
+        if let Some(rows) = self.identities.providers_since(changes) {
+            return Ok(rows);
         }
         // Anonymous clients can cause this read, so concurrent callers share one.
         let _turn = self.identities.reading.lock().await;
-        if let Some(members) = self.identities.members_since(changes) {
-            return Ok(members);
+        if let Some(rows) = self.identities.providers_since(changes) {
+            return Ok(rows);
         }
-        let query = ((query::AllMembers {}, query::Groups {}), query::UserChanges {});
-        let ((rows, groups), changes) = self.rows.look_up(query, |_| false).await?;
-        let members = Arc::new(Members { rows, groups });
-        self.identities.remember_members(changes, Arc::clone(&members));
-        Ok(members)
+        let (rows, changes) = self.rows.look_up((query::Providers {}, query::UserChanges {}), |_| false).await?;
+        let rows: Arc<[UserRow]> = rows.into();
+        self.identities.remember_providers(changes, Arc::clone(&rows));
+        Ok(rows)
+    }
+
+    /// The groups and policies with these names, as current as the result of `key_holder`.
+    #[boxed]
+    pub(crate) async fn named_members(
+        &self,
+        account: &str,
+        groups: Vec<String>,
+        policies: Vec<String>,
+    ) -> Result<Members, ObjectError> {
+        let named = query::Named { account: account.to_owned(), groups, policies };
+        let (rows, groups) = self.rows.look_up(named, |_| false).await?;
+        Ok(Members { rows, groups })
     }
 
     /// Like `key_holder`, but needs no quorum. The key may have been revoked since this node lost contact.
@@ -99,29 +109,33 @@ impl Accounts {
     /// # Errors
     /// `Unavailable`, `Storage`.
     pub fn identity_by_id(&self, id: &str) -> Result<Option<Arc<Identity>>, ObjectError> {
-        if let Some(found) = self.people()?.by_id.get(id) {
-            return Ok(Some(Arc::clone(found)));
+        if id == self.administrator().id {
+            return Ok(Some(Arc::clone(self.administrator())));
         }
-        // The row of a member is stored under its id.
-        let row = queries::user(&self.rows.local_view(PartitionId::CATALOG)?, id).map_err(index_error)?;
-        let user = row.filter(|row| row.profile.is_member() && row.profile.kind == MemberKind::User);
-        Ok(user.map(|user| Arc::new(with_policies(user, Vec::new()))))
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let changes = queries::user_changes(&view).map_err(index_error)?;
+        if let Some(found) = self.identities.at(changes, |remembered| remembered.users.get(id)) {
+            return Ok(found);
+        }
+        let user = queries::user_by_id(&view, id).map_err(index_error)?;
+        let found = user.map(|user| Arc::new(with_policies(user, Vec::new()))); // identity only, without rights
+        self.identities.at(changes, |remembered| remembered.users.insert(id.to_owned(), found.clone()));
+        Ok(found)
     }
 
-    /// All principals that a policy can name: active users and roles. Each role is represented as a session of that
-    /// role. The fields `policies` and `tags` are left empty.
+    /// The active users and roles that these principals may name, in a policy of the account `owner`. Each role is
+    /// represented as a session of that role. The fields `policies` and `tags` are left empty.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
     #[boxed]
-    pub async fn principals(&self) -> Result<Vec<Identity>, ObjectError> {
-        let members = self.current_members().await?;
-        let named = members.rows.iter().filter(|row| matches!(row.profile.kind, MemberKind::User | MemberKind::Role));
+    pub async fn principals(&self, texts: BTreeSet<String>, owner: &str) -> Result<Vec<Identity>, ObjectError> {
+        let rows = self.rows.look_up(query::Principals { texts, owner: owner.to_owned() }, |_| false).await?;
         let identity = |row: &UserRow| {
             let role_session = (row.profile.kind == MemberKind::Role).then(String::new);
             Identity { role_session, tags: Default::default(), ..with_policies(row.clone(), Vec::new()) }
         };
-        Ok(std::iter::once(Identity::clone(self.administrator())).chain(named.map(identity)).collect())
+        Ok(std::iter::once(Identity::clone(self.administrator())).chain(rows.iter().map(identity)).collect())
     }
 
     /// The active user with an e-mail address.
@@ -129,8 +143,8 @@ impl Accounts {
     /// # Errors
     /// `Unavailable`, `Storage`.
     pub fn identity_by_email(&self, email: &str) -> Result<Option<Arc<Identity>>, ObjectError> {
-        let people = self.people()?;
-        Ok(people.id_by_email.get(&email.to_lowercase()).and_then(|id| people.by_id.get(id)).cloned())
+        let user = queries::user_by_email(&self.rows.local_view(PartitionId::CATALOG)?, email).map_err(index_error)?;
+        Ok(user.map(|user| Arc::new(with_policies(user, Vec::new()))))
     }
 
     /// The members of a deleted account have no rights.
@@ -168,46 +182,36 @@ impl Accounts {
 
     /// The quotas that cover an account: its own, and that of its driver. Each has the id and the name of its account.
     pub fn quotas_of_account(&self, id: &str) -> Result<Vec<(String, String, Quota)>, ObjectError> {
-        let people = self.people()?;
-        let quota = |id: &str| Some((id.to_owned(), people.by_id.get(id)?.name.clone(), *people.quotas.get(id)?));
-        let drivers = people.drivers.get(id).into_iter().flatten().map(String::as_str);
-        Ok([id].into_iter().chain(drivers).filter_map(quota).collect())
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let changes = queries::user_changes(&view).map_err(index_error)?;
+        if let Some(quotas) = self.identities.at(changes, |remembered| remembered.quotas.get(id)) {
+            return Ok(quotas);
+        }
+        let mut covering = Vec::new();
+        if let Some(account) = queries::user_by_id(&view, id).map_err(index_error)?.filter(|it| !it.profile.is_member())
+        {
+            for (end, _) in account.name.match_indices('.') {
+                let driver = queries::user(&view, &account.name[..end]).map_err(index_error)?;
+                covering.extend(driver.filter(|it| it.profile.driver && account.is_account_of_driver(&it.name)));
+            }
+            covering.insert(0, account);
+        }
+        let quotas = covering.into_iter().map(|row| (Quota::of_user(&row), row));
+        let quotas = quotas.filter(|(quota, _)| *quota != Quota::default());
+        let quotas: Vec<_> = quotas.map(|(quota, row)| (row.profile.id, row.name, quota)).collect();
+        self.identities.at(changes, |remembered| remembered.quotas.insert(id.to_owned(), quotas.clone()));
+        Ok(quotas)
     }
 
     /// The ids of the accounts that the quota of this one covers: itself, and for a driver those that it manages.
     pub fn covered_accounts(&self, id: &str) -> Result<BTreeSet<String>, ObjectError> {
-        let people = self.people()?;
-        let managed = people.drivers.iter().filter(|(_, drivers)| drivers.iter().any(|driver| driver == id));
-        Ok(managed.map(|(account, _)| account.clone()).chain([id.to_owned()]).collect())
-    }
-
-    fn people(&self) -> Result<Arc<UserDirectory>, ObjectError> {
-        let view = self.rows.local_view(PartitionId::CATALOG)?;
-        let changes = queries::user_changes(&view).map_err(index_error)?;
-        if let Some(people) = self.identities.at(changes, |remembered| remembered.people.clone()) {
-            return Ok(people);
+        let (view, mut covered) = (self.rows.local_view(PartitionId::CATALOG)?, BTreeSet::from([id.to_owned()]));
+        if let Some(driver) = queries::user_by_id(&view, id).map_err(index_error)?.filter(|it| it.profile.driver) {
+            let named =
+                queries::users_in(&view, &format!("{}.", driver.name), None, usize::MAX).map_err(index_error)?;
+            let managed = named.into_iter().filter(|user| user.is_account_of_driver(&driver.name));
+            covered.extend(managed.map(|user| user.profile.id));
         }
-        let mut people = UserDirectory::default();
-        people.by_id.insert(self.administrator().id.clone(), Arc::clone(self.administrator()));
-        let users = queries::users_of_administrator(&view).map_err(index_error)?;
-        for driver in users.iter().filter(|user| user.profile.driver) {
-            for account in users.iter().filter(|user| user.is_account_of_driver(&driver.name)) {
-                people.drivers.entry(account.profile.id.clone()).or_default().push(driver.profile.id.clone());
-            }
-        }
-        for user in users {
-            let quota = Quota::of_user(&user);
-            if quota != Quota::default() {
-                people.quotas.insert(user.profile.id.clone(), quota);
-            }
-            let identity = Arc::new(with_policies(user, Vec::new())); // identity only, without rights
-            if let Some(email) = &identity.email {
-                people.id_by_email.insert(email.to_lowercase(), identity.id.clone());
-            }
-            people.by_id.insert(identity.id.clone(), identity);
-        }
-        let people = Arc::new(people);
-        self.identities.at(changes, |remembered| remembered.people = Some(Arc::clone(&people)));
-        Ok(people)
+        Ok(covered)
     }
 }

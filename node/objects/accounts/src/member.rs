@@ -81,13 +81,15 @@ impl Accounts {
         Ok(rows)
     }
 
-    /// The rows of all users, IAM groups, roles and policies that are not deleted, in all accounts.
+    /// The rows of a kind that have this name in the account, and those of any account that have it as their id or as
+    /// the name of the row. A row may occur twice.
     ///
     /// # Errors
     /// `Unavailable`.
     #[boxed]
-    pub async fn all_members(&self) -> Result<Vec<UserRow>, ObjectError> {
-        self.rows.query(PartitionId::CATALOG, query::AllMembers {}).await
+    pub async fn candidates(&self, account: &str, kind: MemberKind, name: &str) -> Result<Vec<UserRow>, ObjectError> {
+        let (account, name) = (account.to_owned(), name.to_owned());
+        self.rows.query(PartitionId::CATALOG, query::Candidates { account, kind, name }).await
     }
 }
 

@@ -20,7 +20,10 @@ impl Accounts {
     #[boxed]
     pub async fn reseal_access_keys(&self, version: u32) -> Result<(), ObjectError> {
         let keys = &self.cluster_keys;
-        for user in self.all_members().await? {
+        for user in self
+            .list_users("", None, usize::MAX, &|user| keys_under(user, version).into_iter().next().is_some())
+            .await?
+        {
             for (access_key, from) in keys_under(&user, version) {
                 let sealed = unsealed_text(&from).unwrap_or_default();
                 let plain = keys

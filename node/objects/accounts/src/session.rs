@@ -191,7 +191,7 @@ impl Accounts {
             SessionOf::User { name } => (name, MemberKind::User),
             SessionOf::Role { role, .. } => (role, MemberKind::Role),
             SessionOf::WebRole { role, provider, audience, .. } => {
-                if self.trusted_provider(&*self.current_members().await?, provider, audience).is_none() {
+                if self.trusted_provider(provider, audience).await?.is_none() {
                     return Ok(None);
                 }
                 (role, MemberKind::Role)
@@ -229,9 +229,9 @@ impl Accounts {
         found: Option<Identity>,
         claims: &SessionClaims,
     ) -> Result<Option<Identity>, ObjectError> {
-        let members = self.current_members().await?;
-        let is_admitted = |standings: Standings| standings.admit_session(claims.issued_unix_ms);
-        Ok(found.filter(|identity| self.standings_in(&members, &identity.account).is_some_and(is_admitted)))
+        let Some(identity) = found else { return Ok(None) };
+        let standings = self.standings_of_account(&identity.account).await?;
+        Ok(standings.is_some_and(|it| it.admit_session(claims.issued_unix_ms)).then_some(identity))
     }
 }
 

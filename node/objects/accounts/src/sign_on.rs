@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use meridian_admin_api::{ClaimMapping, ProviderSettings};
 use meridian_boxed::boxed;
-use meridian_index::query::Group;
+use meridian_index::query::{self, Group};
 use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
 use meridian_rows::ObjectError;
 
@@ -47,7 +47,7 @@ impl Accounts {
     /// # Errors
     /// `Unavailable`.
     pub async fn providers(&self) -> Result<Vec<Provider>, ObjectError> {
-        Ok(self.current_members().await?.rows.iter().filter_map(Provider::of).collect())
+        Ok(self.provider_rows().await?.iter().filter_map(Provider::of).collect())
     }
 
     /// Why users can't sign in at this node; `None` if they can. Only the directory and the providers with a mapping of
@@ -215,16 +215,19 @@ impl Accounts {
     /// `Denied` if none of them exists, or if there are too many.
     #[boxed]
     pub async fn sign_on_with_claims(&self, provider: &Provider, token: &WebToken) -> Result<SignedOn, SignOnError> {
-        let (members, account) = (self.current_members().await?, provider.row.account());
+        let account = provider.row.account();
         let ClaimMapping { groups_claim, policy_claim, name_claim, admin_group, .. } =
             provider.settings.mapping.clone().unwrap_or_default();
         let named = |claim: &Option<String>| claim.as_deref().map(|claim| token.texts(claim)).unwrap_or_default();
+        // As in MinIO, one string may have several policies.
+        let policies = named(&policy_claim).into_iter().flat_map(|text| text.split(',')).map(str::trim);
+        let policies: Vec<&str> = policies.collect();
+        let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let members = self.named_members(account, owned(&named(&groups_claim)), owned(&policies)).await?;
         let is_group =
             |name: &&str| admin_group.as_deref() == Some(name) || !groups_named(&members, account, name).is_empty();
         let groups: Vec<String> = named(&groups_claim).into_iter().filter(is_group).map(str::to_owned).collect();
-        // As in MinIO, one string may have several policies.
-        let policies = named(&policy_claim).into_iter().flat_map(|text| text.split(',')).map(str::trim);
-        let policies = policies.filter(|name| policy_named(&members, account, name).is_some());
+        let policies = policies.into_iter().filter(|name| policy_named(&members, account, name).is_some());
         let policies: Vec<String> = policies.map(str::to_owned).collect();
         let denied = |reason: &str| Err(SignOnError::Denied(format!("the token of {} {reason}", token.subject)));
         if groups.is_empty() && policies.is_empty() {
@@ -260,16 +263,18 @@ impl Accounts {
         Ok(SignedOn { of: SessionOf::Directory { login: login.to_owned(), dn }, tags: BTreeMap::new() })
     }
 
-    pub(crate) fn trusted_provider(&self, members: &Members, id: &str, audience: &String) -> Option<Provider> {
-        let provider = Provider::of(members.rows.iter().find(|row| row.name == id)?)?;
-        let is_admitted = self.standings_in(members, provider.row.account())?.admit_member(&provider.row);
-        (provider.settings.client_ids.contains(audience) && is_admitted).then_some(provider)
+    pub(crate) async fn trusted_provider(&self, id: &str, audience: &String) -> Result<Option<Provider>, ObjectError> {
+        let row = self.rows.look_up(query::User { name: id.to_owned() }, |_| false).await?;
+        let Some(provider) = row.as_ref().and_then(Provider::of) else { return Ok(None) };
+        let standings = self.standings_of_account(provider.row.account()).await?;
+        let is_admitted = standings.is_some_and(|it| it.admit_member(&provider.row));
+        Ok((provider.settings.client_ids.contains(audience) && is_admitted).then_some(provider))
     }
 
     /// `None` if the account does not exist.
-    pub(crate) fn standings_in(&self, members: &Members, id: &str) -> Option<Standings> {
-        let row = members.rows.iter().find(|row| row.profile.id == id && row.account() == id);
-        (row.is_some() || id == self.administrator().id).then(|| Standings::new(row))
+    pub(crate) async fn standings_of_account(&self, id: &str) -> Result<Option<Standings>, ObjectError> {
+        let row = self.rows.look_up(query::Account { id: id.to_owned() }, |_| false).await?;
+        Ok((row.is_some() || id == self.administrator().id).then(|| Standings::new(row.as_ref())))
     }
 
     pub(crate) async fn claimed_identity(
@@ -281,8 +286,7 @@ impl Accounts {
         groups: &[String],
         policies: &[String],
     ) -> Result<Option<Identity>, ObjectError> {
-        let members = self.current_members().await?;
-        let Some(Provider { row, settings }) = self.trusted_provider(&members, provider, audience) else {
+        let Some(Provider { row, settings }) = self.trusted_provider(provider, audience).await? else {
             return Ok(None);
         };
         let Some(mapping) = settings.mapping else { return Ok(None) };
@@ -292,6 +296,7 @@ impl Accounts {
         let admin = mapping.admin_group.is_some_and(|group| groups.contains(&group));
         let outsider =
             Outsider { id: format!("{provider}:{subject}"), kind: "oidc", name, account: row.account(), admin };
+        let members = self.named_members(row.account(), groups.to_vec(), policies.to_vec()).await?;
         Ok(Some(outsider.identity(&members, groups, policies)))
     }
 
@@ -302,11 +307,10 @@ impl Accounts {
             ));
         };
         let person = Box::pin(directory.person(login)).await.map_err(ObjectError::unavailable)?;
-        let members = self.current_members().await?;
         let account = directory.config.account.as_ref().unwrap_or(&self.administrator().id);
-        let Some(person) = person.filter(|it| it.dn == dn && self.standings_in(&members, account).is_some()) else {
-            return Ok(None);
-        };
+        let has_account = self.standings_of_account(account).await?.is_some();
+        let Some(person) = person.filter(|it| it.dn == dn && has_account) else { return Ok(None) };
+        let members = self.named_members(account, person.groups.clone(), Vec::new()).await?;
         let admin = directory.config.admin_group.as_ref().is_some_and(|group| person.groups.contains(group));
         let outsider =
             Outsider { id: format!("{DIRECTORY_ID}:{dn}"), kind: "ldap", name: &person.name, account, admin };

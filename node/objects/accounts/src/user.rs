@@ -13,8 +13,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
-    AccessKey, CatalogOperation, GroupChange, GroupRow, Outcome, Profile, Secret, UserChange, UserRefusal, UserRow,
-    query,
+    AccessKey, CatalogOperation, GroupChange, GroupRow, MemberKind, Outcome, Profile, Secret, UserChange, UserRefusal,
+    UserRow, query,
 };
 use meridian_rows::{ObjectError, unexpected};
 use meridian_sigv4::{NONCE_LENGTH, Purpose};
@@ -25,6 +25,9 @@ use crate::disabling::Standings;
 use crate::identity::ADMINISTRATOR;
 use crate::key_format::is_session_key;
 use crate::quota::{Quota, is_account};
+
+/// The most users that one query of the catalog returns.
+const USERS_IN_PAGE_MAX: usize = 256;
 
 /// The maximum lengths, in characters, of an access key and a secret key that are supplied by the caller. Unlike IAM,
 /// Meridian also accepts very short keys.
@@ -120,12 +123,10 @@ impl Accounts {
         if text == ADMINISTRATOR || text == self.administrator().id {
             return Ok(self.administrator().id.clone());
         }
-        let users = self.list_users().await?;
-        let id_of = |user: &UserRow| user.profile.account.clone().unwrap_or_else(|| user.profile.id.clone());
-        if users.iter().any(|user| id_of(user) == text) {
-            return Ok(text);
-        }
-        let found = users.iter().find(|user| user.name == text).map(id_of);
+        let both = (query::Account { id: text.clone() }, query::User { name: text });
+        let (by_id, by_name) = self.rows.query(PartitionId::CATALOG, both).await?;
+        let found = by_id.or(by_name.filter(|row| row.profile.kind == MemberKind::User));
+        let found = found.map(|row| row.account().to_owned());
         found.ok_or_else(|| invalid("account", "no user has this name or id: see `meridian user list`"))
     }
 
@@ -174,13 +175,40 @@ impl Accounts {
         self.user(name).await?.ok_or_else(|| ObjectError::UserRefused { name: name.to_owned(), refusal })
     }
 
-    /// All active users, sorted by name.
+    /// The first `limit` wanted users whose names begin with `prefix` and follow `after`, sorted by name. They are read
+    /// in pages.
     ///
     /// # Errors
     /// `Unavailable`.
-    #[boxed]
-    pub async fn list_users(&self) -> Result<Vec<UserRow>, ObjectError> {
-        self.rows.query(PartitionId::CATALOG, query::Users {}).await
+    pub async fn list_users(
+        &self,
+        prefix: &str,
+        after: Option<String>,
+        limit: usize,
+        is_wanted: &(dyn Fn(&UserRow) -> bool + Sync),
+    ) -> Result<Vec<UserRow>, ObjectError> {
+        let mut asked = query::Users { prefix: prefix.to_owned(), after, limit: limit.min(USERS_IN_PAGE_MAX) };
+        let mut found = Vec::new();
+        while found.len() < limit {
+            let page = self.rows.query(PartitionId::CATALOG, asked.clone()).await?;
+            let is_last = page.len() < asked.limit;
+            asked.after = page.last().map(|row| row.name.clone());
+            asked.limit = (2 * asked.limit).min(USERS_IN_PAGE_MAX);
+            found.extend(page.into_iter().filter(is_wanted));
+            if is_last {
+                break;
+            }
+        }
+        found.truncate(limit);
+        Ok(found)
+    }
+
+    /// The users whose names begin with that of a driver and a dot, sorted by name.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn users_of_driver(&self, driver: &str) -> Result<Vec<UserRow>, ObjectError> {
+        self.list_users(&format!("{driver}."), None, usize::MAX, &|_| true).await
     }
 
     /// All active groups, sorted by name.

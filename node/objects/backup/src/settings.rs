@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use meridian_admin_api::BackupRequest;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_index::{BackupScope, BucketRow, DocumentKind, RemoteLocation, SettingChange, VersionMode};
+use meridian_index::{BackupScope, BucketRow, DocumentKind, Having, RemoteLocation, SettingChange, VersionMode};
 use meridian_object::{Objects, RemoteUsers};
 use meridian_remote::object_store::path::Path;
 use meridian_rows::ObjectError;
@@ -351,7 +351,7 @@ async fn check_unused(
     own: Option<&BucketName>,
 ) -> Result<(), ObjectError> {
     let aliases = objects.buckets().remote_stores().remotes_of_store(store).await?;
-    for other in objects.buckets().list_buckets().await? {
+    for other in objects.buckets().buckets_with(&Having::BACKUPS).await? {
         for used in backups(&other).into_iter().map(|it| it.to).chain(allowed_destinations(&other)) {
             let is_other = own != Some(&other.name) && aliases.iter().any(|it| it.name == used.remote);
             if is_other && used.overlaps(&Destination { remote: used.remote.clone(), ..place.clone() }) {
@@ -391,7 +391,7 @@ impl RemoteUsers for BackupUses<'_> {
             let backup = backups(bucket).into_iter().find(|backup| backup.to.remote == remote)?;
             Some(format!("{} {}", if backup.is_write_back { "cloud drive" } else { "backup of" }, bucket.name))
         };
-        Ok(self.0.buckets().list_buckets().await?.iter().filter_map(use_by).collect())
+        Ok(self.0.buckets().buckets_with(&Having::BACKUPS).await?.iter().filter_map(use_by).collect())
     }
 
     async fn check_tier_folder(&self, remote: &str, location: &RemoteLocation) -> Result<(), ObjectError> {

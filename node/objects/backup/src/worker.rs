@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_admin_api::JobReport;
-use meridian_index::{BackupBacklog, BackupProgress, BackupState, BucketRow, all_backup_progress, queries, query};
+use meridian_index::{
+    BackupBacklog, BackupProgress, BackupState, BucketRow, Having, all_backup_progress, queries, query,
+};
 use meridian_jobs::{Dispatch, JobKind, dispatch, runner_of, runs_here};
 use meridian_object::Objects;
 use meridian_replicator::CursorVector;
@@ -77,7 +79,9 @@ impl Dispatch for Backups {
         let position = (catalog.next, catalog.cursors);
         if !self.read_at.as_ref().is_some_and(|(known, at)| *known == position && at.elapsed() < BUCKETS_AGE_MAX) {
             let view = rows.local_view(PartitionId::CATALOG)?;
-            self.configured = with_backups(&meridian_env::spawn_blocking(move || queries::buckets(&view)).await??);
+            self.configured = with_backups(
+                &meridian_env::spawn_blocking(move || queries::buckets_with(&view, &Having::BACKUPS)).await??,
+            );
             self.read_at = Some((position, Instant::now()));
         }
         if self.update_running(tasks) {
@@ -140,7 +144,9 @@ impl Backups {
             let mut is_gone = progress.revision == BackupProgress::DROPPED;
             if !is_gone && !self.running.contains_key(&id) {
                 // The local replica of the catalog may be older than the progress.
-                let current = with_backups(&meta.query(PartitionId::CATALOG, query::Buckets {}).await?);
+                let current = with_backups(
+                    &meta.query(PartitionId::CATALOG, query::BucketsWith { settings: Having::BACKUPS.into() }).await?,
+                );
                 let rows = self.objects.rows();
                 is_gone = !current.iter().any(|(bucket, it)| it.id == id && runs_here(rows, it.datacenter, bucket));
             }

@@ -22,7 +22,8 @@ use meridian_boxed::boxed;
 use meridian_env::Cache;
 use meridian_index::query::{self, Which};
 use meridian_index::{
-    BaseKind, BucketRow, DocumentKind, DriveStep, ObjectVersion, Operation, Outcome, Refusal, VersionId, VersionKind,
+    BaseKind, BucketRow, DocumentKind, DriveStep, Having, ObjectVersion, Operation, Outcome, Refusal, VersionId,
+    VersionKind,
 };
 use meridian_object::{Base, ListPage, ListRequest, Objects, ReadRow, VersionRef, read_row};
 use meridian_rows::{ObjectError, RequestTrace, VersionName, refusal, unexpected};
@@ -152,7 +153,7 @@ impl Drives {
                 own.name
             )));
         }
-        for row in self.objects.buckets().list_buckets().await? {
+        for row in self.objects.buckets().buckets_with(&Having::BACKUPS).await? {
             let mut targets = meridian_backup::backups(&row)
                 .into_iter()
                 .map(|backup| backup.to)

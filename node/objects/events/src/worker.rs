@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use meridian_admin_api::{EventRule, RuleReport};
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, EventMove, EventTarget, IndexError, queries, query};
+use meridian_index::{BucketRow, DocumentKind, EventMove, EventTarget, Having, IndexError, queries, query};
 use meridian_object::{backlog_query, event_rules};
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::CursorVector;
@@ -203,7 +203,8 @@ impl Events {
 
 /// Reads the rules of all buckets from the catalog's leader.
 async fn read_rules(meta: &Meta) -> Result<Rules, EventsError> {
-    let buckets = meta.query(PartitionId::CATALOG, query::Buckets {}).await?;
+    let settings = vec![Having::Document(DocumentKind::Notification)];
+    let buckets = meta.query(PartitionId::CATALOG, query::BucketsWith { settings }).await?;
     let reading = meridian_env::spawn_blocking(move || {
         let mut rules = Rules::new();
         for bucket in buckets {

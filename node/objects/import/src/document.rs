@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_index::{BucketRow, DocumentKind, SettingChange, SettingName, queries};
+use meridian_index::{BucketRow, DocumentKind, Having, SettingChange, SettingName, queries};
 use meridian_object::Objects;
 use meridian_rows::{ObjectError, index_error};
 use meridian_sigv4::{NONCE_LENGTH, Purpose, key_version};
@@ -97,7 +97,9 @@ fn opened_secret(objects: &Objects, bucket: &BucketName, sealed: &str) -> Result
 /// # Errors
 /// Those of `reseal_import`.
 pub async fn reseal_imports(objects: &Objects, version: u32) -> Result<(), ObjectError> {
-    for row in objects.buckets().list_buckets().await?.iter().filter(|row| is_sealed_under(row, version)) {
+    for row in
+        objects.buckets().buckets_with(&Having::IMPORTS).await?.iter().filter(|row| is_sealed_under(row, version))
+    {
         reseal_import(objects, &row.name).await?;
     }
     Ok(())
@@ -127,7 +129,8 @@ pub async fn reseal_import(objects: &Objects, name: &BucketName) -> Result<(), O
 /// # Errors
 /// `Unavailable`, `Storage`.
 pub fn secrets_under(objects: &Objects, version: u32) -> Result<u64, ObjectError> {
-    let buckets = queries::buckets(&objects.rows().local_view(PartitionId::CATALOG)?).map_err(index_error)?;
+    let buckets = queries::buckets_with(&objects.rows().local_view(PartitionId::CATALOG)?, &Having::IMPORTS)
+        .map_err(index_error)?;
     Ok(buckets.iter().filter(|bucket| is_sealed_under(bucket, version)).count() as u64)
 }
 

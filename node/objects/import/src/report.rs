@@ -13,7 +13,7 @@ use meridian_admin_api::{
     Amount, BucketReport, ChangeRequest, ImportReport, ImportState, JobReport, StartBucket, StartRequest,
 };
 use meridian_boxed::boxed;
-use meridian_index::BucketRow;
+use meridian_index::{BucketRow, Having};
 use meridian_jobs::{JobKind, runner_of};
 use meridian_object::{DocumentKind, ObjectError, Objects, SettingChange};
 use meridian_types::BucketName;
@@ -140,7 +140,7 @@ impl Imports {
     #[boxed]
     pub async fn change(&self, name: &str, request: &ChangeRequest) -> Result<(), ObjectError> {
         let mut is_there = false;
-        for row in self.objects.buckets().list_buckets().await? {
+        for row in self.objects.buckets().buckets_with(&Having::IMPORTS).await? {
             let is_named = |text: &str| serde_json::from_str(text).ok().filter(|link: &ImportLink| link.name == name);
             if document::import_of(&self.objects, &row)?.and_then(|(_, text)| is_named(text)).is_none() {
                 continue;
@@ -185,7 +185,7 @@ impl Imports {
     pub async fn report(&self) -> Result<Vec<ImportReport>, ObjectError> {
         let mut reports: BTreeMap<String, ImportReport> = BTreeMap::new();
         let now_ms = self.objects.now_unix_ms();
-        for row in self.objects.buckets().list_buckets().await? {
+        for row in self.objects.buckets().buckets_with(&Having::IMPORTS).await? {
             let Some((link, progress)) = stored_import(&self.objects, &row)? else { continue };
             let name = link.as_ref().map_or(&progress.name, |link| &link.name).clone();
             let report = reports.entry(name.clone()).or_insert_with(|| ImportReport {

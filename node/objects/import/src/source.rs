@@ -34,6 +34,8 @@ use crate::link::ImportLink;
 use crate::object_head::{ObjectHead, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
 
+/// A listing fails after so many empty pages in a row.
+const EMPTY_PAGES_MAX: usize = 100_000;
 /// A listing with a larger object, in bytes, is damaged: no store allows a PiB.
 const LISTED_SIZE_MAX: u64 = 1 << 50;
 /// The timeout for the headers of a response, and for a body that is read into memory.
@@ -423,11 +425,28 @@ impl Source {
         }
     }
 
-    /// A page of current objects.
+    /// A page of current objects. Among many delete markers a store sends empty pages, which callers would mistake for
+    /// the end of the listing. They are skipped.
     ///
     /// # Errors
     /// `SourceError`.
     pub async fn list_current(&self, selection: &Selection) -> Result<CurrentPage, SourceError> {
+        let mut selection = selection.clone();
+        for _ in 0..EMPTY_PAGES_MAX {
+            let mut page = self.current_page(&selection).await?;
+            if !page.truncated || !page.objects.is_empty() || !page.common_prefixes.is_empty() {
+                page.objects.retain(|(key, _)| !key.is_empty()); // the folder itself
+                return Ok(page);
+            }
+            if page.token.is_none() || page.token == selection.token {
+                break;
+            }
+            selection.token = page.token;
+        }
+        Err(does_not_continue())
+    }
+
+    async fn current_page(&self, selection: &Selection) -> Result<CurrentPage, SourceError> {
         let Selection { prefix, delimiter, after, token, limit } = selection;
         if !self.takes_prefix(prefix).await? {
             return Ok(CurrentPage::default());
@@ -457,12 +476,7 @@ impl Source {
         self.literal.lock().learn(prefix, page.objects.iter().map(|(key, _)| key));
         if page.truncated {
             page.token = Some(document.text_of("NextContinuationToken").to_owned()).filter(|token| !token.is_empty());
-            if page.objects.is_empty() && page.common_prefixes.is_empty() {
-                // Callers would mistake an empty truncated page for the end of the listing.
-                return Err(does_not_continue());
-            }
         }
-        page.objects.retain(|(key, _)| !key.is_empty()); // the folder itself
         Ok(page)
     }
 

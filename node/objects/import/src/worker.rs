@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use meridian_backup::format::{ESCAPED, key_of};
+use meridian_index::Having;
 use meridian_jobs::{Dispatch, dispatch, leads_catalog, runs_here};
 use meridian_object::{
     BucketRow, Condition, DocumentKind, ListRequest, ListVersionsRequest, ObjectError, RenameRequest, SettingChange,
@@ -81,7 +82,7 @@ impl Imports {
 
     /// The buckets that have an unfinished import in this datacenter, and the error of a link that can't be read.
     async fn due(&self) -> Result<(Vec<BucketName>, Option<ObjectError>), ObjectError> {
-        let buckets = self.objects.buckets().list_buckets().await?;
+        let buckets = self.objects.buckets().buckets_with(&Having::IMPORTS).await?;
         let mut unreadable = None;
         let mut is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => runs_here(self.objects.rows(), linked.link.datacenter, bucket),

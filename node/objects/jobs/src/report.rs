@@ -1,12 +1,14 @@
 //! Lists and cancels the jobs of all kinds.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use meridian_admin_api::JobReport;
-use meridian_index::BucketRow;
+use meridian_index::{BucketRow, Having, query};
 use meridian_object::Objects;
 use meridian_rows::ObjectError;
+use meridian_types::PartitionId;
 
 /// `objects` is the handle of the request.
 #[async_trait]
@@ -34,7 +36,7 @@ impl Jobs {
     /// # Errors
     /// `Unavailable`, `Storage`.
     pub async fn list(&self, objects: &Objects) -> Result<Vec<JobReport>, ObjectError> {
-        let (buckets, mut all) = (objects.buckets().list_buckets().await?, Vec::new());
+        let (buckets, mut all) = (buckets_with_jobs(objects).await?, Vec::new());
         for kind in self.0.iter() {
             let jobs = kind.list(objects, &buckets).await?;
             all.extend(jobs.into_iter().map(|job| JobReport { kind: kind.name().to_owned(), ..job }));
@@ -56,4 +58,18 @@ impl Jobs {
             }
         }
     }
+}
+
+/// The buckets that may have a job: by their settings, their holds or a restore.
+async fn buckets_with_jobs(objects: &Objects) -> Result<Vec<BucketRow>, ObjectError> {
+    let settings = [&Having::BACKUPS[..], &Having::IMPORTS, &Having::LIFECYCLE, &[Having::FORK]].concat();
+    let mut buckets = objects.buckets().buckets_with(&settings).await?;
+    let (held, restores) =
+        objects.rows().query(PartitionId::CATALOG, (query::HeldBuckets {}, query::OpenRestores {})).await?;
+    let mut others: BTreeSet<_> = held.iter().map(|(_, id)| *id).chain(restores.iter().map(|job| job.bucket)).collect();
+    buckets.iter().for_each(|bucket| _ = others.remove(&bucket.id));
+    let asked: Vec<_> = others.into_iter().map(|id| query::BucketById { id }).collect();
+    let others = objects.rows().query(PartitionId::CATALOG, asked).await?;
+    buckets.extend(others.into_iter().flatten().filter(BucketRow::is_active));
+    Ok(buckets)
 }

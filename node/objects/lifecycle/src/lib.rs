@@ -13,6 +13,7 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 
+mod marks;
 mod mover;
 mod rules;
 mod targets;

@@ -1,5 +1,6 @@
 //! The worker that applies the transitions of lifecycle rules, in the partitions that this node leads. It is separate
-//! from the one that deletes, because a round can copy for days.
+//! from the one that deletes, because a round can copy for days. That one also finds out when the next transition is
+//! due, so this one reads a bucket only then.
 //!
 //! Invariants: the rows are the only state, so a new leader continues by reading them again. No copy begins after its
 //! rule was changed. A version or a class that fails does not hold up the others.
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt, stream};
-use meridian_index::{BucketRow, DocumentKind, ListedVersion, VersionListQuery, earlier_list, queries, query};
+use meridian_index::{BucketRow, DocumentKind, Having, ListedVersion, VersionListQuery, earlier_list, queries, query};
 use meridian_jobs::{Turns, by_account, led_partitions};
 use meridian_object::{CopyError, Objects, TransitionTarget};
 use meridian_rows::{ObjectError, index_error, on_blocking_thread};
@@ -17,9 +18,10 @@ use meridian_types::{PartitionId, VolumeId};
 use meridian_workers::{WorkError, Workers};
 use parking_lot::Mutex;
 
+use crate::marks::{may_move, rules_of};
 use crate::rules::LifecycleRule;
 use crate::targets::{Ages, due_class, mover_of};
-use crate::worker::{LifecycleConfig, LifecycleCounts, PAGE_PAUSE, PAGE_ROWS, common_prefix};
+use crate::worker::{LifecycleConfig, LifecycleCounts, PAGE_ROWS, common_prefix, pause_for};
 
 /// The most versions that are moved at once. Most of them wait for mirrors; `ChunkStore` limits the copying.
 const MOVES_IN_FLIGHT_MAX: usize = 16;
@@ -67,7 +69,8 @@ impl Mover {
             return Ok(());
         }
         let (led, mut passes) = (&led, Vec::new());
-        for bucket in rows.query(PartitionId::CATALOG, query::Buckets {}).await? {
+        let settings = vec![Having::Document(DocumentKind::Lifecycle)];
+        for bucket in rows.query(PartitionId::CATALOG, query::BucketsWith { settings }).await? {
             // As for expiries, the source of an import decides.
             let text =
                 bucket.settings.document(DocumentKind::Lifecycle).filter(|_| bucket.kind().traits().expires_objects);
@@ -107,13 +110,17 @@ impl Pass<'_> {
     async fn walk(&self, partition: PartitionId) -> Result<(), ObjectError> {
         let (rows, bucket) = (self.mover.objects.rows(), self.bucket.id);
         let (mut ages, mut after) = (Ages::default(), None);
+        tokio::task::consume_budget().await; // most walks end after a look-up
+        if self.targets.lock().is_empty() || !self.may_move(partition)? {
+            return Ok(());
+        }
         while !self.targets.lock().is_empty() && rows.meta().serving(partition) {
             let _turn = self.mover.turns.take().await;
             let (view, prefix) = (rows.local_view(partition)?, common_prefix(&self.rules));
             let query = VersionListQuery { prefix, delimiter: None, after: after.take(), limit: PAGE_ROWS };
             let page =
                 on_blocking_thread(move || queries::list_versions(&view, bucket, &query).map_err(index_error)).await?;
-            let (time, mut moves) = ((rows.trusted_unix_ms(), self.mover.config.day.as_millis() as u64), Vec::new());
+            let (time, mut moves) = ((rows.trusted_unix_ms(), self.mover.config.day_ms()), Vec::new());
             let holds = match page.versions.is_empty() {
                 true => Vec::new(),
                 false => rows.query(PartitionId::CATALOG, query::Holds { bucket: Some(bucket) }).await?,
@@ -135,9 +142,17 @@ impl Pass<'_> {
             outcomes.into_iter().collect::<Result<(), _>>()?;
             let Some(last) = page.versions.last().filter(|_| page.truncated) else { break };
             after = Some((last.key.as_str().to_owned(), Some(last.row.position())));
-            tokio::time::sleep(PAGE_PAUSE).await;
+            pause_for(PAGE_ROWS).await;
         }
         Ok(())
+    }
+
+    fn may_move(&self, partition: PartitionId) -> Result<bool, ObjectError> {
+        let (rows, rules) = (self.mover.objects.rows(), rules_of(&self.bucket, self.mover.config.day_ms()));
+        let view = rows.local_view(partition)?;
+        let has_rows = queries::usage_row(&view, self.bucket.id).map_err(index_error)?.is_some();
+        let mark = queries::lifecycle_mark(&view, self.bucket.id, rules).map_err(index_error)?;
+        Ok(has_rows && may_move(&mark, rows.trusted_unix_ms()))
     }
 
     async fn move_version(

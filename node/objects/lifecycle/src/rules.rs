@@ -60,6 +60,13 @@ pub struct NoncurrentExpiry {
     pub keep: u32,
 }
 
+impl LifecycleRule {
+    /// Whether it removes versions, and not only uploads.
+    pub(crate) fn removes(&self) -> bool {
+        self.expiration.is_some() || self.lone_markers || self.noncurrent.is_some()
+    }
+}
+
 impl LifecycleFilter {
     /// Whether the filter selects an object.
     pub fn covers(&self, key: &str, size: u64, tags: &[(String, String)]) -> bool {

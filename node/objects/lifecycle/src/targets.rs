@@ -19,6 +19,18 @@ pub(crate) struct Age {
     newer: Option<u32>,
 }
 
+impl Age {
+    fn due_unix_ms(self, time: TransitionTime, day_ms: u64) -> Option<u64> {
+        match (time, self.newer) {
+            (TransitionTime::Current(time), None) => Some(at(time, self.since_unix_ms, day_ms)),
+            (TransitionTime::Noncurrent(time), Some(newer)) if newer >= time.keep => {
+                Some(due_unix_ms(self.since_unix_ms, time.days, day_ms))
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Finds the ages in a listing of versions. It holds the age that a further version of the last key would have.
 #[derive(Default)]
 pub(crate) struct Ages(Option<(ObjectKey, Age)>);
@@ -45,13 +57,7 @@ pub(crate) fn due_class<'r>(
     age: Age,
     (now_unix_ms, day_ms): (u64, u64),
 ) -> Option<&'r str> {
-    let due = |time| match (time, age.newer) {
-        (TransitionTime::Current(time), None) => Some(at(time, age.since_unix_ms, day_ms)),
-        (TransitionTime::Noncurrent(time), Some(newer)) if newer >= time.keep => {
-            Some(due_unix_ms(age.since_unix_ms, time.days, day_ms))
-        }
-        _ => None,
-    };
+    let due = |time| age.due_unix_ms(time, day_ms);
     let tags = body.attributes_now().tags;
     let covering = rules.iter().filter(|rule| rule.filter.covers(key, body.size, &tags));
     // An expired current version is about to go, or to become noncurrent. A noncurrent one may stay under a lock.
@@ -66,6 +72,19 @@ pub(crate) fn due_class<'r>(
         steps.any(|step| step >= last && step.2 == class) || (last.1.is_some() && rank(class) > last.1)
     });
     (!is_further).then_some(last.2)
+}
+
+/// The first time, from now on, at which `due_class` has a class for a version that stays as it is.
+pub(crate) fn next_move_unix_ms(
+    rules: &[LifecycleRule],
+    key: &str,
+    body: &ObjectBody,
+    age: Age,
+    (now_unix_ms, day_ms): (u64, u64),
+) -> Option<u64> {
+    let times = rules.iter().flat_map(|rule| &rule.transitions).filter_map(|step| age.due_unix_ms(step.time, day_ms));
+    let times = times.map(|time| time.max(now_unix_ms));
+    times.filter(|time| due_class(rules, key, body, age, (*time, day_ms)).is_some()).min()
 }
 
 /// The one of `writers` that moves a version: the datacenter that wrote it, if possible. Only the owner of a volume

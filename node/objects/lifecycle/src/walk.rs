@@ -29,11 +29,11 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// Whether this datacenter now removes a version that is due at `due_unix_ms`.
-    fn is_due(&self, stamp: Stamp, due_unix_ms: u64) -> bool {
+    /// When this datacenter removes a version that is due at `due_unix_ms`.
+    fn due_here(&self, stamp: Stamp, due_unix_ms: u64) -> u64 {
         // A row with a derived stamp has no writer. All datacenters derive the same delete from it, so none waits.
         let grace_ms = if stamp.datacenter == self.own || is_derived(stamp) { 0 } else { self.grace_ms };
-        self.now_unix_ms >= due_unix_ms.saturating_add(grace_ms)
+        due_unix_ms.saturating_add(grace_ms)
     }
 }
 
@@ -75,8 +75,10 @@ pub(crate) struct KeyWalk {
     /// Whether a newer version of the key is readable in every datacenter (`last-readable-stays`).
     has_safe_successor: bool,
     /// The pending removal of a delete marker that is the key's current version. The removal takes place only if no
-    /// older version of the key follows.
-    lone: Option<Action>,
+    /// older version of the key follows. It has the time when that is due, and the action if it can be taken now.
+    lone: Option<(u64, Option<Action>)>,
+    /// When the first of the versions so far is due, whether or not it can be removed then.
+    pub first_due_unix_ms: Option<u64>,
 }
 
 impl KeyWalk {
@@ -84,7 +86,7 @@ impl KeyWalk {
     pub fn visit(&mut self, seen: &Seen, rules: &[LifecycleRule], clock: &Clock, actions: &mut Vec<Action>) {
         if seen.key != self.key {
             self.end(actions);
-            *self = Self { key: seen.key.clone(), ..Self::default() };
+            *self = Self { key: seen.key.clone(), first_due_unix_ms: self.first_due_unix_ms, ..Self::default() };
         }
         // If the previous version was a delete marker of this key, that marker hides this older version and must stay.
         self.lone = None;
@@ -95,7 +97,10 @@ impl KeyWalk {
                 let position = self.noncurrent;
                 self.noncurrent = self.noncurrent.saturating_add(1);
                 let may_go = self.has_safe_successor && clock.is_up_to_date;
-                if may_go && rules.iter().any(|rule| is_noncurrent_due(rule, seen, since_unix_ms, position, clock)) {
+                let due =
+                    rules.iter().filter_map(|rule| noncurrent_due(rule, seen, since_unix_ms, position, clock)).min();
+                self.note(due);
+                if may_go && due.is_some_and(|due| due <= clock.now_unix_ms) {
                     let (key, version, stamp) = (seen.key.clone(), seen.version, seen.stamp);
                     actions.push(Action::Remove { key, version, stamp });
                 }
@@ -109,47 +114,56 @@ impl KeyWalk {
 
     /// Ends the walk: no version follows.
     pub fn end(&mut self, actions: &mut Vec<Action>) {
-        actions.extend(self.lone.take());
+        if let Some((due, action)) = self.lone.take() {
+            self.note(Some(due));
+            actions.extend(action);
+        }
+    }
+
+    fn note(&mut self, due_unix_ms: Option<u64>) {
+        self.first_due_unix_ms = self.first_due_unix_ms.into_iter().chain(due_unix_ms).min();
     }
 
     fn visit_current(&mut self, seen: &Seen, rules: &[LifecycleRule], clock: &Clock, actions: &mut Vec<Action>) {
         let written_unix_ms = seen.modified_ms;
         let (key, version, stamp) = (seen.key.clone(), seen.version, seen.stamp);
-        match &seen.object {
-            Some(_) if is_expired(seen, rules, clock) => actions.push(Action::Expire { key, stamp }),
-            Some(_) => {}
-            None => {
-                let is_due = |rule: &LifecycleRule| {
-                    let covers = seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object();
-                    let by_age = rule.expiration.map(|expiry| at(expiry, written_unix_ms, clock.day_ms));
-                    let due = if rule.lone_markers { Some(written_unix_ms) } else { by_age };
-                    covers && due.is_some_and(|due| clock.is_due(stamp, due))
-                };
-                if stamp.timestamp <= clock.everywhere && rules.iter().any(is_due) {
-                    self.lone = Some(Action::Remove { key, version, stamp });
-                }
-            }
+        if seen.object.is_some() {
+            self.note(expiry(seen, rules, clock));
+            return actions.extend(is_expired(seen, rules, clock).then_some(Action::Expire { key, stamp }));
         }
+        let due = |rule: &LifecycleRule| {
+            let covers = seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object();
+            let by_age = rule.expiration.map(|expiry| at(expiry, written_unix_ms, clock.day_ms));
+            if rule.lone_markers { Some(written_unix_ms) } else { by_age }.filter(|_| covers)
+        };
+        self.lone = rules.iter().filter_map(due).min().map(|due| clock.due_here(stamp, due)).map(|due| {
+            let may_go = due <= clock.now_unix_ms && stamp.timestamp <= clock.everywhere;
+            (due, may_go.then_some(Action::Remove { key, version, stamp }))
+        });
     }
 }
 
-/// Whether a current object is due, by a rule or by its time to live.
-pub(crate) fn is_expired(seen: &Seen, rules: &[LifecycleRule], clock: &Clock) -> bool {
-    let Some((size, tags)) = &seen.object else { return false };
+/// When a current object is due, by a rule or by its time to live.
+fn expiry(seen: &Seen, rules: &[LifecycleRule], clock: &Clock) -> Option<u64> {
+    let (size, tags) = seen.object.as_ref()?;
     let covering = rules.iter().filter(|rule| rule.filter.covers(&seen.key, *size, tags));
     let by_rules = covering.filter_map(|rule| Some(at(rule.expiration?, seen.modified_ms, clock.day_ms)));
-    by_rules.chain(seen.expires_unix_ms).any(|due| clock.is_due(seen.stamp, due))
+    by_rules.chain(seen.expires_unix_ms).min().map(|due| clock.due_here(seen.stamp, due))
+}
+
+pub(crate) fn is_expired(seen: &Seen, rules: &[LifecycleRule], clock: &Clock) -> bool {
+    expiry(seen, rules, clock).is_some_and(|due| due <= clock.now_unix_ms)
 }
 
 /// `position` is the number of newer noncurrent versions.
-fn is_noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, position: u32, clock: &Clock) -> bool {
-    let Some(noncurrent) = rule.noncurrent else { return false };
+fn noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, position: u32, clock: &Clock) -> Option<u64> {
+    let noncurrent = rule.noncurrent?;
     let covers = match &seen.object {
         Some((size, tags)) => rule.filter.covers(&seen.key, *size, tags),
         None => seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object(),
     };
     let due = due_unix_ms(since_unix_ms, noncurrent.days, clock.day_ms);
-    covers && position >= noncurrent.keep && clock.is_due(seen.stamp, due)
+    (covers && position >= noncurrent.keep).then(|| clock.due_here(seen.stamp, due))
 }
 
 #[cfg(test)]
@@ -219,6 +233,24 @@ mod tests {
             ..expiring(2)
         };
         assert_eq!(walk(&versions, &prefixed, clock(9)), ["expire b"]);
+    }
+
+    #[test]
+    fn a_walk_finds_nothing_to_do_before_its_first_due_time_and_something_then() {
+        let noncurrent = Some(NoncurrentExpiry { days: 3, keep: 0 });
+        let rules = [expiring(4), LifecycleRule { noncurrent, ..LifecycleRule::default() }];
+        let lists = [
+            vec![object("a", stamp(2, 1), true), object("b", stamp(1, 2), true)],
+            vec![object("a", stamp(3, 1), true), object("a", stamp(1, 1), false)],
+            vec![marker("a", stamp(1, 1), true), object("a", stamp(0, 1), false), marker("b", stamp(2, 1), true)],
+        ];
+        for (rule, versions) in rules.iter().flat_map(|rule| lists.iter().map(move |versions| (rule, versions))) {
+            let mut first = KeyWalk::default();
+            versions.iter().for_each(|it| first.visit(it, std::slice::from_ref(rule), &clock(3), &mut Vec::new()));
+            first.end(&mut Vec::new());
+            let acts = (3..20).find(|day| !walk(versions, rule, clock(*day)).is_empty());
+            assert_eq!(first.first_due_unix_ms, acts.map(|day| BASE + day * DAY), "{rule:?} {versions:?}");
+        }
     }
 
     #[test]

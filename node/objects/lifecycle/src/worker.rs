@@ -1,12 +1,13 @@
 //! The background task that applies lifecycle rules in this datacenter. In each partition that this node leads, it
-//! reads the rows of every bucket with rules, page by page. One scan of all these rows is a round.
+//! visits every bucket with rules once in a round. It reads the bucket's rows, in a *pass*, only if they have changed
+//! since the last pass, or if a version is due.
 //!
 //! Each decision to delete a version becomes a mutation (a change of the object index) that names the version that was
 //! read, and is ordered directly after it (`derived-follows-read`). The mutation fails if the key was written again,
 //! the version is locked or the bucket was deleted. It loses against a newer write that arrives later. So a stale
 //! decision destroys no data. The task reads `PAGE_ROWS` rows at a time, runs at most `ACTIONS_IN_FLIGHT_MAX` mutations
-//! at a time, and pauses after each page. A round that is interrupted by a change of leader starts over at the next
-//! interval.
+//! at a time, and pauses for the rows that it has read. A long pass stores its position, from which the next leader
+//! continues.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,8 +20,9 @@ use meridian_admin_api::JobReport;
 use meridian_backup::ExpiryCheck;
 use meridian_control::Control;
 use meridian_index::{
-    BucketRow, ChunkRef, DocumentKind, ListedVersion, ObjectOperation, ObjectOutcome, Outcome, SettingName,
-    UploadOperation, UploadOutcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
+    BucketRow, ChunkRef, DocumentKind, Having, LifecycleMark, LifecyclePass, ListedVersion, ObjectOperation,
+    ObjectOutcome, Outcome, SettingName, UploadOperation, UploadOutcome, UploadRow, VersionListPage, VersionListQuery,
+    queries, query,
 };
 use meridian_jobs::{JobKind, Turns, by_account, led_partitions};
 use meridian_object::{ListRequest, Objects};
@@ -28,15 +30,19 @@ use meridian_rows::{ObjectError, Rows, expires_unix_ms, index_error, meta_error,
 use meridian_types::{BucketId, ObjectKey, PartitionId, Planted, Timestamp};
 use meridian_workers::Workers;
 
+use crate::marks::{next_pass, rules_of};
 use crate::rules::{LifecycleRule, due_unix_ms};
+use crate::targets::{Ages, next_move_unix_ms};
 use crate::walk::{Action, Clock, KeyWalk, Seen, is_expired};
 
 /// The number of rows read from a partition at a time.
 pub(crate) const PAGE_ROWS: usize = 1000;
 /// The maximum number of mutations in flight. It is small, so that client requests have priority.
 const ACTIONS_IN_FLIGHT_MAX: usize = 16;
-/// The pause after each page: at most 50,000 rows per second are read.
-pub(crate) const PAGE_PAUSE: Duration = Duration::from_millis(20);
+/// The pause for each row: at most 50,000 are read in a second.
+const ROW_PAUSE: Duration = Duration::from_micros(20);
+/// A pass stores its position after so many pages.
+const PAGES_BETWEEN_MARKS: u32 = 100;
 /// The number of rounds per day. The resulting interval is clamped to `INTERVAL_MIN..=INTERVAL_MAX`.
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -67,6 +73,10 @@ pub struct LifecycleConfig {
 }
 
 impl LifecycleConfig {
+    pub(crate) fn day_ms(&self) -> u64 {
+        u64::try_from(self.day.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// The pause between two rounds.
     pub(crate) fn interval(&self) -> Duration {
         (self.day / ROUNDS_IN_DAY).clamp(INTERVAL_MIN, INTERVAL_MAX)
@@ -107,6 +117,17 @@ pub struct Lifecycle {
     control: Control,
     config: LifecycleConfig,
     counts: Arc<LifecycleCounts>,
+}
+
+/// The reading of one bucket in one partition.
+struct Pass<'p> {
+    partition: PartitionId,
+    bucket: &'p BucketRow,
+    backups: &'p ExpiryCheck,
+    rules: &'p [LifecycleRule],
+    prefix: &'p str,
+    /// When the round began.
+    began: Timestamp,
 }
 
 impl Lifecycle {
@@ -154,6 +175,7 @@ impl Lifecycle {
     ) -> Result<(), ObjectError> {
         let (backups, mut result) = (ExpiryCheck::new(&self.objects, bucket), Ok(()));
         for &partition in partitions {
+            tokio::task::consume_budget().await; // most walks end after a look-up
             if let Err(failure) = self.walk(partition, bucket, &backups, rules, began).await {
                 let bucket = bucket.name.as_str();
                 tracing::warn!(%failure, bucket, %partition, "lifecycle: a walk ended early, and is repeated");
@@ -165,7 +187,8 @@ impl Lifecycle {
 
     /// Returns the buckets that have enabled rules or contain objects with a time to live.
     async fn buckets(&self) -> Result<Vec<(BucketRow, Vec<LifecycleRule>)>, ObjectError> {
-        let rows = self.rows.query(PartitionId::CATALOG, query::Buckets {}).await?;
+        let rows =
+            self.rows.query(PartitionId::CATALOG, query::BucketsWith { settings: Having::LIFECYCLE.into() }).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
             if !row.kind().traits().expires_objects {
                 return None;
@@ -186,25 +209,59 @@ impl Lifecycle {
         began: Timestamp,
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
-        if bucket.settings.home.is_some_and(|home| home != self.rows.datacenter()) {
-            // Only the bucket's home may delete objects (home-takes-all-writes). Local uploads are still aborted here.
-            return self.abort_uploads(partition, bucket, rules, &prefix).await;
+        let (stored, mark) = {
+            let (view, rules) = (self.rows.local_view(partition)?, rules_of(bucket, self.config.day_ms()));
+            let Some(stored) = queries::usage_row(&view, bucket.id).map_err(index_error)? else { return Ok(()) };
+            (stored, queries::lifecycle_mark(&view, bucket.id, rules).map_err(index_error)?)
+        };
+        if let Some(start) = next_pass(&mark, stored.revision, self.rows.trusted_unix_ms()) {
+            let pass = Pass { partition, bucket, backups, rules, prefix: &prefix, began };
+            self.read_rows(pass, mark, start).await?;
         }
-        let mut query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: PAGE_ROWS };
-        if rules.iter().any(|rule| rule.noncurrent.is_some()) {
+        if stored.usage.uploads == 0 || !self.rows.meta().serving(partition) {
+            return Ok(());
+        }
+        self.abort_uploads(partition, bucket, rules, &prefix).await
+    }
+
+    /// Removes the versions that are due, and stores when the next removal and the next transition are.
+    async fn read_rows(
+        &self,
+        Pass { partition, bucket, backups, rules, prefix, began }: Pass<'_>,
+        mut mark: LifecycleMark,
+        (mut found, after): (LifecyclePass, Option<String>),
+    ) -> Result<(), ObjectError> {
+        // Only the bucket's home may delete objects (home-takes-all-writes).
+        let may_delete = bucket.settings.home.is_none_or(|home| home == self.rows.datacenter());
+        let has_transitions = rules.iter().any(|rule| !rule.transitions.is_empty());
+        if !has_transitions && (!may_delete || !(has_expiring(bucket) || rules.iter().any(LifecycleRule::removes))) {
+            return Ok(());
+        }
+        let (prefix, after) = (prefix.to_owned(), after.map(|key| (key, None)));
+        let mut query = VersionListQuery { prefix, delimiter: None, after, limit: PAGE_ROWS };
+        if may_delete && rules.iter().any(|rule| rule.noncurrent.is_some()) {
             self.await_others(partition, began).await?;
         }
-        let mut walk = KeyWalk::default();
-        loop {
+        let (mut walk, mut ages, mut pages) = (KeyWalk::default(), Ages::default(), 0);
+        // After a change of leader, the new one continues from the mark.
+        while self.rows.meta().serving(partition) {
             let mut turn = self.turns.take().await;
             let (page, clock) = self.page(partition, bucket, &query, began).await?;
             let mut actions = Vec::new();
             for listed in &page.versions {
-                walk.visit(&seen(listed, &self.control), rules, &clock, &mut actions);
+                if may_delete {
+                    walk.visit(&seen(listed, &self.control), rules, &clock, &mut actions);
+                }
+                if has_transitions && let Some((age, body)) = ages.of_next(listed).zip(listed.row.body()) {
+                    let next =
+                        next_move_unix_ms(rules, listed.key.as_str(), body, age, (clock.now_unix_ms, clock.day_ms));
+                    found.transition_unix_ms = found.transition_unix_ms.min(next.unwrap_or(u64::MAX));
+                }
             }
             if !page.truncated {
                 walk.end(&mut actions);
             }
+            found.removal_unix_ms = found.removal_unix_ms.min(walk.first_due_unix_ms.unwrap_or(u64::MAX));
             self.counts.scanned.fetch_add(page.versions.len() as u64, Ordering::Relaxed);
             let due = self.without_waiting(bucket, backups, rules, &page, &clock, actions);
             let actions = if backups.has_backups() {
@@ -216,18 +273,26 @@ impl Lifecycle {
                 due.await?
             };
             self.act(partition, bucket, actions).await?;
-            tokio::time::sleep(PAGE_PAUSE).await;
+            pause_for(page.versions.len()).await;
             drop(turn);
-            match page.versions.last().filter(|_| page.truncated) {
-                Some(last) => query.after = Some((last.key.as_str().to_owned(), Some(last.row.position()))),
-                None => break,
-            }
-            if !self.rows.meta().serving(partition) {
-                // This node is no longer the leader. The new leader scans the partition in its next round.
-                return Ok(());
+            let Some(last) = page.versions.last().filter(|_| page.truncated) else {
+                let new = LifecycleMark { rules: mark.rules, finished: Some(found), unfinished: None };
+                return if new == mark { Ok(()) } else { self.store(partition, bucket, new).await };
+            };
+            query.after = Some((last.key.as_str().to_owned(), Some(last.row.position())));
+            pages += 1;
+            // The last key may have further versions.
+            let whole = page.versions.iter().rfind(|listed| listed.key != last.key);
+            if let Some(whole) = whole.filter(|_| pages >= PAGES_BETWEEN_MARKS) {
+                (mark.unfinished, pages) = (Some((found, whole.key.as_str().to_owned())), 0);
+                self.store(partition, bucket, mark.clone()).await?;
             }
         }
-        self.abort_uploads(partition, bucket, rules, &prefix).await
+        Ok(())
+    }
+
+    async fn store(&self, partition: PartitionId, bucket: &BucketRow, mark: LifecycleMark) -> Result<(), ObjectError> {
+        self.rows.meta().mark_lifecycle(partition, bucket.id, mark).await.map_err(meta_error)
     }
 
     /// Removes the expiries that have to wait. `actions` were decided for `page`.
@@ -337,7 +402,7 @@ impl Lifecycle {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Clock {
             now_unix_ms: self.rows.trusted_unix_ms(),
-            day_ms: millis(self.config.day),
+            day_ms: self.config.day_ms(),
             grace_ms: millis(self.config.day.max(GRACE_MIN)),
             own: self.rows.datacenter(),
             everywhere,
@@ -375,15 +440,18 @@ impl Lifecycle {
         if rules.iter().all(|rule| rule.abort_days.is_none()) {
             return Ok(());
         }
-        let (now_unix_ms, day_ms) = (self.rows.trusted_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
+        let (now_unix_ms, day_ms) = (self.rows.trusted_unix_ms(), self.config.day_ms());
         self.abort_where(partition, bucket.id, prefix, &|row| is_upload_due(row, rules, now_unix_ms, day_ms)).await
     }
 
     /// As in S3, a bucket can be deleted while it has uploads. No client can abort them afterwards.
     async fn abort_left_uploads(&self) -> Result<(), ObjectError> {
         for partition in led_partitions(&self.rows) {
-            let usages = self.rows.meta().query_applied(partition, query::AllUsage {}).await.map_err(meta_error)?;
-            for (bucket, _) in usages.into_iter().filter(|(_, usage)| usage.uploads > 0) {
+            let view = self.rows.local_view(partition)?;
+            if queries::state(&view).map_err(index_error)?.usage.uploads == 0 {
+                continue;
+            }
+            for bucket in on_blocking_thread(move || queries::buckets_with_uploads(&view).map_err(index_error)).await? {
                 if queries::is_deleted(&self.rows.local_view(PartitionId::CATALOG)?, bucket).map_err(index_error)? {
                     self.abort_where(partition, bucket, "", &|_| true).await?;
                 }
@@ -421,8 +489,16 @@ impl Lifecycle {
                 return Ok(());
             }
             after = rows.into_iter().next_back();
-            tokio::time::sleep(PAGE_PAUSE).await;
+            pause_for(PAGE_ROWS).await;
         }
+    }
+}
+
+/// A timer has no finer steps than a millisecond, so a few rows cause no pause.
+pub(crate) async fn pause_for(rows: usize) {
+    let pause = ROW_PAUSE * rows as u32;
+    if pause >= Duration::from_millis(1) {
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -26,8 +26,8 @@ use std::sync::{Arc, OnceLock};
 use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
 use meridian_index::{
-    BucketOperation, BucketOutcome, BucketRow, BucketSettings, DocumentKind, Outcome, SettingChange,
-    WriteFreezeAttempt, queries, query,
+    BucketOperation, BucketOutcome, BucketRange, BucketRow, BucketSettings, DocumentKind, Having, Outcome,
+    SettingChange, WriteFreezeAttempt, queries, query,
 };
 use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, require, unexpected};
 use meridian_sigv4::ClusterKeys;
@@ -38,6 +38,9 @@ use self::cache::BucketCache;
 use self::remote_clients::RemoteClients;
 use self::retainer::{BucketEvent, Retainer};
 use crate::buckets::event_rules::Webhooks;
+
+/// The most buckets that one query of the catalog returns.
+const BUCKETS_IN_PAGE_MAX: usize = 256;
 
 /// The maximum number of attempts at a change that conflicts with concurrent changes.
 const REVISIONS_MAX: usize = 64;
@@ -223,15 +226,47 @@ impl Buckets {
         &self.node.cluster_keys
     }
 
-    /// All buckets, sorted by name.
+    /// The first `limit` buckets of a range that are wanted, sorted by name. They are read in pages.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn list_buckets(
+        &self,
+        range: BucketRange,
+        limit: usize,
+        is_wanted: &(dyn Fn(&BucketRow) -> bool + Sync),
+    ) -> Result<Vec<BucketRow>, ObjectError> {
+        let (mut asked, mut found) = (query::Buckets { range, limit: limit.min(BUCKETS_IN_PAGE_MAX) }, Vec::new());
+        while found.len() < limit {
+            let page = self.rows.query_noted(PartitionId::CATALOG, asked.clone()).await?;
+            let is_last = page.len() < asked.limit;
+            asked.range.after = page.last().map(|row| row.name.to_string());
+            asked.limit = (2 * asked.limit).min(BUCKETS_IN_PAGE_MAX);
+            found.extend(page.into_iter().filter(is_wanted));
+            if is_last {
+                break;
+            }
+        }
+        found.truncate(limit);
+        Ok(found)
+    }
+
+    /// The buckets of an account, sorted by name.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn buckets_of(&self, owner: &str) -> Result<Vec<BucketRow>, ObjectError> {
+        let range = BucketRange { owner: Some(owner.to_owned()), ..BucketRange::default() };
+        self.list_buckets(range, usize::MAX, &|_| true).await
+    }
+
+    /// The buckets that have any of these settings, sorted by name.
     ///
     /// # Errors
     /// `Unavailable`.
     #[boxed]
-    pub async fn list_buckets(&self) -> Result<Vec<BucketRow>, ObjectError> {
-        let mut buckets = self.rows.query_noted(PartitionId::CATALOG, query::Buckets {}).await?;
-        buckets.retain(BucketRow::is_active);
-        Ok(buckets)
+    pub async fn buckets_with(&self, settings: &[Having]) -> Result<Vec<BucketRow>, ObjectError> {
+        self.rows.query_noted(PartitionId::CATALOG, query::BucketsWith { settings: settings.to_vec() }).await
     }
 
     /// # Errors
@@ -251,8 +286,8 @@ impl Buckets {
     /// `Unavailable`, `Storage`.
     pub fn bucket_name(&self, bucket: BucketId) -> Result<Option<String>, ObjectError> {
         let view = self.rows.local_view(PartitionId::CATALOG)?;
-        let rows = queries::buckets(&view).map_err(index_error)?;
-        Ok(rows.iter().find(|row| row.id == bucket).map(|row| row.name.to_string()))
+        let row = queries::bucket_by_id(&view, bucket).map_err(index_error)?;
+        Ok(row.filter(BucketRow::is_active).map(|row| row.name.to_string()))
     }
 
     /// The active bucket with this name. It is read from this node's applied state. The raft leader is asked only if

@@ -73,11 +73,11 @@ pub use meridian_accounts::{
 };
 pub use meridian_chunks::{ByteStream, CopyError, ForeignChunks, ForeignError, Spool, StreamError};
 pub use meridian_index::{
-    AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, ClassSettings,
-    Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,
-    ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, RemoteRow, Retention, RetentionMode,
-    STANDARD_CLASS, SettingChange, SettingName, Standing, Stored, UploadChecksum, Usage, UserChange, UserRefusal,
-    UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_position, is_class_name, present,
+    AccessKey, Attributes, BucketRange, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm,
+    ClassSettings, Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange,
+    GroupRow, Having, ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, RemoteRow, Retention,
+    RetentionMode, STANDARD_CLASS, SettingChange, SettingName, Standing, Stored, UploadChecksum, Usage, UserChange,
+    UserRefusal, UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_position, is_class_name, present,
 };
 pub use meridian_index::{
     BucketKind, Capability, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule, VdiskBucket, VdiskLabel,

@@ -24,7 +24,7 @@ use futures::future::try_join_all;
 use meridian_accounts::{Accounts, Quota};
 use meridian_boxed::boxed;
 use meridian_env::Cache;
-use meridian_index::{BucketRow, Stored, VersionId, VersionMode, query};
+use meridian_index::{BucketRange, BucketRow, Stored, VersionId, VersionMode, query};
 use meridian_rows::{ObjectError, Rows, meta_error};
 use meridian_types::{BucketId, ObjectKey, PartitionId, UploadId, short_bytes};
 use tokio::time::Instant;
@@ -225,7 +225,7 @@ impl Quotas {
             return Ok(());
         }
         let count =
-            self.rows.meta().query_applied(PartitionId::CATALOG, query::BucketCount { owner: owner.to_owned() });
+            self.rows.meta().query_applied(PartitionId::CATALOG, query::BucketCount { owner: Some(owner.to_owned()) });
         if count.await.map_err(meta_error)? < BUCKETS_OF_ACCOUNT_MAX {
             return Ok(());
         }
@@ -296,7 +296,7 @@ impl Quotas {
     /// `Storage`, `Unavailable`.
     #[boxed]
     pub async fn owns_storage(&self, owner: &str) -> Result<bool, ObjectError> {
-        let count = self.rows.query(PartitionId::CATALOG, query::BucketCount { owner: owner.to_owned() }).await?;
+        let count = self.rows.query(PartitionId::CATALOG, query::BucketCount { owner: Some(owner.to_owned()) }).await?;
         match self.buckets.retainer() {
             Some(retainer) if count == 0 => retainer.retains_for(&self.buckets, owner).await,
             _ => Ok(count > 0),
@@ -424,14 +424,13 @@ impl Quotas {
         let (buckets, mut unused): (Vec<BucketId>, Vec<u64>) = match subject {
             Subject::Bucket(bucket) => (vec![*bucket], vec![0]),
             Subject::Account(_) => {
-                let rows = self
-                    .rows
-                    .meta()
-                    .query_applied(PartitionId::CATALOG, query::Buckets {})
-                    .await
-                    .map_err(meta_error)?;
-                let reserved = |row: &BucketRow| row.reservation().unwrap_or(0);
-                rows.iter().filter(|row| owners.contains(&row.owner)).map(|row| (row.id, reserved(row))).unzip()
+                let of_owner = |owner: &String| {
+                    let range = BucketRange { owner: Some(owner.clone()), ..BucketRange::default() };
+                    query::Buckets { range, limit: usize::MAX }
+                };
+                let asked: Vec<_> = owners.iter().map(of_owner).collect();
+                let rows = self.rows.meta().query_applied(PartitionId::CATALOG, asked).await.map_err(meta_error)?;
+                rows.iter().flatten().map(|row| (row.id, row.reservation().unwrap_or(0))).unzip()
             }
         };
         let mut used = Stored::default();

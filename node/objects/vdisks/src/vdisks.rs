@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use meridian_admin_api::{RecoveryPoint, Vdisk, VdiskState};
 use meridian_boxed::boxed;
 use meridian_history::{History, Past};
-use meridian_index::{DESCRIPTOR_KEY, DatacenterState, query};
+use meridian_index::{DESCRIPTOR_KEY, DatacenterState, Having, query};
 use meridian_object::{Buckets, ObjectError, Objects, RefusalCode, VdiskBucket};
 use meridian_types::{DatacenterId, PartitionId, Timestamp, VolumeId};
 
@@ -131,8 +131,13 @@ impl Vdisks {
     /// All disks of the cluster. If this node knows of none, that needs no quorum.
     #[boxed]
     pub async fn all(&self) -> Result<Vec<VdiskBucket>, ObjectError> {
-        let known = self.objects.rows().meta().query_applied(PartitionId::CATALOG, query::Buckets {}).await;
-        if known.is_ok_and(|rows| !rows.iter().any(|row| row.id.is_vdisk())) {
+        let known = self
+            .objects
+            .rows()
+            .meta()
+            .query_applied(PartitionId::CATALOG, query::CountWith { setting: Having::VDISK })
+            .await;
+        if known.is_ok_and(|count| count == 0) {
             return Ok(Vec::new());
         }
         self.disks.list().await

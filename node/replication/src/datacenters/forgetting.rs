@@ -21,7 +21,7 @@ use meridian_admin_api::{
     DepartureProgress, DepartureRequest, FallBackPage, LostWriteListing, LostWritePage, OlderVersion,
 };
 use meridian_index::{
-    DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostPage, LostVersion, LostWriteRow, ObjectOutcome,
+    DatacenterRow, DatacenterState, ForgottenAt, Having, LostBytes, LostPage, LostVersion, LostWriteRow, ObjectOutcome,
     Operation, Outcome, Refusal, VersionSummary, query,
 };
 use meridian_replicator::{Difference, OriginCursor};
@@ -152,7 +152,10 @@ impl Datacenters {
 
     /// The buckets whose home is in a datacenter.
     pub(crate) async fn homes_in(&self, datacenter: DatacenterId) -> Result<Vec<String>, ReplicationError> {
-        let buckets = self.local.query(PartitionId::CATALOG, "read a partition", query::Buckets {}).await?;
+        let buckets = self
+            .local
+            .query(PartitionId::CATALOG, "read a partition", query::BucketsWith { settings: vec![Having::Home] })
+            .await?;
         let homes = buckets.into_iter().filter(|bucket| bucket.settings.home == Some(datacenter));
         Ok(homes.map(|bucket| bucket.name.to_string()).collect())
     }

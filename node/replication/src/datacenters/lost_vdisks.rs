@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{
-    BucketRow, ClassRow, DESCRIPTOR_KEY, DocumentKind, HoldChange, HoldId, HoldKind, HoldRefusal, Moment, Outcome,
-    PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, query,
+    BucketRow, ClassRow, DESCRIPTOR_KEY, DocumentKind, Having, HoldChange, HoldId, HoldKind, HoldRefusal, Moment,
+    Outcome, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, query,
 };
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp, partition_of};
 use serde::Deserialize;
@@ -53,9 +53,8 @@ impl Datacenters {
     /// Above the data watermark, a write of a disk may have survived without an earlier one. Each disk of `lost` with
     /// such writes gets a snapshot at the watermark, before that advances (docs/design/disk-fences.md#lost-writes).
     pub(super) async fn rescue_disks(&self, lost: DatacenterId) -> Result<(), ReplicationError> {
-        let both = (query::Buckets {}, query::Classes {});
-        let (mut disks, classes) = self.local.query(PartitionId::CATALOG, READ, both).await?;
-        disks.retain(|row| row.id.is_vdisk());
+        let both = (query::BucketsWith { settings: vec![Having::VDISK] }, query::Classes {});
+        let (disks, classes) = self.local.query(PartitionId::CATALOG, READ, both).await?;
         let reverted = if disks.is_empty() { BTreeMap::new() } else { self.first_reverted(lost).await? };
         for disk in disks {
             let class = disk.settings.document(DocumentKind::StorageClass).and_then(|name| classes.named(name));

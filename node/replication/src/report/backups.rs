@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 use meridian_backup::{Backup, backups};
-use meridian_index::{BackupBacklog, BucketRow, queries, query};
+use meridian_index::{BackupBacklog, BucketRow, Having, queries, query};
 use meridian_jobs::job_runner;
 use meridian_types::{DatacenterId, PartitionId};
 
@@ -19,7 +19,7 @@ pub(crate) fn configured(local: &Local, peers: &Peers) -> Vec<(BucketRow, Backup
     let Ok(view) = local.meta.local_view(PartitionId::CATALOG) else { return Vec::new() };
     let others: Vec<DatacenterId> = peers.other_datacenters().into_iter().map(|(id, _)| id).collect();
     let mut found = Vec::new();
-    for bucket in queries::buckets(&view).unwrap_or_default().iter().filter(|bucket| bucket.is_active()) {
+    for bucket in &queries::buckets_with(&view, &Having::BACKUPS).unwrap_or_default() {
         for backup in backups(bucket) {
             let runner = job_runner(backup.datacenter, bucket, local.own(), &others);
             found.push((bucket.clone(), backup, runner));

@@ -1,7 +1,7 @@
 //! Shows, for each bucket with a loss budget, whether the budget holds (`loss-within-budget`).
 
 use meridian_admin_api::{BudgetState, BudgetStatus, LagState, ReplicationStatus};
-use meridian_index::{BucketRow, DocumentKind, queries};
+use meridian_index::{BucketRow, DocumentKind, Having, queries};
 use meridian_replicator::{LossBudget, WhenUnreachable};
 use meridian_types::{PartitionId, Timestamp};
 use meridian_wire::replication::StatusReply;
@@ -13,9 +13,8 @@ impl Inspection {
     /// Returns the status of every bucket that has a loss budget, ordered by bucket name.
     pub(crate) fn budgets(&self, status: &ReplicationStatus, reports: &[&StatusReply]) -> Vec<BudgetStatus> {
         let Ok(view) = self.local.meta.local_view(PartitionId::CATALOG) else { return Vec::new() };
-        let rows = queries::buckets(&view).unwrap_or_default();
-        let active = rows.iter().filter(|row| row.is_active());
-        let with_budget = active.filter_map(|row| {
+        let rows = queries::buckets_with(&view, &[Having::Document(DocumentKind::LossBudget)]).unwrap_or_default();
+        let with_budget = rows.iter().filter_map(|row| {
             Some((row, row.settings.document(DocumentKind::LossBudget)?.parse::<LossBudget>().ok()?))
         });
         with_budget.map(|(row, budget)| self.budget(row, budget, status, reports)).collect()

@@ -233,7 +233,14 @@ impl Shared {
         if index == 0 {
             datacenter.objects.buckets().create_bucket(&bucket(), BucketSettings::default(), "owner").await?;
         }
-        let known = async || datacenter.objects.buckets().list_buckets().await.is_ok_and(|buckets| !buckets.is_empty());
+        let known = async || {
+            datacenter
+                .objects
+                .buckets()
+                .list_buckets(Default::default(), usize::MAX, &|_| true)
+                .await
+                .is_ok_and(|buckets| !buckets.is_empty())
+        };
         while !known().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -2,7 +2,7 @@
 
 use meridian_backup::backups;
 use meridian_index::query::{BacklogOfBackup, Query};
-use meridian_index::{BackupBacklog, IndexError, all_backup_progress, queries};
+use meridian_index::{BackupBacklog, Having, IndexError, all_backup_progress, queries};
 use meridian_partitions::Meta;
 use meridian_rest::NodeMetrics;
 use meridian_types::{DatacenterId, PartitionId, Timestamp};
@@ -26,7 +26,9 @@ pub fn show(metrics: &NodeMetrics, meta: &Meta, own: DatacenterId, now: Timestam
 }
 
 fn led_backlogs(meta: &Meta, own: DatacenterId) -> Result<Vec<BackupBacklog>, IndexError> {
-    let buckets = meta.local_view(PartitionId::CATALOG).map_or(Ok(Vec::new()), |view| queries::buckets(&view))?;
+    let buckets = meta
+        .local_view(PartitionId::CATALOG)
+        .map_or(Ok(Vec::new()), |view| queries::buckets_with(&view, &Having::BACKUPS))?;
     let scopes = buckets.iter().flat_map(|bucket| backups(bucket).into_iter().map(move |it| it.scope(bucket, own)));
     let (asked, mut found): (Vec<_>, _) = (scopes.map(|scope| BacklogOfBackup { scope }).collect(), Vec::new());
     let led = meta.partitions().filter(|partition| !partition.is_catalog() && meta.serving(*partition));

@@ -107,7 +107,8 @@ async fn has_no_history(cluster: &Cluster, node: &Node) -> Result<(), String> {
     }
     let versions = definite(cluster, node, Request::s3("GET", format!("/{BUCKET}?versions"))).await?.xml();
     let live: u64 = versions.all("Version").filter_map(|version| version.text_of("Size").parse::<u64>().ok()).sum();
-    let path = format!("activity?from_unix_ms={}&step_ms={}&steps=1", unix_ms() - DAY_MS, 2 * DAY_MS);
+    // A step that is not whole minutes is counted from the rows and their history.
+    let path = format!("activity?from_unix_ms={}&step_ms={}&steps=1", unix_ms() - DAY_MS, 2 * DAY_MS + 1);
     match definite(cluster, node, admin("GET", BUCKET, &path)).await?.json()[0]["bytes"].as_u64() {
         Some(kept) if kept <= live => Ok(()),
         kept => Err(format!("{name} keeps writes of {kept:?} bytes for versions of {live} bytes")),

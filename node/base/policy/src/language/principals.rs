@@ -209,6 +209,16 @@ pub fn with_ids(document: &str, known: &[KnownPrincipal], owner: &str) -> Result
     })
 }
 
+/// The principals that a document names. `with_ids` and `with_names` need only those that these may refer to.
+pub fn principals_in(document: &str) -> Vec<String> {
+    let found = std::cell::RefCell::new(Vec::new());
+    let Ok(_) = rewritten(document, |_, principal| {
+        found.borrow_mut().push(principal.to_owned());
+        Ok::<_, std::convert::Infallible>(vec![principal.to_owned()])
+    });
+    found.into_inner()
+}
+
 /// Replaces the ids in a stored document by their current names, for clients.
 pub fn with_names(document: &str, known: &[KnownPrincipal]) -> String {
     let shown = rewritten(document, |_, principal| {

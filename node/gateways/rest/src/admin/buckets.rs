@@ -9,8 +9,8 @@ use meridian_admin_api::{
     DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, PageQuery, QuotaInfo, TakenOver, WritesAtRisk,
 };
 use meridian_object::{
-    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, STANDARD_CLASS,
-    SettingChange, UsageReport, own_limits,
+    ADMINISTRATOR, BucketRange, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota,
+    STANDARD_CLASS, SettingChange, UsageReport, own_limits,
 };
 use meridian_types::{BucketName, ReplicaCode};
 
@@ -35,15 +35,16 @@ pub(super) fn bucket_named(name: &str) -> Result<BucketName, Refusal> {
 
 /// With a limit, the page omits the buckets of virtual disks.
 pub(super) async fn page_of(state: &AdminState, permit: &Permit, page: &PageQuery) -> Result<Vec<BucketRow>, Refusal> {
-    let mut rows = state.objects.buckets().list_buckets().await?;
-    rows.retain(|row| permit.driver().is_none_or(|driver| row.owner == driver.account));
-    rows.retain(|row| page.limit.is_none() || !row.name.is_of_vdisk());
-    Ok(page.select(rows, |row| row.name.as_str()))
+    let owner = permit.driver().map(|driver| driver.account.clone());
+    let range = BucketRange { owner, prefix: String::new(), after: page.after.clone() };
+    let is_wanted =
+        |row: &BucketRow| page.matches(row.name.as_str()) && (page.limit.is_none() || !row.name.is_of_vdisk());
+    Ok(state.objects.buckets().list_buckets(range, page.limit.unwrap_or(usize::MAX), &is_wanted).await?)
 }
 
 async fn list_buckets(state: AdminState, permit: Permit, page: QueryResult<PageQuery>) -> Reply<Vec<BucketInfo>> {
     let rows = page_of(&state, &permit, &page?.0).await?;
-    let usage = known_usage(&state.objects).await;
+    let usage = known_usage(&state.objects, &rows).await;
     Ok(Json(rows.iter().map(|row| seen_by(bucket_info(&state.objects, row, usage.as_ref()), &permit)).collect()))
 }
 
@@ -231,7 +232,7 @@ async fn set_bucket_loss_budget(
 }
 
 async fn reply(AdminState { objects, drives, .. }: &AdminState, row: &BucketRow) -> Reply<BucketInfo> {
-    let mut info = bucket_info(objects, row, known_usage(objects).await.as_ref());
+    let mut info = bucket_info(objects, row, known_usage(objects, std::slice::from_ref(row)).await.as_ref());
     if let Some(drive) = &mut info.drive {
         drive.usage = drives.drive_usage(row).await.ok();
     }

@@ -133,7 +133,7 @@ impl Driver {
                 match account {
                     _ if !is_plain || !self.owns_name(&name) => false,
                     Some(account) => self.manages(state, &account).await?,
-                    None if self.accounts_among(&accounts.list_users().await?).len() >= ACCOUNTS_MAX => {
+                    None if self.accounts_among(&accounts.users_of_driver(&self.name).await?).len() >= ACCOUNTS_MAX => {
                         let reason = format!("a driver has at most {ACCOUNTS_MAX} accounts; delete one first");
                         return Err(Refusal::new(StatusCode::FORBIDDEN, reason));
                     }

@@ -10,12 +10,11 @@ use meridian_admin_api::{
     NodeState, Overview, Signer, Space, Status, Stored, WorkerListing,
 };
 use meridian_maintenance::is_disk_full;
-use meridian_object::Usage;
 
 use super::handlers::{Carries, Refusal, Reply, routes};
 use super::permit::Permit;
 use super::relay::Relayed;
-use super::usage::{known_usage, usage_info};
+use super::usage::usage_info;
 use super::{AdminState, SignedBy};
 
 /// The most checks in the overview, and the most events of each datacenter.
@@ -55,10 +54,8 @@ async fn overview(state: AdminState) -> Json<Overview> {
 }
 
 async fn stored(state: &AdminState) -> Option<Stored> {
-    let (rows, report) = (state.objects.buckets().list_buckets().await.ok()?, known_usage(&state.objects).await?);
-    let usage = rows.iter().filter_map(|row| report.buckets.get(&row.id)).fold(Usage::default(), |sum, it| sum + *it);
-    let vdisks = rows.iter().filter(|row| row.name.is_of_vdisk()).count() as u64;
-    Some(Stored { buckets: rows.len() as u64 - vdisks, vdisks, usage: usage_info(usage) })
+    let (buckets, vdisks, usage) = state.objects.buckets().totals().await.ok()?;
+    Some(Stored { buckets, vdisks, usage: usage_info(usage) })
 }
 
 async fn nodes_in(state: AdminState, Path(datacenter): Path<String>) -> Reply<DatacenterNodes> {

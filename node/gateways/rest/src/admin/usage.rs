@@ -1,7 +1,7 @@
 //! Usage and quotas in the admin interface.
 
 use meridian_admin_api::{QuotaInfo, UsageInfo};
-use meridian_object::{Objects, Quota, Usage, UsageReport};
+use meridian_object::{BucketRow, Objects, Quota, Usage, UsageReport};
 
 pub(crate) fn usage_info(usage: Usage) -> UsageInfo {
     UsageInfo {
@@ -22,8 +22,8 @@ pub(super) fn quota_of(QuotaInfo { bytes, objects }: QuotaInfo) -> Quota {
     Quota { bytes, objects }
 }
 
-/// The usage of all buckets. `None` if a partition can't be read now; callers then respond without the usage.
-pub(crate) async fn known_usage(objects: &Objects) -> Option<UsageReport> {
-    let report = objects.buckets().usage().await;
+/// The usage of these buckets. `None` if a partition can't be read now; callers then respond without the usage.
+pub(crate) async fn known_usage(objects: &Objects, buckets: &[BucketRow]) -> Option<UsageReport> {
+    let report = objects.buckets().usage(&buckets.iter().map(|row| row.id).collect::<Vec<_>>()).await;
     report.inspect_err(|error| tracing::info!(%error, "the usage of buckets can't be read")).ok()
 }

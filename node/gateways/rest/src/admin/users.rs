@@ -42,12 +42,20 @@ async fn check_access(state: AdminState, question: Sent<AccessQuestion>) -> Repl
 }
 
 async fn list_users(state: AdminState, permit: Permit, page: QueryResult<PageQuery>) -> Reply<Vec<UserInfo>> {
-    let mut rows = state.objects.accounts().list_users().await?;
-    if let Some(driver) = permit.driver() {
-        let accounts = driver.accounts_among(&rows);
-        rows.retain(|row| accounts.contains(row.account()) && driver.owns_name(&row.name));
-    }
-    Ok(Json(with_usage(&state.objects, page?.select(rows, |row| &row.name)).await?))
+    let (page, accounts) = (page?.0, state.objects.accounts());
+    let rows = match permit.driver() {
+        Some(driver) => {
+            let mut rows = accounts.users_of_driver(&driver.name).await?;
+            let managed = driver.accounts_among(&rows);
+            rows.retain(|row| managed.contains(row.account()));
+            page.select(rows, |row| &row.name)
+        }
+        None => {
+            let limit = page.limit.unwrap_or(usize::MAX);
+            accounts.list_users("", page.after.clone(), limit, &|row| page.matches(&row.name)).await?
+        }
+    };
+    Ok(Json(with_usage(&state.objects, rows).await?))
 }
 
 async fn create_user(
@@ -97,7 +105,11 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Result<Vec<UserInf
             accounts.insert(row.account().to_owned(), objects.accounts().account(row.account()).await?);
         }
     }
-    let (report, buckets) = (known_usage(objects).await, objects.buckets().list_buckets().await.unwrap_or_default());
+    let mut buckets = Vec::new();
+    for row in rows.iter().filter(|row| row.account() == row.profile.id) {
+        buckets.extend(objects.buckets().buckets_of(&row.profile.id).await?);
+    }
+    let report = known_usage(objects, &buckets).await;
     let mut by_owner: HashMap<&str, Usage> = HashMap::new();
     for bucket in &buckets {
         let usage = report.as_ref().and_then(|report| report.buckets.get(&bucket.id)).copied().unwrap_or_default();
@@ -123,7 +135,7 @@ async fn disable_user(state: AdminState, Path(user): Path<String>) -> Reply<Righ
     if row.profile.driver {
         // It may have given itself keys of its accounts. A request that has begun may still create one more account.
         state.objects.rows().outlast_proposals().await?;
-        let users = state.objects.accounts().list_users().await?;
+        let users = state.objects.accounts().users_of_driver(&row.name).await?;
         for account in users.iter().filter(|it| it.is_account_of_driver(&row.name)) {
             confirmed = change(&state, &account.name, UserChange::Disable).await?;
         }

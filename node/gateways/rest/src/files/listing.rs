@@ -7,7 +7,7 @@
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use meridian_http_api::http_date;
-use meridian_object::{ListRequest, ListedObject, ObjectError, Objects};
+use meridian_object::{BucketRange, ListRequest, ListedObject, ObjectError, Objects};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -55,8 +55,9 @@ fn limit(uri: &Uri) -> Result<usize, ObjectError> {
 
 pub(super) async fn buckets(objects: &Objects, uri: &Uri) -> Result<Response, ObjectError> {
     let (limit, after) = (limit(uri)?, argument(uri, "lastFileName").unwrap_or_default());
-    let names = objects.buckets().list_buckets().await?.into_iter().map(|bucket| bucket.name.to_string());
-    let mut names: Vec<String> = names.filter(|name| *name > after).take(limit + 1).collect();
+    let range = BucketRange { after: Some(after.to_string()), ..BucketRange::default() };
+    let rows = objects.buckets().list_buckets(range, limit + 1, &|_| true).await?;
+    let mut names: Vec<String> = rows.iter().map(|bucket| bucket.name.to_string()).collect();
     let more = names.len() > limit;
     names.truncate(limit);
     let page = Page {

@@ -1,15 +1,22 @@
-//! All principals that a policy can name. A stored policy refers to principals by their unique ids. When the policy is
+//! The principals that a policy names. A stored policy refers to principals by their unique ids. When the policy is
 //! shown, the ids are replaced with names.
 //!
 //! The list of principals is used only when a policy is stored or shown. Access decisions use only `as_caller`.
 
 use meridian_object::{Identity, ObjectError, Objects};
-use meridian_policy::{KnownPrincipal, UserCaller};
+use meridian_policy::{KnownPrincipal, UserCaller, principals_in};
 
+/// The principals that these policies of the account `owner` may name.
+///
 /// # Errors
 /// `Unavailable`, `Storage`.
-pub(crate) async fn known_principals(objects: &Objects) -> Result<Vec<KnownPrincipal>, ObjectError> {
-    Ok(objects.accounts().principals().await?.into_iter().map(known_principal).collect())
+pub(crate) async fn known_principals(
+    objects: &Objects,
+    documents: &[&str],
+    owner: &str,
+) -> Result<Vec<KnownPrincipal>, ObjectError> {
+    let texts = documents.iter().flat_map(|document| principals_in(document)).collect();
+    Ok(objects.accounts().principals(texts, owner).await?.into_iter().map(known_principal).collect())
 }
 
 fn known_principal(identity: Identity) -> KnownPrincipal {

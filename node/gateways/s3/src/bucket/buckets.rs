@@ -4,7 +4,8 @@ use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap};
 use meridian_history::History;
 use meridian_object::{
-    BucketRow, BucketSettings, Capability, DocumentKind, ObjectError, ObjectLock, Objects, Quota, Versioning,
+    BucketRange, BucketRow, BucketSettings, Capability, DocumentKind, ObjectError, ObjectLock, Objects, Quota,
+    Versioning,
 };
 use meridian_types::{DatacenterId, DatacenterName, ReplicaCode};
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, dto};
@@ -18,7 +19,6 @@ use crate::protocol::context::context_of;
 use crate::protocol::document_xml::{tags_in, to_text};
 use crate::protocol::errors::{already_owned, error, invalid_argument, invalid_value};
 use crate::protocol::object_errors::object_error;
-use crate::protocol::principal::Principal;
 use crate::protocol::target::host_of;
 use crate::protocol::wire_values::{bucket_name, open_token, token};
 use crate::protocol::xml::Document;
@@ -58,8 +58,6 @@ impl BucketGateway {
     ) -> S3Result<S3Response<dto::ListBucketsOutput>> {
         let principal = principal_of(&request.extensions)?;
         let input = request.input;
-        let mut rows = self.objects.buckets().list_buckets().await.map_err(failed(&request.extensions))?;
-        rows.retain(|row| row.kind().supports(Capability::Listed));
         let after =
             input.continuation_token.as_deref().filter(|token| !token.is_empty()).map(open_token).transpose()?;
         let limit = match input.max_buckets {
@@ -70,15 +68,22 @@ impl BucketGateway {
                 return Err(invalid_value("max-buckets", &count.to_string(), text));
             }
         };
-        rows.retain(|row| input.bucket_region.as_ref().is_none_or(|wanted| self.region_of(row) == *wanted));
-        if let Some(usable) = context_of(&request.extensions).and_then(|context| context.granted.usable_buckets()) {
-            rows.retain(|row| usable.contains(row.name.as_str()));
-        }
-        let page = bucket_page(rows, &principal, input.prefix.as_deref(), after.as_deref(), limit);
+        let usable = context_of(&request.extensions).and_then(|context| context.granted.usable_buckets());
+        let is_wanted = |row: &BucketRow| {
+            row.kind().supports(Capability::Listed)
+                && input.bucket_region.as_ref().is_none_or(|wanted| self.region_of(row) == *wanted)
+                && usable.is_none_or(|usable| usable.contains(row.name.as_str()))
+        };
+        let owner_id = (!principal.is_admin()).then(|| principal.owner().to_string());
+        let range = BucketRange { owner: owner_id, prefix: input.prefix.clone().unwrap_or_default(), after };
+        let rows = self.objects.buckets().list_buckets(range, limit.saturating_add(1), &is_wanted).await;
+        let mut rows = rows.map_err(failed(&request.extensions))?;
+        let next = (rows.len() > limit).then(|| rows[limit - 1].name.to_string());
+        rows.truncate(limit);
         let document = Document::new("ListAllMyBucketsResult", |xml| {
             xml.part("Owner", &owner(&principal)); // first, because Java's SDK gives it to the buckets that follow
             xml.element("Buckets", |xml| {
-                for row in &page.rows {
+                for row in &rows {
                     xml.element("Bucket", |xml| {
                         xml.text("Name", row.name.as_str());
                         xml.time("CreationDate", row.created.timestamp.unix_ms());
@@ -87,7 +92,7 @@ impl BucketGateway {
                     });
                 }
             });
-            xml.optional("ContinuationToken", page.next.as_deref().map(token).as_deref());
+            xml.optional("ContinuationToken", next.as_deref().map(token).as_deref());
             xml.optional("Prefix", input.prefix.as_deref());
         });
         Ok(document.with(Default::default()))
@@ -177,7 +182,7 @@ impl BucketGateway {
 
     /// Adds a bucket's usage and quota, so that `df` can show them for a mounted bucket.
     async fn add_usage(&self, row: &BucketRow, extensions: &Extensions, headers: &mut HeaderMap) -> S3Result<()> {
-        let usage = self.objects.buckets().usage().await.map_err(failed(extensions))?;
+        let usage = self.objects.buckets().usage(&[row.id]).await.map_err(failed(extensions))?;
         let used = usage.buckets.get(&row.id).map_or(0, |stored| stored.versions.bytes + stored.parts.bytes);
         headers.insert("x-meridian-used-bytes", used.into());
         if let Some(limit) = Quota::of_bucket(row).bytes {
@@ -291,55 +296,9 @@ fn is_region_of_aws(name: &str) -> bool {
         && number.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-struct BucketPage {
-    rows: Vec<BucketRow>,
-    /// The last bucket name of a truncated page.
-    next: Option<String>,
-}
-
-fn bucket_page(
-    mut rows: Vec<BucketRow>,
-    principal: &Principal,
-    prefix: Option<&str>,
-    after: Option<&str>,
-    limit: usize,
-) -> BucketPage {
-    rows.retain(|row| principal.is_admin() || row.owner == principal.owner());
-    rows.retain(|row| prefix.is_none_or(|prefix| row.name.as_str().starts_with(prefix)));
-    rows.retain(|row| after.is_none_or(|after| row.name.as_str() > after));
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
-    let truncated = rows.len() > limit;
-    rows.truncate(limit);
-    let next = if truncated { rows.last().map(|row| row.name.to_string()) } else { None };
-    BucketPage { rows, next }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::testing::principal;
-    use meridian_object::BucketState;
-    use meridian_types::{BucketId, BucketName, DatacenterId, Stamp, Timestamp};
-
-    fn row(name: &str, owner: &str) -> BucketRow {
-        let name: BucketName = name.parse().unwrap();
-        let stamp = Stamp::new(Timestamp::ZERO, DatacenterId::new(1).unwrap());
-        BucketRow {
-            id: BucketId::derive(&name, 0),
-            name,
-            deletions: 0,
-            created: stamp,
-            updated: stamp,
-            owner: owner.to_owned(),
-            state: BucketState::Active,
-            settings: BucketSettings::default(),
-            changes: Default::default(),
-        }
-    }
-
-    fn names(page: &BucketPage) -> Vec<&str> {
-        page.rows.iter().map(|row| row.name.as_str()).collect()
-    }
 
     #[test]
     fn aws_regions_are_recognised_by_their_format() {
@@ -353,18 +312,5 @@ mod tests {
         ] {
             assert_eq!(is_region_of_aws(name), is_region, "{name}");
         }
-    }
-
-    #[test]
-    fn an_account_sees_its_own_buckets_in_pages() {
-        let rows = || vec![row("ccc", "ann"), row("aaa", "ann"), row("bbb", "bob"), row("abc", "ann")];
-        let (ann, admin) = (principal("ann", false), principal("root", true));
-        let all = bucket_page(rows(), &ann, None, None, usize::MAX);
-        assert_eq!((names(&all), all.next.clone()), (vec!["aaa", "abc", "ccc"], None));
-        assert_eq!(names(&bucket_page(rows(), &admin, None, None, 10)).len(), 4);
-        assert_eq!(names(&bucket_page(rows(), &ann, Some("a"), None, 10)), ["aaa", "abc"]);
-        let first = bucket_page(rows(), &ann, None, None, 2);
-        assert_eq!((names(&first), first.next.as_deref()), (vec!["aaa", "abc"], Some("abc")));
-        assert_eq!(names(&bucket_page(rows(), &ann, None, first.next.as_deref(), 2)), ["ccc"]);
     }
 }

@@ -26,7 +26,8 @@ impl BucketGateway {
         let expected = request.input.expected_bucket_owner.as_deref();
         let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let policy = row.settings.document(Setting::Policy).ok_or_else(no_policy)?;
-        let known = known_principals(&self.objects).await.map_err(failed(&request.extensions))?;
+        let known =
+            known_principals(&self.objects, &[policy], &row.owner).await.map_err(failed(&request.extensions))?;
         let policy = with_names(policy, &known);
         let mut response = S3Response::new(dto::GetBucketPolicyOutput { policy: Some(policy) });
         response.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -45,7 +46,7 @@ impl BucketGateway {
         };
         parse(&input.policy)?;
         check_actions(&input.policy)?;
-        let known = known_principals(&self.objects).await.map_err(failed(&extensions))?;
+        let known = known_principals(&self.objects, &[&input.policy], &row.owner).await.map_err(failed(&extensions))?;
         let stored = with_ids(&input.policy, &known, &row.owner).map_err(|unknown| {
             let refused = error(S3ErrorCode::MalformedPolicy, "Invalid principal in policy");
             with_details(refused, [("Detail", &unknown)])

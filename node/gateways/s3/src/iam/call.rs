@@ -139,18 +139,16 @@ impl Call<'_> {
 
     /// `None` for a role's session, and for the built-in administrator.
     pub async fn own_row(&self) -> Result<Option<UserRow>, IamError> {
-        let rows = self.objects.accounts().rows_of(self.account(), MemberKind::User).await?;
-        Ok(rows.into_iter().find(|row| row.profile.id == self.principal.identity.id))
+        let id = &self.principal.identity.id;
+        let rows = self.objects.accounts().candidates(self.account(), MemberKind::User, id).await?;
+        Ok(rows.into_iter().find(|row| row.profile.id == *id && row.account() == self.account()))
     }
 
     /// Finds a row by name. An ordinary caller can find only its own row and the members of its account. An
     /// administrator can find any row, by name or by id.
     pub async fn find(&self, kind: MemberKind, name: &str) -> Result<Option<UserRow>, IamError> {
-        let mut rows = match self.caller.admin {
-            true => self.objects.accounts().all_members().await?,
-            false => self.objects.accounts().rows_of(self.account(), kind).await?,
-        };
-        rows.retain(|row| row.profile.kind == kind && reaches(&self.caller, row));
+        let mut rows = self.objects.accounts().candidates(self.account(), kind, name).await?;
+        rows.retain(|row| (self.caller.admin || row.account() == self.account()) && reaches(&self.caller, row));
         let is_named = |row: &&UserRow| row.name == name || row.profile.id == name;
         let is_found = |row: &&UserRow| self.caller.admin || row.profile.id == self.caller.id;
         let is_own = |row: &&UserRow| row.profile.account.as_deref() == Some(self.account());
@@ -169,8 +167,8 @@ impl Call<'_> {
         self.may(&format!("iam:List{element}s"), &format!("arn:aws:iam::{}:{word}{prefix}", self.account()))?;
         let mut rows = self.objects.accounts().members(self.account(), kind).await?;
         if self.caller.admin && kind == MemberKind::User {
-            let all = self.objects.accounts().list_users().await?;
-            rows.extend(all.into_iter().filter(|row| row.profile.kind == kind && row.account() == row.profile.id));
+            let is_account = |row: &UserRow| row.account() == row.profile.id;
+            rows.extend(self.objects.accounts().list_users("", None, usize::MAX, &is_account).await?);
         }
         if kind == MemberKind::Role {
             rows = self.with_trusted_names(rows).await?;

@@ -87,7 +87,8 @@ impl Call<'_> {
     /// # Errors
     /// `MalformedPolicyDocument` for a policy that names a principal that does not exist.
     pub async fn with_trusted_ids(&self, document: &str) -> Result<String, IamError> {
-        let stored = with_ids(document, &known_principals(self.objects).await?, self.account());
+        let stored =
+            with_ids(document, &known_principals(self.objects, &[document], self.account()).await?, self.account());
         stored.map_err(|unknown| {
             IamError::malformed_policy(format!("Invalid principal in policy: \"AWS\":\"{unknown}\""))
         })
@@ -95,7 +96,8 @@ impl Call<'_> {
 
     /// Replaces the ids of principals in the roles' trust policies with their names, for responses.
     pub async fn with_trusted_names(&self, mut rows: Vec<UserRow>) -> Result<Vec<UserRow>, IamError> {
-        let known = known_principals(self.objects).await?;
+        let documents: Vec<&str> = rows.iter().filter_map(|row| row.profile.document.as_deref()).collect();
+        let known = known_principals(self.objects, &documents, self.account()).await?;
         for row in &mut rows {
             row.profile.document = row.profile.document.as_deref().map(|document| with_names(document, &known));
         }

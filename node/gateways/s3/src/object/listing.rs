@@ -118,7 +118,8 @@ impl ObjectGateway {
             after,
             limit,
         };
-        let page = self.page(&extensions, list).await?;
+        let mut page = self.objects.list_page(list, true).await.map_err(failed(&extensions))?;
+        page.next = page.next.filter(|_| page.truncated);
         if headers.contains_key(METADATA_HEADER) {
             return Ok(with_metadata(encoding, &page).with(Default::default()));
         }

@@ -12,10 +12,10 @@ use meridian_types::{BucketId, BucketName, Stamp};
 use crate::apply::machine::MachineError;
 use crate::apply::{Apply, forks, write_freezes};
 use crate::buckets::merge::{LostSetting, merge_bucket};
-use crate::buckets::names;
 use crate::buckets::operations::{BucketOperation, BucketOutcome};
 use crate::buckets::row::{BucketRow, BucketSettings, BucketState, SettingChange, SettingStamp, StoredBucket};
 use crate::buckets::write_freezes::WriteFreezeAttempt;
+use crate::buckets::{names, sets};
 use crate::command::{Operation, Outcome, Refusal};
 use crate::conflicts::ConflictRow;
 use crate::keys;
@@ -159,6 +159,7 @@ pub(super) fn place_bucket(apply: &mut Apply<'_, '_>, incoming: StoredBucket) ->
         // freezes are recognized as permanent.
         apply.view.put(keys::bucket_name(incoming.row.id, &row.name), Vec::new());
     }
+    sets::index(apply.view, existing.as_ref().map(|stored| &stored.row), row)?;
     apply.view.put(keys::bucket(&row.name), outcome.merged.to_record());
     forks::claim_name_of(apply, row)
 }

@@ -85,6 +85,7 @@ fn correct_version(
             apply.state.tombstones += u64::from(may_leave_tombstone);
             apply.view.delete(row_key.to_vec());
             apply.view.delete(keys::tombstone(row_key));
+            apply.note_row(bucket, &right, true)?;
             apply.write_version(row_key, &right, None);
         }
         Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
@@ -95,6 +96,7 @@ fn correct_version(
             }
             right.cursors.clone_from(&known.cursors);
             apply.state.tombstones += u64::from(may_leave_tombstone && known.kind != VersionKind::Tombstone);
+            apply.note_row(bucket, &right, false)?;
             apply.write_version(row_key, &right, Some(&known));
         }
         Stored::Row(ComparedRow::Version { version: known, .. }) => {

@@ -35,7 +35,11 @@ impl Apply<'_, '_> {
         mut incoming: ObjectVersion,
         mut existing: Option<ObjectVersion>,
     ) -> Result<(), MachineError> {
-        self.record((bucket, key), &incoming, existing.as_ref())?;
+        let is_standing = !self.record((bucket, key), &incoming, existing.as_ref())?;
+        self.note_row(bucket, &incoming, is_standing)?;
+        if existing.as_ref().is_none_or(|existing| existing.stamp != incoming.stamp) {
+            self.count_change(bucket, self.logged.map_or(incoming.stamp, |(logged, _)| logged), &incoming)?;
+        }
         self.merge_lists((bucket, key), &mut incoming, existing.as_mut())?;
         let row = match incoming.version {
             VersionId::Null => keys::object_null(bucket, key),

@@ -8,6 +8,7 @@ mod derived;
 mod drive;
 mod foreign;
 mod forks;
+mod growth;
 mod history;
 mod holds;
 mod homes;

@@ -1,20 +1,24 @@
-//! Maintains the usage counts of buckets (usage-equals-rows).
+//! Maintains the row that sums up each bucket (`usage-equals-rows`, `indexes-equal-rows`).
 //!
 //! Invariants: every change of an object row or of an upload's part goes through this module. The counts are written
 //! once for each command, in the same write set as the command's other changes.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use meridian_types::{BucketId, ObjectKey, Planted};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::ids::VersionId;
 use crate::keys;
+use crate::kv::KvRead;
 use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::objects::versions;
 use crate::record::Row;
-use crate::usage::{Stored, Usage, bucket_usage};
+use crate::usage::activity::{Activity, add_to_minute, minute_of};
+use crate::usage::lifecycle::LifecycleMark;
+use crate::usage::{Stored, Usage, UsageRow, usage_row};
 
 impl Apply<'_, '_> {
     /// Returns the size of a key's current object before and after `incoming` replaces `existing`. Call this function
@@ -106,22 +110,105 @@ impl Apply<'_, '_> {
         Ok(())
     }
 
-    /// Writes the changed counts. A bucket that stores nothing has no row.
-    pub(super) fn put_usage(&mut self) {
-        for (bucket, usage) in std::mem::take(&mut self.usage) {
-            match usage == Usage::default() {
-                true => self.view.delete(keys::usage(bucket)),
-                false => self.view.put(keys::usage(bucket), usage.to_record()),
+    /// Records that a row of the bucket is written with this version. `is_standing` if history may not have it.
+    pub(super) fn note_row(
+        &mut self,
+        bucket: BucketId,
+        version: &ObjectVersion,
+        is_standing: bool,
+    ) -> Result<(), MachineError> {
+        let (stamped, logged) = (version.stamp.timestamp, self.logged.map(|(stamp, _)| stamp.timestamp));
+        let changed = self.changes_of(bucket)?;
+        changed.has_new_rows = true;
+        changed.row.newest = changed.row.newest.max(stamped).max(logged.unwrap_or(stamped));
+        if is_standing {
+            changed.row.standing = changed.row.standing.max(stamped);
+        }
+        Ok(())
+    }
+
+    /// Records that a key has lost its history, all of which was logged up to `floor`.
+    pub(super) fn note_history_ended(&mut self, bucket: BucketId, floor: Timestamp) -> Result<(), MachineError> {
+        let row = &mut self.changes_of(bucket)?.row;
+        row.standing = row.standing.max(floor.min(row.newest));
+        Ok(())
+    }
+
+    /// Counts a change for the bucket's chart.
+    pub(super) fn count_change(
+        &mut self,
+        bucket: BucketId,
+        logged: Stamp,
+        version: &ObjectVersion,
+    ) -> Result<(), MachineError> {
+        let changed = self.changes_of(bucket)?;
+        changed.row.newest = changed.row.newest.max(logged.timestamp);
+        *changed.minutes.entry(minute_of(logged.timestamp)).or_default() += Activity::of(logged, version);
+        Ok(())
+    }
+
+    /// Stores what lifecycle has found, unless the bucket has become empty.
+    pub(super) fn mark_lifecycle(&mut self, bucket: BucketId, mark: &LifecycleMark) -> Result<(), MachineError> {
+        if self.view.get(&keys::usage(bucket))?.is_some() {
+            self.view.put(keys::lifecycle_mark(bucket), mark.to_record());
+        }
+        Ok(())
+    }
+
+    /// Writes the changed rows. A bucket that stores nothing has none.
+    pub(super) fn put_usage(&mut self) -> Result<(), MachineError> {
+        for (bucket, BucketChanges { before, mut row, has_new_rows, minutes }) in std::mem::take(&mut self.usage) {
+            for (minute, counts) in minutes {
+                if minute > row.minute {
+                    add_to_minute(self.view, bucket, row.minute, std::mem::take(&mut row.activity))?;
+                    row.minute = minute;
+                }
+                match minute == row.minute {
+                    true => row.activity += counts,
+                    false => add_to_minute(self.view, bucket, minute, counts)?,
+                }
+            }
+            if has_new_rows {
+                // With the stamp, a bucket that was empty meanwhile does not repeat a revision.
+                row.revision = (row.revision + 1).max(self.state.greatest.raw());
+            }
+            self.state.usage = self.state.usage + row.usage - before.unwrap_or_default().usage;
+            if row.usage == Usage::default() {
+                add_to_minute(self.view, bucket, row.minute, row.activity)?;
+                if before.is_some() {
+                    self.view.delete(keys::usage(bucket));
+                    self.view.delete(keys::lifecycle_mark(bucket));
+                }
+            } else if before != Some(row) {
+                self.view.put(keys::usage(bucket), row.to_record());
             }
         }
+        Ok(())
     }
 
     fn usage_of(&mut self, bucket: BucketId) -> Result<&mut Usage, MachineError> {
+        Ok(&mut self.changes_of(bucket)?.row.usage)
+    }
+
+    fn changes_of(&mut self, bucket: BucketId) -> Result<&mut BucketChanges, MachineError> {
         match self.usage.entry(bucket) {
             Entry::Occupied(known) => Ok(known.into_mut()),
-            Entry::Vacant(new) => Ok(new.insert(bucket_usage(self.view, bucket)?)),
+            Entry::Vacant(new) => {
+                let before = usage_row(self.view, bucket)?;
+                // An empty bucket may have a history.
+                let row = before.unwrap_or(UsageRow { newest: self.state.greatest, ..UsageRow::default() });
+                Ok(new.insert(BucketChanges { before, row, has_new_rows: false, minutes: BTreeMap::new() }))
+            }
         }
     }
+}
+
+/// What a command has done to a bucket.
+pub(super) struct BucketChanges {
+    before: Option<UsageRow>,
+    row: UsageRow,
+    has_new_rows: bool,
+    minutes: BTreeMap<u32, Activity>,
 }
 
 /// The size of an object; `None` for a delete marker, a tombstone, or nothing.

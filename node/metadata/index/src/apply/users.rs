@@ -16,6 +16,7 @@ use crate::log::mutations::Mutation;
 use crate::record::Row;
 use crate::tables::members::{self, has_room};
 use crate::tables::table::Table;
+use crate::tables::user_fields::{Field, rows_with};
 use crate::tables::users::{
     AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, Standing, UserChange,
     UserRefusal, UserRow, UserState,
@@ -188,13 +189,12 @@ fn is_group(apply: &Apply<'_, '_>, name: &str) -> Result<bool, MachineError> {
 /// Checks that the id and the e-mail address are unique among all users. For rows that were created with the IAM
 /// API, also checks that the name is unique among the account's rows of the same `MemberKind`.
 fn check_identity(apply: &Apply<'_, '_>, name: &str, profile: &Profile) -> Refused<()> {
-    // The id of a member is the name of its row, and a member has no e-mail address.
-    let others = match &profile.account {
-        Some(account) if profile.is_member() && profile.id == name && profile.email.is_none() => {
-            members::members_of(apply.view, account, profile.kind)?
-        }
-        _ => members::users(apply.view)?,
-    };
+    let account = profile.account.as_deref().filter(|_| profile.is_member());
+    let called = account.map(|account| Field::Called { account, kind: profile.kind, name: &profile.display_name });
+    let mut others = Vec::new();
+    for field in called.into_iter().chain([Field::Id(&profile.id)]).chain(profile.email.as_deref().map(Field::Email)) {
+        others.extend(rows_with(apply.view, field)?);
+    }
     for user in others.iter().filter(|user| user.name != name) {
         let is_beside = user.profile.account == profile.account && user.profile.kind == profile.kind;
         let by_name = user.profile.is_member() && profile.is_member();

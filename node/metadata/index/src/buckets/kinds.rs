@@ -4,6 +4,7 @@
 //! new kind, setting or capability does not compile until all its cells are decided.
 
 use meridian_types::{BucketId, BucketName, Stamp};
+use serde::{Deserialize, Serialize};
 
 use crate::buckets::forks::{Fork, ForkState};
 use crate::buckets::row::{BucketRow, BucketSettings, DocumentKind, SettingChange, SettingName, Versioning};
@@ -271,6 +272,27 @@ impl BucketRow {
     pub fn filled_at(&self) -> Option<Stamp> {
         self.changes.get(&SettingName::Document(DocumentKind::Import)).map(|change| change.stamp)
     }
+}
+
+/// A setting by which the catalog finds buckets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Having {
+    Document(DocumentKind),
+    Home,
+    ObjectLock,
+}
+
+impl Having {
+    pub const DRIVE: Self = Self::Document(DocumentKind::Drive);
+    pub const FORK: Self = Self::Document(DocumentKind::Fork);
+    pub const VDISK: Self = Self::Document(DocumentKind::Vdisk);
+    /// The buckets with a backup. A cloud drive has one for its writes.
+    pub const BACKUPS: [Self; 2] = [Self::Document(DocumentKind::Backups), Self::DRIVE];
+    /// The buckets with an import, or with its report.
+    pub const IMPORTS: [Self; 2] = [Self::Document(DocumentKind::Import), Self::Document(DocumentKind::ImportProgress)];
+    /// The buckets with lifecycle rules, or with objects that have a time to live.
+    pub const LIFECYCLE: [Self; 2] =
+        [Self::Document(DocumentKind::Lifecycle), Self::Document(DocumentKind::ExpiringObjects)];
 }
 
 #[cfg(test)]

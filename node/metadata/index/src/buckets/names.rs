@@ -5,15 +5,15 @@
 //!
 //! Invariants: a bucket has one name at a time. A fork that has lost its claim never gets the name back.
 
-use crate::buckets::forks::names::named;
 use meridian_types::{BucketId, BucketName};
 
 use crate::buckets::forks::NameClaim;
+use crate::buckets::forks::names::named;
 use crate::buckets::row::{BucketRow, StoredBucket};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::record::{collect, decode, read};
+use crate::record::{collect, read};
 
 pub(crate) fn stored_bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<StoredBucket>, IndexError> {
     read(kv, &keys::bucket(name))
@@ -45,20 +45,6 @@ pub fn bucket_by_id(kv: &dyn KvRead, id: BucketId) -> Result<Option<BucketRow>, 
     })?;
     let Some(name) = name.first() else { return Ok(None) };
     Ok(stored_as(kv, name)?.filter(|row| row.id == id))
-}
-
-/// All active buckets, sorted by name.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn buckets(kv: &dyn KvRead) -> Result<Vec<BucketRow>, IndexError> {
-    let rows = collect(kv, keys::BUCKETS, &keys::successor(keys::BUCKETS.to_vec()), usize::MAX, |key, value| {
-        let stored: StoredBucket = decode(key, value)?;
-        Ok(stored.row.is_active().then_some(stored.row))
-    })?;
-    let mut rows = rows.into_iter().map(|row| named(kv, row)).collect::<Result<Vec<_>, _>>()?;
-    rows.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(rows)
 }
 
 fn stored_as(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, IndexError> {

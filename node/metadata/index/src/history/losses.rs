@@ -39,7 +39,7 @@ impl Keeper {
             shown => shown?.is_some_and(|version| version.chunks().iter().any(is_wanted)),
         };
         if self.is_window && !is_found {
-            visit_changes(kv, &keys::object_row(self.bucket, key, id), |logged, version| {
+            visit_changes(kv, &keys::object_row(self.bucket, key, id), true, |logged, version| {
                 is_found |= !self.moment.includes(logged) && version.chunks().iter().any(is_wanted);
                 if is_found { Step::Stop } else { Step::Next }
             })?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::limits::CHUNK_SIZE_MAX;
-use meridian_types::{BucketId, ObjectKey, Timestamp};
+use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp, decode_front};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -15,13 +15,17 @@ use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::moment::{Moment, Protection};
 use crate::objects::chunks::ChunkRef;
-use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
+use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::objects::versions::object_row;
-use crate::record::{collect, scan};
+use crate::record::{Row, collect, scan};
+use crate::usage::activity::{Activity, visit_minutes, whole_minutes};
+use crate::usage::usage_row;
 
 /// One page of differences compares at most this many keys, and ends when its rows have this many bytes.
 const KEYS_COMPARED_MAX: usize = 2048;
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// It passes at most this many rows that are older than both moments.
+const ROWS_SKIPPED_MAX: usize = 65_536;
 /// The most steps of `activity`.
 const STEPS_MAX: u32 = 10_000;
 
@@ -51,23 +55,22 @@ pub fn differences(
     (from, to): (&Moment, Option<&Moment>),
     limit: usize,
 ) -> Result<DifferencePage, IndexError> {
+    let earliest = to.map_or(Timestamp::MAX, Moment::earliest).min(from.earliest());
     let (from, to) = (PastView::new(kv, bucket, from)?, to.map(|to| PastView::new(kv, bucket, to)).transpose()?);
     let to = to.as_ref().map_or(kv, |to| to);
     let (first, end) = row_keys::under(keys::objects_from(bucket, prefix));
     let start = after.map(|after| keys::objects_after(bucket, after.as_str())).unwrap_or_default().max(first);
-    let mut names = BTreeSet::new();
-    scan(kv, &start, &end, |row, _| {
-        let (_, key) = keys::parse_object_name(row).ok_or_else(|| IndexError::key(row))?;
-        let behind = keys::objects_after(bucket, key.as_str());
-        Ok(match names.insert(key) {
-            true if names.len() == KEYS_COMPARED_MAX => Step::Stop,
-            true => Step::Next,
-            false => Step::Seek(behind),
-        })
-    })?;
-    let (start, end) = (row_keys::with_prefix(keys::HEADS, &start), keys::successor(row_keys::head(bucket, prefix)));
-    names.extend(collect(kv, &start, &end, KEYS_COMPARED_MAX, |row, _| head_key(row).map(Some))?);
-    let (mut page, mut bytes) = (DifferencePage::default(), 0);
+    let heads = (row_keys::with_prefix(keys::HEADS, &start), keys::successor(row_keys::head(bucket, prefix)));
+    let heads = collect(kv, &heads.0, &heads.1, KEYS_COMPARED_MAX, |row, _| head_key(row).map(Some))?;
+    let mut next = heads.get(KEYS_COMPARED_MAX - 1).cloned();
+    let mut names: BTreeSet<_> = heads.into_iter().collect();
+    // A key without history is equal in both moments, unless a row of it is newer than one of them.
+    if usage_row(kv, bucket)?.is_none_or(|known| known.standing > earliest) {
+        let end = next.as_ref().map_or(end, |last| keys::objects_after(bucket, last.as_str()));
+        next = newer_keys(kv, (&start, &end), earliest, &mut names)?.or(next);
+    }
+    names.retain(|key| next.as_ref().is_none_or(|next| key <= next));
+    let (mut page, mut bytes) = (DifferencePage { keys: Vec::new(), next }, 0);
     for (key, compared) in names.into_iter().zip(1..) {
         let (from, to) = (object_row(&from, bucket, &key)?, object_row(to, bucket, &key)?);
         let seen = |row: &Option<ObjectVersion>| {
@@ -85,6 +88,32 @@ pub fn differences(
         }
     }
     Ok(page)
+}
+
+/// Adds the keys with a row in this range that is stamped after `time`. Returns the last key that it has seen, if it
+/// has stopped at a limit.
+fn newer_keys(
+    kv: &dyn KvRead,
+    (start, end): (&[u8], &[u8]),
+    time: Timestamp,
+    names: &mut BTreeSet<ObjectKey>,
+) -> Result<Option<ObjectKey>, IndexError> {
+    let (mut rows, mut found, mut last) = (0, 0, None);
+    scan(kv, start, end, |row, value| {
+        let stamp = decode_front::<Stamp>(ObjectVersion::KIND, ObjectVersion::VERSION, value);
+        let is_newer = stamp.map_err(|error| IndexError::row(row, error))?.timestamp > time;
+        rows += 1;
+        if !is_newer && rows < ROWS_SKIPPED_MAX {
+            return Ok(Step::Next);
+        }
+        let (bucket, key) = keys::parse_object_name(row).ok_or_else(|| IndexError::key(row))?;
+        let behind = keys::objects_after(bucket, key.as_str());
+        found += 1;
+        last = (found == KEYS_COMPARED_MAX || rows >= ROWS_SKIPPED_MAX).then(|| key.clone());
+        names.insert(key);
+        Ok(if last.is_some() { Step::Stop } else { Step::Seek(behind) })
+    })?;
+    Ok(last)
 }
 
 fn head_key(row: &[u8]) -> Result<ObjectKey, IndexError> {
@@ -156,16 +185,11 @@ impl HeldSpace {
     }
 }
 
-/// The changes in one step of time. `bytes` is the sum of the sizes of the written versions.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Activity {
-    pub writes: u64,
-    pub deletes: u64,
-    pub bytes: u64,
-}
-
-/// Counts the changes in each of `steps` (at most 10,000) steps of `step_ms` milliseconds. Before the bucket's window,
-/// it finds only those that are still shown. Reads all rows of the bucket.
+/// Counts the changes in each of `steps` (at most 10,000) steps of `step_ms` milliseconds.
+///
+/// Steps of whole minutes that begin 1 ms after a full minute are read from the stored counts. Other steps are counted
+/// from the bucket's history, which before its window has only the changes that are still shown. If keys were created
+/// since `from`, that reads all rows of the bucket.
 pub fn activity(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -173,17 +197,19 @@ pub fn activity(
     (step_ms, steps): (u64, u32),
 ) -> Result<Vec<Activity>, IndexError> {
     let mut counts = vec![Activity::default(); steps.min(STEPS_MAX) as usize];
-    visit_changes(kv, &keys::objects_from(bucket, ""), |logged, version| {
-        let annotations = version.body().and_then(|body| body.annotations.as_deref());
-        let mut annotated = annotations.into_iter().flat_map(|it| it.stamps()).chain(version.transitioned());
-        let is_write = logged == version.stamp || (is_derived(version.stamp) && annotated.all(|it| it != logged));
-        let step = counts.get_mut((logged.timestamp.ms_since(from) / step_ms.max(1)) as usize);
-        match (step.filter(|_| is_write && logged.timestamp >= from), version.body()) {
-            (Some(step), Some(body)) => (step.writes, step.bytes) = (step.writes + 1, step.bytes + body.size),
-            (Some(step), None) => step.deletes += 1,
-            (None, _) => {}
-        }
-        Step::Next
-    })?;
+    let known = usage_row(kv, bucket)?;
+    if let Some((first, length)) = whole_minutes(from, step_ms) {
+        let minutes = first..first.saturating_add(length.saturating_mul(counts.len() as u32));
+        visit_minutes(kv, bucket, minutes, |minute, counted| counts[((minute - first) / length) as usize] += counted)?;
+    } else if known.is_none_or(|known| known.newest >= from) {
+        let with_standing = known.is_none_or(|known| known.standing >= from);
+        visit_changes(kv, &keys::objects_from(bucket, ""), with_standing, |logged, version| {
+            let step = counts.get_mut((logged.timestamp.ms_since(from) / step_ms.max(1)) as usize);
+            if let Some(step) = step.filter(|_| logged.timestamp >= from) {
+                *step += Activity::of(logged, &version);
+            }
+            Step::Next
+        })?;
+    }
     Ok(counts)
 }

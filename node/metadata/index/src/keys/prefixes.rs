@@ -38,6 +38,10 @@ prefixes! {
     LOST_WRITES = b"X";
     /// `bucket(16)`: what the bucket stores here.
     USAGE = b"B";
+    /// `bucket(16) minute(4)`: the writes and deletes of an earlier minute.
+    ACTIVITY = b"<";
+    /// `bucket(16)`: what lifecycle has found in the bucket's rows.
+    LIFECYCLE_MARKS = b">";
 
     // The partition and its logs.
 
@@ -126,6 +130,8 @@ prefixes! {
     BUCKETS = b"b";
     /// `bucket(16) name`: the name of a bucket by its id.
     BUCKET_NAMES = b"d";
+    /// `set(1) owner 00 name`: a bucket of a set. `00 set(1) owner 00`: the size of the set.
+    BUCKET_SETS = b"_";
     /// `name`: the fork that has the best claim to this name.
     FORK_CLAIMS = b"I";
     /// `name`: the same for virtual disks.
@@ -142,6 +148,10 @@ prefixes! {
     ACCESS_KEYS = b"y";
     /// `class(1) account 00 name`: an active row of `USERS`, with its size.
     MEMBERS = b"^";
+    /// `field(1) text 00 name`: an active row of `USERS` with this id, e-mail address, tenant or name in its account.
+    USER_FIELDS = b"`";
+    /// `account`: the number and the size of its members.
+    ACCOUNT_TOTALS = b"=";
     /// `name`
     GROUPS = b"g";
     /// How often users and groups have changed here.
@@ -173,6 +183,6 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let all: Vec<u8> = ALL.iter().map(|(_, prefix)| prefix[0]).collect();
-        assert_eq!(all, b"ozTvGupqWkXBstHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbdIVhUawy^gxPCS");
+        assert_eq!(all, b"ozTvGupqWkXB<>stHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbd_IVhUawy^`=gxPCS");
     }
 }

@@ -48,7 +48,23 @@ pub struct ListPage {
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<ListPage, IndexError> {
+    list_within(kv, bucket, query, usize::MAX).map(|(page, _)| page)
+}
+
+/// Ends `ListQuery::after` if that is a delete marker at which a page has stopped. Such a position does not skip the
+/// common prefix that it is under. No key has this character.
+pub const STOPPED_AT: char = '\0';
+
+/// Like `list`, but stops at the last of `markers_max` delete markers, and then also returns its key.
+pub(crate) fn list_within(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    query: &ListQuery,
+    markers_max: usize,
+) -> Result<(ListPage, Option<String>), IndexError> {
     let mut listing = Listing {
+        markers_left: markers_max.max(1),
+        stopped_at: None,
         bucket,
         prefix: &query.prefix,
         delimiter: query.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty()),
@@ -56,7 +72,7 @@ pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<List
         page: ListPage::default(),
     };
     if query.limit == 0 {
-        return Ok(listing.page);
+        return Ok((listing.page, None));
     }
     let first = keys::objects_from(bucket, &query.prefix);
     let end = keys::successor(first.clone());
@@ -69,7 +85,7 @@ pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<List
             listing.take(key, Current::of(row, value)?)
         })?;
     }
-    Ok(listing.page)
+    Ok((listing.page, listing.stopped_at))
 }
 
 /// Lists a bucket with versions. The current version of a key is either the null version or the newest version that has
@@ -159,11 +175,16 @@ struct Listing<'q> {
     delimiter: Option<&'q str>,
     limit: usize,
     page: ListPage,
+    markers_left: usize,
+    stopped_at: Option<String>,
 }
 
 impl Listing<'_> {
     /// The row key at which the scan starts, if the page begins after the item `after`.
     fn start_after(&self, after: &str) -> Vec<u8> {
+        if let Some(marker) = after.strip_suffix(STOPPED_AT) {
+            return keys::objects_after(self.bucket, marker);
+        }
         match common_prefix(self.prefix, self.delimiter, after) {
             Some(common_prefix) => self.behind(common_prefix),
             None if Planted::ListLosesRange.is_enabled() => self.behind(after),
@@ -178,7 +199,11 @@ impl Listing<'_> {
 
     /// Lists a key's current version, if it is visible.
     fn take(&mut self, key: &str, version: Current) -> Result<Step, IndexError> {
-        let CurrentKind::Object(object) = version.kind else { return Ok(Step::Next) };
+        let CurrentKind::Object(object) = version.kind else {
+            self.markers_left -= 1;
+            self.stopped_at = (self.markers_left == 0).then(|| key.to_owned());
+            return Ok(if self.stopped_at.is_some() { Step::Stop } else { Step::Next });
+        };
         if self.page.entries.len() + self.page.common_prefixes.len() == self.limit {
             self.page.truncated = true;
             return Ok(Step::Stop);

@@ -13,7 +13,7 @@ use meridian_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::buckets::{names, write_freezes};
+use crate::buckets::{names, sets, write_freezes};
 use crate::history::{self, PastView, arrival};
 use crate::kv::KvRead;
 use crate::objects::{list, version_list, versions};
@@ -21,13 +21,14 @@ use crate::partition::{self, copy};
 use crate::query::{Effort, Query, appended, run_as};
 use crate::renames::{moves, old_names};
 use crate::tables::table::Table;
+use crate::tables::user_fields::{self, Field};
 use crate::tables::{datacenters, members};
 use crate::{
-    BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow,
-    IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent,
-    ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId,
-    VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, backups, conflicts, drives, events,
-    keys, present, restores, uploads, usage,
+    BucketRange, BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget,
+    GroupRow, Having, IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind,
+    ObjectEvent, ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow,
+    VersionId, VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, backups, conflicts, drives,
+    events, keys, present, restores, uploads, usage,
 };
 
 pub use crate::history::Which;
@@ -95,7 +96,9 @@ queries! { kv;
         versions::imported_at(kv, *bucket, key, *modified_ms);
     5 Lookup RemovedImports { bucket: BucketId, key: ObjectKey } -> Vec<String> =
         versions::removed_imports(kv, *bucket, key);
-    6 Range List { bucket: BucketId, query: ListQuery } -> ListPage = list::list(kv, *bucket, query);
+    /// Also returns the key at which it has stopped, if it has met `markers_max` delete markers.
+    6 Range List { bucket: BucketId, query: ListQuery, markers_max: usize } -> (ListPage, Option<String>) =
+        list::list_within(kv, *bucket, query, *markers_max);
     7 Range ListVersions { bucket: BucketId, query: VersionListQuery } -> VersionListPage =
         version_list::list_versions(kv, *bucket, query);
     150 Lookup LastRestore { bucket: BucketId } -> Option<crate::RestoreJob> = restores::last_job(kv, *bucket);
@@ -114,7 +117,9 @@ queries! { kv;
     11 Range Uploads { bucket: BucketId, prefix: String, after: Option<(ObjectKey, Option<UploadId>)>, limit: usize }
         -> Vec<UploadRow> =
         uploads::uploads(kv, *bucket, prefix, after.as_ref().map(|(key, upload)| (key, *upload)), *limit);
-    12 Range AllUsage {} -> BTreeMap<BucketId, Usage> = usage::usage(kv);
+    12 Lookup TotalUsage {} -> Usage = Ok(partition::state(kv)?.usage);
+    14 Range UsageOf { buckets: Vec<BucketId> } -> Vec<Usage> =
+        buckets.iter().map(|bucket| usage::bucket_usage(kv, *bucket)).collect();
     13 Lookup BucketUsage { bucket: BucketId } -> Usage = usage::bucket_usage(kv, *bucket);
     15 Range Conflicts { after: Option<Stamp>, limit: usize } -> Vec<ConflictRow> =
         conflicts::conflicts(kv, *after, *limit);
@@ -197,8 +202,8 @@ queries! { kv;
     /// Those of `needles` that an object uses.
     31 Partition UsedOf { needles: BTreeSet<(VolumeId, NeedleKey)> } -> BTreeSet<(VolumeId, NeedleKey)> =
         Ok(crate::needle_owners(kv, needles, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)).collect());
-    /// The needles in `volumes` that any row refers to.
-    32 Partition UsedIn { volumes: Vec<VolumeId> } -> UsedNeedles = used_in(kv, volumes);
+    /// The needles that any row refers to, in each of some volumes from a key on.
+    32 Partition UsedIn { firsts: BTreeMap<VolumeId, NeedleKey> } -> UsedNeedles = used_in(kv, firsts);
     33 Range LostVersions { after: Option<Vec<u8>>, rows_max: usize, lost: LostBytes } -> LostPage =
         crate::lost_versions(kv, after.as_deref(), *rows_max, &|chunk| lost.contains(chunk));
     34 Range RevertedWrites { lost_with: DatacenterId, after: Option<Vec<u8>>, limit: usize }
@@ -283,7 +288,9 @@ queries! { kv;
 
     60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = names::bucket(kv, name);
     61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = names::bucket_by_id(kv, *id);
-    62 Range Buckets {} -> Vec<BucketRow> = names::buckets(kv);
+    62 Range Buckets { range: BucketRange, limit: usize } -> Vec<BucketRow> = sets::buckets_in(kv, range, *limit);
+    188 Range BucketsWith { settings: Vec<Having> } -> Vec<BucketRow> = sets::buckets_with(kv, settings);
+    189 Lookup CountWith { setting: Having } -> u64 = sets::count_with(kv, *setting);
     180 Lookup Vdisk { name: BucketName } -> Option<crate::VdiskBucket> = crate::buckets::vdisks::names::disk(kv, name);
     181 Range Vdisks {} -> Vec<crate::VdiskBucket> = crate::buckets::vdisks::names::disks(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
@@ -310,8 +317,17 @@ queries! { kv;
     135 Range OmitsWrite { bucket: BucketId, moment: crate::Moment } -> bool =
         arrival::omits_write(kv, *bucket, moment);
     67 Lookup User { name: String } -> Option<UserRow> = members::user(kv, name);
-    68 Range Users {} -> Vec<UserRow> = members::users(kv);
-    69 Range AllMembers {} -> Vec<UserRow> = members::all_members(kv);
+    68 Range Users { prefix: String, after: Option<String>, limit: usize } -> Vec<UserRow> =
+        user_fields::users_in(kv, prefix, after.as_deref(), *limit);
+    69 Range Providers {} -> Vec<UserRow> = members::providers(kv);
+    192 Lookup Candidates { account: String, kind: MemberKind, name: String } -> Vec<UserRow> =
+        user_fields::candidates(kv, account, *kind, name);
+    190 Range Principals { texts: BTreeSet<String>, owner: String } -> Vec<UserRow> =
+        user_fields::principals(kv, texts, owner);
+    /// The groups and policies of an account that have these names in any case, with the policies that the groups have
+    /// attached. Then the groups of the administrator that have these names.
+    191 Range Named { account: String, groups: Vec<String>, policies: Vec<String> } -> (Vec<UserRow>, Vec<GroupRow>) =
+        named(kv, account, groups, policies);
     70 Range Groups {} -> Vec<GroupRow> = members::groups(kv);
     71 Lookup UserChanges {} -> u64 = members::user_changes(kv);
     /// A user or a role, with the rows that give it rights.
@@ -321,15 +337,14 @@ queries! { kv;
     73 Lookup KeyHolder { access_key: String } -> Option<Rights> =
         members::user_by_access_key(kv, access_key)?.map(|user| rights(kv, user)).transpose();
     /// The number of active buckets of an account.
-    184 Range BucketCount { owner: String } -> u64 =
-        names::buckets(kv).map(|rows| rows.iter().filter(|row| row.owner == *owner).count() as u64);
+    184 Lookup BucketCount { owner: Option<String> } -> u64 = sets::bucket_count(kv, owner.as_deref());
     185 Range ProtectedBuckets { now_ms: u64 } -> std::collections::BTreeSet<BucketId> =
         super::protected::protected_buckets(kv, *now_ms);
     186 Range VolumesOfBucket { bucket: BucketId, from: Option<Vec<u8>> }
         -> (std::collections::BTreeSet<meridian_types::VolumeId>, Option<Vec<u8>>) =
         super::protected::volumes_of_bucket(kv, *bucket, from.as_deref());
     187 Partition NeedlesIn { volumes: Vec<VolumeId> } -> BTreeMap<VolumeId, Vec<NeedleKey>> =
-        super::protected::needles_in(kv, volumes);
+        super::protected::needles_in(kv, &volumes.iter().map(|volume| (*volume, NeedleKey(0))).collect());
     182 Lookup Account { id: String } -> Option<UserRow> = members::account(kv, id);
     183 Range MembersOf { account: String, kind: MemberKind } -> Vec<UserRow> = members::members_of(kv, account, *kind);
 }
@@ -362,11 +377,11 @@ pub struct UsedNeedles {
     pub needles: BTreeMap<VolumeId, Vec<NeedleKey>>,
 }
 
-fn used_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<UsedNeedles, IndexError> {
+fn used_in(kv: &dyn KvRead, firsts: &BTreeMap<VolumeId, NeedleKey>) -> Result<UsedNeedles, IndexError> {
     let (horizon, state) = (partition::horizon(kv)?, partition::state(kv)?);
     let is_incomplete = copy::copy_row(kv)?.is_some_and(|copy| copy.is_incomplete());
     let is_usable = horizon > Timestamp::ZERO && !is_incomplete;
-    let needles = if is_usable { super::protected::needles_in(kv, volumes)? } else { BTreeMap::new() };
+    let needles = if is_usable { super::protected::needles_in(kv, firsts)? } else { BTreeMap::new() };
     Ok(UsedNeedles { horizon, closed: state.closed, incarnation: state.incarnation, is_incomplete, needles })
 }
 
@@ -376,7 +391,7 @@ pub struct Rights {
     pub user: UserRow,
     /// Its groups, in the order of their names.
     pub groups: Vec<Group>,
-    /// The managed policies of the accounts from which the user or one of its groups has attached one.
+    /// The managed policies that the user or one of its groups may have attached.
     pub policies: Vec<UserRow>,
     /// `None` if the account is deleted, or is that of the administrator.
     pub account: Option<UserRow>,
@@ -391,24 +406,41 @@ pub enum Group {
 }
 
 fn rights(kv: &dyn KvRead, user: UserRow) -> Result<Rights, IndexError> {
-    let owners_of_policies = |row: &UserRow| -> Vec<String> {
-        let named = present(&row.attached).filter_map(|(arn, ())| arn.strip_prefix("arn:aws:iam::"));
-        named.filter_map(|rest| Some(rest.split_once(":policy/")?.0.to_owned())).collect()
-    };
-    let (mut groups, mut owners) = (Vec::new(), BTreeSet::from_iter(owners_of_policies(&user)));
+    let (mut groups, mut of_account) = (Vec::new(), Vec::new());
     for (name, ()) in present(&user.groups) {
         if let Some(group) = members::user(kv, name)? {
-            owners.extend(owners_of_policies(&group));
+            of_account.push(group.clone());
             groups.push(Group::Member(Box::new(group)));
         } else {
             groups.extend(members::group(kv, name)?.map(|group| Group::Plain(name.to_owned(), Box::new(group))));
         }
     }
-    let mut policies = Vec::new();
-    for owner in owners {
-        policies.extend(members::members_of(kv, &owner, MemberKind::Policy)?);
-    }
+    let policies = attached_to(kv, of_account.iter().chain([&user]))?;
     let is_account = user.account() == user.profile.id;
     let account = if is_account { Some(user.clone()) } else { members::account(kv, user.account())? };
     Ok(Rights { user, groups, policies, account })
+}
+
+fn attached_to<'r>(kv: &dyn KvRead, rows: impl Iterator<Item = &'r UserRow>) -> Result<Vec<UserRow>, IndexError> {
+    user_fields::policies_named(kv, rows.flat_map(|row| present(&row.attached)).map(|(arn, ())| arn))
+}
+
+fn named(
+    kv: &dyn KvRead,
+    account: &str,
+    groups: &[String],
+    policies: &[String],
+) -> Result<(Vec<UserRow>, Vec<GroupRow>), IndexError> {
+    let (mut rows, mut plain) = (Vec::new(), Vec::new());
+    for name in groups {
+        rows.extend(user_fields::rows_with(kv, Field::Called { account, kind: MemberKind::Group, name })?);
+        plain.extend(members::group(kv, name)?);
+    }
+    rows.extend(attached_to(kv, rows.iter())?);
+    for name in policies {
+        rows.extend(user_fields::rows_with(kv, Field::Called { account, kind: MemberKind::Policy, name })?);
+    }
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    rows.dedup();
+    Ok((rows, plain))
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{BucketId, NeedleKey, VolumeId};
 
-use crate::buckets::names;
+use crate::buckets::kinds::Having;
+use crate::buckets::sets::buckets_with;
 use crate::error::IndexError;
 use crate::history::{row_keys, scan_with_changes};
 use crate::holds::row::HoldKind;
@@ -19,7 +20,7 @@ const ROWS_MAX: usize = 10_000;
 
 /// The buckets with object lock, a window or a locked snapshot, and those that such a fork inherits from.
 pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<BucketId>, IndexError> {
-    let locked = names::buckets(kv)?.into_iter().filter(|row| row.is_active() && row.settings.object_lock.is_some());
+    let locked = buckets_with(kv, &[Having::ObjectLock])?.into_iter();
     let (mut found, mut forks): (BTreeSet<_>, _) = (locked.map(|row| row.id).collect(), Vec::new());
     for bucket in first_rows(kv)?.into_iter().map(|row| row.bucket) {
         let holds = BucketHolds::read(kv, bucket)?;
@@ -39,11 +40,14 @@ pub fn protected_buckets(kv: &dyn KvRead, now_ms: u64) -> Result<BTreeSet<Bucket
 }
 
 /// The needles in `volumes` that any row refers to.
-pub fn needles_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<BTreeMap<VolumeId, Vec<NeedleKey>>, IndexError> {
-    let mut needles: BTreeMap<_, _> = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
+pub fn needles_in(
+    kv: &dyn KvRead,
+    firsts: &BTreeMap<VolumeId, NeedleKey>,
+) -> Result<BTreeMap<VolumeId, Vec<NeedleKey>>, IndexError> {
+    let mut needles: BTreeMap<_, _> = firsts.keys().map(|volume| (*volume, Vec::new())).collect();
     scans::visit_chunks(kv, &mut |chunk| {
         if let Some(keys) = needles.get_mut(&chunk.fid.volume) {
-            keys.extend(chunk.fids().map(|fid| fid.key));
+            keys.extend(chunk.fids().map(|fid| fid.key).filter(|key| *key >= firsts[&chunk.fid.volume]));
         }
     })?;
     Ok(needles)

@@ -24,14 +24,18 @@ fn filled() -> Partition {
 fn tuples_and_vectors_of_queries_get_their_replies_in_order() {
     let (partition, bucket, own) = (filled(), BUCKET, dc(1));
     let objects = ["a", "missing", "b/2"].map(|name| Object { bucket, key: key(name) }).to_vec();
-    let list = List { bucket, query: ListQuery { delimiter: Some("/".into()), limit: 9, ..ListQuery::default() } };
+    let list = List {
+        bucket,
+        query: ListQuery { delimiter: Some("/".into()), limit: 9, ..ListQuery::default() },
+        markers_max: 9,
+    };
     let ((found, page), (none, stamps)) =
         sent(&partition, &((objects, list), (Vec::<Users>::new(), LastStamps { own })));
     assert_eq!(found.iter().map(Option::is_some).collect::<Vec<_>>(), [true, false, true]);
-    assert_eq!((page.entries.len(), page.common_prefixes, none), (1, vec!["b/".to_owned()], vec![]));
+    assert_eq!((page.0.entries.len(), page.0.common_prefixes, none), (1, vec!["b/".to_owned()], vec![]));
     assert_eq!(stamps, [found[2].as_ref().unwrap().stamp]);
     let query = VersionListQuery { limit: 9, ..VersionListQuery::default() };
-    assert_eq!(sent(&partition, &(ListVersions { bucket, query }, (AllUsage {}, Head { own }))).0.versions.len(), 3);
+    assert_eq!(sent(&partition, &(ListVersions { bucket, query }, (TotalUsage {}, Head { own }))).0.versions.len(), 3);
 }
 
 #[test]

@@ -1,21 +1,22 @@
 //! The rows of users and members by their account and kind, so that no account has to read those of another.
 //!
-//! Invariant: `MEMBERS` has one entry for each active row of `USERS`.
+//! Invariant: `MEMBERS` has one entry for each active row of `USERS`, and `ACCOUNT_TOTALS` has the sums of these
+//! entries (`indexes-equal-rows`).
 
 use meridian_types::Stamp;
+use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Overlay};
-use crate::record::{Row, collect, count, decode};
+use crate::record::{Row, collect, count, decode, read, row};
 use crate::tables::table::Table;
+use crate::tables::user_fields;
 use crate::tables::users::{GroupRow, MemberKind, Registers, UserRow, merge_group, merge_user, present};
 
 /// The classes of rows that were not made through IAM. No class is zero, which would end the account in a key.
 const ACCOUNT: u8 = 1;
 const USER_IN_ACCOUNT: u8 = 2;
-const KINDS: [MemberKind; 5] =
-    [MemberKind::User, MemberKind::Group, MemberKind::Role, MemberKind::Policy, MemberKind::Provider];
 
 fn class_of(kind: MemberKind) -> u8 {
     USER_IN_ACCOUNT + 1 + kind as u8
@@ -74,37 +75,52 @@ pub fn members_of(kv: &dyn KvRead, account: &str, kind: MemberKind) -> Result<Ve
     }
 }
 
-/// All active users, sorted by name.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn users(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
-    rows(kv, &[ACCOUNT, USER_IN_ACCOUNT, class_of(MemberKind::User)], None)
+/// The providers of all accounts, sorted by the names of their rows.
+pub(crate) fn providers(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
+    rows(kv, &[class_of(MemberKind::Provider)], None)
 }
 
-/// Like `users`, without those that accounts have made.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn users_of_administrator(kv: &dyn KvRead) -> Result<Vec<UserRow>, IndexError> {
-    rows(kv, &[ACCOUNT, USER_IN_ACCOUNT], None)
+/// The members that an account has made through IAM.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AccountTotals {
+    /// By `MemberKind`.
+    pub counts: [u32; 5],
+    /// Of their records, in bytes.
+    pub size: u64,
+}
+
+row!(AccountTotals, AccountTotalsRow, 1);
+
+fn totals_key(row: &UserRow) -> Vec<u8> {
+    keys::join(keys::ACCOUNT_TOTALS, &[row.account().as_bytes()])
 }
 
 /// Whether the account of a member has room for `row`, whose record has `size` bytes. A row may always shrink.
 pub(crate) fn has_room(kv: &dyn KvRead, row: &UserRow, size: u64) -> Result<bool, IndexError> {
-    let (mut others, mut total, mut before) = (0, size, None);
-    for kind in KINDS {
-        for (name, size) in entries(kv, class_of(kind), Some(row.account()))? {
-            if name == row.name {
-                before = Some(size);
-            } else {
-                others += usize::from(kind == row.profile.kind);
-                total += size;
-            }
+    let totals: AccountTotals = read(kv, &totals_key(row))?.unwrap_or_default();
+    let (before, kind) = (count(kv, &entry_of(row))?, row.profile.kind);
+    let is_counted = before.is_some() || (totals.counts[kind as usize] as usize) < kind.in_account_max();
+    let total = totals.size.saturating_sub(before.unwrap_or(0)) + size;
+    Ok(before >= Some(size) || (is_counted && total <= crate::ACCOUNT_SIZE_MAX))
+}
+
+/// Sets the entry of a row in `MEMBERS` to a size, or removes it.
+fn set_entry(view: &mut Overlay<'_>, row: &UserRow, size: Option<u64>) -> Result<(), IndexError> {
+    if row.profile.is_member() {
+        let mut totals: AccountTotals = read(view, &totals_key(row))?.unwrap_or_default();
+        let (before, counted) = (count(view, &entry_of(row))?, &mut totals.counts[row.profile.kind as usize]);
+        *counted = (*counted + u32::from(size.is_some())).saturating_sub(before.is_some().into());
+        totals.size = (totals.size + size.unwrap_or(0)).saturating_sub(before.unwrap_or(0));
+        match totals == AccountTotals::default() {
+            true => view.delete(totals_key(row)),
+            false => view.put(totals_key(row), totals.to_record()),
         }
     }
-    let is_counted = before.is_some() || others < row.profile.kind.in_account_max();
-    Ok(before >= Some(size) || (is_counted && total <= crate::ACCOUNT_SIZE_MAX))
+    match size {
+        Some(size) => view.put(entry_of(row), size.to_be_bytes().to_vec()),
+        None => view.delete(entry_of(row)),
+    }
+    Ok(())
 }
 
 impl Table for UserRow {
@@ -137,11 +153,15 @@ impl Table for UserRow {
     fn index(&self, before: Option<&Self>, view: &mut Overlay<'_>) -> Result<(), IndexError> {
         if let Some(before) = before {
             present(&before.access_keys).for_each(|(key, _)| view.delete(keys::access_key(key, &before.name)));
-            view.delete(entry_of(before));
+            user_fields::entries_of(before).into_iter().for_each(|entry| view.delete(entry));
+            if before.is_active() {
+                set_entry(view, before, None)?;
+            }
         }
         present(&self.access_keys).for_each(|(key, _)| view.put(keys::access_key(key, &self.name), Vec::new()));
+        user_fields::entries_of(self).into_iter().for_each(|entry| view.put(entry, Vec::new()));
         if self.is_active() {
-            view.put(entry_of(self), (self.to_record().len() as u64).to_be_bytes().to_vec());
+            set_entry(view, self, Some(self.to_record().len() as u64))?;
         }
         count_user_change(view)
     }

@@ -91,7 +91,7 @@ fn run(seed: u64) -> u64 {
             let batch = groups[source].batch(&cursor, 1 + random.index(5));
             groups[index].deliver(batch);
         }
-        assert_eq!(usage::miscounted(&groups[index].kv), Ok(None), "seed {seed}, step {number}");
+        assert_eq!(crate::queries::wrong_index(&groups[index].kv), Ok(None), "seed {seed}, step {number}");
     }
     for to in (0..groups.len()).chain(0..groups.len()) {
         for from in (0..groups.len()).filter(|from| *from != to) {
@@ -103,7 +103,7 @@ fn run(seed: u64) -> u64 {
         // Tombstones are removed once every datacenter has them. Their removal must not change the counts.
         let at = group.greatest();
         group.apply(&Command::Stable(StableTimes { meta: at, data: at, settled: at }));
-        assert_eq!(usage::miscounted(&group.kv), Ok(None), "seed {seed}");
+        assert_eq!(crate::queries::wrong_index(&group.kv), Ok(None), "seed {seed}");
         assert_eq!(usage::bucket_usage(&group.kv, BUCKET), Ok(listed(group)), "seed {seed}");
     }
     listed(&groups[0]).versions.count

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use meridian_accounts::Quota;
 use meridian_admin_api::OwnerLimits;
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, DocumentKind, Retention, SettingChange, Usage, query};
+use meridian_index::{BucketRow, DocumentKind, Having, Retention, SettingChange, Usage, query};
 use meridian_replicator::LossBudget;
 use meridian_rows::{BudgetOf, ObjectError};
-use meridian_types::{BucketId, BucketName};
+use meridian_types::{BucketId, BucketName, PartitionId};
 
 use super::Buckets;
 use super::retainer::BucketEvent;
@@ -22,6 +22,8 @@ const ARGUMENT: &str = "max-loss";
 /// The most accounts that may own one bucket, one after another.
 const OWNERS_MAX: usize = 256;
 
+const USAGES_IN_QUERY_MAX: usize = 4096;
+
 /// The usage of the buckets in this datacenter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UsageReport {
@@ -30,20 +32,35 @@ pub struct UsageReport {
 }
 
 impl Buckets {
-    /// The usage of each bucket in this datacenter, including everything that was acknowledged before the call.
+    /// The usage of these buckets in this datacenter, including everything that was acknowledged before the call.
     ///
     /// # Errors
     /// `Unavailable` when a partition can't be read.
     #[boxed]
-    pub async fn usage(&self) -> Result<UsageReport, ObjectError> {
+    pub async fn usage(&self, buckets: &[BucketId]) -> Result<UsageReport, ObjectError> {
         let mut report = UsageReport::default();
-        for usages in self.rows.query_all(vec![query::AllUsage {}; self.rows.partitions().into()]).await? {
-            for (bucket, usage) in usages {
-                let sum = report.buckets.entry(bucket).or_default();
-                *sum = *sum + usage;
+        for buckets in buckets.chunks(USAGES_IN_QUERY_MAX) {
+            let asked = query::UsageOf { buckets: buckets.to_vec() };
+            for usages in self.rows.query_all(vec![asked; self.rows.partitions().into()]).await? {
+                for (bucket, usage) in buckets.iter().zip(usages).filter(|(_, usage)| *usage != Usage::default()) {
+                    let sum = report.buckets.entry(*bucket).or_default();
+                    *sum = *sum + usage;
+                }
             }
         }
         Ok(report)
+    }
+
+    /// The number of buckets, the number of virtual disks, and what all of them store.
+    ///
+    /// # Errors
+    /// `Unavailable` when the catalog or a partition can't be read.
+    #[boxed]
+    pub async fn totals(&self) -> Result<(u64, u64, Usage), ObjectError> {
+        let counts = (query::BucketCount { owner: None }, query::CountWith { setting: Having::VDISK });
+        let (all, vdisks) = self.rows.query(PartitionId::CATALOG, counts).await?;
+        let usages = self.rows.query_all(vec![query::TotalUsage {}; self.rows.partitions().into()]).await?;
+        Ok((all.saturating_sub(vdisks), vdisks, usages.into_iter().fold(Usage::default(), |sum, it| sum + it)))
     }
 
     /// # Errors

@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
-use meridian_index::query::Query;
+use meridian_index::query::{self, Query};
 use meridian_index::{
-    BucketHome, BucketOperation, RecoveryOperation, SettingChange, WriteFreezeAttempt, queries, query,
+    BucketHome, BucketOperation, Having, RecoveryOperation, SettingChange, WriteFreezeAttempt, queries,
 };
 use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_rows::{ObjectError, index_error, meta_error};
@@ -106,7 +106,7 @@ impl FormerHomes {
             return Ok(());
         }
         self.open.clear();
-        for row in queries::buckets(&catalog).map_err(index_error)? {
+        for row in queries::buckets_with(&catalog, &[Having::Home]).map_err(index_error)? {
             let Some(home) = row.home().filter(|home| home.datacenter.is_some_and(|it| it != own)) else { continue };
             let partitions = rows.meta().partitions().filter(|partition| !partition.is_catalog());
             self.open.extend(partitions.map(|partition| (partition, row.id, home)));

@@ -1,6 +1,6 @@
 //! Keeps the buckets of virtual disks out of classes that are coded across datacenters.
 
-use meridian_index::{BucketSettings, ClassSettings, DocumentKind, STANDARD_CLASS, VdiskLabel};
+use meridian_index::{BucketSettings, ClassSettings, DocumentKind, Having, STANDARD_CLASS, VdiskLabel};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_types::{BucketName, Scope};
 
@@ -21,7 +21,7 @@ impl Buckets {
 
     /// Refuses settings that the disks of a class can't have.
     pub(crate) async fn check_class_of_vdisks(&self, class: &str, settings: &ClassSettings) -> Result<(), ObjectError> {
-        let buckets = if is_across(settings) { self.list_buckets().await? } else { Vec::new() };
+        let buckets = if is_across(settings) { self.buckets_with(&[Having::VDISK]).await? } else { Vec::new() };
         let disk = buckets.iter().find(|row| row.id.is_vdisk() && class_of(&row.settings) == class);
         disk.map_or(Ok(()), |disk| Err(coded_across(class, &disk.name)))
     }

@@ -4,14 +4,22 @@
 //! any partition can't be read, the whole page fails (listing-complete-or-error). Each partition is read through a view
 //! that does not change while the page is merged.
 
+use std::sync::Arc;
+
 use meridian_boxed::boxed;
-use meridian_index::{ListPage as PartitionPage, ListQuery, ListedObject, query};
-use meridian_rows::{ObjectError, index_error};
+use meridian_index::{ListPage as PartitionPage, ListQuery, ListedObject, STOPPED_AT, query};
+use meridian_rows::{ObjectError, Rows, index_error};
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey};
+use parking_lot::Mutex;
 
 use super::Objects;
 use super::merge::{Fetched, Item, merge, share_of};
+
+/// A bounded page passes about so many delete markers, in all partitions together.
+const MARKERS_IN_PAGE_MAX: usize = 10_000;
+/// Smaller pages are never bounded.
+const BOUNDED_LIMIT_MIN: usize = 100;
 
 #[derive(Debug, Clone)]
 pub struct ListRequest {
@@ -32,7 +40,7 @@ pub struct ListPage {
     pub entries: Vec<Box<ListedObject>>,
     pub common_prefixes: Vec<String>,
     pub truncated: bool,
-    /// The last key or common prefix of a truncated page. Pass it as `after` to get the next page.
+    /// Where a truncated page ends. Pass it as `after` to get the next page.
     pub next: Option<String>,
 }
 
@@ -42,8 +50,19 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`; `Unavailable` when one partition can't be read. A partial page is never returned.
-    #[boxed]
     pub async fn list(&self, request: ListRequest) -> Result<ListPage, ObjectError> {
+        self.list_page(request, false).await
+    }
+
+    /// Like `list`. With `may_end_early`, the page ends among many delete markers, and may be empty. Only its `next`
+    /// continues it. A request for few keys gets a whole page, because clients use it to see whether a folder exists.
+    ///
+    /// # Errors
+    /// As `list`.
+    #[boxed]
+    pub async fn list_page(&self, request: ListRequest, may_end_early: bool) -> Result<ListPage, ObjectError> {
+        let share = (MARKERS_IN_PAGE_MAX / usize::from(self.rows.partitions())).max(1);
+        let markers_max = if may_end_early && request.limit >= BOUNDED_LIMIT_MIN { share } else { usize::MAX };
         let bucket = self.buckets.bucket_or_past(&request.bucket).await?;
         let limit = request.limit.min(LIST_PAGE_MAX);
         if limit == 0 {
@@ -52,39 +71,59 @@ impl Objects {
         let request = ListRequest { limit, ..request };
         match self.base_of(&bucket) {
             Some(base) => base.list(self, &bucket, request).await,
-            None => self.list_here(bucket.id, request).await,
+            None => merged_page(&self.rows, bucket.id, request, markers_max).await,
         }
     }
 
     /// A page from this datacenter's index only. During an import, it omits objects that are not copied yet.
     pub async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
-        let limit = request.limit;
-
-        let query = ListQuery {
-            prefix: request.prefix,
-            delimiter: request.delimiter,
-            after: request.after,
-            limit: share_of(limit, self.rows.partitions().into()),
-        };
-        let lanes = self.rows.pages(query::List { bucket, query }, |list, page| {
-            let (items, more) = items_of(page)?;
-            if let Some(last) = items.last() {
-                list.query.after = Some(last.at.as_str().to_owned());
-            }
-            Ok((items, more))
-        });
-        let (items, truncated) = merge(lanes.await?, limit).await?;
-        let next = if truncated { items.last().map(|item| item.at.as_str().to_owned()) } else { None };
-        let mut page =
-            ListPage { entries: Vec::with_capacity(items.len()), common_prefixes: Vec::new(), truncated, next };
-        for item in items {
-            match item.value {
-                Some(info) => page.entries.push(info),
-                None => page.common_prefixes.push(item.at.as_str().to_owned()),
-            }
-        }
-        Ok(page)
+        merged_page(&self.rows, bucket, request, usize::MAX).await
     }
+}
+
+/// Each query of a partition passes at most `markers_max` delete markers.
+async fn merged_page(
+    rows: &Rows,
+    bucket: BucketId,
+    request: ListRequest,
+    markers_max: usize,
+) -> Result<ListPage, ObjectError> {
+    let limit = request.limit;
+    let query = ListQuery {
+        prefix: request.prefix,
+        delimiter: request.delimiter,
+        after: request.after,
+        limit: share_of(limit, rows.partitions().into()),
+    };
+    // The least key at which a partition has stopped. Nothing is known about the keys after it.
+    let least_stop = Arc::new(Mutex::new(None::<String>));
+    let stop = Arc::clone(&least_stop);
+    let lanes = rows.pages(query::List { bucket, query, markers_max }, move |list, (page, stopped_at)| {
+        let mut stop = stop.lock();
+        *stop = stop.take().into_iter().chain(stopped_at).min();
+        let (items, more) = items_of(page)?;
+        if let Some(last) = items.last() {
+            list.query.after = Some(last.at.as_str().to_owned());
+        }
+        Ok((items, more))
+    });
+    let (mut items, is_full) = merge(lanes.await?, limit).await?;
+    let mut next = items.last().filter(|_| is_full).map(|item| item.at.as_str().to_owned());
+    if let Some(stop) = least_stop.lock().take().filter(|stop| next.as_ref().is_none_or(|next| stop < next)) {
+        items.retain(|item| item.at.as_str() <= stop.as_str());
+        // Another partition may have found an object in the folder that the marker is in.
+        let folder = items.last().filter(|item| item.value.is_none() && stop.starts_with(item.at.as_str()));
+        next = Some(folder.map_or_else(|| format!("{stop}{STOPPED_AT}"), |item| item.at.as_str().to_owned()));
+    }
+    let truncated = next.is_some();
+    let mut page = ListPage { entries: Vec::with_capacity(items.len()), common_prefixes: Vec::new(), truncated, next };
+    for item in items {
+        match item.value {
+            Some(info) => page.entries.push(info),
+            None => page.common_prefixes.push(item.at.as_str().to_owned()),
+        }
+    }
+    Ok(page)
 }
 
 /// A partition's entries and common prefixes in one ordered list.

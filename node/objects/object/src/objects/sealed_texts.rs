@@ -8,7 +8,8 @@ use futures::future::try_join_all;
 use meridian_accounts::keys_under;
 use meridian_boxed::boxed;
 use meridian_index::{
-    Capability, Change, ListedVersion, ObjectOperation, SealedObjects, VersionListQuery, queries, query,
+    BucketRange, BucketRow, Capability, Change, ListedVersion, ObjectOperation, SealedObjects, VersionListQuery,
+    queries, query,
 };
 use meridian_rows::{ObjectError, index_error};
 use meridian_types::{BucketId, PartitionId, Planted, Timestamp};
@@ -37,9 +38,8 @@ impl SealedTexts<'_> {
     /// `Unavailable`, `Busy`; `Refused` if a KMS key is disabled. The call is safe to repeat.
     #[boxed]
     pub async fn reseal_data_keys(&self, version: u32, partition: PartitionId) -> Result<(), ObjectError> {
-        for bucket in
-            self.objects.buckets.list_buckets().await?.iter().filter(|it| !it.kind().supports(Capability::Write))
-        {
+        let is_read_only = |bucket: &BucketRow| !bucket.kind().supports(Capability::Write);
+        for bucket in &self.objects.buckets.list_buckets(BucketRange::default(), usize::MAX, &is_read_only).await? {
             let mut query = VersionListQuery { limit: RESEALED_MAX, ..VersionListQuery::default() };
             loop {
                 let page = self

@@ -27,7 +27,15 @@ async fn buckets_are_created_once_and_belong_to_their_owner() {
     let stolen = stack.objects.buckets().create_bucket(&name, BucketSettings::default(), "thief").await;
     assert!(matches!(stolen, Err(ObjectError::BucketAlreadyExists(_))));
     stack.bucket("another").await;
-    let names: Vec<_> = stack.objects.buckets().list_buckets().await.unwrap().into_iter().map(|row| row.name).collect();
+    let names: Vec<_> = stack
+        .objects
+        .buckets()
+        .list_buckets(Default::default(), usize::MAX, &|_| true)
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|row| row.name)
+        .collect();
     assert_eq!(names.iter().map(BucketName::as_str).collect::<Vec<_>>(), ["another", "mine"]);
     let settings = BucketSettings { code: Some("010".parse().unwrap()), ..BucketSettings::default() };
     stack.objects.buckets().change_bucket(&name, meridian_index::SettingChange::Code(settings.code)).await.unwrap();

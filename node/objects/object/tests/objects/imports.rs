@@ -105,7 +105,8 @@ async fn resealing_keeps_the_newest_import_and_restarts_none() {
         let (resealed, changed) = tokio::join!(document::reseal_import(&stack.objects, &bucket), changed);
         resealed.and(changed).unwrap();
         document::reseal_import(&stack.objects, &bucket).await.unwrap();
-        let row = stack.objects.buckets().list_buckets().await.unwrap().remove(0);
+        let row =
+            stack.objects.buckets().list_buckets(Default::default(), usize::MAX, &|_| true).await.unwrap().remove(0);
         let found = document::import_of(&stack.objects, &row).unwrap();
         assert_eq!(found, import.map(|(secret, text)| (secret.to_owned(), text)));
     }

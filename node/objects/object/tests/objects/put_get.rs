@@ -84,7 +84,7 @@ async fn copying_an_expiring_object_marks_the_destination_bucket() {
     let stack = Stack::start(directory.path()).await;
     let (from, to) = (stack.bucket("from").await, stack.bucket("target").await);
     let marked = async || {
-        let mut rows = stack.objects.buckets().list_buckets().await.unwrap();
+        let mut rows = stack.objects.buckets().list_buckets(Default::default(), usize::MAX, &|_| true).await.unwrap();
         rows.retain(|row| row.settings.document(DocumentKind::ExpiringObjects).is_some());
         rows.into_iter().map(|row| row.name).collect::<Vec<_>>()
     };

@@ -17,7 +17,7 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
     let name = stack.bucket("small").await;
     let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     stack.put(&name, "a", &[1; 600]).await.unwrap();
-    let usage = stack.objects.buckets().usage().await.unwrap();
+    let usage = stack.objects.buckets().usage(&[id]).await.unwrap();
     assert_eq!(usage.buckets[&id].objects, Stored { count: 1, bytes: 600 });
 
     stack.objects.buckets().set_bucket_quota(&name, quota(1000)).await.unwrap();

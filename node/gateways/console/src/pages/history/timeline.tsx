@@ -12,7 +12,10 @@ import { MomentActions, atTime, pastName } from "./moments";
 
 type Step = Listed<"buckets/{bucket}/activity">;
 
+/** One more is needed if the time does not begin with a bar. */
 const BARS_MAX = 60;
+/** A longer time is shown in whole minutes. */
+const SECONDS_SPAN_MAX_MS = 600_000;
 
 function offer(bucket: string, at: number, note: string, more?: Child) {
   openDialog(
@@ -100,7 +103,7 @@ function Bars({
   );
 }
 
-/** Counting reads the whole bucket, so it is repeated only after changes, and when `version` changes. */
+/** Counting may read the whole bucket, so it is repeated only after changes, and when `version` changes. */
 export function Timeline({
   history,
   range: [start, end],
@@ -113,9 +116,12 @@ export function Timeline({
   const [{ bucket }, since] = [history, history.since_unix_ms ?? 0];
   const load = async () => {
     // A moment includes its whole millisecond. So each bar begins just after a full second, which has a short name.
-    const from = Math.floor(Math.max(since - 1, start || 0) / 1000) * 1000;
-    const to = Math.max(end || now(), from + 1);
-    const length = Math.ceil((to - from) / BARS_MAX / 1000) * 1000;
+    // Whole minutes come from stored counts. Seconds are counted from the rows, which takes long in a large bucket.
+    const [first, last] = [Math.max(since - 1, start || 0), end || now()];
+    const unit = last - first > SECONDS_SPAN_MAX_MS ? 60_000 : 1000;
+    const from = Math.floor(first / unit) * unit;
+    const to = Math.max(last, from + 1);
+    const length = Math.ceil(Math.max(1, last - first) / BARS_MAX / unit) * unit;
     const query = { bucket, from_unix_ms: from + 1, step_ms: length, steps: Math.ceil((to - from) / length) };
     return { to, length, steps: await admin.get("buckets/{bucket}/activity", query) };
   };

@@ -34,9 +34,8 @@ impl Guard {
             return Err(refusal);
         }
         self.check_account(request, user, LIST_USABLE_BUCKETS, ALL_BUCKETS)?;
-        let mut rows =
-            self.objects.buckets().list_buckets().await.map_err(|failure| object_error(failure, Some(context)))?;
-        rows.retain(|row| row.owner == member.account);
+        let rows = self.objects.buckets().buckets_of(&member.account).await;
+        let rows = rows.map_err(|failure| object_error(failure, Some(context)))?;
         // A policy that allows only a listing of the top folder makes its bucket usable too.
         let mut keys = self.all_keys(request, &member.account);
         keys.replace("s3:prefix", "");

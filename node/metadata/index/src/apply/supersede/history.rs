@@ -43,13 +43,14 @@ impl CopiedHistory {
 }
 
 impl Apply<'_, '_> {
-    /// Records `incoming`, which is about to be merged with the live row `existing`.
+    /// Records `incoming`, which is about to be merged with the live row `existing`. Returns false if it has recorded
+    /// nothing.
     pub(super) fn record(
         &mut self,
         (bucket, key): Name<'_>,
         incoming: &ObjectVersion,
         existing: Option<&ObjectVersion>,
-    ) -> Result<(), MachineError> {
+    ) -> Result<bool, MachineError> {
         let row = keys::object_row(bucket, key, incoming.version);
         if self.logged.is_none()
             && let Some(live) = existing.filter(|_| merge(existing, incoming) == Merge::Same)
@@ -57,7 +58,7 @@ impl Apply<'_, '_> {
             // An annotation can arrive before its version. Then only the copied row shows what came before it.
             let is_earlier = merge(Some(incoming), live) != Merge::Same;
             if !is_earlier || !self.has_changes(&row, existing)? {
-                return Ok(());
+                return Ok(false);
             }
         }
         let is_plain = !is_derived(incoming.stamp) && incoming.body().is_none_or(|body| body.annotations.is_none());
@@ -65,7 +66,7 @@ impl Apply<'_, '_> {
         let (logged, mut role) = self.logged.unwrap_or((incoming.stamp, unlogged));
         let head: Option<HistoryHead> = read(self.view, &row_keys::head(bucket, key.as_str()))?;
         match (head.is_some() && self.has_changes(&row, existing)?, existing) {
-            (false, None) if logged == incoming.stamp && matches!(role, Role::Logged | Role::Base) => return Ok(()),
+            (false, None) if logged == incoming.stamp && matches!(role, Role::Logged | Role::Base) => return Ok(false),
             (false, Some(existing)) => self.put_change(&row, existing.stamp, Role::Base, existing.clone()),
             (true, None) if role == Role::Logged => role = self.role_after_release(&row, incoming)?,
             (false, None) | (true, _) => {}
@@ -80,7 +81,7 @@ impl Apply<'_, '_> {
             self.put_change(&row, logged, role, incoming.clone());
         }
         self.add_to_head((bucket, key), head.unwrap_or_default(), logged.timestamp);
-        Ok(())
+        Ok(true)
     }
 
     /// Drops the provisional change that has stood in for the log entry `logged`, which has brought `version`.
@@ -252,6 +253,9 @@ impl Apply<'_, '_> {
                     let due = head.due.unwrap_or(Timestamp::MAX).min(head.pause.max(floor.next()));
                     Some(HistoryHead { due: Some(due), additions: stored.additions, ..head })
                 };
+                if next.is_none() {
+                    self.note_history_ended(bucket, floor)?;
+                }
                 self.put_head(name, stored.due, next);
             }
         }
@@ -276,7 +280,10 @@ impl Apply<'_, '_> {
         }
         let ChangeRow { role, version } = change;
         let row = keys::object_row(bucket, key, version.version);
-        if let Some(live) = versions::version_row(self.view, bucket, key, version.version)?
+        let live = versions::version_row(self.view, bucket, key, version.version)?;
+        // The live row was counted when it was copied.
+        let is_counted = live.as_ref().is_some_and(|live| live.stamp == version.stamp);
+        if let Some(live) = live
             && !self.has_changes(&row, Some(&live))?
         {
             self.put_change(&row, live.stamp, Role::Base, live);
@@ -288,6 +295,9 @@ impl Apply<'_, '_> {
         self.mark_guarded(bucket, &version)?;
         // The source may be merging a copy itself. What it has only guessed must not replace what is known here.
         let known: Option<ChangeRow> = read(self.view, &row_keys::change(&row, logged))?;
+        if known.is_none() && !is_counted {
+            self.count_change(bucket, logged, &version)?;
+        }
         let role = match (known.map(|known| known.role), role) {
             (None, Role::Provisional { .. }) if self.is_dated(&row, &version)? => None,
             (Some(Role::Provisional { until: ours }), Role::Provisional { until }) => {

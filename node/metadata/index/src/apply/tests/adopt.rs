@@ -6,7 +6,7 @@ use meridian_replicator::{OriginCursor, StableTimes};
 use meridian_types::{DatacenterId, Incarnation, LogPosition, Sequence, Stamp, Timestamp};
 use proptest::prelude::{Just, Strategy, prop, prop_assert_eq, prop_oneof, proptest};
 
-use crate::buckets::{names, write_freezes};
+use crate::buckets::write_freezes;
 use crate::partition::{self, copy};
 use crate::tables::members;
 use crate::testing::{
@@ -112,7 +112,7 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     b.pull(&c);
     assert_eq!(visible(&c), visible(&b));
     // The usage counts agree with the rows.
-    assert_eq!(usage::miscounted(&c.kv).unwrap(), None);
+    assert_eq!(crate::queries::wrong_index(&c.kv).unwrap(), None);
     assert!(usage::bucket_usage(&c.kv, BUCKET).unwrap().objects != Stored::default());
 }
 
@@ -334,8 +334,12 @@ fn the_catalog_is_copied_with_users_and_deleted_buckets() {
         Outcome::User(Ok(()))
     );
     copy(&mut c, &a, CopyReason::Joining);
-    assert_eq!(names::buckets(&c.kv).unwrap(), names::buckets(&a.kv).unwrap());
-    assert_eq!(members::users(&c.kv).unwrap(), members::users(&a.kv).unwrap());
+    assert_eq!(
+        crate::queries::buckets_in(&c.kv, &Default::default(), usize::MAX).unwrap(),
+        crate::queries::buckets_in(&a.kv, &Default::default(), usize::MAX).unwrap()
+    );
+    assert_eq!(members::all_members(&c.kv).unwrap(), members::all_members(&a.kv).unwrap());
+    assert_eq!(crate::queries::wrong_index(&c.kv), Ok(None));
     assert!(write_freezes::is_deleted(&c.kv, bucket).unwrap());
     assert!(matches!(c.propose(create("more")), Outcome::Bucket(BucketOutcome::Created { existed: false, .. })));
     let refused = c.apply(&Command::Adopt(Box::new(part(&Group::new(1), &Bytes::new(), 1))));

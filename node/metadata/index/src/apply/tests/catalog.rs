@@ -35,7 +35,7 @@ fn bucket_creation_is_idempotent_and_the_bucket_is_found_by_name_and_id() {
     let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.id, row.owner.as_str(), row.created, row.deletions), (id(0), "alice", stamp(1, 1), 0));
     assert_eq!(names::bucket_by_id(&catalog.kv, id(0)).unwrap(), Some(row.clone()));
-    assert_eq!(names::buckets(&catalog.kv).unwrap(), [row]);
+    assert_eq!(crate::queries::buckets_in(&catalog.kv, &Default::default(), usize::MAX).unwrap(), [row]);
     assert_eq!(names::bucket_by_id(&catalog.kv, id(1)).unwrap(), None);
 }
 
@@ -50,7 +50,7 @@ fn a_deleted_bucket_keeps_its_row_and_a_recreated_bucket_gets_a_new_id() {
     assert_eq!(catalog.propose(delete(id(0))), Outcome::Refused(Refusal::BucketGone));
     let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!((row.state, row.deletions, row.id), (BucketState::Deleted, 1, id(0)));
-    assert!(names::buckets(&catalog.kv).unwrap().is_empty());
+    assert!(crate::queries::buckets_in(&catalog.kv, &Default::default(), usize::MAX).unwrap().is_empty());
     assert_eq!(catalog.propose(document(DocumentKind::Policy, "policy")), Outcome::Refused(Refusal::BucketGone));
 
     assert_eq!(catalog.propose(create()), Outcome::Bucket(BucketOutcome::Created { bucket: id(1), existed: false }));

@@ -102,10 +102,10 @@ proptest! {
         for (at, catalog) in all.iter_mut().enumerate() {
             (1..3).for_each(|next| catalog.pull(&before[(at + next) % 3]));
         }
-        let rows = names::buckets(&all[0].kv).unwrap();
+        let rows = crate::queries::buckets_in(&all[0].kv, &Default::default(), usize::MAX).unwrap();
         assert!(forks.iter().all(|id| rows.iter().any(|row| row.id == *id)));
         for catalog in &all {
-            assert_eq!(names::buckets(&catalog.kv).unwrap(), rows);
+            assert_eq!(crate::queries::buckets_in(&catalog.kv, &Default::default(), usize::MAX).unwrap(), rows);
             assert!(rows.iter().all(|row| names::bucket(&catalog.kv, &row.name).unwrap().as_ref() == Some(row)));
         }
     }

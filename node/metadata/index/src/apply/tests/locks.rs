@@ -65,9 +65,10 @@ fn after_every_order(groups: &[Group; 3]) -> Vec<Group> {
         }
     }
     for group in &results {
-        for letter in *b"ozB" {
+        for letter in *b"oz" {
             assert_eq!(group.rows_of(letter), results[0].rows_of(letter), "rows {} differ", char::from(letter));
         }
+        assert_eq!(crate::queries::usage(&group.kv), crate::queries::usage(&results[0].kv));
     }
     results
 }

@@ -48,9 +48,12 @@ fn a_user_is_found_by_access_key_until_the_key_or_the_user_is_deleted() {
     catalog.propose(delete_key("bob", "K1"));
     assert_eq!(members::user_changes(&catalog.kv).unwrap(), before + 1);
     assert_eq!((holder(&catalog, "K1"), holder(&catalog, "K2")), (None, Some("bob".to_owned())));
-    assert_eq!(members::users(&catalog.kv).unwrap().len(), 1);
+    assert_eq!(crate::queries::users_in(&catalog.kv, "", None, usize::MAX).unwrap().len(), 1);
     catalog.propose(change("bob", UserChange::Delete));
-    assert_eq!((holder(&catalog, "K2"), members::users(&catalog.kv).unwrap().len()), (None, 0));
+    assert_eq!(
+        (holder(&catalog, "K2"), crate::queries::users_in(&catalog.kv, "", None, usize::MAX).unwrap().len()),
+        (None, 0)
+    );
     assert_eq!(members::user(&catalog.kv, "bob").unwrap(), None);
     assert_eq!(catalog.propose(add_key("bob", "K3")), refused(UserRefusal::NotFound));
 }
@@ -200,7 +203,11 @@ fn member_names_are_unique_within_an_account_only() {
     assert_eq!(catalog.propose(change("A1", UserChange::Profile(renamed))), Outcome::User(Ok(())));
     let ann = members::user(&catalog.kv, "A1").unwrap().unwrap();
     assert_eq!((ann.profile.display_name.as_str(), ann.account()), ("ANN", "acme"), "the account changed");
-    assert_eq!(members::users(&catalog.kv).unwrap().len(), 3, "a role must not be listed as a user");
+    assert_eq!(
+        crate::queries::users_in(&catalog.kv, "", None, usize::MAX).unwrap().len(),
+        3,
+        "a role must not be listed as a user"
+    );
     assert_eq!(members::all_members(&catalog.kv).unwrap().len(), 4);
 }
 

@@ -3,8 +3,10 @@
 use meridian_types::BucketName;
 
 use crate::buckets::forks::NameClaim;
-use crate::buckets::names::{buckets, stored_bucket};
+use crate::buckets::kinds::Having;
+use crate::buckets::names::stored_bucket;
 use crate::buckets::row::BucketRow;
+use crate::buckets::sets::buckets_with;
 use crate::buckets::vdisks::{VdiskBucket, VdiskLabel};
 use crate::error::IndexError;
 use crate::keys;
@@ -20,7 +22,7 @@ pub(crate) fn disk(kv: &dyn KvRead, name: &BucketName) -> Result<Option<VdiskBuc
 
 /// All active disks, sorted by name.
 pub(crate) fn disks(kv: &dyn KvRead) -> Result<Vec<VdiskBucket>, IndexError> {
-    let found = buckets(kv)?.into_iter().filter_map(|row| as_disk(kv, row).transpose());
+    let found = buckets_with(kv, &[Having::VDISK])?.into_iter().filter_map(|row| as_disk(kv, row).transpose());
     let mut disks = found.collect::<Result<Vec<_>, _>>()?;
     disks.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(disks)

@@ -124,9 +124,12 @@ fn group_row() -> GroupRow {
     GroupRow { name: "g".to_owned(), state, state_changed, policies, updated }
 }
 
-fn usage() -> Usage {
+fn usage() -> crate::queries::UsageRow {
     let stored = |count, bytes| Stored { count, bytes };
-    Usage { objects: stored(1, 300), versions: stored(2, 600), parts: stored(0, 0), uploads: 3, markers: 4 }
+    let usage =
+        Usage { objects: stored(1, 300), versions: stored(2, 600), parts: stored(0, 0), uploads: 3, markers: 4 };
+    let activity = crate::history::Activity { writes: 9, deletes: 10, bytes: 11 };
+    crate::queries::UsageRow { usage, revision: 5, newest: time(6), standing: time(7), minute: 8, activity }
 }
 
 #[test]
@@ -163,7 +166,7 @@ fn golden_bytes() {
     assert_eq!(found, wanted);
 }
 
-const GOLDEN_USAGE: &str = "3c0101ac0202d80400000304b8221bde";
+const GOLDEN_USAGE: &str = "3c0101ac0202d8040000030405060708090a0b813d709b";
 const GOLDEN_OBJECT: &str = "0101808080f6e1f39f800502000000ef070100000000000000000000000000000007000000000000\
      0000000000000000000181068780c0c4e78a8d09a18695bb0800ef0700878080804480808080e0f39f800500000000808080\
      8080200201008080808080200300808080808020be0c086c";
@@ -176,7 +179,7 @@ const GOLDEN_FULL_OBJECT: &str = "0101808080808080808010fe01808080808080808010fe
      010100000180808080808080801003010000000000000000000003010100023ed21105";
 const GOLDEN_IMPORTED: &str = "0101ac020101ac02010101fb80babbc82e010269640001000100f06acf12";
 const GOLDEN_IMPORTED_NULL: &str = "0101ac0201000100000001000100e30084c5";
-const GOLDEN_STATE: &str = "04010900000100000000000000000000000000000000000000000000000000529f3791";
+const GOLDEN_STATE: &str = "040109000001000000000000000000000000000000000000000000000000000000000000000000f732fba0";
 const GOLDEN_FENCE: &str = "140101020000000000000000000000000000000901ac020101020cbb49b9";
 const GOLDEN_STABLE: &str = "1e01ac02c80164020100070200056e557a46";
 const GOLDEN_BUCKET: &str = "0a010670686f746f73ab9511d9bc38190579d0abbc1badbe96010401090205616c696365010101033\

@@ -224,6 +224,17 @@ impl World {
         for at in (0..3).filter(|at| self.can_read(*at, moment)) {
             let past = PastView::new(&self.groups[at].kv, BUCKET, moment).unwrap();
             assert_eq!(read(&past), read(&fresh.kv), "in {at} at {moment:?}");
+            let kv = &self.groups[at].kv;
+            let seen = |kv: &dyn KvRead, name: &str| {
+                let row = versions::object_row(kv, BUCKET, &key(name)).unwrap();
+                let row = row.filter(|row| row.kind != crate::VersionKind::Tombstone)?;
+                Some(row.body().map(|body| (row.stamp, row.version, body.etag.clone(), body.attributes_now())))
+            };
+            let changed = KEYS.iter().filter(|name| seen(&past, name) != seen(kv, name)).map(|name| key(name));
+            let page = history::differences(kv, BUCKET, ("", None), (moment, None), usize::MAX).unwrap();
+            let found: std::collections::BTreeSet<_> = page.keys.into_iter().map(|it| it.key).collect();
+            assert_eq!(found, changed.collect(), "the differences in {at} since {moment:?}");
+            assert_eq!(crate::queries::wrong_index(kv), Ok(None), "in {at}");
         }
     }
 
