@@ -80,6 +80,15 @@ pub fn choose_disk(disks: &[PlannedDisk], disk_type: Option<&str>) -> Option<Dis
     disks.iter().min_by_key(rank).map(|disk| disk.id)
 }
 
+/// The disks over which a busy node spreads the appends of a class. They have the type of the disk that `choose_disk`
+/// chooses, and enough room for a volume to grow.
+pub fn append_disks(disks: &[PlannedDisk], disk_type: Option<&str>) -> Vec<DiskId> {
+    let chosen = choose_disk(disks, disk_type);
+    let Some(best) = disks.iter().find(|disk| Some(disk.id) == chosen) else { return Vec::new() };
+    let suits = |disk: &&PlannedDisk| disk.disk_type == best.disk_type && !disk.is_draining;
+    disks.iter().filter(suits).filter(|disk| disk.free_bytes >= EXPECTED_GROWTH_BYTES).map(|disk| disk.id).collect()
+}
+
 /// The next file to move, and its new disk. Draining comes first, and prefers a disk of the same type. Next, mirrors
 /// leave a full disk, and files move to the type of their class. Then the disks of each type are balanced by occupied
 /// bytes, in proportion to their capacities.

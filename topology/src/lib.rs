@@ -32,8 +32,8 @@ pub use coding::{
 pub use confirmation::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
 pub use conversion::{Conversion, ConvertedVolume, place_inside, plan_conversion, rule_at};
 pub use disks::{
-    APPEND_ROOM_BYTES, PlannedDisk, PlannedFile, PlannedSegment, choose_disk, choose_segment_disk, next_segment_disk,
-    plan_disk_move,
+    APPEND_ROOM_BYTES, PlannedDisk, PlannedFile, PlannedSegment, append_disks, choose_disk, choose_segment_disk,
+    next_segment_disk, plan_disk_move,
 };
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};

@@ -38,6 +38,8 @@ pub enum Standing {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RepairNode {
     pub rack: String,
+    /// The data disks that take new files. 0 counts as 1.
+    pub disks: usize,
     pub standing: Standing,
     /// The node was declared lost, and will never return.
     pub lost: bool,
@@ -137,8 +139,23 @@ pub struct RepairState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairBudget {
     pub copies_max: usize,
-    /// The maximum number of concurrent transfers to one node.
-    pub copies_per_node_max: usize,
+    /// The maximum number of concurrent transfers to one node, for each of its disks.
+    pub copies_per_disk_max: usize,
+    /// Balancing begins a move only while fewer transfers run.
+    pub moves_max: usize,
+}
+
+impl RepairBudget {
+    /// The transfers that one disk receives at a time.
+    pub const COPIES_PER_DISK: usize = 4;
+    /// Each transfer is planned with an entry in the control group's log.
+    const COPIES_MAX: usize = 1024;
+
+    /// The budget of a datacenter whose live nodes have so many data disks.
+    pub fn of_disks(disks: usize) -> Self {
+        let copies_max = (Self::COPIES_PER_DISK * disks).clamp(16, Self::COPIES_MAX);
+        Self { copies_max, copies_per_disk_max: Self::COPIES_PER_DISK, moves_max: (copies_max / 8).max(4) }
+    }
 }
 
 /// One change, to be committed before it is carried out.
@@ -368,6 +385,8 @@ impl<'a> Planner<'a> {
         self.state.copies.iter().for_each(|copy| *running.entry(copy.to).or_default() += 1);
         let mut held = if needs.is_empty() { BTreeMap::new() } else { self.held_bytes() };
         let (mut count, mut steps) = (self.state.copies.len(), Vec::new());
+        let copies_max =
+            |node: &NodeId| budget.copies_per_disk_max * self.state.nodes.get(node).map_or(1, |it| it.disks.max(1));
         for need in needs {
             if count >= budget.copies_max {
                 break;
@@ -376,7 +395,7 @@ impl<'a> Planner<'a> {
             // A volume with one copy left is urgent, so prefer a target node that can start the transfer now. Other
             // volumes wait for the best node, so that they need not be moved again.
             let is_busy = |node: NodeId| {
-                need.copies_left <= 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
+                need.copies_left <= 1 && running.get(&node).is_some_and(|count| *count >= copies_max(&node))
             };
             let load = |node: NodeId| (is_busy(node), held.get(&node).copied().unwrap_or(0));
             let Some(goal) = self.goal(volume, need.copies_left, load) else { continue };
@@ -388,8 +407,7 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let is_free = |node: &&NodeId| {
-                !volume.replicas.contains(node)
-                    && running.get(*node).is_none_or(|count| *count < budget.copies_per_node_max)
+                !volume.replicas.contains(node) && running.get(*node).is_none_or(|count| *count < copies_max(node))
             };
             let Some(to) = goal.iter().find(is_free).copied() else { continue };
             let replaced = volume.replicas.iter().filter(|node| !goal.contains(node));
@@ -428,7 +446,7 @@ impl<'a> Planner<'a> {
     fn balance_replicas(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let mut held = self.held_bytes();
         let (mut steps, mut moved) = (Vec::new(), BTreeSet::new());
-        while self.state.copies.len() + steps.len() < budget.copies_per_node_max {
+        while self.state.copies.len() + steps.len() < budget.moves_max {
             let Some((volume, from, to)) = self.evening_move(&held, &moved) else { break };
             let RepairStage::Sealed { size_bytes } = volume.stage else { break };
             held.entry(from).and_modify(|bytes| *bytes -= size_bytes);
@@ -497,7 +515,7 @@ impl<'a> Planner<'a> {
         }
         let fetched = self.state.mirrors.iter().filter(|mirror| mirror.stage == MirrorStage::FetchedAgain).count();
         let (mut steps, mut moved) = (Vec::new(), BTreeSet::new());
-        while fetched + steps.len() < budget.copies_per_node_max {
+        while fetched + steps.len() < budget.moves_max {
             let most = held.iter().max_by_key(|(node, count)| (**count, Reverse(**node)));
             let fewest =
                 held.iter().filter(|(node, _)| self.has_room(**node)).min_by_key(|(node, count)| (**count, **node));

@@ -32,7 +32,7 @@ const OWN_VOLUMES: u32 = 8;
 const MIRRORS: u32 = 6;
 const CODES: [&str; 4] = ["001", "010", "002", "011"];
 const SIZE: u64 = 4096;
-const BUDGET: RepairBudget = RepairBudget { copies_max: 6, copies_per_node_max: 2 };
+const BUDGET: RepairBudget = RepairBudget { copies_max: 6, copies_per_disk_max: 2, moves_max: 2 };
 /// The planner sees an absent node as `Standing::Silent` after `SILENT_AFTER` steps, and as `Standing::Gone` after
 /// `GONE_AFTER` steps.
 const SILENT_AFTER: u32 = 4;

@@ -29,6 +29,7 @@ pub struct Maintenance {
     pub disks: Arc<Disks>,
     pub conversions: Arc<Conversions>,
     pub health: Arc<HealthLog>,
+    pub sweep: Arc<UnusedNeedles>,
 }
 
 /// The settings of the periodic work.
@@ -36,6 +37,8 @@ pub struct Maintenance {
 pub struct MaintenanceConfig {
     pub verification: VerifyConfig,
     pub comparison: CompareConfig,
+    /// The file that records how far the volumes were searched for failed writes.
+    pub sweep_marks: PathBuf,
     /// The directory with the output of `smartctl --json`.
     pub smart_reports: PathBuf,
     /// A volume with fewer live bytes gets no erasure code.
@@ -76,7 +79,10 @@ impl Maintenance {
         replication_service.serve_verification(move |request| responder.respond(request));
 
         Reclaim::start(replication, replicas.clone(), Arc::clone(&reclaim), workers);
-        workers.spawn(UnusedNeedles::new(local, replicas.clone(), needles, Arc::clone(&reclaim)));
+        let (parts, figures) = ((replicas.clone(), needles), Arc::clone(&reclaim));
+        let sweep = UnusedNeedles::start(replication, parts, figures, config.sweep_marks, workers);
+        let responder = Arc::clone(&sweep);
+        replication_service.serve_sweep(move |request| responder.respond(request));
         workers.spawn(ScrubWorker::new(&scrub, replicas.clone(), config.verification));
         workers.spawn(ComparisonWorker::new(&comparisons, config.comparison));
         let disks = Disks::start(local, peers, volumes, config.smart_reports, workers);
@@ -93,7 +99,16 @@ impl Maintenance {
             config.protected_move_ms,
             workers,
         );
-        Self { reclaim, scrub, comparisons, repair, disks, conversions, health: Arc::new(HealthLog(Arc::clone(local))) }
+        Self {
+            reclaim,
+            scrub,
+            comparisons,
+            repair,
+            disks,
+            conversions,
+            sweep,
+            health: Arc::new(HealthLog(Arc::clone(local))),
+        }
     }
 }
 

@@ -8,29 +8,38 @@
 //! (horizon-before-sweep). No row refers to a blob either, but a blob is not a failed write. The search recognises a
 //! blob by the header at the start of its needle.
 //!
-//! No index leads from a needle to its row, so a search reads the object rows of all partitions. A search covers only
-//! volumes that may contain needles of failed writes (`Replicas::with_unknown_writes`). If no write fails, there is
-//! only one search after each start of the node.
+//! No index leads from a needle to its row, so a *pass* reads the object rows of all partitions. It is made only for
+//! *doubts*: the ends of volumes in which a node does not know the outcome of every write. The leader of the control
+//! group makes one pass for all nodes. Marks on disk keep the rest out of doubt, so a clean restart causes none.
 //!
-//! Invariants: the horizon and the references of a partition are read from the same view. Only the datacenter that owns
-//! a volume decides which needles are unused, and all copies of the volume apply these deletes (`delete_sets`). A
-//! datacenter whose disks were lost, or restored from an older copy, keeps the unreferenced needles from before that
-//! event. It may have lost rows that other datacenters still have (rollback-detected).
+//! Invariants: only the datacenter that owns a volume decides which needles are unused, and all copies of the volume
+//! apply these deletes (`delete_sets`). A datacenter whose disks were lost, or restored from an older copy, keeps the
+//! unreferenced needles from before that event. It may have lost rows that other datacenters still have
+//! (rollback-detected).
+
+mod marks;
+mod pass;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_blobs::{BLOB_START_SIZE, blob_expiry};
-use meridian_env::Backoff;
-use meridian_index::{HORIZON_STEP, horizon_before, queries, query};
-use meridian_replicas::Replicas;
-use meridian_replication::{Local, in_words};
+use meridian_env::disk::{read_file, replace_file};
+use meridian_env::{Backoff, local_disk, spawn_blocking};
+use meridian_replicas::{Replicas, WriteFence};
+use meridian_replication::{Local, Replication, in_words};
 use meridian_types::{Incarnation, NeedleKey, Timestamp, VolumeId};
-use meridian_volume::{NeedleLists, UnknownNeedle, UnknownNeedles};
-use meridian_workers::{Next, WorkError, Worker};
+use meridian_volume::{NeedleLists, ReplicaRole, UnknownNeedle, UnknownNeedles, VolumeStatus};
+use meridian_wire::replication::{Doubt, SweepReply, SweepRequest, UsedNeedles};
+use meridian_workers::{Next, WorkError, Worker, Workers};
+use parking_lot::Mutex;
 use tokio::time::Instant;
+use tonic::Status;
 
+use self::marks::{Mark, Marks};
+use self::pass::Passes;
 use crate::reclaim::ReclaimFigures;
 
 /// The number of searches per `write_max`, the longest allowed duration of a write. The interval between searches is
@@ -38,210 +47,237 @@ use crate::reclaim::ReclaimFigures;
 const SEARCHES_IN_WRITE: u32 = 4;
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3600);
+/// How often a node advances and stores its marks. After a crash, the writes of three such steps are in doubt.
+const MARK_INTERVAL: Duration = Duration::from_secs(60);
 /// The lower bound of `write_max`. It is far above the offsets between clocks.
 const WRITE_MIN: Duration = Duration::from_secs(5);
-/// One scan of all rows serves several volumes. This is the limit on the total number of needles in those volumes. Each
-/// needle takes eight bytes of memory.
+/// One scan of all rows serves several volumes. This is the limit on the needles in doubt in those volumes, and on the
+/// results that wait at a node. Each needle takes eight bytes of memory.
 const NEEDLES_IN_PASS_MAX: u64 = 8 << 20;
+/// The most volumes that a node names for one pass.
+const DOUBTS_MAX: usize = 16_384;
 /// After each step, the search sleeps for the duration of the step multiplied by this factor, because clients need the
 /// disk too.
 const REST_FACTOR: u32 = 4;
 /// How long a blob is kept after it has expired. The delay allows for nodes whose clocks are behind.
 const EXPIRED_MS_MIN: u64 = 10_000;
 
-/// How far a volume was searched.
-#[derive(Debug, Clone, Copy)]
-struct Searched {
-    /// Every needle before this offset is referenced by a row, is a blob, or is deleted.
-    through: u64,
-    /// The earliest expiry time of the blobs before the offset `through`.
-    expires_unix_ms: u64,
-}
-
-/// The needles that may be deleted if no row refers to them.
-#[derive(Debug, Clone, Copy)]
-struct Searchable {
-    /// The lowest horizon of all partitions. A row may still come to refer to a newer needle.
-    horizon: Timestamp,
-    /// Needles with lower keys were written before this datacenter lost rows.
-    first_key: NeedleKey,
-}
-
-/// For each searched volume, the needles that rows refer to.
-type Used = BTreeMap<VolumeId, Vec<NeedleKey>>;
-
-pub(crate) struct UnusedNeedles {
+/// The part of the search on one node.
+pub struct UnusedNeedles {
     local: Arc<Local>,
     needles: NeedleLists,
     figures: Arc<ReclaimFigures>,
     replicas: Replicas,
     write_max: Duration,
-    searched: BTreeMap<VolumeId, Searched>,
-    /// For each volume that may have unused needles, the offset up to which it must be searched.
-    unsearched: BTreeMap<VolumeId, u64>,
-    /// The volumes for which the last round found writes with an unknown outcome. The next round records their length
-    /// in `unsearched` again, because such a write may have appended its bytes between the two rounds.
-    noted_before: Vec<VolumeId>,
-    /// When the last scan of the rows began. The next scan is delayed until the needles written before this time are
-    /// below the horizon.
-    rows_read_at: Instant,
+    file: PathBuf,
+    state: Mutex<State>,
 }
 
-impl Worker for UnusedNeedles {
+#[derive(Default)]
+struct State {
+    marks: Marks,
+    /// What the file has; `None` until it was read.
+    stored: Option<Vec<u8>>,
+    /// The volumes for which the last round found writes with an unknown outcome. The next round doubts them again,
+    /// because such a write may have appended its bytes between the two rounds.
+    noted_before: Vec<VolumeId>,
+    /// The lengths of the volumes at the last fence, and at the one before. A write may pass its chunks on to a new
+    /// `OpenWrite`, so a length counts only when the next fence is passed too.
+    fenced: Option<(WriteFence, Lengths)>,
+    fenced_before: Lengths,
+    /// What the next pass is asked for, with the offset and the length for which it was listed.
+    doubts: BTreeMap<VolumeId, (Doubt, (u64, u64))>,
+    results: BTreeMap<VolumeId, UsedNeedles>,
+}
+
+type Lengths = Vec<(VolumeId, u64)>;
+
+/// Includes bytes that are durable but not committed. Bytes written before a restart may be committed later.
+fn written(state: &VolumeStatus) -> u64 {
+    state.durable.max(state.committed)
+}
+
+struct Searches(Arc<UnusedNeedles>);
+
+impl Worker for Searches {
     fn name(&self) -> String {
         "unused needles".to_owned()
     }
 
     fn first_pause(&self) -> Option<Duration> {
-        Some(self.interval())
+        Some(self.0.interval().min(MARK_INTERVAL))
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        if self.local.control.is_led() {
-            self.raise_horizons().await;
-            self.run().await?;
+        let search = &self.0;
+        if search.local.control.is_led() {
+            search.restore().await;
+            search.use_results().await;
+            search.note_writes();
+            search.list_doubts().await;
+            search.store().await?;
         }
-        Ok(Next::After(self.interval()))
+        Ok(Next::After(search.interval().min(MARK_INTERVAL)))
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(self.interval(), self.interval())
+        Backoff::new(self.0.interval().min(MARK_INTERVAL), MARK_INTERVAL)
     }
 }
 
 impl UnusedNeedles {
-    pub fn new(local: &Arc<Local>, replicas: Replicas, needles: NeedleLists, figures: Arc<ReclaimFigures>) -> Self {
-        Self {
-            local: Arc::clone(local),
-            needles,
-            figures,
-            replicas,
-            write_max: local.config.limits.write_max.max(WRITE_MIN),
-            searched: BTreeMap::new(),
-            unsearched: BTreeMap::new(),
-            noted_before: Vec::new(),
-            rows_read_at: Instant::now(),
+    /// Call it before clients write. `file` has the marks.
+    pub(crate) fn start(
+        Replication { local, peers, .. }: &Replication,
+        (replicas, needles): (Replicas, NeedleLists),
+        figures: Arc<ReclaimFigures>,
+        file: PathBuf,
+        workers: &Workers,
+    ) -> Arc<Self> {
+        let is_primary = |id| matches!(local.volumes.role(id), Some(ReplicaRole::Sole | ReplicaRole::Primary));
+        let files = local.volumes.states().into_iter().filter(|state| !state.mirror).map(|state| state.header.volume);
+        let (led, mut state): (Vec<_>, _) = (files.filter(|id| is_primary(*id)).collect(), State::default());
+        // From now on, the writes to these volumes are followed. Their earlier bytes are in doubt, up to the marks.
+        replicas.with_unknown_writes(&led);
+        for file in led.iter().filter_map(|volume| local.volumes.state(*volume)) {
+            state.marks.doubt(file.header.volume, written(&file));
         }
+        let (local, write_max) = (Arc::clone(local), local.config.limits.write_max.max(WRITE_MIN));
+        let search = Arc::new(Self { local, needles, figures, replicas, write_max, file, state: Mutex::new(state) });
+        workers.spawn(Searches(Arc::clone(&search)));
+        workers.spawn(Passes::new(&search, peers));
+        search
+    }
+
+    /// Stores the marks of a clean stop. Call it when the workers and the requests have ended.
+    pub async fn stop(&self) {
+        self.restore().await;
+        // Three rounds without an open write bring the marks to the ends of the volumes.
+        (0..3).for_each(|_| self.note_writes());
+        if let Err(reason) = self.store().await {
+            tracing::warn!(reason, "the next start will search for failed writes");
+        }
+    }
+
+    /// Returns this node's doubts, or takes the result of a pass.
+    #[allow(clippy::result_large_err)] // tonic's own error type
+    pub(crate) fn respond(&self, request: SweepRequest) -> Result<SweepReply, Status> {
+        let mut state = self.state.lock();
+        let Some(used) = request.used else {
+            let open = state.doubts.iter().filter(|(volume, _)| !state.results.contains_key(volume));
+            return Ok(SweepReply { doubts: open.map(|(_, (doubt, _))| *doubt).take(DOUBTS_MAX).collect() });
+        };
+        let volume = VolumeId::from_raw(used.volume).ok().filter(|volume| state.doubts.contains_key(volume));
+        if state.results.values().map(|it| it.key_steps.len() as u64).sum::<u64>() > NEEDLES_IN_PASS_MAX {
+            return Err(Status::resource_exhausted("earlier results are still being used"));
+        }
+        state.results.extend(volume.map(|volume| (volume, used)));
+        Ok(SweepReply::default())
     }
 
     fn interval(&self) -> Duration {
         (self.write_max / SEARCHES_IN_WRITE).clamp(SEARCH_INTERVAL_MIN, SEARCH_INTERVAL_MAX)
     }
 
-    /// Raises the horizons in the partitions that this node leads.
-    async fn raise_horizons(&self) {
-        let meta = &self.local.meta;
-        for partition in meta.partitions().filter(|partition| !partition.is_catalog() && meta.serving(*partition)) {
-            let raised = async {
-                let view = meta.local_view(partition).map_err(in_words)?;
-                // Use the partition's committed closed timestamp, not the local clock. A clock that is far ahead would
-                // raise the horizon so high that the partition refused all writes.
-                let closed = queries::state(&view).map_err(in_words)?.closed;
-                let write_max_ms = u64::try_from(self.write_max.as_millis()).unwrap_or(u64::MAX);
-                let oldest = Timestamp::from_unix_ms(closed.unix_ms().saturating_sub(write_max_ms));
-                let (to, now) = (horizon_before(oldest), queries::horizon(&view).map_err(in_words)?);
-                drop(view);
-                if to > now { meta.raise_horizon(partition, to).await.map_err(in_words) } else { Ok(()) }
-            };
-            if let Err(reason) = raised.await {
-                tracing::debug!(%partition, reason, "can't raise the horizon; will retry");
-            }
+    async fn restore(&self) {
+        if self.state.lock().stored.is_some() {
+            return;
         }
+        let file = self.file.clone();
+        let bytes = spawn_blocking(move || read_file(&*local_disk(), &file)).await.ok().and_then(Result::ok);
+        let mut state = self.state.lock();
+        if let Some(Err(error)) = bytes.map(|bytes| state.marks.restore(&bytes)) {
+            tracing::warn!(%error, "the marks of the search for failed writes are lost; all volumes are searched");
+        }
+        state.stored = Some(state.marks.encode());
     }
 
-    async fn run(&mut self) -> Result<(), String> {
-        let mut due = self.due();
-        if due.is_empty() || self.rows_read_at.elapsed() < self.write_max + HORIZON_STEP {
-            return Ok(());
-        }
-        let began = Instant::now();
-        while !due.is_empty() {
-            let mut needles = 0;
-            let in_pass = due.iter().take_while(|(_, count)| {
-                needles += count;
-                needles <= NEEDLES_IN_PASS_MAX
-            });
-            let count = in_pass.count().max(1);
-            let volumes: Vec<VolumeId> = due.drain(..count).map(|(volume, _)| volume).collect();
-            let (searchable, mut used) = self.used(&volumes).await?;
-            for volume in volumes {
-                let known = used.remove(&volume).unwrap_or_default();
-                if let Err(reason) = self.search(volume, searchable, known).await {
-                    tracing::debug!(%volume, reason, "can't search a volume for unused needles; will retry");
-                }
+    async fn store(&self) -> Result<(), String> {
+        let (file, bytes) = (self.file.clone(), self.state.lock().marks.encode());
+        if self.state.lock().stored.as_ref() != Some(&bytes) {
+            let written = spawn_blocking(move || replace_file(&*local_disk(), &file, &bytes).map(|()| bytes)).await;
+            // A full disk has its own check, and without the marks nothing is lost.
+            match written.map_err(in_words)? {
+                Ok(bytes) => self.state.lock().stored = Some(bytes),
+                Err(error) => tracing::warn!(%error, "can't store the marks of the search for failed writes"),
             }
         }
-        self.rows_read_at = began;
         Ok(())
     }
 
-    /// The volumes whose primary is on this node and that may have unused needles, with the number of their live
-    /// needles.
-    fn due(&mut self) -> Vec<(VolumeId, u64)> {
-        let volumes = self.local.control.volumes();
-        let exists = |volume: &VolumeId| volumes.binary_search_by_key(volume, |record| record.id).is_ok();
-        self.searched.retain(|volume, _| exists(volume));
-        self.unsearched.retain(|volume, _| exists(volume));
-        let own = volumes.iter().filter(|record| record.primary == self.local.node());
-        // Volumes of expiring blobs are dropped as a whole.
-        let own = own.filter(|record| self.local.control.volume_expiry(record.id).is_none());
-        let led: Vec<VolumeId> =
-            own.map(|record| record.id).filter(|id| self.local.volumes.state(*id).is_some()).collect();
-        let noted = self.replicas.with_unknown_writes(&led);
-        let before = std::mem::replace(&mut self.noted_before, noted.clone());
-        for volume in noted.into_iter().chain(before).filter(exists) {
-            // Include bytes that are durable but not committed. Bytes written before a restart may be committed later.
-            let written = self.local.volumes.state(volume).map_or(0, |state| state.durable.max(state.committed));
-            self.unsearched.insert(volume, written);
-        }
-        let now_unix_ms = self.local.clock.confirmed().unix_ms();
-        let states = led.into_iter().filter_map(|volume| self.local.volumes.state(volume));
-        let due = states.filter(|state| {
-            let searched = self.searched.get(&state.header.volume);
-            let end = self.unsearched.get(&state.header.volume).map_or(0, |end| state.committed.min(*end));
-            let has_more = searched.map_or(0, |searched| searched.through) < end
-                || searched.is_some_and(|searched| searched.expires_unix_ms <= now_unix_ms);
-            has_more && state.needles > 0 && state.failed.is_none() && !state.mirror
-        });
-        due.map(|state| (state.header.volume, state.needles)).collect()
+    /// The files of the volumes whose primary is on this node. Volumes of expiring blobs are dropped as a whole.
+    fn led(&self) -> Vec<VolumeStatus> {
+        let control = &self.local.control;
+        let own =
+            control.volumes().iter().filter(|it| it.primary == self.local.node()).map(|it| it.id).collect::<Vec<_>>();
+        let own = own.into_iter().filter(|volume| control.volume_expiry(*volume).is_none());
+        own.filter_map(|volume| self.local.volumes.state(volume)).filter(|file| !file.mirror).collect()
     }
 
-    /// Returns the bounds of the search, and the referenced needles in `volumes`.
-    async fn used(&self, volumes: &[VolumeId]) -> Result<(Searchable, Used), String> {
-        let meta = &self.local.meta;
-        let (mut horizon, mut greatest, mut closed) = (Timestamp::MAX, Timestamp::ZERO, Timestamp::MAX);
-        let mut incarnation = Incarnation(0);
-        let mut used: Used = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
-        for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
-            // A stale state is safe: its horizon is equally old.
-            let firsts = volumes.iter().map(|volume| (*volume, NeedleKey(0))).collect();
-            let found = meta.query_applied(partition, query::UsedIn { firsts }).await.map_err(in_words)?;
-            if found.horizon == Timestamp::ZERO {
-                return Err(format!("partition {partition} has no horizon yet"));
+    /// Doubts the volumes with unknown writes, and advances the marks of the others.
+    fn note_writes(&self) {
+        let mut state = self.state.lock();
+        // A write records that it is unknown before it passes a fence, so the fence is looked at first.
+        let is_passed = state.fenced.as_ref().is_none_or(|(fence, _)| fence.is_passed());
+        let led = self.led();
+        let noted = self.replicas.with_unknown_writes(&led.iter().map(|file| file.header.volume).collect::<Vec<_>>());
+        let before = std::mem::replace(&mut state.noted_before, noted.clone());
+        for file in noted.into_iter().chain(before).filter_map(|volume| self.local.volumes.state(volume)) {
+            state.marks.doubt(file.header.volume, written(&file));
+        }
+        if is_passed {
+            let lengths = led.iter().map(|file| (file.header.volume, file.committed)).collect();
+            let last = state.fenced.replace((self.replicas.fence_writes(), lengths));
+            let mut ended = std::mem::replace(&mut state.fenced_before, last.map(|it| it.1).unwrap_or_default());
+            ended.retain(|(volume, _)| led.binary_search_by_key(volume, |file| file.header.volume).is_ok());
+            state.marks.advance(&ended);
+        }
+        state.marks.retain(|volume| self.local.volumes.state(volume).is_some());
+    }
+
+    /// Finds the needles that the next pass must look for.
+    async fn list_doubts(&self) {
+        let (led, now_unix_ms) = (self.led(), self.local.clock.confirmed().unix_ms());
+        let (due, mut doubts) = (self.state.lock().marks.due(now_unix_ms), BTreeMap::new());
+        for file in led.iter().filter(|file| file.failed.is_none() && due.binary_search(&file.header.volume).is_ok()) {
+            let volume = file.header.volume;
+            let (mark, known) = (self.mark(volume), self.state.lock().doubts.get(&volume).copied());
+            // Listing reads the volume's index, so a growing volume is listed again only when its doubt has doubled.
+            let is_current =
+                |(from, end): (u64, u64)| from == mark.through && file.committed.saturating_sub(end) < end - from;
+            if let Some(known) = known.filter(|(_, listed)| is_current(*listed)) {
+                doubts.insert(volume, known);
+                continue;
             }
-            if found.is_incomplete {
-                return Err(format!("partition {partition} is being copied: rows that refer to needles are missing"));
+            if mark.through >= file.committed {
+                continue;
             }
-            (horizon, greatest) = (horizon.min(found.horizon), greatest.max(found.horizon));
-            (closed, incarnation) = (closed.min(found.closed), incarnation.max(found.incarnation));
-            for (volume, keys) in found.needles {
-                used.entry(volume).or_default().extend(keys);
+            match self.needles.unknown_needles(volume, mark.through, Vec::new(), 0).await {
+                Ok(left) => match left.extent() {
+                    Some((first, needles_count)) => {
+                        let doubt = Doubt { volume: volume.get(), first_key: first.0, needles_count };
+                        doubts.insert(volume, (doubt, (mark.through, left.end())));
+                    }
+                    None => self.state.lock().marks.set(volume, Mark { through: left.end(), ..mark }),
+                },
+                Err(error) => tracing::debug!(%volume, %error, "can't list the needles of a volume; will retry"),
             }
         }
-        // The views are taken at different times, so an object that was renamed during the scan may be missing from the
-        // view of its new partition. The old partition keeps a `MovedRow` that lists the object's needles, but only
-        // until the horizon passes the time of the rename (one-owner-after-a-move). Such a rename is later than
-        // `closed`, the closed timestamp of the oldest view. If any horizon is also later than `closed`, the `MovedRow`
-        // may already be gone. The scan may then have missed needles that are in use, so abort.
-        if greatest > closed {
-            return Err("the scan of the rows took longer than the time limit of a write".to_owned());
+        self.state.lock().doubts = doubts;
+    }
+
+    fn mark(&self, volume: VolumeId) -> Mark {
+        self.state.lock().marks.of(volume)
+    }
+
+    async fn use_results(&self) {
+        loop {
+            let Some((volume, used)) = self.state.lock().results.pop_first() else { return };
+            self.state.lock().doubts.remove(&volume);
+            if let Err(reason) = self.search(volume, used).await {
+                tracing::debug!(%volume, reason, "can't search a volume for unused needles; will retry");
+            }
         }
-        for keys in used.values_mut() {
-            keys.sort_unstable();
-        }
-        let first_key = self.local.control.repairs().first_key_since(incarnation);
-        let first_key = first_key.ok_or("the registry does not record the last loss of rows yet")?;
-        Ok((Searchable { horizon, first_key }, used))
     }
 
     /// Like `UnknownNeedles::step`, but also for a volume whose bytes are in segments.
@@ -267,19 +303,28 @@ impl UnusedNeedles {
         Ok((!is_end).then_some(needles))
     }
 
-    async fn search(&mut self, volume: VolumeId, searchable: Searchable, known: Vec<NeedleKey>) -> Result<(), String> {
-        let Searchable { horizon, first_key } = searchable;
-        let now_unix_ms = self.local.clock.confirmed().unix_ms();
-        let before = self.searched.get(&volume).filter(|searched| searched.expires_unix_ms > now_unix_ms);
-        let mut searched = before.copied().unwrap_or(Searched { through: 0, expires_unix_ms: u64::MAX });
-        let unknown = self.needles.unknown_needles(volume, searched.through, known, BLOB_START_SIZE).await;
+    async fn search(&self, volume: VolumeId, used: UsedNeedles) -> Result<(), String> {
+        if self.local.control.volume(volume).is_none_or(|record| record.primary != self.local.node()) {
+            return Ok(());
+        }
+        // Needles with lower keys were written before this datacenter lost rows.
+        let first_key = self.local.control.repairs().first_key_since(Incarnation(used.incarnation));
+        let first_key = first_key.ok_or("the registry does not record the last loss of rows yet")?;
+        let (horizon, first_read) = (Timestamp::from_raw(used.horizon), NeedleKey(used.first_key));
+        let known = used.key_steps.into_iter().scan(first_read.0, |key, step| {
+            *key = key.saturating_add(step);
+            Some(NeedleKey(*key))
+        });
+        let (now_unix_ms, mut searched) = (self.local.clock.confirmed().unix_ms(), self.mark(volume));
+        let unknown = self.needles.unknown_needles(volume, searched.through, known.collect(), BLOB_START_SIZE).await;
         let mut unknown = unknown.map_err(in_words)?;
         searched.through = unknown.end();
         let (mut count, mut bytes) = (0, 0);
         loop {
             let began = Instant::now();
             let Some(needles) = self.next_needles(volume, &mut unknown).await? else { break };
-            let young = needles.iter().position(|needle| needle.stamp > horizon);
+            // The pass has not looked for lower keys. Such a needle was appended after the doubt was listed.
+            let young = needles.iter().position(|needle| needle.stamp > horizon || needle.key < first_read);
             let mut unused: Vec<&UnknownNeedle> = Vec::new();
             for needle in &needles[..young.unwrap_or(needles.len())] {
                 match blob_expiry(&needle.first) {
@@ -299,7 +344,6 @@ impl UnusedNeedles {
                 bytes += unused.iter().map(|needle| needle.end_offset - needle.offset).sum::<u64>();
             }
             if let Some(young) = young {
-                // Stamps rise with the offsets, so all later needles are above the horizon too.
                 searched.through = needles[young].offset;
                 break;
             }
@@ -309,10 +353,7 @@ impl UnusedNeedles {
             self.figures.deleted_unused(bytes);
             tracing::info!(%volume, needles = count, bytes, "deleted the needles of failed writes and expired blobs");
         }
-        if self.unsearched.get(&volume).is_some_and(|end| searched.through >= *end) {
-            self.unsearched.remove(&volume);
-        }
-        self.searched.insert(volume, searched);
+        self.state.lock().marks.set(volume, searched);
         Ok(())
     }
 }

@@ -31,8 +31,8 @@ use meridian_wire::replication::{
     CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
     DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsReply, MirrorsRequest,
     NodeVolumesReply, PullLogsReply, PullLogsRequest, RemainsReply, RemainsRequest, StatusReply, StatusRequest,
-    VerificationReply, VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply,
-    WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    SweepReply, SweepRequest, VerificationReply, VerificationRequest, VolumesReply, VolumesRequest,
+    WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Peer, PeerCertificates, fields};
 use tonic::{Request, Response, Status};
@@ -60,6 +60,7 @@ pub struct ReplicationService {
     driver: Arc<OnceLock<Served>>,
     verification: Arc<OnceLock<Box<VerificationHandler>>>,
     disks: Arc<OnceLock<Box<DisksHandler>>>,
+    sweep: Arc<OnceLock<Box<SweepHandler>>>,
 }
 
 /// The parts that serve the calls.
@@ -74,6 +75,8 @@ type VerificationHandler = dyn Fn(VerificationRequest) -> Result<VerificationRep
 
 /// Takes `DisksRequest::change` and whether it is about the whole datacenter, and returns `DisksReply::outcome`.
 type DisksHandler = dyn Fn(String, bool) -> BoxFuture<'static, String> + Send + Sync;
+
+type SweepHandler = dyn Fn(SweepRequest) -> Result<SweepReply, Status> + Send + Sync;
 
 /// What this node's disk records about a booting node.
 #[derive(Debug, Clone)]
@@ -109,6 +112,7 @@ impl ReplicationService {
             driver: Arc::default(),
             verification: Arc::default(),
             disks: Arc::default(),
+            sweep: Arc::default(),
         }
     }
 
@@ -129,6 +133,11 @@ impl ReplicationService {
         handler: impl Fn(VerificationRequest) -> Result<VerificationReply, Status> + Send + Sync + 'static,
     ) {
         let _ = self.verification.set(Box::new(handler));
+    }
+
+    /// Like `serve_verification`, for the call `sweep`.
+    pub fn serve_sweep(&self, handler: impl Fn(SweepRequest) -> Result<SweepReply, Status> + Send + Sync + 'static) {
+        let _ = self.sweep.set(Box::new(handler));
     }
 
     /// Like `serve_verification`, for the call `disks`.
@@ -391,6 +400,12 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.sibling(&shown, request.caller.as_ref())?;
         self.verification.get().ok_or_else(starting)?(request).map(Response::new)
+    }
+
+    async fn sweep(&self, request: Request<SweepRequest>) -> Result<Response<SweepReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.sibling(&shown, request.caller.as_ref())?;
+        self.sweep.get().ok_or_else(starting)?(request).map(Response::new)
     }
 
     async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksReply>, Status> {

@@ -126,6 +126,7 @@ pub fn show(
     gauge("meridian_reclaim_waiting", Vec::new(), reclaim_rows as f64);
     gauge("meridian_reclaim_waiting_bytes", Vec::new(), reclaim_bytes as f64);
     metrics.counter("meridian_reclaimed_total", Vec::new()).absolute(maintenance.reclaim.done());
+    metrics.counter("meridian_unused_searches_total", Vec::new()).absolute(maintenance.reclaim.searches());
     metrics.counter("meridian_unused_bytes_total", Vec::new()).absolute(maintenance.reclaim.unused_bytes());
     for (outcome, count) in [("ok", figures.proxied_ok), ("failed", figures.proxied_failed)] {
         metrics.counter("meridian_proxied_reads_total", vec![Label::new("outcome", outcome)]).absolute(count);

@@ -19,6 +19,8 @@ use meridian_workers::Workers;
 
 /// The gossip key; its value is in bytes, as decimal digits.
 const KEY: &str = "free_bytes";
+/// The gossip key of the number of data disks that take new files.
+const DISKS_KEY: &str = "disks";
 const INTERVAL: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The announced value is rounded down to a multiple of this.
@@ -50,6 +52,7 @@ pub fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, volumes: &A
     workers.now_and_every("announce free space", INTERVAL, move || {
         let (gossip, volumes) = (Arc::clone(&gossip), Arc::clone(&volumes));
         async move {
+            gossip.set(DISKS_KEY, &volumes.data_disks().active_count().to_string())?;
             let read = move || match for_volumes(&volumes) {
                 0 => (0, check_readable(&volumes)),
                 free => (free, Ok(())),
@@ -94,4 +97,9 @@ pub fn too_little(free: u64) -> String {
 /// The free space that a node has announced. `None` if it has not announced a value yet.
 pub fn of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
     gossip.read_member(node, |member| member.values.get(KEY)?.parse().ok())
+}
+
+/// The data disks that a node has announced.
+pub fn disks_of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<usize> {
+    gossip.read_member(node, |member| member.values.get(DISKS_KEY)?.parse().ok())
 }

@@ -35,6 +35,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use meridian_admin_api::Readiness;
 use meridian_boxed::boxed;
+use meridian_maintenance::Maintenance;
 use meridian_replication::Replication;
 use meridian_rest::NodeView;
 use meridian_store::SharedMemory;
@@ -70,6 +71,7 @@ impl ProcessMemory {
 pub struct RunningNode {
     view: Arc<View>,
     replication: Replication,
+    maintenance: Maintenance,
     consensus: Consensus,
     storage: Storage,
     workers: NodeWorkers,
@@ -128,7 +130,7 @@ impl RunningNode {
         let view =
             clients::serve(config, ports, &storage, &consensus, &replication, &maintenance, for_clients, &workers)
                 .await?;
-        Ok(Self { view, replication, consensus, storage, workers, recovery, _identity: identity })
+        Ok(Self { view, replication, maintenance, consensus, storage, workers, recovery, _identity: identity })
     }
 
     /// Returns once the node is ready for requests: leaders are known and volumes are writable.
@@ -193,6 +195,7 @@ impl RunningNode {
         self.workers.serving.stop();
         self.replication.end_waits();
         self.workers.end_serving().await;
+        self.maintenance.sweep.stop().await;
         self.view.tracer.shutdown().await;
         self.replication.shutdown().await;
         self.consensus.control.shutdown().await;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{LocalSet, Node, Policy, ReportedFile, Tree};
 
-const BUDGET: RepairBudget = RepairBudget { copies_max: 4, copies_per_node_max: 2 };
+const BUDGET: RepairBudget = RepairBudget { copies_max: 4, copies_per_disk_max: 2, moves_max: 2 };
 const SIZE: u64 = 100;
 
 fn own() -> DatacenterId {
@@ -18,7 +18,7 @@ fn volume(counter: u32, datacenter: u8) -> VolumeId {
 }
 
 fn node(rack: &str, standing: Standing) -> RepairNode {
-    RepairNode { rack: rack.to_owned(), standing, lost: false, draining: false, leaving: false, free_bytes: 10 * SIZE }
+    RepairNode { rack: rack.to_owned(), standing, free_bytes: 10 * SIZE, ..RepairNode::default() }
 }
 
 /// A state with one live node for each entry of `racks`. The nodes are numbered from 1.
@@ -92,10 +92,22 @@ fn a_replica_is_copied_when_its_node_is_gone_or_earlier_if_only_one_copy_is_left
     set_standing(&mut state, 1, Standing::Gone);
     assert_eq!(plan_repair(&state, BUDGET), [copy(2), copy(1)], "fewer copies must mean higher priority");
     state.copies = vec![RunningCopy { volume: volume(2, 1), replaces: NodeId(1), to: NodeId(3) }];
-    let one = RepairBudget { copies_per_node_max: 1, ..BUDGET };
+    let one = RepairBudget { copies_per_disk_max: 1, moves_max: 1, ..BUDGET };
     assert_eq!(plan_repair(&state, one), []);
     set_standing(&mut state, 1, Standing::Live);
     assert_eq!(plan_repair(&state, BUDGET), [RepairStep::Cancel { volume: volume(2, 1), to: NodeId(3) }]);
+}
+
+#[test]
+fn a_node_with_four_disks_receives_four_times_as_many_copies() {
+    let copies = [1, 4].map(|disks| {
+        let mut state = live(&["r1", "r1", "r1"]);
+        state.nodes.values_mut().for_each(|node| node.disks = disks);
+        state.volumes = (1..100).map(|counter| sealed(counter, "001", &[1, 2])).collect();
+        set_standing(&mut state, 1, Standing::Gone);
+        plan_repair(&state, RepairBudget::of_disks(2 * disks)).len()
+    });
+    assert_eq!(copies, [4, 16]);
 }
 
 #[test]

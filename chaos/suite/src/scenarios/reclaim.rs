@@ -11,9 +11,10 @@ use tokio::time::sleep;
 
 use super::scene::{Scene, pass, put, request, rows};
 use super::{Scenario, scenario, shape};
+use crate::faults::stop_for;
 use crate::history::Value;
 use crate::requests::Request;
-use crate::testbed::{BULK_CUT, DiskChange};
+use crate::testbed::{BULK_CUT, DiskChange, Stop};
 
 /// Half of it is more than a chunk.
 const LARGE_BYTES: usize = 9 << 20;
@@ -27,6 +28,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(bytes_of_failed_writes, short_writes.clone()),
         scenario!(bytes_of_failed_writes_after_a_rebuild, short_writes.clone()),
         scenario!(write_slower_than_its_limit, short_writes, HorizonIgnored),
+        scenario!(only_a_crash_causes_a_search, shape(1, 3).partitions(2).with("timing", "write_ms_max", 5000)),
         scenario!(expired_blobs, shape(2, 1)),
     ]
 }
@@ -81,6 +83,39 @@ async fn completed_upload(scene: Scene<'_>) -> Result<()> {
     let reclaimed = scene.metric("dc-a", "meridian_reclaimed_total").await;
     ensure!(reclaimed == Some(1.0), "{reclaimed:?} parts were reclaimed");
     scene.expect("dc-a", "key", Some(50_000)).await
+}
+
+/// Neither rest nor a clean restart reads the rows. After a crash of all nodes, one search serves them all.
+async fn only_a_crash_causes_a_search(scene: Scene<'_>) -> Result<()> {
+    let sum = async |name: &str| {
+        let values = join_all(["dc-a-1", "dc-a-2", "dc-a-3"].map(|place| scene.metric(place, name))).await;
+        values.into_iter().sum::<Option<f64>>()
+    };
+    scene.begin().await?;
+    for stop in [None, Some(Stop::Clean), Some(Stop::Clean)] {
+        for node in scene.at("dc-a") {
+            scene.put_all(&node.machine.name, "key", 1..4).await?;
+            if let Some(stop) = stop {
+                stop_for(scene.0, &[node], stop, Duration::ZERO).await?;
+                scene.settle().await?;
+            }
+        }
+        pass(100).await;
+        let searches = sum("meridian_unused_searches_total").await;
+        ensure!(searches == Some(0.0), "{searches:?} searches after {stop:?}");
+    }
+    let mut unfinished = Vec::new();
+    for node in scene.at("dc-a") {
+        unfinished.push(put("never", LARGE_BYTES).send_half(scene.0, &node).await?);
+    }
+    pass(2).await;
+    scene.restart("dc-a").await?;
+    scene.until(async || sum("meridian_unused_bytes_total").await, |it| *it >= Some(f64::from(12 << 20))).await?;
+    pass(100).await;
+    // The first search may come before the horizon has passed the needles.
+    let searches = sum("meridian_unused_searches_total").await;
+    ensure!(matches!(searches, Some(1.0 | 2.0)), "{searches:?} searches for three nodes");
+    scene.expect_all("dc-a", "key", 1..4).await
 }
 
 /// Kills dc-a while one write has stored its first chunk, and others are at various stages. Afterwards only the bytes

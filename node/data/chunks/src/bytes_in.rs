@@ -19,6 +19,7 @@ use meridian_cipher::{ChunkPosition, DataKey, stored_length};
 use meridian_control::ControlError;
 use meridian_env::entropy;
 use meridian_index::{CHUNKS_IN_RUN_MAX, ChunkRef};
+use meridian_replicas::OpenWrite;
 use meridian_traces::{Instrument, Parent, Span, Traced};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp};
@@ -61,6 +62,7 @@ pub struct UncommittedChunks {
     appends: VecDeque<Append>,
     /// The stored size of a full chunk.
     pub(crate) whole_length: u32,
+    open: OpenWrite,
 }
 
 /// An append that is not completed.
@@ -95,7 +97,13 @@ impl UncommittedChunks {
     pub(crate) fn new(store: &Arc<ChunkStore>, is_sealed: bool) -> Self {
         let sealed = stored_length(CHUNK_SIZE_MAX as u32).filter(|_| is_sealed);
         let whole_length = sealed.unwrap_or(CHUNK_SIZE_MAX as u32);
-        Self { store: store.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
+        Self {
+            store: store.clone(),
+            chunks: Vec::new(),
+            appends: VecDeque::new(),
+            whole_length,
+            open: store.replicas.begin_write(),
+        }
     }
 
     /// The chunks, in the order of their bytes.
@@ -139,7 +147,7 @@ impl Drop for UncommittedChunks {
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (store, mut chunks) = (self.store.clone(), std::mem::take(&mut self.chunks));
-        let appends = std::mem::take(&mut self.appends);
+        let (appends, open) = (std::mem::take(&mut self.appends), self.open.clone());
         runtime.spawn(async move {
             for mut append in appends {
                 if let Ok(chunk) = append.end().await {
@@ -147,6 +155,7 @@ impl Drop for UncommittedChunks {
                 }
             }
             store.delete_chunks(chunks).await;
+            drop(open);
         });
     }
 }
@@ -157,11 +166,12 @@ impl Drop for UncommittedChunks {
 pub struct ProposedChunks {
     store: Arc<ChunkStore>,
     chunks: Vec<ChunkRef>,
+    open: OpenWrite,
 }
 
 impl ProposedChunks {
     pub fn new(store: &Arc<ChunkStore>, chunks: Vec<ChunkRef>) -> Self {
-        Self { store: store.clone(), chunks }
+        Self { store: store.clone(), chunks, open: store.replicas.begin_write() }
     }
 
     /// Records that a committed row references the chunks.
@@ -172,7 +182,11 @@ impl ProposedChunks {
     /// Deletes the chunks in the background, because no row references them or ever will.
     pub fn discard(mut self) {
         let (store, chunks) = (self.store.clone(), std::mem::take(&mut self.chunks));
-        meridian_env::spawn(async move { store.delete_chunks(chunks).await });
+        let open = self.open.clone();
+        meridian_env::spawn(async move {
+            store.delete_chunks(chunks).await;
+            drop(open);
+        });
     }
 }
 
@@ -258,7 +272,8 @@ impl Names {
         if self.left == 0 && more == 0 {
             return None;
         }
-        let volume = store.control.lease_volume(code).await.ok()?;
+        let last = self.next.filter(|_| self.left > 0).map(|next| next.volume);
+        let volume = store.control.lease_again(code, last).await.ok()?;
         if self.left == 0 || self.next.is_none_or(|next| next.volume != volume) {
             let count = (more + 1).min(CHUNKS_IN_RUN_MAX);
             let key = store.control.next_keys(count as u64).await.ok()?;

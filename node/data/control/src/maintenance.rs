@@ -72,6 +72,7 @@ impl Maintenance {
         }
         self.writable.leave_full_disk();
         self.writable.retire_unusable();
+        self.writable.leave_crowded();
         if !self.proposing.registry().repair.paused {
             self.writable.leave_garbage();
         }
@@ -80,6 +81,9 @@ impl Maintenance {
         let (grown, ()) = futures::join!(self.writable.grow_all(), self.writable.seal_retired());
         if let Err(error) = grown {
             failed(error, "could not create a spare volume");
+        }
+        if let Err(error) = self.writable.spread_appends().await {
+            failed(error, "could not create a volume for a further disk");
         }
         self.local_wake.notify_one();
         if self.keys.wants_more()

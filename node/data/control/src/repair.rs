@@ -35,9 +35,6 @@ use crate::state::registry::Registry;
 use crate::state::repair_rows::CopyRecord;
 use crate::writable::Writable;
 
-/// The limits on concurrent copies in one datacenter and to one node.
-const BUDGET: RepairBudget = RepairBudget { copies_max: 16, copies_per_node_max: 4 };
-
 /// How long all nodes must have been live before data is moved to balance the nodes. The delay lets a returning node
 /// first get back the work that other nodes took over.
 const BALANCE_AFTER: Duration = Duration::from_secs(30);
@@ -116,7 +113,8 @@ impl RepairPlanner {
         let mut copies = Vec::new();
         let mut layouts = segments::plan(&registry, self.placement.datacenter(), &state);
         let is_paused = registry.repair.paused;
-        for step in plan_repair(&state, BUDGET) {
+        let live = state.nodes.values().filter(|node| node.standing == Standing::Live);
+        for step in plan_repair(&state, RepairBudget::of_disks(live.map(|node| node.disks).sum())) {
             match step {
                 RepairStep::Seal { volume } => sealed.push(volume),
                 RepairStep::MoveMirror { volume, .. } if is_paused && registry.sealed_mirrors.contains_key(&volume) => {
@@ -248,6 +246,7 @@ pub(crate) fn repair_nodes(
         // A node that has not reported its free space yet is assumed to have room.
         let free_bytes = placement.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
         let seen = RepairNode {
+            disks: placement.liveness().disks(node.id),
             rack: node.info.rack.clone(),
             standing: standing(node.id),
             lost: registry.lost_nodes.contains(&node.id),

@@ -15,6 +15,7 @@
 
 pub(crate) mod committed_lengths;
 pub(crate) mod directory;
+mod spreading;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -47,6 +48,9 @@ use crate::state::registry::Registry;
 /// when the first is full or fails.
 pub const VOLUMES_OPEN_TARGET: usize = 2;
 
+/// A volume with so many needles is sealed, because each takes up to 40 bytes of memory while it is open.
+const NEEDLES_IN_VOLUME_MAX: u64 = 4_000_000;
+
 /// A writer gets an error after this many consecutive attempts to create a volume have failed. Each attempt selects
 /// nodes again.
 const PLACE_ATTEMPTS_MAX: usize = 4;
@@ -69,6 +73,7 @@ pub(crate) struct Writable {
     replicas: Replicas,
     files: Arc<VolumeSet>,
     leased: Mutex<OpenVolumes>,
+    spread: Mutex<spreading::Spread>,
     known: OnceLock<Arc<dyn CommittedLengths>>,
     /// Only one task creates volumes at a time, so that many waiting writers create only one volume.
     growing: tokio::sync::Mutex<()>,
@@ -107,7 +112,17 @@ impl Writable {
         let leased = OpenVolumes { open: BTreeMap::from([(code.into(), Vec::new())]), ..OpenVolumes::default() };
         let (leased, growing) = (Mutex::new(leased), tokio::sync::Mutex::default());
         let files = Arc::clone(replicas.volumes());
-        Self { placement, proposing, replicas, files, leased, known: OnceLock::new(), growing, wake }
+        Self {
+            placement,
+            proposing,
+            replicas,
+            files,
+            leased,
+            spread: Mutex::default(),
+            known: OnceLock::new(),
+            growing,
+            wake,
+        }
     }
 
     pub(crate) fn attach(&self, known: Arc<dyn CommittedLengths>) {
@@ -139,21 +154,26 @@ impl Writable {
 
     /// Returns the volume to write to now. It is open, and none of its nodes is known to be down.
     pub(crate) fn first(&self, class: impl Into<VolumeClass>) -> Option<VolumeId> {
-        let class = class.into();
+        self.first_of(class.into(), |_| true)
+    }
+
+    fn first_of(&self, class: VolumeClass, is_wanted: impl Fn(VolumeId) -> bool) -> Option<VolumeId> {
         let leased = self.leased.lock();
-        let open = leased.open.get(&class)?;
+        let mut open = leased.open.get(&class)?.iter().copied().filter(|volume| is_wanted(*volume));
         if class.ttl_ms.is_none() && class.code.other_racks() == 0 && class.code.same_rack() == 0 {
-            return open.first().copied();
+            return open.next();
         }
         let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
-        let is_usable = |volume: &&VolumeId| {
-            let record = registry.volume(**volume).filter(|record| record.state == VolumeState::Open);
+        let mut usable = open.filter(|volume| {
+            let record = registry.volume(*volume).filter(|record| record.state == VolumeState::Open);
             record.is_some_and(|record| registry.is_assigned(record.id, now) && self.placement.can_append(record))
-        };
-        let is_quick = |volume: &&VolumeId| {
-            registry.volume(**volume).is_some_and(|record| !record.replicas().any(|node| self.replicas.is_slow(node)))
-        };
-        open.iter().filter(is_usable).find(is_quick).or_else(|| open.iter().find(is_usable)).copied()
+        });
+        usable.clone().find(|volume| self.is_quick(*volume)).or_else(|| usable.next())
+    }
+
+    fn is_quick(&self, volume: VolumeId) -> bool {
+        let registry = self.proposing.registry();
+        registry.volume(volume).is_some_and(|record| !record.replicas().any(|node| self.replicas.is_slow(node)))
     }
 
     /// Whether this node's disk has room for appends to a volume. Always true if the volume has no file on this node.
@@ -247,6 +267,14 @@ impl Writable {
                 self.retire(volume);
             }
         }
+    }
+
+    /// Retires the volumes with `NEEDLES_IN_VOLUME_MAX` needles.
+    pub(crate) fn leave_crowded(&self) {
+        let open: Vec<VolumeId> = self.leased.lock().open.values().flatten().copied().collect();
+        let is_crowded =
+            |volume: &VolumeId| self.files.state(*volume).is_some_and(|it| it.needles >= NEEDLES_IN_VOLUME_MAX);
+        open.into_iter().filter(is_crowded).for_each(|volume| self.retire(volume));
     }
 
     /// Retires a volume for expiring blobs once it no longer accepts new blobs.

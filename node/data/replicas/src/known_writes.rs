@@ -6,10 +6,11 @@
 //! The tracked volumes form a set. A volume is added to the set when this process creates it, and again when a sweep of
 //! the volume begins. If this process does not know the outcome of a write, the volume is removed from the set.
 //!
-//! Invariant: when in doubt, a volume is not in the set. The sweep therefore always covers data that was written before
-//! this process started, data that another node wrote, and data that was copied here from another replica.
+//! Invariant: when in doubt, a volume is not in the set. The sweep therefore always covers data that another node
+//! wrote, data that was copied here from another replica, and older data unless it has a stored mark for it.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
 use meridian_types::VolumeId;
 use parking_lot::Mutex;
@@ -18,6 +19,36 @@ use parking_lot::Mutex;
 /// node.
 #[derive(Default)]
 pub(crate) struct KnownWrites(Mutex<BTreeSet<VolumeId>>);
+
+/// Shows when the writes that began before some time have ended.
+#[derive(Default)]
+pub(crate) struct OpenWrites(Mutex<Arc<()>>);
+
+/// Exists from before the first append of a write until its outcome is known, or is recorded as unknown.
+#[derive(Clone)]
+pub struct OpenWrite {
+    _period: Arc<()>,
+}
+
+/// Stands for the writes that began since the previous fence.
+pub struct WriteFence(Weak<()>);
+
+impl OpenWrites {
+    pub(crate) fn begin(&self) -> OpenWrite {
+        OpenWrite { _period: Arc::clone(&self.0.lock()) }
+    }
+
+    pub(crate) fn fence(&self) -> WriteFence {
+        WriteFence(Arc::downgrade(&std::mem::take(&mut *self.0.lock())))
+    }
+}
+
+impl WriteFence {
+    /// Whether all its writes have ended.
+    pub fn is_passed(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
 
 impl KnownWrites {
     /// Records that this process has created the volume and is its only writer.
@@ -83,5 +114,14 @@ mod tests {
         assert!(is_known());
         drop(writes.append(volume));
         assert!(!is_known());
+    }
+
+    #[test]
+    fn a_fence_waits_only_for_earlier_writes() {
+        let writes = OpenWrites::default();
+        let (earlier, fence, _later) = (writes.begin(), writes.fence(), writes.begin());
+        assert!(!fence.is_passed());
+        drop(earlier);
+        assert!(fence.is_passed());
     }
 }

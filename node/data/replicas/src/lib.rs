@@ -44,6 +44,7 @@ pub use deleting::KEYS_IN_CALL_MAX;
 pub use directory::MirrorReader;
 pub use directory::{FileHolders, NodeAddress, Placement, ReplicaDirectory, ReplicaTimings, Stage};
 pub use error::{PeerError, Refusal, ReplicaError};
+pub use known_writes::{OpenWrite, WriteFence};
 pub use protocol::sealing::{Decision, Undecided};
 pub use replicas::{Replicas, ReplicasConfig};
 pub use routes::PeerHandler;

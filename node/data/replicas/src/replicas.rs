@@ -10,7 +10,9 @@
 //! datacenter.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -29,7 +31,7 @@ use crate::call::{AppendedResponse, Verb};
 use crate::copy_pace::CopyPace;
 use crate::directory::{Placement, ReplicaDirectory, ReplicaTimings, Stage};
 use crate::error::{PeerError, Refusal, ReplicaError};
-use crate::known_writes::KnownWrites;
+use crate::known_writes::{KnownWrites, OpenWrite, OpenWrites, WriteFence};
 use crate::peers::Peers;
 use crate::primary_replica::PrimaryReplica;
 use crate::protocol::Session;
@@ -64,6 +66,9 @@ pub(crate) struct Inner {
     pub(crate) bodies: Arc<Semaphore>,
     pub(crate) mirrors: OnceLock<Arc<dyn MirrorReader>>,
     pub(crate) known_writes: KnownWrites,
+    open_writes: OpenWrites,
+    /// The sum of the durations of all appends, in microseconds.
+    append_us: AtomicU64,
     pub(crate) copy_pace: Arc<CopyPace>,
     pub(crate) layouts: Arc<Layouts>,
     pub(crate) workers: Workers,
@@ -89,6 +94,8 @@ impl Replicas {
                 bodies,
                 mirrors: OnceLock::new(),
                 known_writes: KnownWrites::default(),
+                open_writes: OpenWrites::default(),
+                append_us: AtomicU64::new(0),
                 copy_pace,
                 layouts: Arc::new(layouts),
                 workers: workers.clone(),
@@ -127,7 +134,13 @@ impl Replicas {
         };
         unknown.ended();
         self.inner.copy_pace.appended(began);
+        self.inner.append_us.fetch_add(began.elapsed().as_micros() as u64, Ordering::Relaxed);
         Ok(appended)
+    }
+
+    /// The sum of the durations of the appends since the start. It grows as fast as appends are in flight on average.
+    pub fn append_time(&self) -> Duration {
+        Duration::from_micros(self.inner.append_us.load(Ordering::Relaxed))
     }
 
     /// Deletes a needle on every replica. On return, the delete is durable on each replica that did not fail.
@@ -241,6 +254,16 @@ impl Replicas {
         }
         let deadline = config.timings.call_max;
         Ok(peers.request_from::<()>(node, placement, Verb::Create, &[], deadline).await?)
+    }
+
+    /// Call it before appending needles that a row is to refer to, and keep the result until that is decided.
+    pub fn begin_write(&self) -> OpenWrite {
+        self.inner.open_writes.begin()
+    }
+
+    /// Returns a fence behind the writes that have begun since the last call.
+    pub fn fence_writes(&self) -> WriteFence {
+        self.inner.open_writes.fence()
     }
 
     /// Records that this volume may contain, now or later, a needle that no metadata row refers to.

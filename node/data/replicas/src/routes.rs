@@ -262,6 +262,7 @@ impl Inner {
             return Err(Refusal::NotPrimary(self.config.local.node));
         }
         self.opened(call).await;
+        let _open = replicas.begin_write();
         let appended = replicas.append(call.volume, key, cookie, data).await.map_err(|error| match error {
             ReplicaError::Volume(error) => Refusal::from(&error),
             error if error.take_another() => Refusal::TakeAnother(error.to_string()),

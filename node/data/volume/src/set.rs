@@ -69,6 +69,8 @@ pub struct VolumeSet {
     commanding: Mutex<()>,
     /// The volume that is moving, and its new disk.
     moving: Mutex<Option<(VolumeId, DiskId)>>,
+    /// A volume that is about to be created, and the disk that it is for.
+    wanted_disk: Mutex<Option<(VolumeId, DiskId)>>,
     replacements: AtomicU64,
     /// The type of disks of each storage class that names one.
     disk_types: Mutex<BTreeMap<Option<ClassId>, String>>,
@@ -142,6 +144,7 @@ impl VolumeSet {
             storing: Mutex::default(),
             commanding: Mutex::default(),
             moving: Mutex::default(),
+            wanted_disk: Mutex::default(),
             disk_types: Mutex::default(),
             replacements: AtomicU64::default(),
             clock,

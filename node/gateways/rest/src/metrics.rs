@@ -44,6 +44,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_reclaim_waiting", "Overwritten and deleted versions and parts that wait for reclaim."),
     ("meridian_reclaim_waiting_bytes", "Bytes of the versions and parts that wait for reclaim."),
     ("meridian_reclaimed_total", "Versions and parts reclaimed since the node started."),
+    ("meridian_unused_searches_total", "Reads of all rows in search of failed writes, since the node started."),
     ("meridian_unused_bytes_total", "Bytes of failed writes and expired blobs deleted since the node started."),
     ("meridian_tombstones", "Tombstones kept until every datacenter has them."),
     ("meridian_conflicts", "Recorded writes that lost to a concurrent one, in partitions that this node leads."),

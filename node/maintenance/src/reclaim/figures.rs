@@ -19,6 +19,7 @@ pub struct ReclaimFigures {
 
     done: Mutex<u64>,
     unused_bytes: AtomicU64,
+    searches: AtomicU64,
     /// The last failure. It is cleared when a whole pass succeeds.
     pub(super) problems: Mutex<BTreeMap<PartitionId, String>>,
 }
@@ -49,6 +50,15 @@ impl ReclaimFigures {
     /// The bytes of failed writes and expired blobs that were deleted since the node started.
     pub fn unused_bytes(&self) -> u64 {
         self.unused_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn read_rows(&self) {
+        self.searches.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often this node has read all rows in search of failed writes, since it started.
+    pub fn searches(&self) -> u64 {
+        self.searches.load(Ordering::Relaxed)
     }
 
     pub(super) fn dropped(&self, partition: PartitionId, rows: &[&Reclaimable]) {

@@ -5,6 +5,8 @@
 //! buffered in memory until the next sync. So a sync needs only one `write` and one `fdatasync` call for all raft
 //! groups.
 
+use std::ops::RangeInclusive;
+
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, DBCompressionType, DBRecoveryMode, Options};
 
 use crate::SharedMemory;
@@ -20,8 +22,11 @@ const ARENA_BLOCK_BYTES: usize = 256 << 10;
 /// Limits the total size of the WAL files. This bounds the replay time when the node starts. It also bounds the disk
 /// space of old WAL files, which are kept while a rarely written column has unflushed rows in them.
 const WAL_BYTES_MAX: u64 = 128 << 20;
-const OPEN_FILES_MAX: i32 = 512;
-const BACKGROUND_JOBS_MAX: i32 = 2;
+/// A machine with more cores has more rows, and writes them faster.
+const OPEN_FILES_PER_CORE: i32 = 256;
+const OPEN_FILES: RangeInclusive<i32> = 512..=8192;
+const CORES_PER_BACKGROUND_JOB: i32 = 2;
+const BACKGROUND_JOBS: RangeInclusive<i32> = 2..=16;
 /// The share of a write buffer's size that its key filter may use.
 const MEMTABLE_FILTER_SHARE: f64 = 0.02;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -42,8 +47,10 @@ pub(crate) fn database(memory: &SharedMemory) -> Options {
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_write_buffer_manager(&memory.buffers);
-    options.set_max_open_files(OPEN_FILES_MAX);
-    options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(1024) as i32);
+    let within = |count: i32, range: RangeInclusive<i32>| count.clamp(*range.start(), *range.end());
+    options.set_max_open_files(within(cores * OPEN_FILES_PER_CORE, OPEN_FILES));
+    options.set_max_background_jobs(within(cores / CORES_PER_BACKGROUND_JOB, BACKGROUND_JOBS));
     options.set_bytes_per_sync(1 << 20);
     options.set_max_log_file_size(INFO_LOG_BYTES);
     options.set_keep_log_file_num(INFO_LOG_FILES);

@@ -320,6 +320,10 @@ fn liveness(config: &NodeConfig, gossip: &Arc<ChitchatMembership>) -> Liveness {
         node == own
             || gossip.upgrade().and_then(|gossip| gossip.read_member(node, |member| Some(member.live))) == Some(true)
     })
+    .with_disks({
+        let members = members.clone();
+        move |node| free_space::disks_of(&members.upgrade()?, node)
+    })
     .with_free_bytes(move |node| free_space::of(&members.upgrade()?, node))
     .with_feature_levels(move |node| {
         if node == own { Some(own_level) } else { feature_level::of(&announced.upgrade()?, node) }

@@ -102,6 +102,7 @@ pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
     MaintenanceConfig {
         verification: VerifyConfig { file: config.data.join("verification"), period },
         comparison: CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD },
+        sweep_marks: config.data.join("sweep"),
         smart_reports: config.smart_reports.clone(),
         coded_bytes_min: config.limits.coded_kib_min.saturating_mul(1024),
         remote_delete_ms: config.timing.remote_delete_ms,

@@ -50,12 +50,23 @@ impl Control {
     /// # Errors
     /// `Placement` says what is missing for the code; `Volume` means that no file can be created.
     pub async fn lease_volume(&self, code: ReplicaCode) -> Result<VolumeId, ControlError> {
-        if let Some(volume) = self.inner.writable.first(code) {
+        if let Some(volume) = self.inner.writable.next(code) {
             return Ok(volume);
         }
         let volume = self.inner.writable.make_first(code.into()).await?;
         self.inner.wake.notify_one(); // the next volumes are created ahead of need
         Ok(volume)
+    }
+
+    /// Like `lease_volume`, but keeps to the volume `last` if a busy node still writes to it, among others.
+    ///
+    /// # Errors
+    /// As `lease_volume`.
+    pub async fn lease_again(&self, code: ReplicaCode, last: Option<VolumeId>) -> Result<VolumeId, ControlError> {
+        match last.filter(|last| self.inner.writable.takes_turns(code, *last)) {
+            Some(last) => Ok(last),
+            None => self.lease_volume(code).await,
+        }
     }
 
     /// Returns a fid (the full id of a needle) that was never issued before, with a new random cookie. Waits only if

@@ -10,18 +10,35 @@ use meridian_types::{FeatureLevel, NodeId};
 pub struct Liveness {
     live: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     free_bytes: Arc<dyn Fn(NodeId) -> Option<u64> + Send + Sync>,
+    disks: Arc<dyn Fn(NodeId) -> Option<usize> + Send + Sync>,
     feature_levels: Arc<dyn Fn(NodeId) -> Option<FeatureLevel> + Send + Sync>,
 }
 
 impl Liveness {
     pub fn new(is_live: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { live: Arc::new(is_live), free_bytes: Arc::new(|_| None), feature_levels: Arc::new(|_| None) }
+        Self {
+            live: Arc::new(is_live),
+            free_bytes: Arc::new(|_| None),
+            disks: Arc::new(|_| None),
+            feature_levels: Arc::new(|_| None),
+        }
     }
 
     /// Adds the free disk space that the nodes report, in bytes.
     #[must_use]
     pub fn with_free_bytes(self, free_bytes: impl Fn(NodeId) -> Option<u64> + Send + Sync + 'static) -> Self {
         Self { free_bytes: Arc::new(free_bytes), ..self }
+    }
+
+    /// Adds the numbers of data disks that the nodes report.
+    #[must_use]
+    pub fn with_disks(self, disks: impl Fn(NodeId) -> Option<usize> + Send + Sync + 'static) -> Self {
+        Self { disks: Arc::new(disks), ..self }
+    }
+
+    /// The data disks of a node that take new files; 1 until the node has reported them.
+    pub fn disks(&self, node: NodeId) -> usize {
+        (self.disks)(node).unwrap_or(1).clamp(1, meridian_volume::DISKS_MAX)
     }
 
     /// Adds the feature levels that the live nodes report.

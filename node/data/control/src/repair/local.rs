@@ -7,7 +7,7 @@
 //! This module makes no decisions. Each action follows from a row that the control group has committed, may be
 //! repeated, and continues after a restart.
 //!
-//! Invariants: at most `COPIES_AT_ONCE_MAX` copies to this node run at a time. A file is deleted only if a committed
+//! Invariants: at most `COPIES_PER_DISK` copies for each disk run at a time. A file is deleted only if a committed
 //! row marks it as dropped (`rows-delete-files`). A file is never deleted while it is being copied.
 
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use meridian_env::Backoff;
 use meridian_replicas::Replicas;
+use meridian_topology::RepairBudget;
 use meridian_types::{NodeId, VolumeId};
 use meridian_workers::Health;
 use tokio::sync::Notify;
@@ -29,7 +30,6 @@ use crate::state::records::VolumeState;
 use crate::state::registry::Registry;
 use crate::writable::Writable;
 
-const COPIES_AT_ONCE_MAX: usize = 4;
 /// The pauses before a failed copy is retried.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
@@ -92,9 +92,10 @@ impl LocalRepair {
         let missing: Vec<VolumeId> =
             mine.map(|record| record.id).filter(|volume| is_short(*volume) && !is_replaced(*volume)).collect();
         let committed = registry.copies.values().filter(|copy| copy.to == node).map(|copy| copy.volume);
+        let copies_max = RepairBudget::COPIES_PER_DISK * self.replicas.volumes().data_disks().active_count().max(1);
         let now = Instant::now();
         for volume in committed.chain(missing.iter().copied()) {
-            if self.running.len() >= COPIES_AT_ONCE_MAX {
+            if self.running.len() >= copies_max {
                 break;
             }
             let waits = self.failed.get(&volume).is_some_and(|(until, _)| now < *until);

@@ -213,6 +213,16 @@ impl DataDisks<'_> {
         self.table().devices().filter_map(|disk| Some((disk.directory.clone(), disk.free_bytes()?))).collect()
     }
 
+    /// The number of disks that get new files.
+    pub fn active_count(&self) -> usize {
+        self.table().active().count()
+    }
+
+    /// The disk with the file of a volume.
+    pub fn disk_of(&self, volume: VolumeId) -> Option<DiskId> {
+        Some(self.set.opened(volume).ok()?.disk.current().id)
+    }
+
     /// Whether a disk that gets new files has more free space than its reserve, which needles may not use.
     pub fn has_room(&self) -> bool {
         self.table().active().any(|disk| disk.free_bytes().is_none_or(|free| free >= DISK_RESERVE_BYTES))

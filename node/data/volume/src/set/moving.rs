@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use meridian_topology::{PlannedDisk, PlannedFile, choose_disk, plan_disk_move};
+use meridian_topology::{PlannedDisk, PlannedFile, append_disks, choose_disk, plan_disk_move};
 use meridian_types::{ClassId, DiskId, ReplicaCode, VolumeId};
 
 use super::data_disks::{DataDisks, refused};
@@ -106,13 +106,28 @@ impl DataDisks<'_> {
         if disks.iter().all(|disk| disk.is_draining) {
             disks = all;
         }
-        while let Some(id) = choose_disk(&disks, self.disk_type(code).as_deref()) {
+        let mut wanted = self.set.wanted_disk.lock().take_if(|(wanted, _)| *wanted == volume).map(|(_, disk)| disk);
+        wanted = wanted.filter(|id| disks.iter().any(|disk| disk.id == *id));
+        while let Some(id) = wanted.take().or_else(|| choose_disk(&disks, self.disk_type(code).as_deref())) {
             if self.probe_disk(id).is_ok() {
                 return Ok(Arc::clone(self.table().get(id)?.1));
             }
             disks.retain(|disk| disk.id != id);
         }
         Err(refused("no disk of this node works; see `meridian disk list`"))
+    }
+
+    /// The disks that suit the appends of a code as well as the one that a new file would get.
+    pub fn append_disks(&self, code: ReplicaCode) -> Vec<DiskId> {
+        let mut disks = self.planned_disks(|_| false, DataDisk::free_bytes);
+        let table = self.table();
+        disks.retain(|disk| table.get(disk.id).is_ok_and(|(_, disk)| !disk.is_late()));
+        append_disks(&disks, self.disk_type(code).as_deref())
+    }
+
+    /// Puts the file of `volume` on this disk, if it is the next one that is asked for, and the disk works.
+    pub fn want_disk(&self, volume: VolumeId, disk: DiskId) {
+        *self.set.wanted_disk.lock() = Some((volume, disk));
     }
 
     /// The volume that should move next, and its new disk. Reads the free space of the disks. While a segment is

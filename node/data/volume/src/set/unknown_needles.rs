@@ -81,6 +81,11 @@ impl UnknownNeedles {
         self.end
     }
 
+    /// The least key and the number of the needles that are left; `None` if there are none.
+    pub fn extent(&self) -> Option<(NeedleKey, u64)> {
+        Some((self.left.iter().map(|(key, _)| *key).min()?, self.left.len() as u64))
+    }
+
     /// If the volume is a stub, takes the keys and ranges of the next needles, which the caller reads from the
     /// segments. They are empty if there are no more.
     pub fn step_in_stub(&mut self) -> Option<Vec<(NeedleKey, std::ops::Range<u64>)>> {

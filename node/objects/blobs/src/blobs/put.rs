@@ -97,6 +97,7 @@ impl Blobs {
         let data = bytes.slice(head_size..);
         check_digests(data, put.content_md5, put.sha256).await?;
         let outcome = BlobOutcome { size: (bytes.len() - head_size) as u64, etag: etag(checksum) };
+        let _open = self.replicas.begin_write();
         let appended = self.while_writable(self.append(fid, bytes, permit, outcome)).await;
         if head.expires_unix_ms > 0 && self.control.volume_expiry(fid.volume).is_none() {
             // The blob expires but its volume does not. Mark the volume, so that the background search for unused
