@@ -20,10 +20,9 @@ impl Accounts {
     #[boxed]
     pub async fn reseal_access_keys(&self, version: u32) -> Result<(), ObjectError> {
         let keys = &self.cluster_keys;
-        for user in self
-            .list_users("", None, usize::MAX, &|user| keys_under(user, version).into_iter().next().is_some())
-            .await?
-        {
+        let users = self.list_users("", None, usize::MAX, &|user| !keys_under(user, version).is_empty()).await?;
+        // The client secret of a provider is an access key too.
+        for user in users.into_iter().chain(self.provider_rows().await?.to_vec()) {
             for (access_key, from) in keys_under(&user, version) {
                 let sealed = unsealed_text(&from).unwrap_or_default();
                 let plain = keys
