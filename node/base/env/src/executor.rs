@@ -4,12 +4,12 @@
 //! Invariant: such work waits for other work only with `await` or through a `Thread`. A simulator has one thread, so
 //! any other wait would never end.
 
-use std::io;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use futures::FutureExt;
 use parking_lot::{Condvar, MutexGuard};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -34,9 +34,11 @@ fn spawn_boxed<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHa
     spawn(async move { result.await.expect("a job ends unfinished only together with its runtime") })
 }
 
-/// Runs `work` in the calling task, while another thread takes over the other tasks of this one.
+/// Runs `work` in the calling task, while another thread takes over the other tasks of this one. Without a runtime of
+/// several threads, it only runs `work`.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
-    if simulation::is_simulated() { work() } else { tokio::task::block_in_place(work) }
+    let has_threads = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_threads && !simulation::is_simulated() { tokio::task::block_in_place(work) } else { work() }
 }
 
 /// A thread that runs one future. The future may block, and may await channels, but no timers or sockets.

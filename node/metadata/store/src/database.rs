@@ -1,7 +1,8 @@
 //! The ordered maps below the store: RocksDB, or in a simulation the maps of the module `in_memory`.
 //!
-//! Invariant: both behave alike. A batch is atomic, a snapshot and a cursor see one moment, and a crash keeps a prefix
-//! of the batches that includes all synced ones. The tests of the store run against both.
+//! Invariants: a read that is not cached leaves the threads of the runtime (`cached_first`). Both kinds behave alike. A
+//! batch is atomic, a snapshot and a cursor see one moment, and a crash keeps a prefix of the batches that includes all
+//! synced ones. The tests of the store run against both.
 
 mod in_memory;
 
@@ -9,7 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use meridian_env::FileSystem;
-use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, WriteOptions};
+use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, WriteOptions};
 
 use crate::database::in_memory::{InMemory, MapCursor, Maps, Write};
 use crate::options::{self, LOG_COLUMN, STATE_COLUMN};
@@ -143,27 +144,44 @@ pub(crate) enum Reader<'d> {
 
 impl Reader<'_> {
     pub(crate) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, rocksdb::Error> {
-        let found = match self {
-            Self::Rocks(rocks, None) => rocks.get_pinned_cf(handle(rocks, family), key)?,
-            Self::Rocks(rocks, Some(snapshot)) => snapshot.get_pinned_cf(handle(rocks, family), key)?,
+        let (rocks, snapshot) = match self {
+            Self::Rocks(rocks, snapshot) => (rocks, snapshot),
             Self::InMemory(maps) => return Ok(maps[family as usize].get(key).cloned()),
         };
+        let found = cached_first(|tier| {
+            rocks.get_pinned_cf_opt(handle(rocks, family), key, &read_options(snapshot.as_ref(), tier))
+        })?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// A cursor over the keys in `[start, end)`. It has no row until its first seek.
-    pub(crate) fn cursor(&self, family: Family, start: &[u8], end: &[u8]) -> Cursor<'_> {
+    pub(crate) fn cursor(&self, family: Family, tier: ReadTier, start: &[u8], end: &[u8]) -> Cursor<'_> {
         let (rocks, snapshot) = match self {
             Self::Rocks(rocks, snapshot) => (rocks, snapshot),
             Self::InMemory(maps) => return Cursor::InMemory(MapCursor::new(&maps[family as usize], start, end)),
         };
-        let mut options = ReadOptions::default();
+        let mut options = read_options(snapshot.as_ref(), tier);
         options.set_iterate_lower_bound(start);
         options.set_iterate_upper_bound(end);
-        Cursor::Rocks(match snapshot {
-            Some(snapshot) => snapshot.raw_iterator_cf_opt(handle(rocks, family), options),
-            None => rocks.raw_iterator_cf_opt(handle(rocks, family), options),
-        })
+        Cursor::Rocks(rocks.raw_iterator_cf_opt(handle(rocks, family), options))
+    }
+}
+
+fn read_options(snapshot: Option<&rocksdb::Snapshot<'_>>, tier: ReadTier) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(tier);
+    snapshot.into_iter().for_each(|snapshot| options.set_snapshot(snapshot));
+    options
+}
+
+/// Reads from memory alone. If that needs a file, calls `read` again, while another thread takes over the other tasks
+/// of this one. So a slow disk delays only the requests that need it.
+pub(crate) fn cached_first<T>(
+    mut read: impl FnMut(ReadTier) -> Result<T, rocksdb::Error>,
+) -> Result<T, rocksdb::Error> {
+    match read(ReadTier::BlockCache) {
+        Err(error) if error.kind() == ErrorKind::Incomplete => meridian_env::block_in_place(|| read(ReadTier::All)),
+        outcome => outcome,
     }
 }
 

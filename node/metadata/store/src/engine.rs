@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_env::DiskRoom;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{DB, Range};
+use rocksdb::{DB, Range, ReadTier};
 
 use crate::StoreError;
 use crate::database::{Database, Family, Seek};
@@ -217,7 +217,7 @@ impl Engine {
 
     fn load_slots(&self) -> Result<(), StoreError> {
         let (mut slots, reader) = (self.slots.write(), self.database.latest());
-        let mut rows = reader.cursor(Family::Own, SLOT_ROW, KEYS_END);
+        let mut rows = reader.cursor(Family::Own, ReadTier::All, SLOT_ROW, KEYS_END);
         rows.seek(Seek::First);
         while let Some((row, value)) = rows.item() {
             let Some(group) = row.strip_prefix(SLOT_ROW) else { break };
@@ -233,7 +233,7 @@ impl Engine {
     fn drop_unfinished_installs(&self) -> Result<(), StoreError> {
         let mut writes = Writes::default();
         let reader = self.database.latest();
-        let mut rows = reader.cursor(Family::State, &[], KEYS_END);
+        let mut rows = reader.cursor(Family::State, ReadTier::All, &[], KEYS_END);
         rows.seek(Seek::First);
         while let Some((found, _)) = rows.item() {
             let prefix: [u8; 4] = found.get(..4).and_then(|prefix| prefix.try_into().ok()).unwrap_or_default();

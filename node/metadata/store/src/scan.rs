@@ -8,9 +8,10 @@
 use std::sync::Arc;
 
 use meridian_index::kv::{Step, Visit};
+use rocksdb::ReadTier;
 use rocksdb::perf::{PerfContext, PerfMetric};
 
-use crate::database::{Reader, Seek};
+use crate::database::{Reader, Seek, cached_first};
 use crate::empty_ranges::{EmptyRange, EmptyRanges};
 use crate::engine::batch::Column;
 use crate::engine::{Engine, key};
@@ -50,7 +51,19 @@ impl<'s> Rows<'s> {
     /// Like `forward`, but `start` and `end` already include the group's prefix.
     pub(crate) fn forward_keys(&self, start: Vec<u8>, end: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
         let mut passed = Passed::since(&start);
-        let (mut position, latest) = (start, self.engine.database.latest());
+        cached_first(|tier| self.forward_from(&mut passed, tier, end, visit))
+    }
+
+    /// Continues a scan where `passed` is.
+    fn forward_from(
+        &self,
+        passed: &mut Passed,
+        tier: ReadTier,
+        end: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), rocksdb::Error> {
+        (passed.deleted, passed.ranges) = (0, 0);
+        let (mut position, latest) = (passed.start.clone(), self.engine.database.latest());
         while position.as_slice() < end {
             let next = self.empty.next(&position);
             if let Some(range) = next.filter(|range| *range.start <= *position) {
@@ -59,7 +72,7 @@ impl<'s> Rows<'s> {
                 continue;
             }
             let until = next.map_or(end, |range| end.min(&range.start));
-            let mut rows = self.snapshot.unwrap_or(&latest).cursor(self.column.into(), &position, until);
+            let mut rows = self.snapshot.unwrap_or(&latest).cursor(self.column.into(), tier, &position, until);
             passed.count(|| rows.seek(Seek::First));
             position = until.to_vec();
             while let Some((found, value)) = rows.item() {
@@ -88,23 +101,32 @@ impl<'s> Rows<'s> {
     /// Visits the rows in `[start, end)` from the last to the first. It does not skip known empty ranges, because no
     /// caller scans long ranges backwards.
     pub(crate) fn backward(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
-        if start >= end {
-            return Ok(());
-        }
-        let (start, end, latest) = (key(self.prefix, start), key(self.prefix, end), self.engine.database.latest());
-        let mut rows = self.snapshot.unwrap_or(&latest).cursor(self.column.into(), &start, &end);
-        rows.seek(Seek::Last);
-        while let Some((found, value)) = rows.item() {
-            let row = &found[PREFIX_LENGTH..];
-            match visit(row, value) {
-                Step::Seek(target) if target.as_slice() < row => {
-                    rows.seek(Seek::AtOrBefore(&key(self.prefix, &target)))
-                }
-                Step::Next | Step::Seek(_) => rows.seek(Seek::Previous),
-                Step::Stop => return Ok(()),
+        let (start, mut end, latest) = (key(self.prefix, start), key(self.prefix, end), self.engine.database.latest());
+        // `end` follows the scan, so that it can continue.
+        cached_first(|tier| {
+            if start >= end {
+                return Ok(());
             }
-        }
-        rows.status().map_err(|error| self.engine.damage.note(error))
+            let mut rows = self.snapshot.unwrap_or(&latest).cursor(self.column.into(), tier, &start, &end);
+            rows.seek(Seek::Last);
+            while let Some((found, value)) = rows.item() {
+                let row = &found[PREFIX_LENGTH..];
+                end.truncate(PREFIX_LENGTH);
+                match visit(row, value) {
+                    Step::Seek(target) if target.as_slice() < row => {
+                        end.extend_from_slice(&target);
+                        rows.seek(Seek::AtOrBefore(&end));
+                        end.push(0);
+                    }
+                    Step::Next | Step::Seek(_) => {
+                        end.extend_from_slice(row);
+                        rows.seek(Seek::Previous);
+                    }
+                    Step::Stop => return Ok(()),
+                }
+            }
+            rows.status().map_err(|error| self.engine.damage.note(error))
+        })
     }
 
     /// Records `range`, in which no row was found.

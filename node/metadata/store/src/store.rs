@@ -192,7 +192,8 @@ impl Store {
         end: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.rows(column, group).forward(start, end, visit).map_err(StoreError::rocks("scan rows"))
+        let snapshot = self.inner.engine.database.snapshot();
+        self.rows(column, group, &snapshot).forward(start, end, visit).map_err(StoreError::rocks("scan rows"))
     }
 
     /// Visits a group's rows in `[start, end)` in descending order, as of the call.
@@ -207,14 +208,15 @@ impl Store {
         end: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        self.rows(column, group).backward(start, end, visit).map_err(StoreError::rocks("scan rows"))
+        let snapshot = self.inner.engine.database.snapshot();
+        self.rows(column, group, &snapshot).backward(start, end, visit).map_err(StoreError::rocks("scan rows"))
     }
 
-    /// Prepares a scan. It needs no snapshot, because it uses a single iterator, which sees one point in time.
-    fn rows(&self, column: Column, group: GroupId) -> Rows<'_> {
+    /// Prepares a scan. It needs a snapshot, because it changes its iterator at the first block that is not cached.
+    fn rows<'s>(&'s self, column: Column, group: GroupId, snapshot: &'s Reader<'s>) -> Rows<'s> {
         let engine = &self.inner.engine;
         let prefix = engine.prefix(column, group);
-        Rows { engine, column, prefix, snapshot: None, empty: Arc::default(), learns: false }
+        Rows { engine, column, prefix, snapshot: Some(snapshot), empty: Arc::default(), learns: false }
     }
 
     /// Compacts `[start, end)` of a group's state, to free the disk space of deleted rows. Rewrites the remaining rows

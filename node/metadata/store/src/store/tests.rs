@@ -334,3 +334,46 @@ fn a_power_cut_leaves_the_database_in_memory_a_prefix_with_all_synced_batches() 
     let kept: std::collections::BTreeSet<usize> = kept.collect();
     assert_eq!((kept.first(), kept.last()), (Some(&3), Some(&8)));
 }
+
+/// The runtime has one thread. The visitor of a scan waits for another task, which runs only if the scan has left it.
+#[test]
+fn rows_that_are_not_cached_are_read_off_the_runtime_and_none_is_missed() {
+    let directory = tempfile::tempdir().unwrap();
+    let value = |number: u32| Bytes::from(vec![number as u8; number as usize % 900]);
+    let all: WriteSet = (0..6000_u32).map(|number| (number.to_be_bytes().to_vec(), Some(value(number)))).collect();
+    let store = open(directory.path());
+    store.commit(ONE, &all).unwrap();
+    store.compact(ONE, &[], &[0xff]);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+    let reads = runtime.spawn(async move {
+        let view = store.view(ONE);
+        for (is_reverse, step) in [(false, 1), (true, 1), (false, 40), (true, 40)] {
+            // The blocks at both ends are cached, so the scan changes its iterator on the way.
+            for number in (0..200).chain(5800..6000) {
+                assert_eq!(view.get(&u32::to_be_bytes(number)).unwrap(), Some(value(number)));
+            }
+            let mut found = Vec::new();
+            let visit = &mut |key: &[u8], bytes: &[u8]| {
+                let number = u32::from_be_bytes(key.try_into().unwrap());
+                assert_eq!(bytes, value(number));
+                found.push(number);
+                if found.len() == 6000 / step as usize - 1 && step == 1 {
+                    let (sender, receiver) = mpsc::channel();
+                    tokio::spawn(async move { sender.send(()) });
+                    receiver.recv_timeout(std::time::Duration::from_secs(20)).expect("the runtime is blocked");
+                }
+                match (step, if is_reverse { number.checked_sub(step) } else { Some(number + step) }) {
+                    (1, _) => Step::Next,
+                    (_, next) => next.map_or(Step::Stop, |next| Step::Seek(next.to_be_bytes().to_vec())),
+                }
+            };
+            if is_reverse { view.scan_reverse(&[], &[0xff], visit) } else { view.scan(&[], &[0xff], visit) }.unwrap();
+            let expected = (0..6000).step_by(step as usize).map(|at| if is_reverse { 5999 - at } else { at });
+            assert_eq!(found, expected.collect::<Vec<u32>>());
+        }
+        for number in (0..6000).map(|at: u32| at * 1999 % 6001) {
+            assert_eq!(store.live(ONE).get(&number.to_be_bytes()).unwrap(), (number < 6000).then(|| value(number)));
+        }
+    });
+    runtime.block_on(reads).unwrap();
+}
