@@ -147,6 +147,14 @@ impl DataWatermark {
         self.advance();
     }
 
+    /// Forgets a volume that its source has dropped, and that it will never report again.
+    pub fn forget(&mut self, volume: VolumeId) {
+        if let Some(through) = self.volumes.remove(&volume).and_then(|mirror| mirror.bound()) {
+            self.bounds.remove(&(through, volume));
+            self.advance();
+        }
+    }
+
     /// The watermark; it only moves forward, except in `restart`.
     pub fn value(&self) -> Timestamp {
         self.value

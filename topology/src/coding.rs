@@ -238,7 +238,8 @@ pub fn plan_segment_moves(nodes: &SegmentNodes, layouts: &[RepairLayout], balanc
     };
     let mut layouts: Vec<(isize, &RepairLayout)> = layouts.iter().map(|layout| (spare(layout), layout)).collect();
     layouts.sort_by_key(|(spare, layout)| (*spare, layout.volume));
-    let mut moves = Vec::new();
+    let least_held = |nodes: &SegmentNodes| nodes.values().filter(|it| it.takes(1)).map(|it| it.held_bytes).min();
+    let (mut moves, mut least) = (Vec::new(), least_held(&nodes));
     for (spare, layout) in layouts {
         let RepairLayout { volume, id, tolerance, size_bytes, .. } = *layout;
         let mut holders: Vec<NodeId> = layout.places.iter().map(|place| place.node).collect();
@@ -255,7 +256,9 @@ pub fn plan_segment_moves(nodes: &SegmentNodes, layouts: &[RepairLayout], balanc
             let others: Vec<NodeId> = holders.iter().enumerate().filter(|it| it.0 != at).map(|it| *it.1).collect();
             let present = tolerance.crowding(&nodes, &others, place.node);
             let is_alone = present == Crowding { weakens: false, shares_disk: false, on_node: 0, in_rack: 0 };
-            if !(must_move || is_calm && (balances || !is_alone)) {
+            let is_fuller =
+                |it: &SegmentNode| it.held_bytes.saturating_sub(least.unwrap_or(0)) * UNEVEN_SHARE > it.held_bytes;
+            if !(must_move || is_calm && (!is_alone || balances && holder.is_some_and(is_fuller))) {
                 continue;
             }
             let Some((crowding, to)) = tolerance.best(&nodes, &others, size_bytes) else { continue };
@@ -272,6 +275,7 @@ pub fn plan_segment_moves(nodes: &SegmentNodes, layouts: &[RepairLayout], balanc
             nodes.entry(to).and_modify(|it| {
                 (it.held_bytes, it.node.free_bytes) = (it.held_bytes + size_bytes, it.node.free_bytes - size_bytes);
             });
+            least = least_held(&nodes);
             moves.push(SegmentMove { volume, id, index: place.index, from: place.node, to });
         }
     }

@@ -301,9 +301,11 @@ impl<'a> Planner<'a> {
     }
 
     fn cancels(&self) -> impl Iterator<Item = RepairStep> {
+        let copied = self.state.volumes.iter().filter(|volume| self.copies.contains_key(&volume.volume));
+        let copied: BTreeMap<VolumeId, &RepairVolume> = copied.map(|volume| (volume.volume, volume)).collect();
         let cancelled = move |copy: &&RunningCopy| {
             let is_back = self.takes_copies(copy.replaces) && !self.is_stranded(copy.volume, copy.replaces);
-            let volume = self.state.volumes.iter().find(|volume| volume.volume == copy.volume);
+            let volume = copied.get(&copy.volume);
             // A transfer that balances the nodes, or that corrects the placement for the replica code, is useful even
             // if the replaced node is live.
             let is_of_use = self.state.balances || volume.is_some_and(|volume| !self.is_met(volume));

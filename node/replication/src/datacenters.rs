@@ -9,6 +9,7 @@
 //! `meridian dc add` does not use the id until every datacenter has the same version of that row.
 
 mod departures;
+mod dropped_volumes;
 mod filling;
 mod forgetting;
 mod leaving;
@@ -117,6 +118,10 @@ impl Datacenters {
         self.renames.start(workers);
         departures::start(&self.local, &self.peers, lanes, workers);
         workers.spawn(filling::MirrorRenewal::new(&self.local, &self.peers));
+        let (local, peers) = (Arc::clone(&self.local), Arc::clone(&self.peers));
+        workers.every("ranges of dropped volumes", dropped_volumes::LOOK_INTERVAL, move || {
+            dropped_volumes::merge(Arc::clone(&local), Arc::clone(&peers))
+        });
         let checking = Arc::clone(self);
         workers.every("check after a recovery", recovery_check::LOOK_INTERVAL, move || {
             Arc::clone(&checking).check_recovery()

@@ -10,7 +10,7 @@ mod metadata_lane;
 mod mirror_fetch;
 mod sealed_volumes;
 
-pub(crate) use delete_sets::encode_counts;
+pub(crate) use delete_sets::DeleteCounts;
 pub use delete_sets::take_deletes;
 
 use std::sync::Arc;

@@ -21,17 +21,20 @@ use meridian_index::DatacenterState;
 use meridian_replicas::{PeerClient, PeerError, Refusal};
 use meridian_topology::{Tolerance, rule_at};
 use meridian_types::{Coding, DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId};
+use meridian_wire::replication::ListCursor;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::local::Local;
 use crate::peers::Peers;
+use crate::peers::numbered_list::encoded;
 
 pub(crate) use self::exchange::LayoutExchange;
 pub use self::tiers::{last_forgotten, tier_status};
 
 pub(crate) const LAYOUTS_PATH: &str = "/v1/layouts";
-/// The largest list of layouts, enough for two million volumes.
+/// The largest response. The reports on conversions are the longest.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
 const DEADLINE: Duration = Duration::from_secs(20);
 const STATUS_DEADLINE: Duration = Duration::from_secs(4);
@@ -45,10 +48,8 @@ enum Request {
     Segment,
     /// Makes the layout pending.
     Prepare(Layout),
-    /// The response is a token of the list of shared layouts, and the list unless the token is `known`.
-    List {
-        known: u64,
-    },
+    /// The fields of a `ListCursor`. The response is the next `ListPage` of the shared layouts.
+    List(u64, u64, u64),
     /// The response is that layout.
     Get(VolumeId, LayoutId),
     Compact,
@@ -76,6 +77,7 @@ pub struct SharedLayouts {
     peers: Arc<Peers>,
     layouts: Arc<Layouts>,
     status: OnceLock<Box<StatusHandler>>,
+    list: Mutex<exchange::OwnList>,
 }
 
 fn failed(reason: impl ToString) -> Refusal {
@@ -89,7 +91,7 @@ fn encode(value: &impl Serialize) -> Bytes {
 impl SharedLayouts {
     pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>, layouts: Arc<Layouts>) -> Arc<Self> {
         let (local, peers) = (Arc::clone(local), Arc::clone(peers));
-        let shared = Arc::new(Self { local, peers, layouts, status: OnceLock::new() });
+        let shared = Arc::new(Self { local, peers, layouts, status: OnceLock::new(), list: Mutex::default() });
         shared.layouts.attach(Arc::new(Context(Arc::downgrade(&shared))));
         shared
     }
@@ -146,9 +148,9 @@ impl SharedLayouts {
         match request {
             Request::Segment => Ok(self.layouts.serve_datacenter(body.slice_ref(rest)).await?),
             Request::Prepare(layout) => self.prepare_here(layout, None).await.map(|()| Bytes::new()).map_err(failed),
-            Request::List { known } => {
+            Request::List(list, sequence, hash) => {
                 control.catch_up().await.map_err(failed)?;
-                Ok(encode(&exchange::listing(control, known)))
+                Ok(encoded(&self.own_list().list.page(ListCursor { list, sequence, hash })))
             }
             Request::Get(volume, id) => {
                 control.catch_up().await.map_err(failed)?;

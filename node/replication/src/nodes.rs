@@ -15,12 +15,11 @@ use meridian_admin_api::{AddedNode, NodeEntry, RemovedNode};
 use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
 use meridian_topology::FileHolder;
 use meridian_types::{DatacenterId, NodeId, NodeName, VolumeId};
-use meridian_wire::call;
 use meridian_wire::replication::VolumesRequest;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
-use crate::peers::Peers;
+use crate::peers::{Peers, request_node_volumes};
 use crate::report::Reporter;
 
 /// The copy speed that estimates assume, in bytes per second. On common disks and networks, this speed is reached when
@@ -108,8 +107,8 @@ impl Nodes {
     async fn check_responds(&self, node: NodeId) -> Result<(), ReplicationError> {
         let Some(sibling) = self.peers.siblings().get(node) else { return Ok(()) };
         let request = VolumesRequest { caller: self.local.caller(), ..VolumesRequest::default() };
-        let mut client = sibling.client();
-        let reply = call(RESPONSE_WAIT, request, |request| async move { client.node_volumes(request).await }).await;
+        let client = sibling.client();
+        let reply = request_node_volumes(client, RESPONSE_WAIT, request).await;
         let silent =
             |status| ReplicationError::NodeSilent { name: sibling.name.to_string(), reason: reason_of(&status) };
         reply.map(drop).map_err(silent)

@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 
 use crate::config::ReplicationConfig;
 use crate::error::{ReplicationError, reason_of};
-use crate::peers::open_batch;
+use crate::peers::{open_batch, request_mirrors};
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -141,13 +141,13 @@ impl OwnLogs {
     async fn volumes_at(
         &self,
         datacenter: DatacenterId,
-        mut client: ReplicationClient<Channel>,
+        client: ReplicationClient<Channel>,
     ) -> Result<KeptVolumes, String> {
         let (caller, mut second) = (self.local.caller(), client.clone());
         let request = MirrorsRequest { caller: caller.clone(), volume: 0, fence: true };
-        let mirrors = call(CALL_DEADLINE, request, |request| async move { client.list_mirrors(request).await }).await;
+        let mirrors = request_mirrors(client, CALL_DEADLINE, request).await;
         let mirrors = mirrors.map_err(|status| reason_of(&status))?;
-        let request = StatusRequest { caller, node_only: false, age_ms_max: 0, with_files: false };
+        let request = StatusRequest { caller, ..StatusRequest::default() };
         let status = call(CALL_DEADLINE, request, |request| async move { second.status(request).await }).await;
         let status = status.map_err(|status| reason_of(&status))?;
         let own = u32::from(self.local.datacenter.get());

@@ -13,6 +13,7 @@ mod log_fence;
 mod messages;
 mod mirror_fence;
 mod neighbours;
+pub(crate) mod numbered_list;
 mod relay;
 pub(crate) mod report_messages;
 mod reported_members;
@@ -30,10 +31,10 @@ pub use bulk_paths::{RANGE_BYTES_MAX, range_path};
 pub(crate) use clocks::ClockCheck;
 pub(crate) use committed_lengths::KnownFiles;
 pub(crate) use file_list::NodeVolume;
-pub(crate) use messages::{cursor_message, open_batch, request_id_of};
+pub(crate) use messages::{cursor_message, open_batch, request_id_of, request_mirrors, request_node_volumes};
 pub(crate) use relay::{MirrorRelay, RELAY_WAIT, Way};
 pub use reports::REPORT_DEADLINE;
-pub(crate) use reports::{ReportFetch, census_of};
+pub(crate) use reports::{FileRequest, ReportFetch, ReportedFiles, census_of};
 pub use siblings::Sibling;
 pub(crate) use siblings::{CHOICE_INTERVAL, TOLD_AGE_MS_MAX};
 pub(crate) use sources::{ClockOffset, LaneState, STANDSTILL_MAX, SourceFacts};
@@ -57,6 +58,7 @@ use crate::peers::departures::Departures;
 use crate::peers::known_copies::KnownCopies;
 use crate::peers::log_fence::LogFences;
 use crate::peers::mirror_fence::Transfers;
+use crate::peers::numbered_list::ListCopy;
 use crate::peers::reported_members::ReportedMembers;
 use crate::peers::siblings::Siblings;
 use crate::peers::source_map::SourceMap;
@@ -75,6 +77,8 @@ pub struct Peers {
     siblings: Siblings,
     /// The last report of each other datacenter.
     reports: Mutex<BTreeMap<DatacenterId, StatusReply>>,
+    /// The list of files of each other datacenter. It is locked after `reports`.
+    reported_files: Mutex<BTreeMap<DatacenterId, ListCopy>>,
     known_copies: KnownCopies,
     reported_members: ReportedMembers,
     departures: Departures,
@@ -91,6 +95,7 @@ impl Peers {
             adopted: SourceMap::default(),
             siblings: Siblings::default(),
             reports: Mutex::default(),
+            reported_files: Mutex::default(),
             known_copies: KnownCopies::default(),
             reported_members: ReportedMembers::default(),
             departures: Departures::default(),

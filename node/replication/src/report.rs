@@ -8,6 +8,7 @@
 //! `SIBLING_DEADLINE` (700 ms) for the other nodes of the datacenter.
 
 pub(crate) mod backups;
+mod file_lists;
 mod file_reports;
 mod rebuild_progress;
 mod recent;
@@ -31,11 +32,14 @@ use meridian_wire::replication::{
     DatacenterBytes, LinkState, PartitionSequence, SourceStatus, StatusReply, StatusRequest,
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::full_copy::{FullCopy, add_copy_status};
 use crate::local::Local;
-use crate::peers::{Peers, Source};
+use crate::peers::numbered_list::{NumberedList, PAGES_MAX};
+use crate::peers::{FileRequest, Peers, ReportedFiles, Sibling, Source};
 use crate::progress::{Lags, Progress, Watermarks, link_state};
+use crate::report::file_lists::FileLists;
 use crate::report::rebuild_progress::add_rebuild_status;
 use crate::report::recent::Recent;
 use crate::requests::{RequestCounts, add_budget_events};
@@ -84,6 +88,7 @@ pub struct Reporter {
     rebuild_waits_for: Mutex<String>,
     /// The last report of this node alone.
     recent: Recent<StatusReply>,
+    files: Mutex<FileLists>,
 }
 
 impl Reporter {
@@ -105,6 +110,7 @@ impl Reporter {
             maintenance: OnceLock::default(),
             rebuild_waits_for: Mutex::default(),
             recent: Recent::default(),
+            files: Mutex::default(),
         })
     }
 
@@ -146,7 +152,6 @@ fn add_report(report: &mut StatusReply, other: StatusReply) {
     add_budget_events(&mut report.budget_events, other.budget_events);
     add_copy_status(&mut report.copy, other.copy);
     add_sequences(&mut report.heads, other.heads);
-    report.files.extend(other.files);
     let (mirrored_to, mirrored, to_mirror) = (other.mirrored_to, other.volume_bytes, other.bytes_to_mirror);
     add_bytes(report, OwnBytes { mirrored_to, to_mirror, mirrored, unmirrored: other.unmirrored_bytes });
     add_rebuild_status(report, other.rebuild);
@@ -267,8 +272,8 @@ fn node_report(reporter: &Reporter) -> StatusReply {
         differences_count: maintenance.differences,
         copy: reporter.full_copy.copy_status(|partition| reporter.local.meta.serving(partition)),
         rebuild: reporter.rebuild_status(),
-        files: Vec::new(),
-        lists_files: false,
+        files: None,
+        has_failed_disk: false,
     }
 }
 
@@ -449,56 +454,85 @@ fn source_status(reporter: &Reporter, source: &Source, committed: &[WatermarkRep
 impl Reporter {
     /// The report that another node has requested.
     pub(crate) async fn requested_report(&self, request: &StatusRequest) -> StatusReply {
-        if !request.node_only {
-            return self.report_of_datacenter(request.with_files).await;
+        let wanted = match request.files {
+            None => FileRequest::None,
+            Some(_) if request.accepts_older_files => FileRequest::Recent,
+            Some(_) => FileRequest::Current,
+        };
+        if request.node_only {
+            let report = StatusReply::clone(&self.recent_report(u64::from(request.age_ms_max)));
+            return StatusReply { files: request.files.map(|cursor| self.lists(wanted).own().page(cursor)), ..report };
         }
-        let mut report = StatusReply::clone(&self.recent_report(u64::from(request.age_ms_max)));
-        if request.with_files {
-            (report.files, report.lists_files) = (self.node_files(), true);
-        }
-        report
+        let (report, files) = self.report_of_datacenter(wanted, |list| request.files.map(|it| list.page(it))).await;
+        StatusReply { files: files.flatten(), ..report }
     }
 
     /// This datacenter's own report, without the list of its files.
     pub async fn own_report(&self) -> StatusReply {
-        self.report_of_datacenter(false).await
+        self.report_of_datacenter(FileRequest::None, |_| ()).await.0
+    }
+
+    /// This datacenter's own report, and its current files.
+    pub(crate) async fn report_with_files(&self) -> (StatusReply, ReportedFiles) {
+        let (report, files) = self.report_of_datacenter(FileRequest::Current, |list| list.rows().clone()).await;
+        (report, Arc::new(files.unwrap_or_default()))
     }
 
     /// This datacenter's own report: what this node knows, combined with the reports of the other nodes (its siblings).
-    pub(crate) async fn report_of_datacenter(&self, with_files: bool) -> StatusReply {
-        let deadline = tokio::time::Instant::now() + SIBLING_DEADLINE + BACKUPS_WAIT;
-        let requests = self.peers.siblings().iter().map(|sibling| async move {
-            let mut client = sibling.client();
-            let request = StatusRequest { caller: self.local.caller(), node_only: true, age_ms_max: 0, with_files };
-            let reply = call(SIBLING_DEADLINE, request, |request| async move { client.status(request).await }).await;
-            (sibling.node, reply)
-        });
-        let mut report = node_report(self);
-        let mut listed = BTreeSet::from([self.local.node()]);
+    /// If files are `wanted`, `read` gets the list of the datacenter's files.
+    async fn report_of_datacenter<T>(
+        &self,
+        wanted: FileRequest,
+        read: impl FnOnce(&NumberedList) -> T,
+    ) -> (StatusReply, Option<T>) {
+        let deadline = Instant::now() + SIBLING_DEADLINE + BACKUPS_WAIT;
+        let (mut report, responded) = self.combined_report(wanted).await;
+        if wanted == FileRequest::None {
+            return (report, None);
+        }
+        // Gossip takes seconds to miss a node whose files are missing here already.
+        report.nodes_live = report.nodes_live.min(responded.len() as u32);
+        report.has_failed_disk = self.peers.check_disks().is_err();
+        // After the watermarks, so that the backlogs include every write that these cover.
+        let backlogs = tokio::time::timeout_at(deadline, backups::backlogs(&self.local, &self.peers)).await;
+        report.backups = backlogs.ok().flatten().unwrap_or_default();
+        (report, Some(self.read_files(wanted, responded, read)))
+    }
+
+    /// The sum of the reports of all nodes, and the nodes that have responded.
+    async fn combined_report(&self, wanted: FileRequest) -> (StatusReply, BTreeSet<NodeId>) {
+        let requests =
+            self.peers.siblings().iter().map(|it| async move { (it.node, self.report_of(&it, wanted).await) });
+        let (mut report, mut responded) = (node_report(self), BTreeSet::from([self.local.node()]));
         for (node, reply) in join_all(requests).await {
-            if reply.as_ref().is_ok_and(|other| other.lists_files) {
-                listed.insert(node);
-            }
+            responded.extend(reply.is_some().then_some(node));
             match reply {
-                Ok(other) => add_report(&mut report, other),
-                // The node does not respond. Count its volumes anyway, because other datacenters may still be missing
-                // bytes of these volumes.
-                Err(_) => {
-                    add_bytes(&mut report, volumes_of(self, node));
-                }
+                Some(other) => add_report(&mut report, other),
+                // Count its volumes anyway, because other datacenters may still be missing bytes of them.
+                None => add_bytes(&mut report, volumes_of(self, node)),
             }
         }
-        if with_files {
-            // Gossip takes seconds to miss a node whose files are missing here already.
-            report.nodes_live = report.nodes_live.min(listed.len() as u32);
-            report.files.extend(self.node_files());
-            self.add_unlisted_files(&mut report.files, &listed);
-            report.lists_files = true;
-            // After the watermarks, so that the backlogs include every write that these cover.
-            let backlogs = tokio::time::timeout_at(deadline, backups::backlogs(&self.local, &self.peers)).await;
-            report.backups = backlogs.ok().flatten().unwrap_or_default();
+        (report, responded)
+    }
+
+    /// A sibling's report. `None` if it, or the changes of its files, do not arrive in time.
+    async fn report_of(&self, sibling: &Sibling, wanted: FileRequest) -> Option<StatusReply> {
+        let until = Instant::now() + SIBLING_DEADLINE;
+        for _ in 0..PAGES_MAX {
+            let request = StatusRequest {
+                caller: self.local.caller(),
+                node_only: true,
+                age_ms_max: 0,
+                files: (wanted != FileRequest::None).then(|| self.files.lock().cursor_of(sibling.node)),
+                accepts_older_files: wanted == FileRequest::Recent,
+            };
+            let (mut client, left) = (sibling.client(), until.saturating_duration_since(Instant::now()));
+            let reply = call(left, request, |request| async move { client.status(request).await }).await.ok()?;
+            if wanted == FileRequest::None || self.files.lock().take(sibling.node, reply.files.as_ref()?) {
+                return Some(reply);
+            }
         }
-        report
+        None
     }
 
     /// The report of this node alone, at most `age_ms_max` old. It is cached because computing it reads logs and

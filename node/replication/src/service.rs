@@ -29,12 +29,12 @@ use meridian_wire::replication::{
     AdminReply, AdminRequest, AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest,
     CloseNodeRequest, CloseReply, CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply,
     CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
-    DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsReply, MirrorsRequest,
-    NodeVolumesReply, PullLogsReply, PullLogsRequest, RemainsReply, RemainsRequest, StatusReply, StatusRequest,
-    SweepReply, SweepRequest, VerificationReply, VerificationRequest, VolumesReply, VolumesRequest,
-    WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsRequest, PullLogsReply,
+    PullLogsRequest, RemainsRequest, StatusReply, StatusRequest, SweepReply, SweepRequest, VerificationReply,
+    VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest,
+    WriteFreezeReply, WriteFreezeRequest,
 };
-use meridian_wire::{LocalNode, Members, Peer, PeerCertificates, fields};
+use meridian_wire::{LocalNode, Members, Parts, Peer, PeerCertificates, fields, in_parts};
 use tonic::{Request, Response, Status};
 
 use crate::driver::Replication;
@@ -187,6 +187,10 @@ impl ReplicationService {
 
 #[async_trait]
 impl ReplicationRpc for ReplicationService {
+    type NodeVolumesStream = Parts;
+    type ListMirrorsStream = Parts;
+    type RemainsStream = Parts;
+
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
@@ -253,21 +257,21 @@ impl ReplicationRpc for ReplicationService {
         Ok(Response::new(CloseReply { timestamp: timestamp.raw() }))
     }
 
-    async fn node_volumes(&self, request: Request<VolumesRequest>) -> Result<Response<NodeVolumesReply>, Status> {
+    async fn node_volumes(&self, request: Request<VolumesRequest>) -> Result<Response<Parts>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.sibling(&shown, request.caller.as_ref())?;
-        self.served()?.lists.of_node(request).await.map(Response::new)
+        self.served()?.lists.of_node(request).await.map(|reply| in_parts(&reply))
     }
 
-    async fn list_mirrors(&self, request: Request<MirrorsRequest>) -> Result<Response<MirrorsReply>, Status> {
+    async fn list_mirrors(&self, request: Request<MirrorsRequest>) -> Result<Response<Parts>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
         let Replication { peers, .. } = &self.served()?.replication;
         if request.fence {
             let mirrors = peers.fenced_mirrors_of(peer.datacenter, request.volume).await?;
-            return peers.check_disks().map(|()| Response::new(mirrors)).map_err(Status::unavailable);
+            return peers.check_disks().map(|()| in_parts(&mirrors)).map_err(Status::unavailable);
         }
-        Ok(Response::new(peers.mirrors_of(peer.datacenter, request.volume)))
+        Ok(in_parts(&peers.mirrors_of(peer.datacenter, request.volume)))
     }
 
     async fn close_node(&self, request: Request<CloseNodeRequest>) -> Result<Response<CloseReply>, Status> {
@@ -353,13 +357,13 @@ impl ReplicationRpc for ReplicationService {
         Ok(Response::new(write_freezes::outcome_to_wire(outcome)))
     }
 
-    async fn remains(&self, request: Request<RemainsRequest>) -> Result<Response<RemainsReply>, Status> {
+    async fn remains(&self, request: Request<RemainsRequest>) -> Result<Response<Parts>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.peer(&shown, request.caller.as_ref())?;
         let Replication { peers, .. } = &self.served()?.replication;
         let datacenter = fields::datacenter("datacenter", request.datacenter)?;
         let remains = peers.remains(datacenter).await.map_err(Status::unavailable)?;
-        Ok(Response::new(remains_to_wire(remains)))
+        Ok(in_parts(&remains_to_wire(remains)))
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainReply>, Status> {

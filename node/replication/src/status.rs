@@ -40,7 +40,7 @@ use meridian_wire::replication::{DatacenterBytes, SourceStatus, StatusReply};
 use crate::full_copy::copy_progress_of;
 use crate::layouts::tier_status;
 use crate::local::Local;
-use crate::peers::{Peers, census_of};
+use crate::peers::{FileRequest, Peers, ReportedFiles, census_of};
 use crate::report::{Reporter, rebuild_progress_of, reclaim_listing};
 use crate::requests::RequestCounts;
 use crate::status::catalog_gap::missing_changes;
@@ -81,6 +81,7 @@ fn lasts_ms(bytes: u64, age_ms: u64, retain_bytes: u64) -> Option<u64> {
 /// The latest report that this node has from a datacenter.
 struct Reported {
     reply: StatusReply,
+    files: Option<ReportedFiles>,
     reachability: Reachability,
 }
 
@@ -116,14 +117,14 @@ impl Inspection {
     /// Requests the reports of all members and combines them, including this datacenter's.
     pub async fn status(&self) -> ReplicationStatus {
         let requests = self.peers.sources().all().into_iter().map(|source| async move {
-            let has_response = self.peers.request_report(&source, SCREEN_WAIT, true).await;
+            let has_response = self.peers.request_report(&source, SCREEN_WAIT, FileRequest::Current).await;
             let reachability = Reachability::of(has_response, source.responds());
-            let reply = self.peers.reports().get(&source.id()).cloned().unwrap_or_default();
-            (source.id(), Reported { reply, reachability })
+            let (reply, files) = self.peers.last_report(source.id()).unwrap_or_default();
+            (source.id(), Reported { reply, files, reachability })
         });
         let mut reports: BTreeMap<DatacenterId, Reported> = join_all(requests).await.into_iter().collect();
-        let reply = self.reporter.report_of_datacenter(true).await;
-        reports.insert(self.local.own(), Reported { reply, reachability: Reachability::InTime });
+        let (reply, files) = self.reporter.report_with_files().await;
+        reports.insert(self.local.own(), Reported { reply, files: Some(files), reachability: Reachability::InTime });
         self.screen(&reports)
     }
 
@@ -185,7 +186,8 @@ impl Inspection {
         }
         let asked = self.local.config.datacenter_name.to_string();
         let (mut verdict, mut summary) = verdict(&asked, &links);
-        let census = census_of(reports.iter().map(|(id, reported)| (*id, &reported.reply))).unwrap_or_default();
+        let census = census_of(reports.iter().map(|(id, reported)| (*id, &reported.reply, reported.files.as_ref())))
+            .unwrap_or_default();
         let exposure: Vec<Exposure> = reports.keys().filter_map(|id| self.exposure(*id, reports, &census)).collect();
         let unreadable_bytes = census.unreadable_without(|_| false).iter().map(|shortfall| shortfall.bytes).sum();
         match missing_copies(unreadable_bytes, &exposure) {

@@ -166,6 +166,7 @@ pub fn show(
     if let Some(ended_ms) = comparison.last_ended_ms {
         age("meridian_comparison_age_seconds", Vec::new(), now, Timestamp::from_unix_ms(ended_ms));
     }
+    gauge("meridian_volume_records", Vec::new(), replication.local.control.registry().volumes().len() as f64);
     let states = volumes.states();
     for (role, mirror) in [("primary", false), ("mirror", true)] {
         let of_role = || states.iter().filter(|volume| volume.mirror == mirror);

@@ -151,6 +151,16 @@ impl RunningNode {
         (!ready).then(|| format!("{} is not ready: {}", self.view.config.member.name, missing.join("; ")))
     }
 
+    /// Describes the first index or count on this node that differs from its rows (`indexes-equal-rows`). It reads all
+    /// rows on the calling thread, so it suits only small stores. Partitions that can't be read are left out.
+    pub fn wrong_index(&self) -> Option<String> {
+        let meta = &self.replication.local.meta;
+        meta.partitions().find_map(|partition| {
+            let fault = meridian_index::queries::wrong_index(&meta.local_view(partition).ok()?).ok()??;
+            Some(format!("partition {partition}: {fault}"))
+        })
+    }
+
     /// If a full disk has stopped a part of the node, returns a description of the failure. That part stays stopped
     /// until the node is restarted.
     pub fn stopped_by_full_disk(&self) -> Option<String> {

@@ -13,6 +13,10 @@ pub const PULL_SIZE_MAX: usize = 16 << 20;
 /// Maximum size of the `EntryBlock` in one partition's batch, before compression. It has room for a full batch, one
 /// further entry, and the framing. An entry is always sent whole, even if it exceeds the size limit of a batch.
 pub const ENTRIES_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX + MUTATION_SIZE_MAX + (1 << 20);
+/// The size at which a page of a list, or a part of a reply, ends. A page may exceed it by one row.
+pub const PAGE_SIZE_MAX: usize = 512 << 10;
+/// Largest reply that arrives in parts: the mirrors of more than ten million volumes.
+pub const JOINED_REPLY_SIZE_MAX: usize = 1 << 30;
 /// Longest text for an operator (a refusal, a reason) that is accepted from a peer.
 pub const DETAIL_LENGTH_MAX: usize = 512;
 
@@ -31,3 +35,63 @@ pub const HEADER_LIST_SIZE_MAX: u32 = 16 << 10;
 
 const _: () = assert!(PULL_SIZE_MAX + ENTRIES_SIZE_MAX < REPLICATION_MESSAGE_SIZE_MAX);
 const _: () = assert!(2 * MUTATION_SIZE_MAX < RAFT_MESSAGE_SIZE_MAX);
+
+/// The size of the next page. In a simulation it is small and random, because the lists there are short.
+pub fn page_size() -> usize {
+    if meridian_env::simulation::is_simulated() { 64 << meridian_env::entropy::below(9) } else { PAGE_SIZE_MAX }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    /// What limits each repeated field, other than the size of the store (no-message-grows-with-the-store).
+    const BOUNDS: [(&str, &str); 6] = [
+        (
+            "the datacenters, nodes or partitions",
+            "BacklogRequest.arrived BacklogReply.partitions CopyPartitionReply.logs DatacentersReply.rows \
+             DatacentersReply.silent RemainsReply.applied PullLogsRequest.cursors PullLogsReply.batches \
+             KnownLists.versions VolumesReply.deletes_tokens VolumeInfo.stored_in VolumeInfo.coded_in \
+             VolumeInfo.filling_in NodeVolumesReply.lags NodeVolumesReply.changes NodeChanges.lags StatusReply.sources \
+             StatusReply.heads StatusReply.mirrored_to StatusReply.bytes_to_mirror RebuildStatus.missing \
+             MissingVolumes.mirrors SourceStatus.durable SourceStatus.applied WriteFreezeReply.positions \
+             WriteFreezeReply.applied",
+        ),
+        (
+            "a page",
+            "ListPage.rows ReadViewReply.rows ConflictsReply.conflicts EntryBlock.entries Frames.frames \
+             CompareNeedlesRequest.bounds CompareNeedlesReply.counts CompareNeedlesReply.sums CompareNeedlesReply.keys \
+             CompareNeedlesReply.offsets",
+        ),
+        (
+            "its reply is sent in parts",
+            "RemainsReply.mirrors MirrorsReply.mirrors NodeVolumesReply.volumes NodeChanges.files NodeChanges.removed",
+        ),
+        ("one volume", "VolumeFiles.files UsedNeedles.key_steps"),
+        ("the volumes that are or were open", "VolumesReply.volumes SweepReply.doubts"),
+        ("the buckets with a loss budget", "StatusReply.budget_events"),
+    ];
+
+    #[test]
+    fn every_repeated_field_has_a_known_bound() {
+        let files = [
+            include_str!("../proto/common.proto"),
+            include_str!("../proto/comparison.proto"),
+            include_str!("../proto/raft.proto"),
+            include_str!("../proto/recovery.proto"),
+            include_str!("../proto/replication.proto"),
+            include_str!("../proto/secrets.proto"),
+            include_str!("../proto/streams.proto"),
+        ];
+        let (mut found, mut message) = (BTreeSet::new(), "");
+        for line in files.iter().flat_map(|file| file.lines()) {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["message", name, ..] => message = name,
+                ["repeated", _, field, ..] => _ = found.insert(format!("{message}.{field}")),
+                _ => {}
+            }
+        }
+        let known = BOUNDS.iter().flat_map(|(_, fields)| fields.split_whitespace());
+        assert_eq!(found, known.map(str::to_owned).collect());
+    }
+}

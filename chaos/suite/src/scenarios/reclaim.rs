@@ -30,6 +30,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(write_slower_than_its_limit, short_writes, HorizonIgnored),
         scenario!(only_a_crash_causes_a_search, shape(1, 3).partitions(2).with("timing", "write_ms_max", 5000)),
         scenario!(expired_blobs, shape(2, 1)),
+        scenario!(dropped_volumes_become_ranges, shape(2, 1)),
     ]
 }
 
@@ -219,4 +220,43 @@ async fn expired_blobs(scene: Scene<'_>) -> Result<()> {
     write(&expires, 503).await?;
     ensure!(read(&stays, 200).await?.body == "a blob");
     Ok(())
+}
+
+/// The record of a dropped volume stays while a datacenter is away. A mirror that returns later is deleted all the
+/// same.
+async fn dropped_volumes_become_ranges(scene: Scene<'_>) -> Result<()> {
+    let blob = |method, path: &str| Request::rest(method, path).body(if method == "PUT" { "a blob" } else { "" });
+    let records = async || scene.metric("dc-a", "meridian_volume_records").await;
+    pass(20).await;
+    let ((stays, _), (expires, volume)) = (assign(scene, "").await?, assign(scene, "?ttl=30s").await?);
+    let machine = &scene.node("dc-b").machine;
+    let directory = NodeConfig::load(&machine.home.join("node.toml"))?.data.join("volumes");
+    let has_mirror = async || {
+        let names = scene.simulator().disk(machine.number).list(&directory).expect("the directory");
+        names.iter().any(|name| name.starts_with(&format!("{volume}-")))
+    };
+    for path in [&stays, &expires] {
+        scene.call("dc-a", blob("PUT", path), 201).await?;
+    }
+    scene.settle().await?;
+    scene.change_disks("dc-b", DiskChange::Backup).await?;
+    let is_dropped = |volumes: &Json| volumes.is_array() && !rows(volumes).any(|it| it["volume"] == volume);
+    scene.shown("dc-a", "volume list", is_dropped).await?;
+    let before = records().await;
+    pass(100).await;
+    ensure!(has_mirror().await && records().await == before, "the record is gone before its mirror");
+    scene.start("dc-b");
+    scene.until(records, |now| now.is_some() && *now < before).await?;
+    ensure!(!has_mirror().await);
+    scene.change_disks("dc-b", DiskChange::Restore).await?;
+    ensure!(has_mirror().await);
+    scene.restart("dc-a").await?;
+    scene.start("dc-b");
+    scene.until(has_mirror, |has| !has).await?;
+    scene.settle().await?;
+    for place in ["dc-a", "dc-b"] {
+        scene.call(place, blob("GET", &expires), 404).await?;
+        scene.call(place, blob("GET", &stays), 200).await?;
+    }
+    scene.call("dc-a", blob("PUT", &expires), 503).await.map(drop)
 }

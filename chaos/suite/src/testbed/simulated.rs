@@ -26,6 +26,8 @@ use super::{CLEAN_STOP_MAX, DiskChange, Machine, Stop, Testbed, change_files, po
 use crate::journal::Journal;
 
 const CRASH_WAIT_MAX: Duration = Duration::from_millis(300);
+/// How often each node recomputes its indexes and counts from its rows.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(15);
 
 thread_local! {
     /// Gives the lines of the log their time and their node.
@@ -74,7 +76,13 @@ impl Testbed for Simulated {
                                 sleep(Duration::from_secs(1)).await;
                             }
                         };
-                        tokio::select! { biased; () = stop.notified() => {}, () = recovery => {} }
+                        let recount = async {
+                            loop {
+                                sleep(RECOUNT_INTERVAL).await;
+                                assert_eq!(node.wrong_index(), None, "indexes-equal-rows");
+                            }
+                        };
+                        tokio::select! { biased; () = stop.notified() => {}, () = recovery => {}, () = recount => {} }
                         node.stop().await;
                     }
                     Err(error) => journal.note(simulator.elapsed(), "", format!("error: {error:#}")),

@@ -34,6 +34,7 @@ pub use placement::datacenters::{KnownDatacenters, MirrorPlan};
 pub use placement::liveness::Liveness;
 pub use repair::MissingLimits;
 pub use repair::round::RepairRound;
+pub use state::changes::RegistryCursor;
 pub use state::cluster_map::{
     DatacenterMap, GroupMap, MapNode, NodeAddresses, NodeState, PartitionMembers, cluster_maps,
 };

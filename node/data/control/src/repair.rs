@@ -7,6 +7,7 @@
 //! Invariants: only a leader confirmed by a quorum plans repairs; a step is committed before it is carried out; a step
 //! that is not committed is planned again in the next round, from the state at that time.
 
+mod idle;
 pub(crate) mod local;
 pub(crate) mod missing_nodes;
 pub(crate) mod round;
@@ -20,9 +21,10 @@ use meridian_topology::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     RunningCopy, Standing, plan_repair,
 };
-use meridian_types::{NodeId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
 use tokio::time::Instant;
 
+use self::idle::{IdlePlan, SMALL_REGISTRY_MAX};
 use self::missing_nodes::MissingNodes;
 use crate::placement::{PLACEMENT_FREE_BYTES_MIN, PlacementView};
 use crate::proposing::Proposing;
@@ -68,6 +70,7 @@ pub(crate) struct RepairPlanner {
     writable: Arc<Writable>,
     /// How long each node has been missing from gossip.
     missing: MissingNodes,
+    idle: IdlePlan,
 }
 
 impl RepairPlanner {
@@ -77,7 +80,7 @@ impl RepairPlanner {
         placement: Arc<PlacementView>,
         writable: Arc<Writable>,
     ) -> Self {
-        Self { limits, proposing, placement, writable, missing: MissingNodes::default() }
+        Self { limits, proposing, placement, writable, missing: MissingNodes::default(), idle: IdlePlan::default() }
     }
 
     /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
@@ -93,7 +96,7 @@ impl RepairPlanner {
 
     pub(crate) async fn repair(&mut self) -> Result<(), ControlError> {
         let registry = self.proposing.registry();
-        let state = self.observe(&registry);
+        let (state, steps, mut layouts) = self.next_steps(&registry).await?;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
         // A progress row records how far a node has mirrored the volumes of a source datacenter. The data watermark
@@ -111,10 +114,8 @@ impl RepairPlanner {
         }
         let mut dropped: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
         let mut copies = Vec::new();
-        let mut layouts = segments::plan(&registry, self.placement.datacenter(), &state);
         let is_paused = registry.repair.paused;
-        let live = state.nodes.values().filter(|node| node.standing == Standing::Live);
-        for step in plan_repair(&state, RepairBudget::of_disks(live.map(|node| node.disks).sum())) {
+        for step in steps {
             match step {
                 RepairStep::Seal { volume } => sealed.push(volume),
                 RepairStep::MoveMirror { volume, .. } if is_paused && registry.sealed_mirrors.contains_key(&volume) => {
@@ -152,6 +153,34 @@ impl RepairPlanner {
         self.drop_expired(&registry).await
     }
 
+    /// Plans, unless the last plan was empty and still holds.
+    async fn next_steps(&mut self, registry: &Arc<Registry>) -> Result<Plan, ControlError> {
+        let (mut state, own) = (self.observe_nodes(registry), self.placement.datacenter());
+        if self.idle.holds(registry, own, &state, Instant::now()) {
+            return Ok((state, Vec::new(), Vec::new()));
+        }
+        let observed = state.clone();
+        // The mirrors matter only if replicas have to be replaced, and listing them takes time.
+        if registry.nodes.iter().any(|node| !self.placement.is_live(node.id) || node.draining) {
+            state.elsewhere = self.writable.reported_mirrors().unwrap_or_default();
+        }
+        let full = observed.nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
+        state.stranded =
+            full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id))).collect();
+        let planned = if registry.size() <= SMALL_REGISTRY_MAX {
+            plan(registry, own, state)
+        } else {
+            let registry = Arc::clone(registry);
+            meridian_env::spawn_blocking(move || plan(&registry, own, state))
+                .await
+                .map_err(|_| ControlError::Stopped)?
+        };
+        if planned.1.is_empty() && planned.2.is_empty() {
+            self.idle.found_nothing(registry, observed, Instant::now());
+        }
+        Ok(planned)
+    }
+
     /// Commits one command for each batch of `MIRRORS_IN_COMMAND_MAX` volumes. If `volumes` is empty, it still commits
     /// one command.
     async fn commit_each(
@@ -183,12 +212,10 @@ impl RepairPlanner {
         self.proposing.commit_repair(Command::DropExpired { volumes, at }).await
     }
 
-    fn observe(&mut self, registry: &Registry) -> RepairState {
+    /// The planner's input, without what takes long to collect: the volumes and their files.
+    fn observe_nodes(&mut self, registry: &Registry) -> RepairState {
         let mut present = registry.nodes.iter().filter(|node| !registry.lost_nodes.contains(&node.id));
         let is_complete = present.all(|node| self.placement.is_live(node.id));
-        // The mirrors matter only if replicas have to be replaced, and listing them takes time.
-        let is_calm = registry.nodes.iter().all(|node| self.placement.is_live(node.id) && !node.draining);
-        let elsewhere = if is_calm { None } else { self.writable.reported_mirrors() };
         let (missing, now) = (&mut self.missing, Instant::now());
         let map = registry.maps.get(&self.placement.datacenter());
         let is_joining = map.is_some_and(|map| map.nodes.iter().any(|node| node.state == NodeState::Joining));
@@ -209,9 +236,6 @@ impl RepairPlanner {
             }
         };
         let nodes = repair_nodes(registry, &self.placement, standing);
-        let full = nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
-        let stranded = full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id)));
-        let mirrors = repair_mirrors(registry);
         let copies = registry.copies.values();
         let replaced = registry.replaced_files.iter().map(|file| meridian_topology::ReplacedFile {
             volume: file.volume,
@@ -220,20 +244,30 @@ impl RepairPlanner {
             dropped: file.dropped,
         });
         RepairState {
-            stranded: stranded.collect(),
             nodes,
-            volumes: registry.volumes.iter().filter_map(|record| repair_volume(registry, record)).collect(),
-            mirrors: mirrors.collect(),
             copies: copies
                 .map(|copy| RunningCopy { volume: copy.volume, replaces: copy.replaces, to: copy.to })
                 .collect(),
             replaced: replaced.collect(),
-            elsewhere: elsewhere.unwrap_or_default(),
             awaits_node,
             // Without a map, some nodes may not have started yet.
             balances: map.is_some() && is_complete,
+            ..RepairState::default()
         }
     }
+}
+
+/// The planner's input, the steps for replicas and mirrors, and those for segments.
+type Plan = (RepairState, Vec<RepairStep>, Vec<(VolumeId, LayoutChange)>);
+
+/// Adds the volumes and mirrors of `registry` to `state`, and plans their repair.
+fn plan(registry: &Registry, own: DatacenterId, mut state: RepairState) -> Plan {
+    state.volumes = registry.volumes.iter().filter_map(|record| repair_volume(registry, record)).collect();
+    state.mirrors = repair_mirrors(registry).collect();
+    let live = state.nodes.values().filter(|node| node.standing == Standing::Live);
+    let steps = plan_repair(&state, RepairBudget::of_disks(live.map(|node| node.disks).sum()));
+    let layouts = segments::plan(registry, own, &state);
+    (state, steps, layouts)
 }
 
 /// The registered nodes, with what gossip says about them.

@@ -572,7 +572,7 @@ impl Writable {
 
     async fn seal(&self, volume: VolumeId) -> Result<(), ControlError> {
         let registry = self.proposing.registry();
-        let record = registry.volume(volume).ok_or(ControlError::NoSuchVolume { volume })?;
+        let record = registry.record(volume, self.proposing.node()).ok_or(ControlError::NoSuchVolume { volume })?;
         let record = match record.state {
             // The volume never accepted an append, so no other node has to confirm its length. Waiting for a node that
             // died before creating its file would stall the data watermark (W_data) until that node is back.
@@ -581,7 +581,7 @@ impl Writable {
                 let command = Command::BeginSeal { volume, epoch: record.epoch };
                 self.proposing.propose_volume(command).await?
             }
-            VolumeState::Sealing | VolumeState::Sealed => record.clone(),
+            VolumeState::Sealing | VolumeState::Sealed => record,
             VolumeState::Dropped => return Ok(()),
         };
         // seal-keeps-acknowledged: sealing increases the volume's epoch. Each replica is first fenced: it makes the new
@@ -711,7 +711,7 @@ impl Writable {
         let registry = self.proposing.registry();
         for status in files {
             let volume = status.header.volume;
-            let reason = match registry.volume(volume) {
+            let reason = match registry.record(volume, self.proposing.node()) {
                 None => "it was never registered",
                 Some(record) if record.epoch < status.header.epoch => "its epoch is above the registered one",
                 Some(record) if record.state == VolumeState::Creating && status.needles > 0 => "it has needles already",

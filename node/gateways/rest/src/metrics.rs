@@ -59,6 +59,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
         "Writes affected by a loss budget, by event: waited, refused, or uncovered (acknowledged over the budget).",
     ),
     ("meridian_volumes", "Volumes on this node, by role."),
+    ("meridian_volume_records", "Volumes of this datacenter that have a record in the registry."),
     ("meridian_volume_bytes", "Committed bytes of the volumes on this node, by role."),
     ("meridian_volume_live_bytes", "Bytes of live (not deleted) data in the volumes on this node, by role."),
     ("meridian_volume_occupied_bytes", "Bytes that the volumes on this node occupy on the disk, by role."),

@@ -79,7 +79,7 @@ impl Worker for Converter {
     async fn step(&mut self) -> Result<Next, WorkError> {
         let (conversions, control) = (&self.0, &self.0.local.control);
         if !control.is_led() {
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         }
         // No conversion runs here now, so one that names this node has failed, or was interrupted by a restart.
         let is_own = |record: &&Arc<LayoutRecord>| record.converter == Some(control.node());
@@ -90,7 +90,7 @@ impl Worker for Converter {
         let survey = conversions.survey();
         conversions.keep_failures(Task::Encode, survey.waiting().into_iter().map(|(volume, _)| volume));
         if control.repairs().is_repair_paused() {
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         }
         for volume in survey.beyond_parity {
             conversions.give_up_lost_needles(volume).await?;
@@ -105,7 +105,7 @@ impl Worker for Converter {
                 conversions.search_protected(survey.to_search.into_iter().map(|(volume, _)| volume).collect()).await?;
                 return Ok(Next::Now);
             }
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         };
         let outcome = match conversion {
             Conversion::Inside(ratio) => conversions.encode(volume, ratio, Target::Inside, bytes).await,

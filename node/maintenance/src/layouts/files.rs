@@ -44,7 +44,7 @@ impl Worker for FileKeeper {
         steps.sort_by_key(|(step, record)| (*step, record.volume));
         let next = steps.into_iter().find(|(step, record)| conversions.may_try(step.task(), record.volume));
         let Some((step, record)) = next.filter(|_| control.is_led() && !control.repairs().is_repair_paused()) else {
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         };
         conversions.note(step.task(), record.volume, conversions.take_step(step, &record).await);
         Ok(Next::Now)

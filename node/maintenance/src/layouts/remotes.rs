@@ -66,7 +66,7 @@ impl Worker for RemoteKeeper {
             outcomes.extend([self.reseal().await, self.delete_retired().await]);
         }
         outcomes.into_iter().collect::<Result<(), String>>()?;
-        Ok(Next::After(INTERVAL))
+        Ok(Next::After(self.conversions.local.control.search_pause(INTERVAL)))
     }
 }
 

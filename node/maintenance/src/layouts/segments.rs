@@ -55,7 +55,7 @@ impl Worker for SegmentKeeper {
         let (conversions, control) = (&self.0, &self.0.local.control);
         conversions.layouts.free_unused();
         if !control.is_led() {
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         }
         let volumes = Arc::clone(&conversions.volumes);
         // A node without a list of disks has one, and need not look.
@@ -68,7 +68,7 @@ impl Worker for SegmentKeeper {
         control.change_layouts(reports).await?;
         conversions.keep_failures(Task::Delete, obsolete.iter().map(|name| name.volume));
         if control.repairs().is_repair_paused() {
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         }
         for name in obsolete.into_iter().filter(|name| conversions.may_try(Task::Delete, name.volume)) {
             conversions.note(Task::Delete, name.volume, conversions.delete_segment(name).await);
@@ -80,7 +80,7 @@ impl Worker for SegmentKeeper {
         );
         let next = missing.into_iter().find(|(name, _)| conversions.may_try(Task::Rebuild, name.volume));
         let Some((SegmentName { volume, layout, index }, length)) = next.or(moved) else {
-            return Ok(Next::After(INTERVAL));
+            return Ok(Next::After(control.search_pause(INTERVAL)));
         };
         let outcome =
             conversions.layouts.rebuild(volume, layout, index, &conversions.begin(Task::Rebuild, volume, length)).await;

@@ -13,13 +13,12 @@ use futures::future::join_all;
 use meridian_control::{MirrorPlan, MirrorSet, VolumeRecord};
 use meridian_env::Backoff;
 use meridian_types::{DatacenterId, VolumeId};
-use meridian_wire::call;
 use meridian_wire::replication::{MirrorCopy, MirrorsRequest};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
 use crate::local::Local;
-use crate::peers::{Peers, Source};
+use crate::peers::{Peers, Source, request_mirrors};
 
 /// The time between two rounds, while no mirror is missing, and while one is.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -106,7 +105,7 @@ impl Worker for MirrorRenewal {
             self.adopted = (missing == 0 && !forgotten.is_empty()).then(|| (Instant::now(), sources));
         }
         let is_busy = renewed? || self.peers.departures().inherited_missing() > 0;
-        Ok(Next::After(if is_busy { BUSY_INTERVAL } else { INTERVAL }))
+        Ok(Next::After(if is_busy { BUSY_INTERVAL } else { self.local.control.search_pause(INTERVAL) }))
     }
 
     fn backoff(&self) -> Backoff {
@@ -179,10 +178,10 @@ impl MirrorRenewal {
 
     /// The mirrors that a datacenter has of this one's volumes. `None` if it does not respond, which the status shows.
     async fn mirrors_in(&self, datacenter: DatacenterId) -> Option<BTreeMap<u32, MirrorCopy>> {
-        let mut client = self.peers.sources().get(datacenter)?.client();
+        let client = self.peers.sources().get(datacenter)?.client();
         let request = MirrorsRequest { caller: self.local.caller(), volume: 0, fence: false };
         let deadline = self.local.config.limits.call_deadline;
-        let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
+        let reply = request_mirrors(client, deadline, request).await;
         Some(reply.ok()?.mirrors.into_iter().map(|copy| (copy.volume, copy)).collect())
     }
 

@@ -20,14 +20,13 @@ use futures::future::join_all;
 use meridian_control::{KeptVolume, RebuildStage, kept_by_all};
 use meridian_index::CopyRow;
 use meridian_types::{Epoch, PartitionId, Planted};
-use meridian_wire::call;
 use meridian_wire::replication::MirrorsRequest;
 use meridian_workers::Health;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
 use crate::own_logs::kept_volumes;
-use crate::peers::Source;
+use crate::peers::{Source, request_mirrors};
 
 /// How often the rebuild is checked. The check runs on the leader of the control group.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,10 +65,10 @@ impl Datacenters {
 
     /// Asks `source` which mirrors of this datacenter's volumes it stores.
     async fn mirrors_at(&self, source: &Source) -> Result<Vec<KeptVolume>, String> {
-        let (mut client, caller) = (source.client(), self.local.caller());
+        let (client, caller) = (source.client(), self.local.caller());
         let request = MirrorsRequest { caller, volume: 0, fence: true };
         let deadline = self.local.config.limits.call_deadline;
-        let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
+        let reply = request_mirrors(client, deadline, request).await;
         let name = &source.peer.name;
         let reply = reply.map_err(|status| {
             format!("{name} must list its mirrors of this datacenter's volumes: {}; start it", reason_of(&status))

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use meridian_control::DatacenterMap;
 use meridian_replicator::{RegistryReport, VolumeReport};
-use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, PartitionId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, PartitionId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeHeader};
 use meridian_wire::replication::{VolumeInfo, VolumesReply, VolumesRequest};
 use meridian_wire::{call, fields};
@@ -101,7 +101,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
     let (mut known_version, mut sealed) = (0, SealedVolumes::default());
     let (mut previous_via, mut advance) = (source.id(), Advance { closed: 0, at: Instant::now() });
     let mut backoff = limits.backoff().with_jitter();
-    loop {
+    'polls: loop {
         let via = match lanes.peers.way_to(&source) {
             Way::Direct => Arc::clone(&source),
             Way::Relay(relay) => relay,
@@ -113,21 +113,20 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
         };
         let is_relayed = via.id() != source.id();
         if std::mem::replace(&mut previous_via, via.id()) != via.id() {
-            // A different datacenter is queried now. Discard the version number of the volume list, and the token (a
-            // hash) that identifies the set of sealed volumes. Both are valid only in the datacenter that sent them.
+            // A different datacenter is queried now. The version and the list of sealed volumes are valid only in the
+            // datacenter that sent them.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
                 source.set_mirror_relay(None);
             }
         }
-        let sealed_known = sealed.known(&lanes, &source);
         let wait = if is_relayed { RELAY_WAIT } else { limits.long_poll };
         let request = VolumesRequest {
             caller: lanes.local.caller(),
             known_version,
             wait_ms: wait.as_millis() as u32,
             durable_through: lanes.watermarks.own_lag(&via),
-            sealed_known,
+            sealed: Some(sealed.cursor()),
             map_known: lanes.local.control.map_version(source.id()),
             origin: if is_relayed { u32::from(source.id().get()) } else { 0 },
             ..VolumesRequest::default()
@@ -141,9 +140,18 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
         let had: Lengths = lanes.local.volumes.growing_lengths();
         let reply = call(deadline, request, |request| async move { client.list_volumes(request).await }).await;
         let problem = match reply {
-            Ok(reply) => {
+            Ok(mut reply) => 'reply: {
                 take_map(&lanes, &source, &workers, &reply.cluster_map);
                 super::delete_sets::take_tokens(&source, &reply.deletes_tokens);
+                match sealed.add_due(&lanes, &source, &mut reply, is_relayed) {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        via.responded(&link);
+                        known_version = 0; // the next page must not wait for a change
+                        continue 'polls;
+                    }
+                    Err(problem) => break 'reply problem,
+                }
                 if is_relayed {
                     let relay = MirrorRelay::new(Arc::clone(&via), &reply.volumes);
                     source.set_mirror_relay(Some(relay.and(source.mirror_relay().as_deref())));
@@ -152,16 +160,14 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
                 if advance.is_overdue(reply.registry_closed) {
                     via.not_served(PartitionId::CATALOG);
                 }
-                match take_report(&lanes, &source, &targets, &reply, queried_node, &had, sealed_known).await {
+                match take_report(&lanes, &source, &targets, &reply, queried_node, &had, sealed.are_all_due()).await {
                     Ok((volumes, is_whole)) => {
                         via.responded(&link);
                         source.known_volumes.lock().take(&reply);
                         known_version = reply.version;
                         backoff.reset();
                         health.succeeded();
-                        let is_listed = is_whole && sealed_known != reply.sealed_token;
-                        let listed = is_listed.then_some(reply.sealed_token);
-                        sealed.take(&lanes, source.id(), &volumes, listed).await;
+                        sealed.take(&lanes, &volumes, is_whole).await;
                         let is_adopted = lanes.peers.adopted().contains(source.id());
                         if is_adopted {
                             create_adopted(&lanes, source.id(), &reply.volumes).await;
@@ -173,7 +179,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
                         if is_adopted {
                             tokio::time::sleep(ADOPTED_PAUSE).await; // a forgotten datacenter writes nothing new
                         }
-                        continue;
+                        continue 'polls;
                     }
                     Err(problem) => problem,
                 }
@@ -187,7 +193,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
                 via.reason_of(link.node, &status)
             }
         };
-        sealed = SealedVolumes::default();
+        sealed.check_all();
         health.failed(&problem);
         source.update(|facts| facts.blob_lane = LaneState::Failing { reason: problem });
         if is_relayed || !matches!(lanes.peers.way_to(&source), Way::Relay(_)) {
@@ -216,9 +222,9 @@ fn take_map(lanes: &Arc<Lanes>, source: &Source, workers: &Workers, bytes: &[u8]
 }
 
 /// Processes a volume list. `queried_node` is the source's node that sent the list, or `None` if a relay sent it.
-/// Creates the files of new mirrors, then updates the watermark. Returns the volumes to fetch, and whether all new
-/// mirrors were created. A mirror that can't be created now is shown in the status and retried with the next report. It
-/// does not delay other mirrors.
+/// Creates the files of new mirrors, then updates the watermark. Returns the volumes to fetch, and whether all
+/// mirrors were created and dropped. A mirror that can't be created now is shown in the status and retried with the next report. It
+/// does not delay other mirrors. `has_all` says that the reply includes all sealed volumes.
 async fn take_report(
     lanes: &Arc<Lanes>,
     source: &Source,
@@ -226,14 +232,16 @@ async fn take_report(
     reply: &VolumesReply,
     queried_node: Option<NodeId>,
     had: &Lengths,
-    sealed_known: u64,
+    has_all: bool,
 ) -> Result<(Vec<ForeignVolume>, bool), String> {
     let is_relayed = queried_node.is_none();
-    let check = |info| check_volume(info, source.id(), is_relayed);
+    let check = |info| check_volume(info, (source.id(), lanes.local.own()), is_relayed);
     // After a restart, a relay may have mirrors of volumes that the source has not reported to the relay yet. The relay
     // marks such volumes as `unreported`. Skip these volumes here.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
-    let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
+    let (ranges, listed): (Vec<_>, Vec<_>) = listed.partition(|info| info.dropped_through > 0);
+    let merged = known_in_ranges(lanes, source, &ranges);
+    let mut volumes = listed.into_iter().chain(&merged).map(check).collect::<Result<Vec<_>, String>>()?;
     let kept = keep_longer_mirrors(lanes, &mut volumes);
     // `mirror_moves` counts how often mirrors were moved to this node. Read the count before `share_mirrors` reads the
     // assignments of mirrors to nodes. Every counted move is then visible in the assignments.
@@ -258,9 +266,8 @@ async fn take_report(
             || lanes.local.control.mirroring().mirror_node(*volume) == Some(lanes.local.node())
     };
     let dropped: Vec<VolumeId> = dropped.filter(is_here).collect();
-    if !dropped.is_empty()
-        && let Err(error) = lanes.local.control.mirroring().drop_mirrors(&dropped).await
-    {
+    let deleted = lanes.local.control.mirroring().drop_mirrors(&dropped).await;
+    if let Err(error) = &deleted {
         tracing::warn!(%error, "can't delete the mirrors of dropped volumes; will retry");
     }
     let report = RegistryReport {
@@ -284,9 +291,8 @@ async fn take_report(
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
         }
-        if sealed_known != reply.sealed_token {
-            // The tokens differ, so the list includes the sealed volumes. Record the count of mirror moves only in this
-            // case, because a list without the sealed volumes may omit a mirror that was moved here.
+        if has_all {
+            // A list without the other sealed volumes may omit a mirror that was moved here.
             facts.mirror_moves = mirror_moves;
         }
         facts.watermark.report(&report);
@@ -299,6 +305,10 @@ async fn take_report(
             take_mirror_state(lanes, facts, volume, had);
         }
         elsewhere().for_each(|volume| facts.left(volume));
+        for volume in merged.iter().filter_map(|info| VolumeId::from_raw(info.volume).ok()) {
+            facts.watermark.forget(volume);
+            facts.primaries.remove(&volume);
+        }
         for volume in &made {
             facts.retrying.remove(volume);
         }
@@ -310,7 +320,34 @@ async fn take_report(
     let is_due =
         |volume: &ForeignVolume| volume.mirrored_here && !volume.unreported && !failed.contains_key(&volume.id);
     let due = volumes.into_iter().filter(|volume| is_due(volume) && !volume.dropped).collect();
-    Ok((due, failed.is_empty()))
+    Ok((due, failed.is_empty() && deleted.is_ok()))
+}
+
+/// An entry for each volume in the ranges of dropped volumes that this node still knows of. It may have missed the
+/// drop, or a disk may have returned with an old mirror. No datacenter had further bytes when a range was formed, so
+/// the entries have the greatest length.
+fn known_in_ranges(lanes: &Lanes, source: &Source, ranges: &[&VolumeInfo]) -> Vec<VolumeInfo> {
+    if ranges.is_empty() {
+        return Vec::new();
+    }
+    let (volumes, registry) = (&lanes.local.volumes, lanes.local.control.registry());
+    let files =
+        volumes.sealed_lengths().into_iter().map(|(volume, ..)| volume).chain(volumes.growing_lengths().into_keys());
+    let here = files.chain(registry.mirrors().keys().copied()).filter(|volume| volume.datacenter() == source.id());
+    let (here, listed): (BTreeSet<u32>, _) = (here.map(VolumeId::get).collect(), source.known_volumes.lock());
+    let in_range = |range: &&VolumeInfo| {
+        let (first, last) = (range.volume, range.dropped_through);
+        here.range(first..).copied().take_while(move |volume| *volume <= last).chain(listed.in_range(range))
+    };
+    let entry = |volume| VolumeInfo {
+        volume,
+        code: ReplicaCode::NONE.encode(),
+        committed_bytes: u64::MAX,
+        sealed: true,
+        dropped: true,
+        ..VolumeInfo::default()
+    };
+    ranges.iter().flat_map(in_range).collect::<BTreeSet<u32>>().into_iter().map(entry).collect()
 }
 
 /// Returns the dropped volumes whose mirror on this node has live needles and is longer than the volume was. Marks them
@@ -333,7 +370,7 @@ fn keep_longer_mirrors(lanes: &Lanes, volumes: &mut [ForeignVolume]) -> BTreeSet
 async fn create_adopted(lanes: &Arc<Lanes>, origin: DatacenterId, volumes: &[VolumeInfo]) {
     let is_due = |info: &&VolumeInfo| info.unreported && info.held_bytes > 0 && !info.code.is_empty();
     for info in volumes.iter().filter(is_due) {
-        let created = match check_volume(info, origin, true) {
+        let created = match check_volume(info, (origin, lanes.local.own()), true) {
             Ok(volume) if lanes.peers.is_adopted_here(volume.id) && lanes.local.volumes.state(volume.id).is_none() => {
                 create_mirror(lanes, &volume).await
             }
@@ -442,11 +479,16 @@ async fn create_mirror(lanes: &Arc<Lanes>, volume: &ForeignVolume) -> Result<(),
     .map_err(|error| error.to_string())
 }
 
-fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Result<ForeignVolume, String> {
+fn check_volume(
+    info: &VolumeInfo,
+    (source, own): (DatacenterId, DatacenterId),
+    is_relayed: bool,
+) -> Result<ForeignVolume, String> {
     let id = fields::volume("volume", info.volume).map_err(|error| error.to_string())?;
     if id.datacenter() != source {
         return Err(format!("volume {id} does not belong to datacenter {source}"));
     }
+    let own = u32::from(own.get());
     Ok(ForeignVolume {
         id,
         header: VolumeHeader {
@@ -458,14 +500,14 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
         committed: info.committed_bytes,
         closed: Timestamp::from_raw(info.closed),
         sealed: info.sealed,
-        mirrored_here: info.mirrored_here,
+        mirrored_here: !info.dropped && (info.stored_in.contains(&own) || info.filling_in.contains(&own)),
         primary: NodeId(info.primary),
         unreported: info.unreported,
         unsettled: info.unsettled,
         fetched_again: false,
-        is_filling: info.filling_here,
+        is_filling: info.filling_in.contains(&own),
         dropped: info.dropped,
-        is_coded_across: info.coded_here,
+        is_coded_across: info.coded_in.contains(&own),
         held: is_relayed.then_some(info.held_bytes),
     })
 }

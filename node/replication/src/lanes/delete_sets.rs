@@ -18,16 +18,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::join_all;
 use meridian_control::RebuildStage;
 use meridian_replicas::PeerClient;
 use meridian_types::{DatacenterId, FileGeneration, NeedleKey, Planted, Timestamp, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, VolumeLayout, decode_deletes};
-use meridian_wire::replication::DeletesToken;
+use meridian_wire::limits::PAGE_SIZE_MAX;
+use meridian_wire::replication::{DeletesToken, ListCursor, ListPage};
 use meridian_workers::Health;
+use parking_lot::Mutex;
+use prost::Message;
 
 use crate::lanes::Lanes;
+use crate::peers::numbered_list::{ListCopy, NumberedList, PAGES_MAX, encoded, row_hash};
 use crate::peers::{Link, Source, delete_counts_path, deletes_path};
 
 /// The pause between two rounds is this value times the number of queried nodes, and at least `ROUND_MIN`.
@@ -39,44 +43,58 @@ const ROUNDS_PER_TURN: usize = 5;
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Deadline of one request.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// The maximum size of a list of counts. It is enough for four million volumes on one node.
-const COUNTS_SIZE_MAX: usize = 64 << 20;
-const COUNT_SIZE: usize = 16;
-const TOKEN_SIZE: usize = 8;
+/// The size of a delete in a list of deletes.
+const DELETE_SIZE: usize = 16;
 
-/// Encodes a list with the number of deletes of each volume of `owner`, or of this datacenter. The list begins with a
-/// token, which is a hash of the list. `known` is the token of the list that the requesting node already has. If the
-/// two tokens are equal, the list is unchanged and only the token is encoded.
-pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64, owner: Option<u8>) -> Bytes {
-    let token = token_of(listed(counts, owner));
-    let mut encoded = BytesMut::new();
-    encoded.put_u64_le(token);
-    for DeleteCount { volume, generation, count, .. } in listed(counts, owner).filter(|_| token != known) {
-        encoded.put_u32_le(volume.get());
-        encoded.put_u32_le(generation.0);
-        encoded.put_u64_le(*count);
+/// The counts of deletes of this node's files, by the datacenter that owns the volumes.
+#[derive(Default)]
+pub(crate) struct DeleteCounts(Mutex<BTreeMap<DatacenterId, NumberedList>>);
+
+impl DeleteCounts {
+    /// The next page of the counts of `owner`, as an encoded `ListPage`.
+    pub(crate) fn page(&self, layout: &dyn VolumeLayout, owner: DatacenterId, cursor: ListCursor) -> Bytes {
+        let (mut lists, counts) = (self.0.lock(), layout.delete_counts());
+        let list = lists.entry(owner).or_default();
+        if list.hash() != hash_of(&counts, owner) {
+            list.set_all(rows(&counts, owner).map(|(volume, row)| (volume, Bytes::copy_from_slice(&row))).collect());
+        }
+        encoded(&list.page(cursor))
     }
-    encoded.freeze()
 }
 
-fn listed(counts: &[DeleteCount], owner: Option<u8>) -> impl Iterator<Item = &DeleteCount> {
-    counts.iter().filter(move |it| owner.map_or(!it.mirror, |owner| it.volume.datacenter().get() == owner))
-}
-
-/// Never 0.
-fn token_of<'c>(counts: impl Iterator<Item = &'c DeleteCount>) -> u64 {
-    counts.fold(1u64, |token, DeleteCount { volume, generation, count, .. }| {
-        [u64::from(volume.get()), u64::from(generation.0), *count]
-            .into_iter()
-            .fold(token, |token, word| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+/// For each volume of `owner`: the generation (u32) and the count (u64), little-endian.
+fn rows(counts: &[DeleteCount], owner: DatacenterId) -> impl Iterator<Item = (u32, [u8; 12])> {
+    counts.iter().filter(move |it| it.volume.datacenter() == owner).map(|it| {
+        let mut row = [0; 12];
+        row[..4].copy_from_slice(&it.generation.0.to_le_bytes());
+        row[4..].copy_from_slice(&it.count.to_le_bytes());
+        (it.volume.get(), row)
     })
+}
+
+/// `None` if the row is malformed, or if its volume does not belong to `owner`.
+fn decode_count(volume: u32, row: &[u8], owner: DatacenterId) -> Option<DeleteCount> {
+    let volume = VolumeId::from_raw(volume).ok().filter(|volume| volume.datacenter() == owner)?;
+    let (generation, count) = row.split_first_chunk()?;
+    let (generation, count) =
+        (FileGeneration(u32::from_le_bytes(*generation)), u64::from_le_bytes(count.try_into().ok()?));
+    Some(DeleteCount { volume, generation, mirror: false, count })
+}
+
+fn hash_of(counts: &[DeleteCount], owner: DatacenterId) -> u64 {
+    rows(counts, owner).fold(0, |hash, (volume, row)| hash.wrapping_add(row_hash(volume, &row)))
+}
+
+/// The token of the list with this hash. Never 0.
+fn token_of(hash: u64) -> u64 {
+    hash | 1
 }
 
 /// Publishes the token that a request for the counts of this datacenter's volumes would get from this node.
 pub(super) fn announce(lanes: &Lanes) {
     if !lanes.peers.siblings().is_empty() || !lanes.peers.sources().is_empty() {
         let counts = lanes.layout.delete_counts();
-        lanes.changes.set_deletes_token(token_of(listed(&counts, Some(lanes.local.own().get()))));
+        lanes.changes.set_deletes_token(token_of(hash_of(&counts, lanes.local.own())));
     }
 }
 
@@ -86,21 +104,6 @@ pub(super) fn take_tokens(source: &Source, tokens: &[DeletesToken]) {
     for link in source.links_in_turn() {
         link.deletes_token.store(tokens.get(&link.node.0).copied().unwrap_or(0), Ordering::Relaxed);
     }
-}
-
-/// Decodes the output of `encode_counts`: the token, and the number of deletes of each volume. Returns `None` if the
-/// bytes are malformed, or if a volume does not belong to `owner`.
-fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCount>)> {
-    let (token, rest) = bytes.split_first_chunk::<TOKEN_SIZE>()?;
-    let (entries, rest) = rest.as_chunks::<COUNT_SIZE>();
-    let decode = |entry: &[u8; COUNT_SIZE]| {
-        let small = |at: usize| u32::from_le_bytes(entry[at..at + 4].try_into().expect("four bytes"));
-        let volume = VolumeId::from_raw(small(0)).ok().filter(|volume| volume.datacenter() == owner)?;
-        let count = u64::from_le_bytes(entry[8..].try_into().expect("eight bytes"));
-        Some(DeleteCount { volume, generation: FileGeneration(small(4)), mirror: false, count })
-    };
-    let counts = entries.iter().map(decode).collect::<Option<Vec<_>>>()?;
-    rest.is_empty().then_some((u64::from_le_bytes(*token), counts))
 }
 
 /// A position in the deletes of another node's file.
@@ -120,6 +123,7 @@ struct Holder {
     announced: u64,
     /// The token of the last list of counts that was processed completely, with all its deletes fetched.
     known: u64,
+    counts: ListCopy,
     /// How far the deletes of each volume were fetched from the holder since the local node started.
     taken: BTreeMap<(VolumeId, FileGeneration), Cursor>,
 }
@@ -222,7 +226,10 @@ impl Holders {
         for (bulk, announced) in links {
             match self.all.iter_mut().find(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
                 Some(holder) => holder.announced = announced,
-                None => self.all.push(Holder { owner, bulk, has_mirrors, announced, known: 0, taken: BTreeMap::new() }),
+                None => {
+                    let (counts, taken) = Default::default();
+                    self.all.push(Holder { owner, bulk, has_mirrors, announced, known: 0, counts, taken });
+                }
             }
         }
         self.rounds += 1;
@@ -240,13 +247,26 @@ impl Holders {
 }
 
 impl Holder {
+    /// Brings `counts` up to date.
+    async fn copy_counts(&mut self) -> Result<(), String> {
+        for _ in 0..PAGES_MAX {
+            let path = delete_counts_path(self.owner, self.counts.cursor());
+            let bytes = self.bulk.get(&path, 2 * PAGE_SIZE_MAX, DEADLINE).await.map_err(|error| error.to_string())?;
+            if self.counts.take(&ListPage::decode(bytes).map_err(|error| error.to_string())?).is_some() {
+                return Ok(());
+            }
+        }
+        Err("the counts of deletes do not end".to_owned())
+    }
+
     async fn query(&mut self, lanes: &Lanes) -> Result<(), String> {
-        let path = delete_counts_path(self.known, self.owner);
-        let bytes = self.bulk.get(&path, COUNTS_SIZE_MAX, DEADLINE).await.map_err(|error| error.to_string())?;
-        let (token, counts) = decode_counts(&bytes, self.owner).ok_or("a list of deletes does not decode")?;
+        self.copy_counts().await?;
+        let token = token_of(self.counts.cursor().hash);
         if token == self.known {
             return Ok(());
         }
+        let counts = self.counts.rows().iter().map(|(volume, row)| decode_count(*volume, row, self.owner));
+        let counts = counts.collect::<Option<Vec<_>>>().ok_or("a list of deletes does not decode")?;
         self.taken.retain(|(volume, _), _| counts.binary_search_by_key(volume, |it| it.volume).is_ok());
         let mut failed = None;
         for DeleteCount { volume, generation, count, .. } in counts {
@@ -296,7 +316,7 @@ async fn take_after(
     loop {
         let skip = cursor.count - u64::from(expected.is_some());
         let path = deletes_path(volume, generation, usize::try_from(skip).unwrap_or(usize::MAX));
-        let bytes = bulk.get(&path, DELETES_IN_MESSAGE_MAX * COUNT_SIZE, DEADLINE).await;
+        let bytes = bulk.get(&path, DELETES_IN_MESSAGE_MAX * DELETE_SIZE, DEADLINE).await;
         let deletes = decode_deletes(&bytes.map_err(|error| error.to_string())?).ok_or("invalid delete list")?;
         if expected.take().is_some_and(|expected| deletes.first() != Some(&expected)) {
             cursor = Cursor::default();
@@ -317,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delete_counts_exclude_mirrors_and_are_sent_only_when_changed() {
+    fn the_counts_of_one_owner_round_trip_and_have_the_hash_of_their_list() {
         let counted = |raw, mirror, count| DeleteCount {
             volume: VolumeId::from_raw(raw).unwrap(),
             generation: FileGeneration(3),
@@ -326,14 +346,15 @@ mod tests {
         };
         let owner = DatacenterId::new(1).unwrap();
         let counts = [counted(0x101, false, 7), counted(0x102, true, 9), counted(0x201, false, 1)];
-        let first = encode_counts(&counts, 0, None);
-        let (token, decoded) = decode_counts(&first, owner).unwrap();
-        assert_eq!(decoded, [counts[0], counts[2]]);
-        assert_eq!(encode_counts(&counts, token, Some(1)).len(), TOKEN_SIZE);
-        let later = encode_counts(&[counted(0x101, false, 8), counts[2]], token, None);
-        assert_eq!(decode_counts(&later, owner).unwrap().1[0].count, 8);
-        assert_eq!(decode_counts(&first, DatacenterId::new(2).unwrap()), None, "volumes of another datacenter");
-        assert_eq!(decode_counts(&first[..first.len() - 1], owner), None);
-        assert_ne!(encode_counts(&[], 0, None)[..], [0; TOKEN_SIZE], "token 0 is reserved for 'no list known'");
+        let mut list = NumberedList::default();
+        list.set_all(rows(&counts, owner).map(|(volume, row)| (volume, Bytes::copy_from_slice(&row))).collect());
+        let decoded: Vec<_> = list.rows().iter().map(|(volume, row)| decode_count(*volume, row, owner)).collect();
+        assert_eq!(decoded, [Some(counts[0]), Some(counts[2])]);
+        assert_eq!(list.rows()[&0x101][..], [3, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(list.hash(), hash_of(&counts, owner));
+        assert_ne!(list.hash(), hash_of(&[counted(0x101, false, 8), counts[2]], owner));
+        assert_eq!(decode_count(0x102, &[0; 12], owner), None, "a volume of another datacenter");
+        assert_eq!(decode_count(0x101, &[0; 11], owner), None);
+        assert_ne!(token_of(hash_of(&[], owner)), 0, "token 0 is reserved for 'no list known'");
     }
 }

@@ -15,7 +15,7 @@ use meridian_volume::VolumeHeader;
 use meridian_workers::WorkError;
 
 use crate::lanes::{Lanes, delete_sets};
-use crate::peers::REPORT_DEADLINE;
+use crate::peers::{FileRequest, REPORT_DEADLINE};
 
 /// How often this node looks for stubs to restore.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,11 +48,12 @@ impl Lanes {
             return true;
         }
         let Some(source) = self.peers.sources().get(owner).filter(|source| !source.is_silent()) else { return false };
-        self.peers.request_report(&source, REPORT_DEADLINE, false).await
+        self.peers.request_report(&source, REPORT_DEADLINE, FileRequest::None).await
             && self.peers.reports().get(&owner).and_then(|it| it.rebuild.as_ref()).is_some_and(|it| !it.volumes_known)
     }
 
     pub(super) async fn restore_stubs(self: Arc<Self>) -> Result<(), WorkError> {
+        tokio::time::sleep(self.local.control.search_pause(Duration::ZERO)).await;
         for (owner, headers) in self.missing_stubs() {
             if self.has_lost_volumes(owner).await
                 && let Err(reason) = self.restore_stubs_of(owner, headers).await

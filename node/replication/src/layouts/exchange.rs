@@ -6,18 +6,25 @@
 //! (holder-checks-replacement). For whole files and remotes, those that are lost or leaving are not awaited. A remote
 //! layout also waits until every member has its row (members-keep-remote-layouts).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::join_all;
-use meridian_control::{Control, LayoutChange};
+use meridian_control::{LayoutChange, RegistryCursor};
 use meridian_types::{DatacenterId, Layout, LayoutId, LayoutRecord, VolumeId};
+use meridian_wire::limits::PAGE_SIZE_MAX;
+use meridian_wire::replication::{ListCursor, ListPage};
 use meridian_workers::{Next, WorkError, Worker};
+use parking_lot::MutexGuard;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{DEADLINE, Request, SharedLayouts, encode};
+use crate::peers::numbered_list::{ListCopy, NumberedList, PAGES_MAX};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two requests while no conversion is in progress here.
@@ -50,17 +57,62 @@ fn entry(record: &LayoutRecord) -> Option<Entry> {
     (id.shared > 0 || pending.is_some()).then_some(Entry { id, is_confirmed, is_released, is_dropped, pending })
 }
 
-/// The response to `Request::List`.
-pub(super) fn listing(control: &Control, known: u64) -> (u64, Option<List>) {
-    let list: List = control.all_layouts().iter().filter_map(|(volume, it)| Some((*volume, entry(it)?))).collect();
-    let token = xxhash_rust::xxh3::xxh3_64(&encode(&list)) | 1;
-    (token, (token != known).then_some(list))
+/// The entries of this datacenter, as of a state of the registry.
+#[derive(Default)]
+pub(super) struct OwnList {
+    registry: RegistryCursor,
+    pub list: NumberedList,
+    /// The volumes with a layout that is pending, or not released.
+    converting: BTreeSet<VolumeId>,
+}
+
+impl SharedLayouts {
+    /// The current entries of this datacenter, locked.
+    pub(super) fn own_list(&self) -> MutexGuard<'_, OwnList> {
+        let (mut own, registry) = (self.list.lock(), self.local.control.registry());
+        let changed = registry.changed(&mut own.registry).unwrap_or_else(|| {
+            let listed = own.list.rows().keys().filter_map(|volume| VolumeId::from_raw(*volume).ok());
+            registry.layouts().keys().copied().chain(listed).collect()
+        });
+        for volume in changed {
+            let entry = registry.layouts().get(&volume).and_then(|record| entry(record));
+            match entry.is_some_and(|entry| entry.pending.is_some() || !entry.is_released) {
+                true => own.converting.insert(volume),
+                false => own.converting.remove(&volume),
+            };
+            own.list.set(volume.get(), entry.as_ref().map(encode));
+        }
+        own
+    }
+
+    /// Brings the copy of a datacenter's entries up to date, and returns them.
+    async fn list_of(&self, datacenter: DatacenterId, copy: &mut ListCopy) -> Result<List, String> {
+        for _ in 0..PAGES_MAX {
+            let ListCursor { list, sequence, hash } = copy.cursor();
+            let request = [encode(&Request::List(list, sequence, hash))];
+            let page =
+                self.post(datacenter, &request, (2 * PAGE_SIZE_MAX, DEADLINE)).await.map_err(|it| it.to_string())?;
+            if copy.take(&ListPage::decode(page).map_err(|error| error.to_string())?).is_some() {
+                let entry = |(volume, row): (&u32, &Bytes)| {
+                    Some((VolumeId::from_raw(*volume).ok()?, postcard::from_bytes(row).ok()?))
+                };
+                return copy
+                    .rows()
+                    .iter()
+                    .map(entry)
+                    .collect::<Option<_>>()
+                    .ok_or_else(|| "a layout does not decode".to_owned());
+            }
+        }
+        Err("the list of layouts does not end".to_owned())
+    }
 }
 
 pub(crate) struct LayoutExchange {
     shared: Arc<SharedLayouts>,
-    /// The last list of each datacenter, with its token.
-    lists: BTreeMap<DatacenterId, (u64, List)>,
+    copies: BTreeMap<DatacenterId, ListCopy>,
+    /// The list of each datacenter that has responded in this round.
+    lists: BTreeMap<DatacenterId, List>,
     requested: Option<Instant>,
     /// For each volume, the last layout in which this datacenter had no part, and whether it had a copy then.
     foreign: BTreeMap<VolumeId, (LayoutId, bool)>,
@@ -77,13 +129,16 @@ impl Worker for LayoutExchange {
             (self.lists, self.requested) = Default::default();
             return Ok(Next::After(3 * INTERVAL));
         }
-        let own: Vec<Entry> = control.all_layouts().values().filter_map(|record| entry(record)).collect();
-        let interval = match own.iter().any(|entry| entry.pending.is_some() || !entry.is_released) {
+        let (is_converting, is_empty) = {
+            let own = self.shared.own_list();
+            (!own.converting.is_empty(), own.list.rows().is_empty())
+        };
+        let interval = match is_converting || self.shared.local.rebuild().is_some() {
             true => Duration::ZERO,
-            false if self.shared.local.rebuild().is_some() => Duration::ZERO,
-            false if own.is_empty() => IDLE_INTERVAL,
+            false if is_empty => IDLE_INTERVAL,
             false => CALM_INTERVAL,
         };
+        let interval = control.search_pause(interval);
         if self.requested.is_none_or(|at| at.elapsed() >= interval) {
             self.requested = Some(Instant::now());
             // A datacenter that does not respond is shown in the status already.
@@ -95,28 +150,30 @@ impl Worker for LayoutExchange {
 
 impl LayoutExchange {
     pub(crate) fn new(shared: &Arc<SharedLayouts>) -> Self {
-        Self { shared: Arc::clone(shared), lists: BTreeMap::new(), requested: None, foreign: BTreeMap::new() }
+        let (copies, lists, foreign) = Default::default();
+        Self { shared: Arc::clone(shared), copies, lists, requested: None, foreign }
     }
 
     /// Asks the datacenters `ids`. Returns those that have not responded, with the reasons.
     pub(crate) async fn round(&mut self, ids: Vec<DatacenterId>) -> Result<Vec<(DatacenterId, String)>, String> {
         let (shared, mut silent) = (Arc::clone(&self.shared), Vec::new());
         let (control, before) = (&shared.local.control, shared.local.control.all_layouts());
-        let requests = ids.iter().map(async |id| {
-            let known = self.lists.get(id).map_or(0, |(token, _)| *token);
-            shared.request::<(u64, Option<List>)>(*id, &Request::List { known }, DEADLINE).await
-        });
-        for (id, response) in ids.iter().zip(join_all(requests).await) {
+        self.copies = ids.iter().map(|id| (*id, self.copies.remove(id).unwrap_or_default())).collect();
+        let mut requests = Vec::new();
+        for (id, copy) in &mut self.copies {
+            requests.push(shared.list_of(*id, copy).map(move |response| (*id, response)));
+        }
+        self.lists.clear();
+        for (id, response) in join_all(requests).await {
             match response {
-                Ok((token, list)) => self.lists.extend(list.map(|list| (*id, (token, list)))),
-                Err(reason) => silent.push((*id, reason)),
+                Ok(list) => _ = self.lists.insert(id, list),
+                Err(reason) => silent.push((id, reason)),
             }
         }
-        self.lists.retain(|id, _| ids.contains(id) && silent.iter().all(|(other, _)| other != id));
         silent.extend(self.adopt().await?);
         let (mut changes, staying) = (Vec::new(), shared.staying());
         for (volume, record) in control.all_layouts().into_iter().filter(|(_, record)| !record.is_dropped) {
-            let entry = |id: &DatacenterId| self.lists.get(id).and_then(|(_, list)| list.get(&volume));
+            let entry = |id: &DatacenterId| self.lists.get(id).and_then(|list| list.get(&volume));
             let owner = volume.datacenter();
             // Only a layout that was pending before the owner was asked can be missing from its list.
             let pending = before.get(&volume).filter(|it| it.converter.is_none()).and_then(|it| it.pending.as_ref());
@@ -170,7 +227,7 @@ impl LayoutExchange {
         let shared = &Arc::clone(&self.shared);
         let control = &shared.local.control;
         let mut later = BTreeMap::<VolumeId, (LayoutId, DatacenterId)>::new();
-        for (source, (_, list)) in &self.lists {
+        for (source, list) in &self.lists {
             for (volume, entry) in list.iter().filter(|(_, entry)| !entry.is_dropped && entry.id.shared > 0) {
                 let is_later = control.layouts(*volume).is_none_or(|it| !it.is_dropped && it.newest_id() < entry.id);
                 let is_foreign = self.foreign.get(volume) == Some(&(entry.id, shared.local.has_copy(*volume)));

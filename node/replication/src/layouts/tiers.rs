@@ -14,6 +14,8 @@ use meridian_types::{Coding, DatacenterId, Layout, LayoutId, PartitionId, Plante
 use super::{DEADLINE, LayoutExchange, Request, SharedLayouts};
 use crate::local::Local;
 
+const LAYOUTS_IN_REQUEST_MAX: usize = 16_384;
+
 /// When a datacenter was last declared lost or forgotten, or zero.
 ///
 /// # Errors
@@ -109,8 +111,11 @@ impl SharedLayouts {
     /// # Errors
     /// A datacenter does not respond.
     pub async fn used(&self, layouts: Vec<(VolumeId, LayoutId)>) -> Result<BTreeSet<(VolumeId, LayoutId)>, String> {
-        let (ids, request) = (self.accepted(), Request::Uses(layouts.clone()));
-        let mut lists = join_all(ids.iter().map(|other| self.request(*other, &request, DEADLINE))).await;
+        let (ids, mut lists) = (self.accepted(), Vec::new());
+        for part in layouts.chunks(LAYOUTS_IN_REQUEST_MAX) {
+            let request = Request::Uses(part.to_vec());
+            lists.extend(join_all(ids.iter().map(|other| self.request(*other, &request, DEADLINE))).await);
+        }
         lists.push(self.used_here(layouts).await);
         Ok(lists.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
     }

@@ -10,11 +10,12 @@ use futures::future::join_all;
 use meridian_admin_api::{CopyListing, NodeListing, VolumeListing};
 use meridian_control::{NodeInfo, NodeRecord, NodeState, VolumeRecord, VolumeState};
 use meridian_types::{NodeId, VolumeId};
+use meridian_wire::fields;
 use meridian_wire::replication::{MirrorCopy, MirrorsReply, MirrorsRequest};
-use meridian_wire::{call, fields};
 
 use crate::error::{ReplicationError, reason_of};
 use crate::nodes::Nodes;
+use crate::peers::request_mirrors;
 
 impl Nodes {
     fn class_name(&self, code: meridian_types::ReplicaCode) -> String {
@@ -105,10 +106,10 @@ impl Nodes {
     /// Every volume of this datacenter with all its copies, by id.
     pub async fn volumes(&self) -> Vec<VolumeListing> {
         let requests = self.peers.sources().all().into_iter().map(|source| async move {
-            let mut client = source.client();
+            let client = source.client();
             let request = MirrorsRequest { caller: self.local.caller(), volume: 0, fence: false };
             let deadline = self.local.config.limits.call_deadline;
-            let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
+            let reply = request_mirrors(client, deadline, request).await;
             let mirrors = reply.inspect_err(|status| {
                 tracing::debug!(source = %source.peer.name, reason = reason_of(status), "mirrors are not listed");
             });

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{DatacenterId, Fid, FileGeneration, VolumeId};
+use meridian_wire::replication::ListCursor;
 
 /// The largest range of a volume in one response.
 pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
@@ -41,10 +42,9 @@ pub fn range_path(volume: VolumeId, generation: FileGeneration, offset: u64, len
     format!("/v1/volume/{volume}/{generation}?offset={offset}&length={length}&wait_ms={wait_ms}")
 }
 
-/// The path that lists the number of deletes of each volume. `known` is the token of the list that the caller already
-/// has. Only the volumes of `owner` are listed.
-pub fn delete_counts_path(known: u64, owner: DatacenterId) -> String {
-    format!("{DELETE_COUNTS_PATH}?known={known}&owner={}", owner.get())
+/// The path of the next page of the numbers of deletes in the volumes of `owner`.
+pub fn delete_counts_path(owner: DatacenterId, ListCursor { list, sequence, hash }: ListCursor) -> String {
+    format!("{DELETE_COUNTS_PATH}?owner={}&list={list}&sequence={sequence}&hash={hash}", owner.get())
 }
 
 /// The path of the deletes of a volume.

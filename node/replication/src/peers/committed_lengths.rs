@@ -18,11 +18,10 @@ use meridian_replicas::MirrorReader;
 use meridian_topology::FileCensus;
 use meridian_types::{FileGeneration, NodeId, VolumeId};
 use meridian_volume::DELETES_IN_MESSAGE_MAX;
-use meridian_wire::call;
 use meridian_wire::replication::MirrorsRequest;
 
 use crate::error::reason_of;
-use crate::peers::{Peers, RANGE_BYTES_MAX, Source, deletes_path, range_path};
+use crate::peers::{Peers, RANGE_BYTES_MAX, Source, deletes_path, range_path, request_mirrors};
 
 /// Deadline for reading one range of a mirror.
 const READ_MAX: Duration = Duration::from_secs(60);
@@ -75,9 +74,9 @@ fn mirroring(peers: &Peers, record: &VolumeRecord) -> Vec<Arc<Source>> {
 
 /// The length of a volume's mirror in another datacenter. With `fence`, bytes in transit can't increase it later.
 async fn mirror_length(peers: &Peers, source: &Source, volume: VolumeId, fence: bool) -> Result<u64, String> {
-    let (mut client, caller) = (source.client(), peers.local.caller());
+    let (client, caller) = (source.client(), peers.local.caller());
     let request = MirrorsRequest { caller, volume: volume.get(), fence };
-    let reply = call(RESPONSE_WAIT, request, |request| async move { client.list_mirrors(request).await }).await;
+    let reply = request_mirrors(client, RESPONSE_WAIT, request).await;
     let reply = reply.map_err(|status| format!("{}: {}", source.peer.name, reason_of(&status)))?;
     let Some(copy) = reply.mirrors.into_iter().find(|copy| copy.volume == volume.get()) else { return Ok(0) };
     if copy.live { Ok(copy.length_bytes) } else { Err(format!("node {}, which has a mirror, is silent", copy.node)) }

@@ -1,10 +1,16 @@
-//! Converts log batches, cursors and ids to and from their wire messages.
+//! Converts log batches, cursors and ids to and from their wire messages, and joins the replies that come in parts.
+
+use std::time::Duration;
 
 use meridian_replicator::{Batch, Cursor};
 use meridian_types::{DatacenterId, PartitionId, RequestId, Timestamp};
-use meridian_wire::replication::{PartitionBatch, PartitionCursor};
-use meridian_wire::{fields, unpack_entries};
+use meridian_wire::replication::replication_client::ReplicationClient;
+use meridian_wire::replication::{
+    MirrorsReply, MirrorsRequest, NodeVolumesReply, PartitionBatch, PartitionCursor, VolumesRequest,
+};
+use meridian_wire::{call_in_parts, fields, unpack_entries};
 use tonic::Status;
+use tonic::transport::Channel;
 
 /// The entries of a batch that `source` has sent.
 pub(crate) fn open_batch(source: DatacenterId, batch: &PartitionBatch) -> Result<Batch, String> {
@@ -26,4 +32,20 @@ pub(crate) fn cursor_message(partition: PartitionId, cursor: &Cursor) -> Partiti
 pub(crate) fn request_id_of(field: &'static str, bytes: &[u8]) -> Result<RequestId, Status> {
     let bytes = <[u8; 16]>::try_from(bytes);
     bytes.map(RequestId).map_err(|_| Status::invalid_argument(format!("{field}: 16 bytes are needed")))
+}
+
+pub(crate) async fn request_mirrors(
+    mut client: ReplicationClient<Channel>,
+    deadline: Duration,
+    request: MirrorsRequest,
+) -> Result<MirrorsReply, Status> {
+    call_in_parts(deadline, request, |request| async move { client.list_mirrors(request).await }).await
+}
+
+pub(crate) async fn request_node_volumes(
+    mut client: ReplicationClient<Channel>,
+    deadline: Duration,
+    request: VolumesRequest,
+) -> Result<NodeVolumesReply, Status> {
+    call_in_parts(deadline, request, |request| async move { client.node_volumes(request).await }).await
 }

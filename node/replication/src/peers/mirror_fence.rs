@@ -11,13 +11,12 @@ use std::sync::{Arc, Weak};
 
 use futures::future::try_join_all;
 use meridian_types::{DatacenterId, Planted, VolumeId};
-use meridian_wire::call;
 use meridian_wire::replication::{MirrorFence, MirrorsReply, VolumesRequest};
 use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::error::reason_of;
-use crate::peers::Peers;
+use crate::peers::{Peers, request_node_volumes};
 
 /// Whether the response to a request must be discarded. The lock is held while the response is appended.
 type IsFenced = tokio::sync::Mutex<bool>;
@@ -60,8 +59,8 @@ impl Peers {
         let running = self.siblings.iter().filter(|sibling| self.local.control.is_live(sibling.node));
         let requests = running.map(|sibling| async move {
             let request = VolumesRequest { caller: self.local.caller(), fence: Some(fence), ..Default::default() };
-            let (mut client, deadline) = (sibling.client(), self.local.config.limits.sibling_deadline);
-            let reply = call(deadline, request, |request| async move { client.node_volumes(request).await }).await;
+            let (client, deadline) = (sibling.client(), self.local.config.limits.sibling_deadline);
+            let reply = request_node_volumes(client, deadline, request).await;
             reply.map_err(|status| Status::unavailable(format!("node {}: {}", sibling.name, reason_of(&status))))
         });
         let (replies, ()) = tokio::join!(try_join_all(requests), self.transfers.fence(fence));

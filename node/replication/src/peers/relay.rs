@@ -82,12 +82,28 @@ impl KnownVolumes {
     /// incomplete, and `registry_closed` does not advance. If it advanced, this node would relay an incomplete list as
     /// complete, and the data watermark at the destinations would be too high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
-        self.volumes
-            .extend(reply.volumes.iter().filter(|info| !info.unreported).map(|info| (info.volume, info.clone())));
+        for info in reply.volumes.iter().filter(|info| !info.unreported) {
+            for volume in self.in_range(info) {
+                self.volumes.remove(&volume);
+            }
+            self.volumes.insert(info.volume, info.clone());
+        }
         let is_known = |info: &VolumeInfo| self.volumes.contains_key(&info.volume);
         if reply.volumes.iter().all(is_known) {
             self.registry_closed = self.registry_closed.max(reply.registry_closed);
         }
+    }
+
+    /// The entries that a range of dropped volumes replaces.
+    pub(crate) fn in_range(&self, range: &VolumeInfo) -> Vec<u32> {
+        let from_first = self.volumes.range(range.volume..).map(|(volume, _)| *volume);
+        from_first.take_while(|volume| *volume <= range.dropped_through).collect()
+    }
+
+    /// The entry of a volume, or of the range that has it.
+    fn entry(&self, volume: VolumeId) -> Option<&VolumeInfo> {
+        let (_, info) = self.volumes.range(..=volume.get()).next_back()?;
+        (volume.get() <= info.volume.max(info.dropped_through)).then_some(info)
     }
 
     /// The time up to which the list is complete, as a raw timestamp, and the volumes by id.
@@ -96,14 +112,15 @@ impl KnownVolumes {
     }
 
     /// The length of a volume as the source last listed it, in bytes. A dropped volume is listed with its last length.
+    /// Once it is in a range, no file has bytes beyond that, and the result is `u64::MAX`.
     pub fn length_of(&self, volume: VolumeId) -> Option<u64> {
-        self.volumes.get(&volume.get()).map(|info| info.committed_bytes)
+        self.entry(volume).map(|info| if info.dropped_through > 0 { u64::MAX } else { info.committed_bytes })
     }
 
     /// The offset beyond which a volume has no bytes: 0 if it was dropped, and `u64::MAX` if it is not sealed. `None`
     /// if the source has not listed the volume.
     pub fn end_of(&self, volume: VolumeId) -> Option<u64> {
-        let info = self.volumes.get(&volume.get())?;
+        let info = self.entry(volume)?;
         Some(match (info.dropped, info.sealed) {
             (true, _) => 0,
             (false, true) => info.committed_bytes,
@@ -181,5 +198,18 @@ mod tests {
         assert_eq!((known.registry_closed, known.volumes[&0x101].committed_bytes), (12, 30));
         known.take(&reply(15, vec![VolumeInfo { unreported: true, ..info(0x401, 0, &[1, 2]) }]));
         assert_eq!(known.registry_closed, 12, "a volume is missing here");
+    }
+
+    #[test]
+    fn a_range_replaces_the_dropped_volumes_in_it() {
+        let (mut known, id) = (KnownVolumes::default(), |counter: u32| counter << 8 | 1);
+        let sealed =
+            |counter| VolumeInfo { volume: id(counter), sealed: true, committed_bytes: 90, ..VolumeInfo::default() };
+        known.take(&VolumesReply { volumes: (1..=5).map(sealed).collect(), ..VolumesReply::default() });
+        let range = VolumeInfo { dropped_through: id(4), dropped: true, committed_bytes: 0, ..sealed(2) };
+        assert_eq!(known.in_range(&range), [id(2), id(3), id(4)]);
+        known.take(&VolumesReply { volumes: vec![range], ..VolumesReply::default() });
+        let ends = [1, 2, 3, 4, 5, 6].map(|counter| known.end_of(VolumeId::from_raw(id(counter)).unwrap()));
+        assert_eq!((ends, known.list().1.len()), ([Some(90), Some(0), Some(0), Some(0), Some(90), None], 3));
     }
 }

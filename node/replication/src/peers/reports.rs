@@ -7,21 +7,33 @@ use std::time::Duration;
 
 use meridian_topology::{FileCensus, ReportedFile, ReportedSegment};
 use meridian_types::{DatacenterId, LayoutId, NeedleKey, NodeId, Timestamp, VolumeId};
-use meridian_wire::replication::{RebuildStatus as RebuildMessage, StatusReply, StatusRequest, VolumeFile};
+use meridian_wire::replication::{
+    ListPage, RebuildStatus as RebuildMessage, StatusReply, StatusRequest, VolumeFile, VolumeFiles,
+};
 use meridian_wire::{Peer, call};
 use meridian_workers::{Next, WorkError, Worker};
 use parking_lot::MutexGuard;
+use prost::Message;
+use tokio::time::Instant;
 
+use crate::peers::numbered_list::{PAGES_MAX, Rows};
 use crate::peers::{Peers, Source};
 
 /// The deadline of the periodic background request for a report. The deadline is long enough for a busy datacenter. On
 /// a broken link, the request fails sooner (`LinkTimings`).
 pub const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The periodic requests fetch a long list of files less often: they leave it out once for every `FILES_PER_REPORT`
-/// files, and at most `REPORTS_WITHOUT_FILES_MAX` times in a row. The status screen always requests it.
-const FILES_PER_REPORT: usize = 2000;
-const REPORTS_WITHOUT_FILES_MAX: usize = 11;
+/// The files of a datacenter: an encoded `VolumeFiles` for each volume.
+pub(crate) type ReportedFiles = Arc<Rows>;
+
+/// Whether a report includes the changes of the datacenter's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileRequest {
+    None,
+    /// See `StatusRequest::accepts_older_files`.
+    Recent,
+    Current,
+}
 
 impl Peers {
     /// The last report of each other datacenter, locked.
@@ -29,24 +41,49 @@ impl Peers {
         self.reports.lock()
     }
 
-    /// Requests and caches another datacenter's report. Returns false if the datacenter does not respond in time.
-    /// Without `with_files`, the cached report keeps its list of files.
-    pub(crate) async fn request_report(&self, source: &Source, deadline: Duration, with_files: bool) -> bool {
-        let mut client = source.client();
-        let request = StatusRequest { caller: self.local.caller(), node_only: false, age_ms_max: 0, with_files };
-        let reply = call(deadline, request, |request| async move { client.status(request).await }).await;
-        reply.is_ok_and(|mut reply| {
-            self.local.clock.confirm(Timestamp::from_raw(reply.reported_at));
-            let of_ours = reply.sources.iter().find(|known| known.source == u32::from(self.local.own().get()));
-            let durable_through = of_ours.map_or(Timestamp::ZERO, |known| Timestamp::from_raw(known.data));
-            self.known_copies.report(source.id(), durable_through, self.local.clock.wall());
-            let mut cached = self.reports();
-            if let Some(before) = cached.remove(&source.id()).filter(|_| !with_files) {
-                (reply.files, reply.lists_files) = (before.files, before.lists_files);
+    /// The last report of a datacenter, and its files if it has listed them since.
+    pub(crate) fn last_report(&self, id: DatacenterId) -> Option<(StatusReply, Option<ReportedFiles>)> {
+        let reports = self.reports();
+        let report = reports.get(&id)?;
+        let files = report.files.as_ref().and_then(|_| Some(Arc::clone(self.reported_files.lock().get(&id)?.rows())));
+        Some((report.clone(), files))
+    }
+
+    /// Requests and caches another datacenter's report. Returns false if it is not complete within `deadline`. The
+    /// pages of files that have arrived are not requested again. Without files, the cached report keeps those it had.
+    pub(crate) async fn request_report(&self, source: &Source, deadline: Duration, files: FileRequest) -> bool {
+        let (until, id) = (Instant::now() + deadline, source.id());
+        for _ in 0..PAGES_MAX {
+            let request = StatusRequest {
+                caller: self.local.caller(),
+                files: (files != FileRequest::None).then(|| self.reported_files.lock().entry(id).or_default().cursor()),
+                accepts_older_files: files == FileRequest::Recent,
+                ..StatusRequest::default()
+            };
+            let (mut client, left) = (source.client(), until.saturating_duration_since(Instant::now()));
+            let reply = call(left, request, |request| async move { client.status(request).await }).await;
+            let Ok(reply) = reply else { return false };
+            if self.take_report(id, reply) {
+                return true;
             }
-            cached.insert(source.id(), reply);
-            true
-        })
+        }
+        false
+    }
+
+    /// Returns false if a further page of files is needed.
+    fn take_report(&self, id: DatacenterId, mut reply: StatusReply) -> bool {
+        self.local.clock.confirm(Timestamp::from_raw(reply.reported_at));
+        let of_ours = reply.sources.iter().find(|known| known.source == u32::from(self.local.own().get()));
+        let durable_through = of_ours.map_or(Timestamp::ZERO, |known| Timestamp::from_raw(known.data));
+        self.known_copies.report(id, durable_through, self.local.clock.wall());
+        let mut cached = self.reports();
+        match &mut reply.files {
+            Some(page) if self.reported_files.lock().entry(id).or_default().take(page).is_none() => return false,
+            Some(page) => *page = ListPage::default(), // it only marks that the files are known
+            None => reply.files = cached.remove(&id).and_then(|before| before.files),
+        }
+        cached.insert(id, reply);
+        true
     }
 
     /// Called when a known node of another datacenter boots with an empty disk. The last report of that datacenter is
@@ -68,11 +105,10 @@ impl Peers {
 
     /// The mirrors of this datacenter's volumes, according to the last reports of the datacenters that respond.
     pub fn reachable_mirrors(&self) -> FileCensus {
-        let responding: Vec<_> = self.sources.all().into_iter().filter(|source| source.responds()).collect();
-        let (mut census, cached) = (FileCensus::default(), self.reports());
-        for source in responding {
-            let files = cached.get(&source.id()).into_iter().flat_map(|report| &report.files).filter_map(reported);
-            census.add_report(source.id(), files);
+        let mut census = FileCensus::default();
+        for source in self.sources.all().into_iter().filter(|source| source.responds()) {
+            let files = self.last_report(source.id()).and_then(|(_, files)| files).unwrap_or_default();
+            add_files(&mut census, source.id(), &files);
         }
         census
     }
@@ -85,15 +121,23 @@ pub(crate) fn lost_report() -> StatusReply {
 
 /// Combines the reports of datacenters. One that has never reported has no files. `None` if a report was requested
 /// without files.
-pub(crate) fn census_of<'r>(reports: impl Iterator<Item = (DatacenterId, &'r StatusReply)>) -> Option<FileCensus> {
+pub(crate) fn census_of<'r>(
+    reports: impl Iterator<Item = (DatacenterId, &'r StatusReply, Option<&'r ReportedFiles>)>,
+) -> Option<FileCensus> {
     let mut census = FileCensus::default();
-    for (datacenter, report) in reports.filter(|(_, report)| report.datacenter != 0) {
-        if !report.lists_files {
-            return None;
-        }
-        census.add_report(datacenter, report.files.iter().filter_map(reported));
+    for (datacenter, _, files) in reports.filter(|(_, report, _)| report.datacenter != 0) {
+        add_files(&mut census, datacenter, files?);
     }
     Some(census)
+}
+
+fn add_files(census: &mut FileCensus, datacenter: DatacenterId, rows: &Rows) {
+    census.add_report(datacenter, rows.values().flat_map(|row| files_in(row)).filter_map(|file| reported(&file)));
+}
+
+/// The files in a row. One that does not decode has none, and so counts as no copy.
+pub(crate) fn files_in(row: &[u8]) -> Vec<VolumeFile> {
+    VolumeFiles::decode(row).unwrap_or_default().files
 }
 
 fn reported(file: &VolumeFile) -> Option<ReportedFile> {
@@ -118,12 +162,11 @@ fn reported(file: &VolumeFile) -> Option<ReportedFile> {
 pub(crate) struct ReportFetch {
     peers: Arc<Peers>,
     source: Arc<Source>,
-    without_files: usize,
 }
 
 impl ReportFetch {
     pub fn new(peers: &Arc<Peers>, source: &Arc<Source>) -> Self {
-        Self { peers: Arc::clone(peers), source: Arc::clone(source), without_files: 0 }
+        Self { peers: Arc::clone(peers), source: Arc::clone(source) }
     }
 }
 
@@ -133,10 +176,7 @@ impl Worker for ReportFetch {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        let files = self.peers.reports().get(&self.source.id()).map_or(0, |report| report.files.len());
-        let with_files = self.without_files >= (files / FILES_PER_REPORT).min(REPORTS_WITHOUT_FILES_MAX);
-        let has_response = self.peers.request_report(&self.source, REPORT_DEADLINE, with_files).await;
-        self.without_files = if has_response && with_files { 0 } else { self.without_files + 1 };
+        self.peers.request_report(&self.source, REPORT_DEADLINE, FileRequest::Recent).await;
         Ok(Next::After(self.peers.local.config.limits.status_interval))
     }
 }

@@ -9,7 +9,7 @@ use meridian_replicator::{Remains, Survivors};
 use meridian_types::{DatacenterId, Planted, ReplicaCode, Timestamp, VolumeId};
 use meridian_wire::common::PartitionPosition;
 use meridian_wire::replication::{MirrorCopy, RemainsReply, RemainsRequest};
-use meridian_wire::{call, fields};
+use meridian_wire::{call_in_parts, fields};
 
 use crate::error::reason_of;
 use crate::peers::{Peers, Source};
@@ -65,7 +65,8 @@ impl Peers {
     pub(crate) async fn remains_at(&self, source: &Source, datacenter: DatacenterId) -> Result<Remains, String> {
         let mut client = source.client();
         let request = RemainsRequest { caller: self.local.caller(), datacenter: u32::from(datacenter.get()) };
-        let reply = call(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
+        let reply =
+            call_in_parts(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
         from_wire(&reply.map_err(|status| reason_of(&status))?)
     }
 

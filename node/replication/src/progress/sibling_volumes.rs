@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meridian_types::Timestamp;
+use meridian_wire::fields;
 use meridian_wire::replication::{KnownLists, NodeVolumesReply, ToldLag, VolumesRequest};
-use meridian_wire::{call, fields};
 use meridian_workers::Health;
 
 use crate::error::reason_of;
 use crate::local::Local;
 use crate::peers::file_list::Change;
 use crate::peers::report_messages::{changes_of, version_message};
-use crate::peers::{Peers, Sibling};
+use crate::peers::{Peers, Sibling, request_node_volumes};
 use crate::progress::{Lags, Progress, VolumeChanges};
 
 /// The worker that follows one sibling whenever it is chosen, until that node is removed.
@@ -85,8 +85,8 @@ impl SiblingVolumes {
             known_lists: Some(KnownLists { versions, relays }),
             ..VolumesRequest::default()
         };
-        let (mut client, deadline) = (self.sibling.client(), limits.long_poll + limits.call_grace);
-        let reply = call(deadline, request, |request| async move { client.node_volumes(request).await }).await;
+        let (client, deadline) = (self.sibling.client(), limits.long_poll + limits.call_grace);
+        let reply = request_node_volumes(client, deadline, request).await;
         let reply = reply.map_err(|status| reason_of(&status))?;
         self.take_changes(&reply)?;
         self.sibling.responded(self.local.monotonic_ms(), Timestamp::from_raw(reply.wall));

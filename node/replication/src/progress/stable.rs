@@ -173,7 +173,7 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
             caller: stable.local.caller(),
             node_only: true,
             age_ms_max: REPORT_AGE_MS_MAX,
-            with_files: false,
+            ..StatusRequest::default()
         };
         let mut client = source.client();
         let began = Instant::now();

@@ -9,14 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_control::{NodeState, VolumeRecord, VolumeState};
+use meridian_control::{NodeState, VolumeRecord, VolumeRegistry, VolumeState};
 use meridian_topology::{FileCensus, REMOTE_NODE};
 use meridian_types::{Coding, DatacenterId, Layout, NodeId, PlacedLayout, Planted, SegmentPlace, Timestamp, VolumeId};
 use meridian_volume::{SegmentName, VolumeStatus};
 use meridian_wire::replication::{SegmentFile, VolumeFile};
+use parking_lot::MutexGuard;
 
-use crate::peers::census_of;
+use crate::peers::numbered_list::NumberedList;
+use crate::peers::{FileRequest, census_of};
 use crate::report::Reporter;
+use crate::report::file_lists::FileLists;
 
 /// What a node has of a volume.
 #[derive(Clone, Copy)]
@@ -93,7 +96,7 @@ fn listed_segment(layout: &Layout, coding: &Coding, index: u8, node: NodeId, is_
 
 impl Reporter {
     /// The files on this node.
-    pub(crate) fn node_files(&self) -> Vec<VolumeFile> {
+    fn node_files(&self) -> Vec<VolumeFile> {
         let node = self.local.node();
         let committed = self.local.control.mirroring().watermarks();
         let committed: BTreeMap<DatacenterId, Timestamp> = committed.iter().map(|it| (it.source, it.data)).collect();
@@ -126,45 +129,69 @@ impl Reporter {
         self.local.volumes.states().iter().filter_map(listed).chain(segments).collect()
     }
 
-    /// Completes `files`, which came from the nodes in `responded`, with the assigned files that are not in it.
-    pub(crate) fn add_unlisted_files(&self, files: &mut Vec<VolumeFile>, responded: &BTreeSet<NodeId>) {
-        let whole = files.iter().filter(|file| file.segment.is_none());
-        let listed: BTreeSet<(u32, u32)> = whole.map(|file| (file.volume, file.node)).collect();
-        self.add_unlisted_segments(files, responded);
-        let (records, mirrors) = (self.local.control.volumes(), self.local.control.mirroring().mirrors());
-        let kept = records.iter().filter(|record| record.state != VolumeState::Dropped);
-        let replicas = kept.flat_map(|record| record.replicas().map(move |node| (record.id, node, Some(record))));
-        for (volume, node, record) in replicas.chain(mirrors.into_iter().map(|(volume, node)| (volume, node, None))) {
-            if !listed.contains(&(volume.get(), node.0)) {
-                files.push(self.unlisted_file(volume, node, record, responded.contains(&node)));
-            }
+    /// The lists of files, with that of this node as current as is `wanted`.
+    pub(super) fn lists(&self, wanted: FileRequest) -> MutexGuard<'_, FileLists> {
+        let mut lists = self.files.lock();
+        if wanted == FileRequest::Current || !lists.is_own_recent() {
+            lists.set_own(self.node_files());
         }
+        lists
     }
 
-    fn add_unlisted_segments(&self, files: &mut Vec<VolumeFile>, responded: &BTreeSet<NodeId>) {
-        let key = |file: &VolumeFile| file.segment.map(|it| (file.volume, it.random, it.index, file.node));
-        let listed: BTreeSet<_> = files.iter().filter_map(key).collect();
-        for record in self.local.control.all_layouts().values() {
-            for (PlacedLayout { layout, .. }, coding, _) in
-                record.tiered().filter(|_| self.local.has_copy(record.volume))
-            {
-                let is_intact = |index| {
-                    record.objects.damage_of(layout.id, index).is_none()
-                        || Planted::LostRemoteSegmentCounted.is_enabled()
-                };
-                let all = 0..coding.segments.len() as u8;
-                files.extend(all.map(|index| listed_segment(layout, coding, index, REMOTE_NODE, is_intact(index))));
-            }
-            for (placed, coding) in record.coded() {
-                for SegmentPlace { index, node, is_complete, .. } in placed.places.iter().copied() {
+    /// Calls `read` with the files of this datacenter, given the nodes that have `responded`.
+    pub(super) fn read_files<T>(
+        &self,
+        wanted: FileRequest,
+        responded: BTreeSet<NodeId>,
+        read: impl FnOnce(&NumberedList) -> T,
+    ) -> T {
+        let (mut lists, registry) = (self.lists(wanted), self.local.control.registry());
+        read(
+            lists
+                .all(&registry, &responded, &|volume, files| self.unlisted_files(&registry, volume, files, &responded)),
+        )
+    }
+
+    /// The files of a volume that are assigned to nodes here, and are not among the `files` of those that `responded`.
+    fn unlisted_files(
+        &self,
+        registry: &VolumeRegistry,
+        volume: VolumeId,
+        files: &[VolumeFile],
+        responded: &BTreeSet<NodeId>,
+    ) -> Vec<VolumeFile> {
+        let record = registry.volume(volume).filter(|record| record.state != VolumeState::Dropped);
+        let holders =
+            record.into_iter().flat_map(VolumeRecord::replicas).chain(registry.mirrors().get(&volume).copied());
+        let mut assigned: Vec<VolumeFile> = holders
+            .filter(|node| !files.iter().any(|file| file.node == node.0 && file.segment.is_none()))
+            .map(|node| self.unlisted_file(volume, node, record, responded.contains(&node)))
+            .collect();
+        let Some(record) = registry.layouts().get(&volume) else { return assigned };
+        // Like `Local::has_copy`, but from the listed files, so that the row changes only with them and the registry.
+        let has_copy = volume.datacenter() == self.local.own()
+            || registry.mirrors().contains_key(&volume)
+            || files.iter().any(|file| file.segment.is_none())
+            || record.layouts.iter().any(|it| it.layout.datacenters.contains(&self.local.own()));
+        for (PlacedLayout { layout, .. }, coding, _) in record.tiered().filter(|_| has_copy) {
+            let is_intact = |index| {
+                record.objects.damage_of(layout.id, index).is_none() || Planted::LostRemoteSegmentCounted.is_enabled()
+            };
+            let all = 0..coding.segments.len() as u8;
+            assigned.extend(all.map(|index| listed_segment(layout, coding, index, REMOTE_NODE, is_intact(index))));
+        }
+        for (placed, coding) in record.coded() {
+            for SegmentPlace { index, node, is_complete, .. } in placed.places.iter().copied() {
+                let is_it = |it: SegmentFile| (it.random, it.index) == (placed.layout.id.random, index.into());
+                if !files.iter().any(|file| file.node == node.0 && file.segment.is_some_and(is_it)) {
                     let is_slow = || self.peers.siblings().get(node).is_some_and(|sibling| !sibling.is_failing());
                     let is_intact =
                         is_complete && !responded.contains(&node) && self.local.control.is_live(node) && is_slow();
-                    let file = listed_segment(&placed.layout, coding, index, node, is_intact);
-                    files.extend(key(&file).is_some_and(|key| !listed.contains(&key)).then_some(file));
+                    assigned.push(listed_segment(&placed.layout, coding, index, node, is_intact));
                 }
             }
         }
+        assigned
     }
 
     fn unlisted_file(
@@ -209,11 +236,11 @@ impl Reporter {
     pub async fn reachable_files(&self, deadline: Duration) -> Option<FileCensus> {
         let sources = self.peers.sources().all().into_iter().filter(|source| !source.is_silent());
         let requests = sources.map(|source| async move {
-            self.peers.request_report(&source, deadline, true).await.then_some(source.id())
+            let has_response = self.peers.request_report(&source, deadline, FileRequest::Current).await;
+            Some((source.id(), self.peers.last_report(source.id()).filter(|_| has_response)?))
         });
-        let (responded, own) = tokio::join!(join_all(requests), self.report_of_datacenter(true));
-        let cached = self.peers.reports();
-        let others = responded.into_iter().flatten().filter_map(|id| Some((id, cached.get(&id)?)));
-        census_of(others.chain([(self.local.own(), &own)]))
+        let (others, (report, files)) = tokio::join!(join_all(requests), self.report_with_files());
+        let others = others.iter().flatten().map(|(id, (report, files))| (*id, report, files.as_ref()));
+        census_of(others.chain([(self.local.own(), &report, Some(&files))]))
     }
 }

@@ -13,12 +13,9 @@
 //!                                            (committed-bytes-only). If `offset` equals that length, the request waits
 //!                                            up to `wait_ms` for more bytes, and the body is empty if none arrive
 //! GET /v1/deletes/ID/GENERATION?skip=N       the deleted needles of the volume's file, after the first N
-//! GET /v1/delete-counts?known=N              the number of deletes in each volume of this datacenter on this node. The
-//!                                            body begins with a token (u64), which is a hash of the list. If the token
-//!                                            equals N, the caller already has the list, and nothing follows. Otherwise
-//!                                            one entry per volume follows: id (u32), generation (u32) and count (u64).
-//!                                            `&owner=ID` lists the volumes of that datacenter instead
-//!                                            All numbers are little-endian
+//! GET /v1/delete-counts?owner=ID&list=N&sequence=N&hash=N   the `ListPage` after that `ListCursor`, of the files here
+//!                                            that belong to volumes of the datacenter ID. A row has the generation
+//!                                            (u32) and the number of deletes (u64), little-endian
 //! ANY /v1/s3/…                                an S3 request that another datacenter has forwarded; see `forward`
 //! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/data/replicas`
 //! POST /v1/layouts                           between the datacenters of a shared layout; see `layouts`
@@ -54,8 +51,9 @@ use meridian_boxed::boxed;
 use meridian_coding::SEGMENT_CALL_SIZE_MAX;
 use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, Refusal, Replicas};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
-use meridian_types::{Fid, FileGeneration, Planted, VolumeId};
+use meridian_types::{DatacenterId, Fid, FileGeneration, Planted, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeLayout, VolumeStates, VolumeStatus, encode_deletes};
+use meridian_wire::replication::ListCursor;
 use meridian_wire::tls::Identity;
 use meridian_wire::{BoxedPipe, Handshakes, Listener, Members};
 use meridian_workers::contain_panics;
@@ -63,7 +61,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
-use crate::lanes::encode_counts;
+use crate::lanes::DeleteCounts;
 use crate::layouts::LAYOUTS_PATH;
 use crate::peers::{DELETE_COUNTS_PATH, PREFIX_LENGTH_SIZE, RANGE_BYTES_MAX};
 use crate::requests::{FORWARD_PREFIX, ForwardBody, ForwardedClient, RESPONDED_HEADER, patient, unwrapped};
@@ -110,7 +108,8 @@ async fn serve_connections(
     forwarded: ForwardHandler,
 ) {
     let (states, layout) = (VolumeStates::of(replicas.volumes()), replicas.layouts().clone());
-    let (volumes, replicas) = (Volumes { states, layout, service: Arc::new(service) }, replicas.handler());
+    let (volumes, replicas) =
+        (Volumes { states, layout, delete_counts: Arc::default(), service: Arc::new(service) }, replicas.handler());
     let mut tls: Option<(u64, TlsAcceptor)> = None;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
@@ -196,6 +195,7 @@ async fn serve_connections(
 struct Volumes {
     states: VolumeStates,
     layout: Arc<dyn VolumeLayout>,
+    delete_counts: Arc<DeleteCounts>,
     /// Knows whether this datacenter accepts writes.
     service: Arc<ReplicationService>,
 }
@@ -273,8 +273,8 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
             let deletes = volumes.layout.deletes(volume, generation, skip, DELETES_IN_MESSAGE_MAX).await;
             deletes.map(|deletes| (encode_deletes(&deletes), None))
         }
-        Wanted::DeleteCounts { known, owner } => {
-            Ok((encode_counts(&volumes.layout.delete_counts(), known, owner), None))
+        Wanted::DeleteCounts { owner, cursor } => {
+            Ok((volumes.delete_counts.page(&*volumes.layout, owner, cursor), None))
         }
     };
     match read {
@@ -369,15 +369,19 @@ enum Wanted {
     Prefix { fid: Fid, size: u32 },
     Range { volume: VolumeId, generation: FileGeneration, offset: u64, length: usize, wait: Duration },
     Deletes { volume: VolumeId, generation: FileGeneration, skip: usize },
-    DeleteCounts { known: u64, owner: Option<u8> },
+    DeleteCounts { owner: DatacenterId, cursor: ListCursor },
 }
 
 impl Wanted {
     fn parse(path: &str, query: &str) -> Option<Self> {
         let query: HashMap<&str, &str> = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
         if path == DELETE_COUNTS_PATH {
-            let owner = query.get("owner").map(|owner| owner.parse()).transpose().ok()?;
-            return Some(Self::DeleteCounts { known: query.get("known")?.parse().ok()?, owner });
+            let number = |name| query.get(name)?.parse().ok();
+            let cursor = ListCursor { list: number("list")?, sequence: number("sequence")?, hash: number("hash")? };
+            return Some(Self::DeleteCounts {
+                owner: DatacenterId::new(query.get("owner")?.parse().ok()?).ok()?,
+                cursor,
+            });
         }
         let mut parts = path.strip_prefix("/v1/")?.split('/');
         let wanted = match (parts.next()?, parts.next()?, parts.next()) {
@@ -447,9 +451,10 @@ mod tests {
         let path = deletes_path(volume, generation, 7);
         let (path, query) = path.split_once('?').unwrap();
         assert_eq!(Wanted::parse(path, query), Some(Wanted::Deletes { volume, generation, skip: 7 }));
-        let path = delete_counts_path(u64::MAX, meridian_types::DatacenterId::new(2).unwrap());
+        let (owner, cursor) = (DatacenterId::new(2).unwrap(), ListCursor { list: 1, sequence: 2, hash: u64::MAX });
+        let path = delete_counts_path(owner, cursor);
         let (path, query) = path.split_once('?').unwrap();
-        assert_eq!(Wanted::parse(path, query), Some(Wanted::DeleteCounts { known: u64::MAX, owner: Some(2) }));
+        assert_eq!(Wanted::parse(path, query), Some(Wanted::DeleteCounts { owner, cursor }));
     }
 
     #[test]

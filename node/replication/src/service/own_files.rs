@@ -82,7 +82,7 @@ pub(super) fn list_files(volumes: &VolumeStates, sealed_known: u64) -> Listed {
 }
 
 /// Identifies a list by a hash; never 0.
-pub(super) fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> u64 {
+fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> u64 {
     let mix = |token: u64, word: u64| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     entries.flatten().fold(0, mix) | 1
 }

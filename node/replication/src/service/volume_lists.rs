@@ -1,11 +1,11 @@
 //! Lists volumes in long polls: those of this datacenter for other datacenters, those of this node for its siblings,
 //! and those of an unreachable datacenter as its relay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control::VolumeState;
+use meridian_control::{RegistryCursor, VolumeRecord, VolumeRegistry, VolumeState};
 use meridian_types::{DatacenterId, Timestamp, VolumeId};
 use meridian_wire::replication::{
     DeletesToken, KnownLists, NodeChanges, NodeVolumesReply, ToldLag, VolumeInfo, VolumesReply, VolumesRequest,
@@ -17,8 +17,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::long_poll::LongPoll;
-use super::own_files::{OwnFiles, list_files, token};
+use super::own_files::{OwnFiles, list_files};
 use crate::local::Local;
+use crate::peers::numbered_list::{NumberedList, encoded};
 use crate::peers::report_messages::{changes_message, file_message, version_of};
 use crate::peers::{Peers, Source};
 use crate::progress::{Lags, Progress, VolumeChanges};
@@ -36,6 +37,68 @@ pub(super) struct VolumeLists {
     changes: Arc<VolumeChanges>,
     lags: Arc<Lags>,
     own_files: Mutex<OwnFiles>,
+    own_volumes: Mutex<OwnVolumes>,
+    /// By origin, the relayed volumes that are not open.
+    relayed: Mutex<BTreeMap<DatacenterId, NumberedList>>,
+}
+
+/// This datacenter's volumes, as of a state of the registry.
+#[derive(Default)]
+struct OwnVolumes {
+    registry: RegistryCursor,
+    /// These rows come from the registry alone, so that a caller can change to another node without a new copy.
+    sealed: NumberedList,
+    open: BTreeSet<VolumeId>,
+}
+
+impl OwnVolumes {
+    fn follow(&mut self, registry: &VolumeRegistry) {
+        let changed = registry.changed(&mut self.registry).unwrap_or_else(|| {
+            let listed = self.sealed.rows().keys().filter_map(|volume| VolumeId::from_raw(*volume).ok());
+            let known = registry.volumes().iter().map(|record| &record.id).chain(registry.dropped_ranges().keys());
+            known.chain(&self.open).copied().chain(listed).collect()
+        });
+        for volume in changed {
+            let record = registry.volume(volume);
+            let range = registry.dropped_ranges().get(&volume).map(|last| VolumeInfo {
+                volume: volume.get(),
+                dropped_through: last.get(),
+                sealed: true,
+                dropped: true,
+                ..VolumeInfo::default()
+            });
+            let sealed = record.filter(|it| it.sealed_length.is_some()).map(|it| registered(registry, it));
+            match record.is_some() && sealed.is_none() {
+                true => self.open.insert(volume),
+                false => self.open.remove(&volume),
+            };
+            self.sealed.set(volume.get(), sealed.or(range).as_ref().map(encoded));
+        }
+    }
+}
+
+/// What the registry says of a volume.
+fn registered(registry: &VolumeRegistry, record: &VolumeRecord) -> VolumeInfo {
+    let number = |id: &DatacenterId| u32::from(id.get());
+    let layouts = registry.layouts().get(&record.id).into_iter().flat_map(|layouts| layouts.coded());
+    VolumeInfo {
+        volume: record.id.get(),
+        generation: record.generation.0,
+        epoch: record.epoch.0,
+        code: record.code.encode(),
+        // A sealed volume has this length, even if a file is shorter (committed-bytes-only, closed-before-watermark).
+        committed_bytes: record.sealed_length.unwrap_or(0),
+        // `closed` promises that all later needles get greater timestamps. Every needle is stamped after its volume was
+        // created. So the creation time is a valid value, even while the volume has no file yet.
+        closed: record.created.raw(),
+        sealed: record.sealed_length.is_some(),
+        primary: record.primary.0,
+        dropped: record.state == VolumeState::Dropped,
+        stored_in: record.mirrors.iter().chain([&record.id.datacenter()]).map(number).collect(),
+        filling_in: record.filling.iter().map(number).collect(),
+        coded_in: layouts.flat_map(|(placed, _)| &placed.layout.datacenters).map(number).collect(),
+        ..VolumeInfo::default()
+    }
 }
 
 impl VolumeLists {
@@ -46,6 +109,8 @@ impl VolumeLists {
             changes: Arc::clone(&progress.changes),
             lags: Arc::clone(&progress.lags),
             own_files: Mutex::new(OwnFiles::new(local.config.boot_counter)),
+            own_volumes: Mutex::default(),
+            relayed: Mutex::default(),
         }
     }
 
@@ -57,50 +122,28 @@ impl VolumeLists {
                 .peers
                 .source_or_adopted(origin)
                 .ok_or_else(|| Status::failed_precondition(format!("datacenter {origin} is not a peer of this one")))?;
-            return self.relayed_volumes(&origin, peer.datacenter, &request).await;
+            return self.relayed_volumes(&origin, &request).await;
         }
         if let Some(reason) = self.local.unknown_volumes() {
             return Err(Status::unavailable(reason));
         }
         let version = self.await_version(self.changes.of_datacenter(), request.known_version, &request).await?;
-        let registry = self.local.control.registry();
-        let (records, registry_closed) = (registry.volumes(), registry.closed());
-        let sealed_token = sealed_token(records);
-        let omits_sealed = request.sealed_known == sealed_token;
-        let volumes = records
-            .iter()
-            .filter(|record| !omits_sealed || record.sealed_length.is_none())
-            .map(|record| {
-                let (state, unreported) = own_volume(self, record);
-                VolumeInfo {
-                    volume: record.id.get(),
-                    generation: record.generation.0,
-                    epoch: record.epoch.0,
-                    code: record.code.encode(),
-                    // Report the sealed length of a sealed volume, even if the local file is shorter
-                    // (committed-bytes-only, closed-before-watermark).
-                    committed_bytes: record.sealed_length.unwrap_or_else(|| state.map_or(0, |state| state.committed)),
-                    // `closed` promises that all later needles get greater timestamps. Every needle is stamped after
-                    // its volume was created. So the creation time is a valid value, even while the volume has no file
-                    // yet.
-                    closed: state.map_or(record.created, |state| state.closed.max(record.created)).raw(),
-                    sealed: record.sealed_length.is_some(),
-                    mirrored_here: record.state != VolumeState::Dropped
-                        && record.mirrors.iter().chain(&record.filling).any(|id| *id == peer.datacenter),
-                    filling_here: record.filling.contains(&peer.datacenter),
-                    primary: record.primary.0,
-                    unreported: unreported && record.sealed_length.is_none(),
-                    // A file that is missing, as on a failed disk, does not show that the volume has lost bytes.
-                    unsettled: record.sealed_length.is_none() && state.is_none_or(|state| state.unsettled),
-                    dropped: record.state == VolumeState::Dropped,
-                    stored_in: record.mirrors.iter().chain([&self.local.own()]).map(|id| u32::from(id.get())).collect(),
-                    held_bytes: 0,
-                    coded_here: self.local.control.layouts(record.id).is_some_and(|layouts| {
-                        layouts.coded().any(|(placed, _)| placed.layout.datacenters.contains(&peer.datacenter))
-                    }),
-                }
-            })
-            .collect();
+        // The lock comes first, so that the list never goes back to an older registry.
+        let (mut own, registry) = (self.own_volumes.lock(), self.local.control.registry());
+        own.follow(&registry);
+        let (sealed, registry_closed) = (Some(own.sealed.page(request.sealed.unwrap_or_default())), registry.closed());
+        let open = |record| {
+            let (info, (state, unreported)) = (registered(&registry, record), own_volume(self, record));
+            VolumeInfo {
+                committed_bytes: state.map_or(0, |state| state.committed),
+                closed: state.map_or(0, |state| state.closed.raw()).max(info.closed),
+                unreported,
+                // A file that is missing, as on a failed disk, does not show that the volume has lost bytes.
+                unsettled: state.is_none_or(|state| state.unsettled),
+                ..info
+            }
+        };
+        let volumes = own.open.iter().filter_map(|volume| registry.volume(*volume)).map(open).collect();
         let is_newer = self.local.control.map_version(self.local.own()) > request.map_known;
         let map = if is_newer { self.local.control.map() } else { None };
         let cluster_map = map.map(|map| map.encode().into()).unwrap_or_default();
@@ -108,7 +151,7 @@ impl VolumeLists {
         let tokens = self.peers.siblings().iter().map(|sibling| (sibling.node, sibling.known_deletes()));
         let tokens = tokens.chain([(self.local.node(), self.changes.deletes_token())]);
         let deletes_tokens = tokens.map(|(node, token)| DeletesToken { node: node.0, token }).collect();
-        Ok(VolumesReply { version, registry_closed, volumes, sealed_token, cluster_map, deletes_tokens })
+        Ok(VolumesReply { version, registry_closed, volumes, sealed, cluster_map, deletes_tokens })
     }
 
     pub async fn of_node(&self, request: VolumesRequest) -> Result<NodeVolumesReply, Status> {
@@ -123,8 +166,9 @@ impl VolumeLists {
         let mut reply = NodeVolumesReply { version, lags: lags.collect(), ..NodeVolumesReply::default() };
         if let Some(known) = &request.known_lists {
             reply.changes = self.changes_after(known, &reply.lags);
-        } else {
-            let listed = list_files(&self.local.volumes, 0);
+        } else if let Some(fence) = request.fence {
+            let mut listed = list_files(&self.local.volumes, 0);
+            listed.files.retain(|volume, _| [0, volume.get()].contains(&fence.volume));
             reply.volumes = listed.files.iter().map(|(volume, file)| file_message(*volume, 0, file)).collect();
         }
         Ok(NodeVolumesReply { wall: self.local.clock.wall().raw(), ..reply })
@@ -162,14 +206,9 @@ impl VolumeLists {
         Ok(*version.borrow())
     }
 
-    /// Returns the known volumes of `origin` to a `caller` that can't reach `origin`. Like the listing of this
+    /// Returns the known volumes of `origin` to a caller that can't reach `origin`. Like the listing of this
     /// datacenter's own volumes, this call is a long poll that waits for a change.
-    async fn relayed_volumes(
-        &self,
-        origin: &Source,
-        caller: DatacenterId,
-        request: &VolumesRequest,
-    ) -> Result<VolumesReply, Status> {
+    async fn relayed_volumes(&self, origin: &Source, request: &VolumesRequest) -> Result<VolumesReply, Status> {
         // Relayed versions begin at 1, because a caller that knows none sends 0.
         let known = request.known_version.wrapping_sub(1);
         let version = self.await_version(origin.moved(), known, request).await? + 1;
@@ -187,26 +226,21 @@ impl VolumeLists {
             };
             volumes.entry(volume.get()).or_insert_with(unreported);
         }
-        let caller = u32::from(caller.get());
         let mut listed: Vec<VolumeInfo> = volumes.into_values().collect();
         for info in &mut listed {
             let holder = VolumeId::from_raw(info.volume).ok().and_then(|volume| self.peers.mirror_here(volume));
             (info.primary, info.held_bytes) = holder.map_or((0, 0), |(node, length)| (node.0, length));
-            (info.coded_here, info.filling_here) = (false, false);
-            info.mirrored_here = !info.dropped && info.stored_in.contains(&caller);
+            (info.coded_in, info.filling_in) = Default::default();
         }
-        let is_settled = |info: &VolumeInfo| info.sealed && info.held_bytes >= info.committed_bytes;
-        let sealed_token = token(listed.iter().filter(|info| is_settled(info)).map(|info| {
-            [info.volume, info.generation, info.epoch, info.primary, u32::from(info.dropped)].map(u64::from)
-        }));
-        if request.sealed_known == sealed_token {
-            listed.retain(|info| !is_settled(info));
-        }
+        let (volumes, others): (Vec<_>, Vec<_>) = listed.into_iter().partition(|info| !info.sealed && !info.unreported);
+        let mut lists = self.relayed.lock();
+        let list = lists.entry(origin.id()).or_default();
+        list.set_all(others.iter().map(|info| (info.volume, encoded(info))).collect());
         Ok(VolumesReply {
             version,
             registry_closed,
-            volumes: listed,
-            sealed_token,
+            volumes,
+            sealed: Some(list.page(request.sealed.unwrap_or_default())),
             cluster_map: bytes::Bytes::new(),
             deletes_tokens: Vec::new(),
         })
@@ -223,7 +257,7 @@ struct NodeVolumeState {
 
 /// Returns the state of one of this datacenter's volumes, as its primary reported it. The returned boolean is true if
 /// the primary has not reported yet.
-fn own_volume(lists: &VolumeLists, record: &meridian_control::VolumeRecord) -> (Option<NodeVolumeState>, bool) {
+fn own_volume(lists: &VolumeLists, record: &VolumeRecord) -> (Option<NodeVolumeState>, bool) {
     if record.primary == lists.local.node() {
         let state = lists.local.volumes.state(record.id).filter(|state| !state.mirror);
         let report =
@@ -238,18 +272,4 @@ fn own_volume(lists: &VolumeLists, record: &meridian_control::VolumeRecord) -> (
     // is not needed here.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
-}
-
-/// A hash (token) of the registry records of the sealed volumes. The token is the same on every node of the datacenter.
-/// If a request contains the current token, the response omits the sealed volumes.
-fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
-    token(records.iter().filter_map(|record| {
-        let length = record.sealed_length?;
-        let is_dropped = u64::from(record.state == VolumeState::Dropped);
-        let place = u64::from(record.primary.0) << 1 | is_dropped;
-        // The mirrors change when a datacenter leaves or is lost.
-        let set = |ids: &[DatacenterId]| ids.iter().fold(0_u64, |set, id| set | 1_u64.rotate_left(u32::from(id.get())));
-        let mirrors = set(&record.mirrors) ^ set(&record.filling).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Some([u64::from(record.id.get()), u64::from(record.epoch.0), place, length, mirrors])
-    }))
 }

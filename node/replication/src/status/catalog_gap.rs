@@ -14,7 +14,7 @@ use meridian_store::GroupView;
 use meridian_types::{DatacenterId, PartitionId, Sequence};
 use meridian_wire::replication::StatusReply;
 
-use crate::peers::Source;
+use crate::peers::{FileRequest, Source};
 use crate::report::is_catalog;
 use crate::status::Inspection;
 
@@ -48,7 +48,7 @@ async fn confirms(inspection: &Inspection, source: &Source, last: Option<Sequenc
         ours.flat_map(|known| &known.applied).any(|at| is_catalog(at) && at.sequence >= last.0)
     };
     while !source.is_silent() {
-        if inspection.peers.request_report(source, CONFIRMATION_WAIT_MAX, false).await
+        if inspection.peers.request_report(source, CONFIRMATION_WAIT_MAX, FileRequest::None).await
             && inspection.peers.reports().get(&source.id()).is_some_and(has_applied)
         {
             return true;

@@ -110,10 +110,11 @@ fn sequences(sequences: &[PartitionSequence]) -> Sequences {
 #[cfg(test)]
 mod tests {
     use meridian_types::VolumeId;
-    use meridian_wire::replication::{MissingVolumes, VolumeFile};
+    use meridian_wire::replication::{MissingVolumes, VolumeFile, VolumeFiles};
 
     use super::*;
-    use crate::peers::census_of;
+    use crate::peers::numbered_list::encoded;
+    use crate::peers::{ReportedFiles, census_of};
 
     fn dc(id: u8) -> DatacenterId {
         DatacenterId::new(id).unwrap()
@@ -162,11 +163,13 @@ mod tests {
                 has_lost_bytes,
                 segment: None,
             };
-            StatusReply { datacenter, files: vec![file], lists_files: true, ..StatusReply::default() }
+            let files = [(volume, encoded(&VolumeFiles { files: vec![file] }))];
+            (StatusReply { datacenter, ..StatusReply::default() }, ReportedFiles::new(files.into()))
         };
-        let sole = |id, reports: &[&StatusReply]| {
-            let reports: BTreeMap<_, _> = reports.iter().map(|it| (dc(it.datacenter as u8), *it)).collect();
-            let census = census_of(reports.iter().map(|(id, report)| (*id, *report))).unwrap();
+        let sole = |id, reports: &[&(StatusReply, ReportedFiles)]| {
+            let census =
+                census_of(reports.iter().map(|(it, files)| (dc(it.datacenter as u8), it, Some(files)))).unwrap();
+            let reports: BTreeMap<_, _> = reports.iter().map(|(it, _)| (dc(it.datacenter as u8), it)).collect();
             let sole = sole_copies(dc(id), &census, &reports);
             (sole.bytes, sole.lost_copy_bytes, sole.further_writes)
         };
@@ -176,7 +179,7 @@ mod tests {
         assert_eq!(sole(1, &[&owner, &report(2, 0, true)]), (900, 900, 4));
         assert_eq!(sole(2, &[&report(1, 0, true), &whole]), (900, 900, 4));
         assert_eq!(sole(2, &[&whole]), (900, 900, 4));
-        assert_eq!(census_of([(dc(1), &own([0, 0]))].into_iter()), None, "the report lists no files");
+        assert_eq!(census_of([(dc(1), &own([0, 0]), None)].into_iter()), None, "the report lists no files");
     }
 
     #[test]

@@ -160,6 +160,17 @@ impl Mirroring<'_> {
         Ok(())
     }
 
+    /// Commits that no other datacenter has a file of these dropped volumes, so that they need no records.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn merge_dropped(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
+        for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
+            self.control.inner.proposing.commit_repair(Command::MergeDropped { volumes: volumes.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
     /// The mirrors that a volume of this datacenter should have. `has_replica` says whether it has a complete replica
     /// here. `None` if it is dropped, or its class is not known here yet.
     pub fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {

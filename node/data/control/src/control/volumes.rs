@@ -1,6 +1,7 @@
 //! Volumes and needle keys for writers, and the registry of volumes for replication.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_env::entropy;
 use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp, VolumeId};
@@ -18,6 +19,9 @@ use crate::writable::committed_lengths::CommittedLengths;
 /// The maximum `count` of `next_keys`. The rest of a leased range of keys is discarded if it has fewer than `count`
 /// keys, so this limit is small compared with a range.
 pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
+
+/// A minute for 300,000 volumes.
+const SEARCH_PAUSE_PER_VOLUME: Duration = Duration::from_micros(200);
 
 impl Control {
     /// Checks that a replica code can be met with this datacenter's registered nodes and the other datacenters. All of
@@ -115,7 +119,7 @@ impl Control {
 
     /// A volume of this datacenter, even a dropped one.
     pub fn volume(&self, volume: VolumeId) -> Option<VolumeRecord> {
-        self.inner.proposing.registry().volume(volume).cloned()
+        self.inner.proposing.registry().record(volume, self.node())
     }
 
     /// Whether a volume of this datacenter has `code`. False if unknown.
@@ -136,11 +140,11 @@ impl Control {
     /// # Errors
     /// `Unavailable` if the volume is unknown here, and this node can't confirm that it knows all volumes.
     pub async fn has_volume(&self, volume: VolumeId) -> Result<bool, ControlError> {
-        if self.inner.proposing.registry().volume(volume).is_some() {
+        if self.volume(volume).is_some() {
             return Ok(true);
         }
         let registry = self.inner.proposing.current_registry().await?;
-        let is_known = registry.volume(volume).is_some();
+        let is_known = registry.record(volume, self.node()).is_some();
         if !is_known && registry.rebuild.is_some_and(|rebuild| rebuild.stage == RebuildStage::Volumes) {
             return Err(ControlError::Unavailable { reason: "this datacenter is being rebuilt".to_owned() });
         }
@@ -175,6 +179,12 @@ impl Control {
     /// (closed-before-watermark).
     pub fn registry(&self) -> VolumeRegistry {
         VolumeRegistry(self.inner.proposing.registry())
+    }
+
+    /// The pause after a periodic search of all volumes: `least`, or longer with so many volumes that the search would
+    /// take more than about a hundredth of the time.
+    pub fn search_pause(&self, least: Duration) -> Duration {
+        least.max(SEARCH_PAUSE_PER_VOLUME * self.inner.proposing.registry().size())
     }
 
     /// A counter that increases only when a volume's record or the registry's closed timestamp changes.

@@ -15,13 +15,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_index::{Machine, MachineError};
+use meridian_types::VolumeId;
 use parking_lot::Mutex;
 
 use super::machine::ControlMachine;
-use super::records::{LAYOUTS, MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
+use super::records::{DROPPED_RANGES, LAYOUTS, MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
 
 /// The prefixes of the rows that are tracked.
-pub(crate) const NOTED: [u8; 3] = [VOLUMES, MIRRORS, LAYOUTS];
+pub(crate) const NOTED: [u8; 4] = [VOLUMES, MIRRORS, LAYOUTS, DROPPED_RANGES];
 /// Maximum number of tracked changes. Above this limit, tracking is reset, because rereading all rows is then no more
 /// expensive than rereading the changed rows.
 const CHANGES_MAX: usize = 10_000;
@@ -108,6 +109,46 @@ impl Changes {
         }
         noted.versions = Some((known, through));
         Some(noted.rows.iter().take_while(|(version, _)| *version <= now).map(|(_, key)| key.clone()).collect())
+    }
+}
+
+/// The state of the registry that a reader has seen. The default has seen none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RegistryCursor(Option<u64>);
+
+/// The volumes whose rows a registry has reread last, so that its readers need not look at all volumes either.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ChangedVolumes {
+    /// `volumes` has every change after this version.
+    from: u64,
+    volumes: VecDeque<(u64, VolumeId)>,
+}
+
+/// Registries with the same rows are equal, however they have come to them.
+impl PartialEq for ChangedVolumes {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for ChangedVolumes {}
+
+impl ChangedVolumes {
+    pub(crate) fn after(version: u64) -> Self {
+        Self { from: version, volumes: VecDeque::new() }
+    }
+
+    pub(crate) fn add(&mut self, version: u64, volume: VolumeId) {
+        self.volumes.push_back((version, volume));
+        if self.volumes.len() > CHANGES_MAX {
+            self.from = self.volumes.pop_front().map_or(version, |(oldest, _)| oldest);
+        }
+    }
+
+    /// Moves `cursor` to the version `now`, and returns the volumes that have changed on the way, if they are known.
+    pub(crate) fn read(&self, cursor: &mut RegistryCursor, now: u64) -> Option<BTreeSet<VolumeId>> {
+        let known = cursor.0.replace(now).filter(|known| (self.from..=now).contains(known))?;
+        Some(self.volumes.iter().rev().take_while(|(version, _)| *version > known).map(|(_, volume)| *volume).collect())
     }
 }
 

@@ -148,6 +148,8 @@ pub enum Command {
     SetHealth(HealthRecord),
     /// The renames and chunks were checked after the recovery with this incarnation. See `RecoveryRecord`.
     EndRecovery { incarnation: Incarnation, shared_volumes: std::collections::BTreeSet<VolumeId> },
+    /// No other datacenter has a file of these dropped volumes any more, so their records become ranges of ids.
+    MergeDropped { volumes: Vec<VolumeId> },
 }
 
 /// The other datacenters of a volume. See `VolumeRecord`.

@@ -9,11 +9,11 @@
 //! Invariants:
 //! - A volume is dropped only when every replica has reported that it is empty. A delete is never undone, so an empty
 //!   replica stays empty.
-//! - A dropped volume keeps its record, so its id stays known. Reads and deletes that arrive after the drop find no
-//!   needle.
+//! - The id of a dropped volume stays known: first by its record, and then by a range of ids. Reads and deletes that
+//!   arrive after the drop find no needle.
 //! - A node deletes a file only after a row that orders the deletion has been committed (`rows-delete-files`).
 
-use meridian_index::kv::Overlay;
+use meridian_index::kv::{KvRead, Overlay, Step};
 use meridian_types::{DatacenterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,8 @@ use super::command::{Refusal, Response};
 use super::layout_rows::drop_layouts;
 use super::machine::{Failure, put, read_volume};
 use super::records::{
-    ControlState, REPLACED_FILES, Row, VolumeRecord, VolumeState, copy_key, empty_volume_key, expiry_key, mirror_key,
+    ControlState, DROPPED_RANGES, REPLACED_FILES, Row, RowError, VolumeRecord, VolumeState, copy_key,
+    dropped_range_key, empty_volume_key, expiry_key, layouts_key, mirror_key, volume_key,
 };
 use super::repair_rows::{ReplacedFile, check_count, committed, replace_file};
 
@@ -31,6 +32,13 @@ pub struct EmptyVolume {
     pub volume: VolumeId,
     /// The nodes that have reported the volume as empty, in the order of their reports.
     pub nodes: Vec<NodeId>,
+}
+
+/// Consecutive volumes that are all dropped, and have no records. Ranges neither overlap nor touch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DroppedRange {
+    pub first: VolumeId,
+    pub last: VolumeId,
 }
 
 /// Records that `node` has no live needle in these volumes. Drops each volume that is now empty on all replicas.
@@ -83,6 +91,56 @@ pub(crate) fn drop_volume(view: &mut Overlay<'_>, mut volume: VolumeRecord) -> R
     Ok(())
 }
 
+/// Replaces the records of dropped volumes by ranges. A volume is skipped while a node has yet to delete its file. One
+/// that has had segments is skipped for ever, because other datacenters learn of its end from its layouts.
+pub(crate) fn merge_dropped(
+    view: &mut Overlay<'_>,
+    state: ControlState,
+    volumes: Vec<VolumeId>,
+) -> Result<Response, Failure> {
+    check_count(&volumes)?;
+    let replaced = Row::read_all(view, REPLACED_FILES)?;
+    for id in volumes {
+        let is_dropped = matches!(read_volume(view, id), Ok(VolumeRecord { state: VolumeState::Dropped, .. }));
+        let has_file = replaced.iter().any(|row| matches!(row, Row::ReplacedFile(file) if file.volume == id));
+        if !is_dropped || has_file || Row::read(view, &layouts_key(id))?.is_some() {
+            continue;
+        }
+        let mut range = DroppedRange { first: id, last: id };
+        if let Some(before) = range_up_to(view, id)?.filter(|it| it.last.counter() + 1 == id.counter()) {
+            range.first = before.first;
+        }
+        if let Ok(next) = VolumeId::new(id.counter() + 1, id.datacenter())
+            && let Some(Row::DroppedRange(after)) = Row::read(view, &dropped_range_key(next))?
+        {
+            view.delete(dropped_range_key(next));
+            range.last = after.last;
+        }
+        view.delete(volume_key(id));
+        put(view, Row::DroppedRange(range));
+    }
+    Ok(committed(view, state))
+}
+
+/// Whether a volume is part of a `DroppedRange`.
+pub(crate) fn is_merged(kv: &dyn KvRead, volume: VolumeId) -> Result<bool, RowError> {
+    let covers = |range: DroppedRange| range.last.datacenter() == volume.datacenter() && volume <= range.last;
+    Ok(range_up_to(kv, volume)?.is_some_and(covers))
+}
+
+/// The last range that begins at or before `volume`.
+fn range_up_to(kv: &dyn KvRead, volume: VolumeId) -> Result<Option<DroppedRange>, RowError> {
+    let (end, mut found) = ([dropped_range_key(volume), vec![0]].concat(), None);
+    kv.scan_reverse(&[DROPPED_RANGES], &end, &mut |key, value| {
+        found = Some(Row::decode(key, value));
+        Step::Stop
+    })?;
+    Ok(match found.transpose()? {
+        Some(Row::DroppedRange(range)) => Some(range),
+        _ => None,
+    })
+}
+
 /// Drops the mirrors of `volumes` on `node`. Each of these volumes was already dropped by the datacenter that owns it.
 pub(crate) fn drop_mirrors(
     view: &mut Overlay<'_>,
@@ -105,29 +163,24 @@ pub(crate) fn drop_mirrors(
 
 #[cfg(test)]
 mod tests {
-    use meridian_index::Machine;
     use meridian_index::kv::MemoryKv;
     use meridian_types::{Epoch, RequestId, Timestamp};
 
     use super::*;
     use crate::state::registry::Registry;
+    use crate::state::registry::tests::Follower;
     use crate::{Command, ControlMachine, NodeInfo};
 
-    struct Group(MemoryKv);
+    struct Group(MemoryKv, Follower);
 
     impl Group {
         fn apply(&mut self, command: Command) -> Response {
-            let mut view = Overlay::new(&self.0);
-            let machine = ControlMachine::new(DatacenterId::new(3).unwrap());
-            let response = machine.apply(&mut view, &command.encode()).unwrap();
-            let writes = view.into_writes();
-            self.0.apply(writes);
-            Response::decode(&response).unwrap()
+            self.1.apply(&mut self.0, &command).unwrap()
         }
 
         /// Registers nodes 1 to 3, and creates a volume on nodes 1 and 2. The volume is not sealed yet.
         fn new() -> (Self, VolumeId) {
-            let mut group = Self(MemoryKv::new());
+            let mut group = Self(MemoryKv::new(), Follower::new(ControlMachine::new(DatacenterId::new(3).unwrap())));
             for node in 1..=3 {
                 let address = "127.0.0.1:9000".to_owned();
                 let info = NodeInfo {
@@ -147,6 +200,11 @@ mod tests {
                     session,
                 });
             }
+            let volume = group.create();
+            (group, volume)
+        }
+
+        fn create(&mut self) -> VolumeId {
             let created = Timestamp::from_raw(5);
             let (code, primary, secondaries) = ("001".parse().unwrap(), NodeId(1), vec![NodeId(2)]);
             let command = Command::CreateVolume {
@@ -158,8 +216,8 @@ mod tests {
                 ttl_ms: None,
                 is_default: false,
             };
-            let Response::Volume(record) = group.apply(command) else { panic!("no volume") };
-            (group, record.id)
+            let Response::Volume(record) = self.apply(command) else { panic!("no volume") };
+            record.id
         }
 
         fn seal(&mut self, volume: VolumeId) {
@@ -211,6 +269,34 @@ mod tests {
         group.apply(Command::FilesDropped { node: NodeId(1), volumes: vec![volume] });
         group.apply(report(1)); // a repeated report does not schedule the deletion again
         assert_eq!(group.deleting(volume), [NodeId(2)]);
+    }
+
+    #[test]
+    fn dropped_volumes_become_ranges_in_any_order_and_stay_known() {
+        for order in [[0, 1, 2, 4], [2, 0, 4, 1], [4, 2, 1, 0]] {
+            let (mut group, first) = Group::new();
+            let volumes: Vec<VolumeId> = [first].into_iter().chain((0..5).map(|_| group.create())).collect();
+            volumes.iter().for_each(|volume| group.seal(*volume));
+            // Volume 3 stays, and a file of volume 5 is never deleted.
+            let emptied = [0, 1, 2, 4, 5].map(|at| volumes[at]).to_vec();
+            for node in [1, 2].map(NodeId) {
+                group.apply(Command::ReportEmpty { node, volumes: emptied.clone() });
+            }
+            group.apply(Command::FilesDropped { node: NodeId(1), volumes: emptied.clone() });
+            group.apply(Command::FilesDropped { node: NodeId(2), volumes: emptied[..4].to_vec() });
+            for at in order.into_iter().chain([3, 5, 0]) {
+                group.apply(Command::MergeDropped { volumes: vec![volumes[at]] });
+            }
+            let registry = group.registry();
+            assert_eq!(registry.dropped_ranges, [(volumes[0], volumes[2]), (volumes[4], volumes[4])].into());
+            assert_eq!(registry.volumes.iter().map(|it| it.id).collect::<Vec<_>>(), [volumes[3], volumes[5]]);
+            for (at, volume) in volumes.iter().enumerate() {
+                assert_eq!(is_merged(&group.0, *volume), Ok(order.contains(&at)));
+                assert_eq!(registry.record(*volume, NodeId(1)).unwrap().state == VolumeState::Dropped, at != 3);
+            }
+            let foreign = VolumeId::new(volumes[1].counter(), DatacenterId::new(1).unwrap()).unwrap();
+            assert_eq!((is_merged(&group.0, foreign), registry.record(foreign, NodeId(1))), (Ok(false), None));
+        }
     }
 
     #[test]

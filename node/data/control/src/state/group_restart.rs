@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster_map::{DatacenterMap, GroupMap, NodeState, PartitionMembers};
 use super::command::{Command, Response};
+use super::dropped_volumes::is_merged;
 use super::error::{ControlError, unexpected_response};
 use super::kept_volumes::KeptVolume;
 use super::machine::{ControlMachine, Failure, put, put_state};
@@ -225,6 +226,7 @@ impl GroupRestart {
                         }
                     }
                 }
+                _ if is_merged(view, id).map_err(damaged)? => continue,
                 _ => {
                     let secondaries = self.secondaries(view, id, code, file.node)?;
                     VolumeRecord {
@@ -266,6 +268,7 @@ impl GroupRestart {
                     put(view, Row::Volume(VolumeRecord { state, epoch, sealed_length: Some(kept.length), ..known }));
                 }
                 Some(_) => {}
+                None if is_merged(view, kept.volume).map_err(damaged)? => {}
                 None => {
                     let secondaries = self.secondaries(view, kept.volume, kept.code, self.node)?;
                     put(view, Row::Volume(kept.record(&self.members, self.node, secondaries)));

@@ -19,6 +19,7 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 use super::command::{MIRRORS_IN_COMMAND_MAX, Refusal, Response};
+use super::dropped_volumes::is_merged;
 use super::machine::{Failure, put, read_volume};
 use super::records::{COMPACTION_KEY, ControlState, Row, VolumeState, copy_key, layouts_key};
 use super::repair_rows::{ReplacedFile, committed, mirror_holder, replace_file};
@@ -140,7 +141,8 @@ pub(crate) fn change_layouts(
     for (volume, change) in changes {
         let known = read_layouts(view, volume)?.unwrap_or_else(|| LayoutRecord::new(volume));
         let mut record = known.clone();
-        let is_dropped = read_volume(view, volume).is_ok_and(|it| it.state == VolumeState::Dropped);
+        let is_dropped =
+            read_volume(view, volume).is_ok_and(|it| it.state == VolumeState::Dropped) || is_merged(view, volume)?;
         let is_of_retired = matches!(
             change,
             LayoutChange::Unused { .. } | LayoutChange::Deleted { .. } | LayoutChange::ConfirmDeletes { .. }

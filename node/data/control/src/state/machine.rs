@@ -233,6 +233,7 @@ impl ControlMachine {
             Command::DropMirrors { node, volumes } => {
                 dropped_volumes::drop_mirrors(view, state, self.datacenter, node, volumes)
             }
+            Command::MergeDropped { volumes } => dropped_volumes::merge_dropped(view, state, volumes),
             Command::SetMirrors { volumes } => set_mirrors(view, state, self.datacenter, volumes),
             Command::SetRepair(settings) => {
                 put(view, Row::Repair(settings));

@@ -42,7 +42,7 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 use super::cluster_map::DatacenterMap;
-use super::dropped_volumes::EmptyVolume;
+use super::dropped_volumes::{DroppedRange, EmptyVolume};
 use super::expiring_volumes::VolumeExpiry;
 use super::layout_rows::NodeDisks;
 use super::rebuild::RebuildRecord;
@@ -113,7 +113,8 @@ pub enum VolumeState {
     /// yet (seal-keeps-acknowledged).
     Sealing,
     Sealed,
-    /// The volume had no live needles (stored blobs) left, so its files are deleted. Its id stays in the registry.
+    /// The volume had no live needles (stored blobs) left, so its files are deleted. Its id stays in the registry,
+    /// later as part of a `DroppedRange`.
     Dropped,
 }
 
@@ -282,6 +283,7 @@ pub(crate) enum Row {
     Compaction(Timestamp),
     Health(HealthRecord),
     Recovery(super::group_restart::RecoveryRecord),
+    DroppedRange(DroppedRange),
 }
 
 /// The health checks of the datacenter, as texts that `meridian-maintenance` writes and reads.
@@ -322,6 +324,7 @@ pub(crate) const EXPIRIES: u8 = b'x';
 pub(crate) const REBUILD_KEY: &[u8] = b"u";
 pub(crate) const LAYOUTS: u8 = b'y';
 pub(crate) const DISKS: u8 = b'k';
+pub(crate) const DROPPED_RANGES: u8 = b'j';
 pub(crate) const HEALTH_KEY: &[u8] = b"h";
 pub(crate) const RECOVERY_KEY: &[u8] = b"o";
 pub(crate) const COMPACTION_KEY: &[u8] = b"z";
@@ -357,6 +360,10 @@ pub(crate) fn mirror_key(volume: VolumeId) -> Vec<u8> {
 
 pub(crate) fn empty_volume_key(volume: VolumeId) -> Vec<u8> {
     [&[EMPTY_VOLUMES], volume.get().to_be_bytes().as_slice()].concat()
+}
+
+pub(crate) fn dropped_range_key(first: VolumeId) -> Vec<u8> {
+    [&[DROPPED_RANGES], first.get().to_be_bytes().as_slice()].concat()
 }
 
 pub(crate) fn expiry_key(volume: VolumeId) -> Vec<u8> {
@@ -421,6 +428,7 @@ impl Row {
             Row::Compaction(_) => COMPACTION_KEY.to_vec(),
             Row::Health(_) => HEALTH_KEY.to_vec(),
             Row::Recovery(_) => RECOVERY_KEY.to_vec(),
+            Row::DroppedRange(range) => dropped_range_key(range.first),
         }
     }
 

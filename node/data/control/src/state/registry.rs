@@ -10,17 +10,19 @@ use std::sync::Arc;
 
 use meridian_index::kv::KvRead;
 use meridian_raft::GroupMembers;
-use meridian_types::{DatacenterId, FeatureLevel, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{
+    DatacenterId, Epoch, FeatureLevel, FileGeneration, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId,
+};
 
-use super::changes::{Changes, NOTED, registry_version};
+use super::changes::{ChangedVolumes, Changes, NOTED, RegistryCursor, registry_version};
 use super::cluster_map::{DatacenterMap, NodeState};
 use super::expiring_volumes::VolumeExpiry;
 use super::rebuild::RebuildRecord;
 use super::records::{
-    COMPACTION_KEY, COPIES, ControlState, DISKS, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY, HEALTH_KEY, HealthRecord,
-    LAYOUTS, LOST_NODES, MAPS, MIRRORS, NODES, NodeProgress, NodeRecord, PEERS, PROGRESS, PeerRecord, REBUILD_KEY,
-    REPAIR_KEY, REPLACED_FILES, Row, RowError, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, WATERMARKS,
-    WatermarkReport,
+    COMPACTION_KEY, COPIES, ControlState, DISKS, DROPPED_RANGES, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY,
+    HEALTH_KEY, HealthRecord, LAYOUTS, LOST_NODES, MAPS, MIRRORS, NODES, NodeProgress, NodeRecord, PEERS, PROGRESS,
+    PeerRecord, REBUILD_KEY, REPAIR_KEY, REPLACED_FILES, Row, RowError, STATE_KEY, VOLUMES, VolumeRecord, VolumeState,
+    WATERMARKS, WatermarkReport,
 };
 use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
 
@@ -59,6 +61,9 @@ pub(crate) struct Registry {
     pub(crate) compaction: Timestamp,
     pub(crate) health: Arc<HealthRecord>,
     pub(crate) recovery: Option<Arc<super::group_restart::RecoveryRecord>>,
+    /// The first and the last volume of each `DroppedRange`.
+    pub(crate) dropped_ranges: BTreeMap<VolumeId, VolumeId>,
+    pub(crate) changed: ChangedVolumes,
 }
 
 impl Registry {
@@ -106,12 +111,14 @@ impl Registry {
             EXPIRIES,
             LAYOUTS,
             DISKS,
+            DROPPED_RANGES,
         ];
         for prefix in prefixes {
             if is_wanted(prefix) {
                 Row::read_all(kv, prefix)?.into_iter().for_each(|row| registry.take(row));
             }
         }
+        registry.changed = ChangedVolumes::after(registry.state.registry_version);
         Ok(registry)
     }
 
@@ -125,6 +132,8 @@ impl Registry {
         next.mirrors = std::mem::take(&mut self.mirrors);
         next.layouts = std::mem::take(&mut self.layouts);
         next.sealed_mirrors = std::mem::take(&mut self.sealed_mirrors);
+        next.dropped_ranges = std::mem::take(&mut self.dropped_ranges);
+        next.changed = std::mem::take(&mut self.changed);
         for (key, row) in rows {
             next.forget(&key);
             row.into_iter().for_each(|row| next.take(row));
@@ -133,12 +142,15 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes the volume, mirror or layouts whose row has this key.
+    /// Removes the volume, mirror, layouts or range whose row has this key.
     fn forget(&mut self, key: &[u8]) {
         let Some((prefix, id)) = key.split_first() else { return };
         let id = <[u8; 4]>::try_from(id).ok().and_then(|id| VolumeId::from_raw(u32::from_be_bytes(id)).ok());
         let Some(volume) = id else { return };
-        if *prefix == LAYOUTS {
+        self.changed.add(self.state.registry_version, volume);
+        if *prefix == DROPPED_RANGES {
+            self.dropped_ranges.remove(&volume);
+        } else if *prefix == LAYOUTS {
             self.layouts.remove(&volume);
         } else if *prefix == MIRRORS {
             self.mirrors.remove(&volume);
@@ -197,12 +209,44 @@ impl Registry {
             Row::Health(record) => self.health = Arc::new(record),
             Row::Compaction(at) => self.compaction = at,
             Row::Recovery(record) => self.recovery = Some(Arc::new(record)),
+            Row::DroppedRange(range) => _ = self.dropped_ranges.insert(range.first, range.last),
             Row::Applied(_) => {} // only the state machine reads these rows
         }
     }
 
     pub(crate) fn volume(&self, volume: VolumeId) -> Option<&VolumeRecord> {
         Some(&self.volumes[self.place(volume).ok()?])
+    }
+
+    /// Like `volume`, but makes up a record for a volume in a `DroppedRange`, with `node` as its primary.
+    pub(crate) fn record(&self, volume: VolumeId, node: NodeId) -> Option<VolumeRecord> {
+        self.volume(volume).cloned().or_else(|| {
+            let (_, last) = self.dropped_ranges.range(..=volume).next_back()?;
+            (last.datacenter() == volume.datacenter() && volume <= *last).then(|| VolumeRecord {
+                id: volume,
+                code: ReplicaCode::NONE,
+                state: VolumeState::Dropped,
+                epoch: Epoch(u32::MAX),
+                generation: FileGeneration(1),
+                primary: node,
+                secondaries: Vec::new(),
+                mirrors: Vec::new(),
+                sealed_length: Some(0),
+                created: Timestamp::ZERO,
+                filling: Vec::new(),
+                is_default: false,
+            })
+        })
+    }
+
+    /// See `VolumeRegistry::changed`.
+    pub(crate) fn changed(&self, cursor: &mut RegistryCursor) -> Option<BTreeSet<VolumeId>> {
+        self.changed.read(cursor, self.state.registry_version)
+    }
+
+    /// The number of volumes of all datacenters that have rows here, or more.
+    pub(crate) fn size(&self) -> u32 {
+        (self.volumes.len() + self.mirrors.len()).max(self.layouts.len()).try_into().unwrap_or(u32::MAX)
     }
 
     /// Whether a volume has no complete replica left: at least one of its nodes is lost, and all others are lost or
@@ -248,7 +292,40 @@ impl Registry {
 pub struct VolumeRegistry(pub(crate) Arc<Registry>);
 
 impl VolumeRegistry {
-    /// All volumes of the datacenter, by id.
+    /// The volumes whose record, mirror or layouts have changed since `cursor`, which then moves to this snapshot. A
+    /// range counts as its first volume. `None` if all volumes must be read.
+    pub fn changed(&self, cursor: &mut RegistryCursor) -> Option<BTreeSet<VolumeId>> {
+        self.0.changed(cursor)
+    }
+
+    /// The record of a volume that is not in `dropped_ranges`.
+    pub fn volume(&self, volume: VolumeId) -> Option<&VolumeRecord> {
+        self.0.volume(volume)
+    }
+
+    /// The first and the last volume of each run of dropped volumes that have no records any more.
+    pub fn dropped_ranges(&self) -> &BTreeMap<VolumeId, VolumeId> {
+        &self.0.dropped_ranges
+    }
+
+    /// The node of each mirror here.
+    pub fn mirrors(&self) -> &BTreeMap<VolumeId, NodeId> {
+        &self.0.mirrors
+    }
+
+    /// See `Control::all_layouts`.
+    pub fn layouts(&self) -> &BTreeMap<VolumeId, Arc<LayoutRecord>> {
+        &self.0.layouts
+    }
+
+    /// The dropped volumes that can join a range once no other datacenter has a file of them.
+    pub fn mergeable(&self) -> Vec<VolumeId> {
+        let deleting: BTreeSet<VolumeId> = self.0.replaced_files.iter().map(|file| file.volume).collect();
+        let dropped = self.0.volumes.iter().filter(|it| it.state == VolumeState::Dropped).map(|it| it.id);
+        dropped.filter(|volume| !deleting.contains(volume) && !self.0.layouts.contains_key(volume)).collect()
+    }
+
+    /// All volumes of the datacenter that have a record, by id.
     pub fn volumes(&self) -> &[VolumeRecord] {
         &self.0.volumes
     }

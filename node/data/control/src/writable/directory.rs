@@ -42,7 +42,10 @@ pub(crate) fn placement(record: &VolumeRecord) -> Placement {
 #[async_trait]
 impl ReplicaDirectory for Directory {
     fn volume(&self, volume: VolumeId) -> Option<Placement> {
-        self.writable.upgrade()?.proposing.registry().volume(volume).map(placement)
+        let writable = self.writable.upgrade()?;
+        let registry = writable.proposing.registry();
+        let merged = || registry.record(volume, writable.proposing.node()).as_ref().map(placement);
+        registry.volume(volume).map(placement).or_else(merged)
     }
 
     async fn file_holders(&self, volume: VolumeId) -> Result<FileHolders, String> {

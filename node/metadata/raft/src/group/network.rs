@@ -43,7 +43,7 @@ use crate::group::member_changes::{MemberPlan, Members};
 use crate::lease::Lease;
 use crate::storage::copies::Copies;
 use crate::storage::record::io_error;
-use crate::storage::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, read_rows};
+use crate::storage::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, decode_rows, read_rows};
 use crate::storage::types::{LogId, TypeConfig, Vote, log_id};
 
 const BODY_VERSION: u8 = 1;
@@ -362,7 +362,8 @@ impl Connection {
                 meta: meta.clone(),
                 checkpoint: checkpoint.id,
                 after,
-                crc32c: checksum(&rows.encoded),
+                crc32c: checksum(&rows.encoded, &rows.kept),
+                kept: rows.kept,
                 rows: rows.encoded,
                 last: rows.last,
             };
@@ -379,8 +380,11 @@ impl Connection {
                 _ => size_target,
             };
             after = reply.after;
-            let (view, behind) = (checkpoint.view.clone(), after.clone());
-            let read = meridian_env::spawn_blocking(move || read_rows(&view, &behind, size_target)).await;
+            let digests =
+                decode_rows(reply.digests).map_err(|error| StreamingError::from(NetworkError::new(&error)))?;
+            let (view, id, behind) = (checkpoint.view.clone(), checkpoint.id, after.clone());
+            let read =
+                meridian_env::spawn_blocking(move || read_rows((&view, id), &behind, &digests, size_target)).await;
             // A snapshot that can't be read indicates corruption on this node.
             rows = read.map_err(|error| read_error(io_error(error)))?.map_err(|error| read_error(io_error(error)))?;
         }

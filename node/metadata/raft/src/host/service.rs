@@ -262,12 +262,14 @@ impl RaftRpc for RaftService {
         let store = self.host.store().clone();
         let taken = meridian_env::spawn_blocking(move || copies.take(&store, group, &part)).await;
         let installation = match taken.map_err(stopped)?.map_err(refused)? {
-            Taken::After(after) => return Ok(Response::new(StateReply { after, body: Bytes::new() })),
+            Taken::Part { after, digests } => {
+                return Ok(Response::new(StateReply { after, digests, body: Bytes::new() }));
+            }
             Taken::Whole(installation) => installation,
         };
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(installation) };
         let response = raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
-        Ok(Response::new(StateReply { after: Bytes::new(), body: encode_body(&response) }))
+        Ok(Response::new(StateReply { body: encode_body(&response), ..StateReply::default() }))
     }
 
     async fn read_index(&self, request: Request<GroupRequest>) -> Result<Response<ReadIndexReply>, Status> {

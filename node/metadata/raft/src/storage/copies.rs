@@ -3,6 +3,7 @@
 //!
 //! A copy is read in parts from one checkpoint, which is a point-in-time view of the state (see `snapshot`). The sender
 //! keeps the checkpoint, and the receiver keeps the parts that it has received, so a copy resumes after a broken link.
+//! After a change of leader, the rows that have arrived are compared with the new checkpoint.
 //! Entries after the checkpoint stay in the log until the receiver has them. The leader also asks the other voters to
 //! keep these entries, because any voter may become the next leader.
 //!
@@ -19,7 +20,7 @@ use meridian_wire::raft::StatePart;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::storage::snapshot::{SnapshotError, add_rows, checksum};
+use crate::storage::snapshot::{Rows, SnapshotError, add_rows, checksum, digests};
 use crate::storage::types::SnapshotMeta;
 
 /// How long a copy may make no progress before both sides drop it.
@@ -58,6 +59,8 @@ struct Incoming {
     checkpoint: u64,
     /// The last key that has arrived.
     after: Bytes,
+    /// Up to this key, the installation may have rows of earlier checkpoints.
+    older_through: Bytes,
     /// The size of the rows that have arrived.
     bytes: u64,
     installation: Installation,
@@ -66,8 +69,11 @@ struct Incoming {
 
 /// The result of receiving a part.
 pub(crate) enum Taken {
-    /// The next part begins after this key.
-    After(Bytes),
+    /// The next part begins after the key `after`. See `StateReply::digests`.
+    Part {
+        after: Bytes,
+        digests: Bytes,
+    },
     Whole(Installation),
 }
 
@@ -115,36 +121,40 @@ impl Copies {
     /// # Errors
     /// `Checksum` and `CutShort` for a part that was damaged in transit, `Store` when the store fails.
     pub fn take(&self, store: &Store, group: GroupId, part: &StatePart) -> Result<Taken, SnapshotError> {
-        if checksum(&part.rows) != part.crc32c {
+        if checksum(&part.rows, &part.kept) != part.crc32c {
             return Err(SnapshotError::Checksum);
         }
         let mut incoming = self.incoming.lock();
-        // The store can install only one snapshot of a group at a time. So if the rows received so far belong to
-        // another checkpoint, drop them first.
-        let known = incoming.take().filter(|known| known.checkpoint == part.checkpoint);
-        let mut copy = match known {
-            Some(known) => known,
+        let mut copy = match incoming.take() {
+            Some(known) if known.checkpoint == part.checkpoint => known,
+            Some(known) => {
+                tracing::info!(%group, "a snapshot continues from another checkpoint");
+                let older_through = known.older_through.max(known.after);
+                Incoming { checkpoint: part.checkpoint, after: Bytes::new(), older_through, ..known }
+            }
             None => {
                 self.changed.notify_one();
                 tracing::info!(%group, "receiving a snapshot");
                 let (checkpoint, installation) = (part.checkpoint, store.install(group)?);
-                Incoming { checkpoint, after: Bytes::new(), bytes: 0, installation, used: Instant::now() }
+                let (after, older_through) = Default::default();
+                Incoming { checkpoint, after, older_through, bytes: 0, installation, used: Instant::now() }
             }
         };
         copy.used = Instant::now();
         if part.after == copy.after {
-            if let Some(last) = add_rows(&mut copy.installation, &part.rows)? {
-                copy.after = last;
-            }
+            let rows = Rows { encoded: part.rows.clone(), kept: part.kept.clone(), last: part.last };
+            let through = add_rows(&mut copy.installation, &copy.after, &rows, copy.after < copy.older_through)?;
+            copy.after = Bytes::copy_from_slice(&through);
             copy.bytes += part.rows.len() as u64;
             if part.last {
                 tracing::info!(%group, bytes = copy.bytes, "received a snapshot");
                 return Ok(Taken::Whole(copy.installation));
             }
         }
-        let after = copy.after.clone();
+        let (after, has_older) = (copy.after.clone(), copy.after < copy.older_through);
+        let digests = if has_older { digests(&mut copy.installation, copy.checkpoint, &after)? } else { Bytes::new() };
         *incoming = Some(copy);
-        Ok(Taken::After(after))
+        Ok(Taken::Part { after, digests })
     }
 
     /// Records that the leader needs this voter's log entries after `index`.

@@ -45,7 +45,7 @@ impl Writes {
         self.changes.push(Change { key, deleted: false });
     }
 
-    fn delete_state(&mut self, engine: &Engine, key: Vec<u8>) {
+    pub(crate) fn delete_state(&mut self, engine: &Engine, key: Vec<u8>) {
         engine.database.delete(&mut self.batch, Family::State, &key);
         self.changes.push(Change { key, deleted: true });
     }

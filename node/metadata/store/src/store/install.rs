@@ -11,8 +11,11 @@
 
 use std::sync::Arc;
 
-use crate::engine::batch::{Batch, Writes};
-use crate::engine::{Engine, Slot, key};
+use meridian_index::kv::Visit;
+
+use crate::engine::batch::{Batch, Column, Writes};
+use crate::engine::{Engine, Slot, key, prefix_end};
+use crate::scan::Rows;
 use crate::store::Installing;
 use crate::{GroupId, StoreError};
 
@@ -50,6 +53,28 @@ impl Installation {
     pub fn put(&mut self, row: &[u8], value: &[u8]) -> Result<(), StoreError> {
         self.writes.put_state(&self.engine, key(self.slot.prefix(self.group), row), value);
         if self.writes.batch.size_in_bytes() >= BATCH_BYTES { self.write_out() } else { Ok(()) }
+    }
+
+    /// Removes a row that was added.
+    ///
+    /// # Errors
+    /// As `put`.
+    pub fn delete(&mut self, row: &[u8]) -> Result<(), StoreError> {
+        self.writes.delete_state(&self.engine, key(self.slot.prefix(self.group), row));
+        if self.writes.batch.size_in_bytes() >= BATCH_BYTES { self.write_out() } else { Ok(()) }
+    }
+
+    /// Visits the rows that were added, in ascending order, beginning at `start`. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// `StoreError` when the store fails.
+    pub fn scan_from(&mut self, start: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        if !self.writes.batch.is_empty() {
+            self.write_out()?;
+        }
+        let (engine, prefix) = (&*self.engine, self.slot.prefix(self.group));
+        let rows = Rows { engine, column: Column::State, prefix, snapshot: None, empty: Arc::default(), learns: false };
+        rows.forward_keys(key(prefix, start), &prefix_end(prefix), visit).map_err(StoreError::rocks("scan rows"))
     }
 
     fn write_out(&mut self) -> Result<(), StoreError> {

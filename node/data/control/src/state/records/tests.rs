@@ -117,6 +117,10 @@ fn rows() -> Vec<Row> {
             is_checked: true,
             shared_volumes: [VolumeId::new(2, datacenter(3)).unwrap()].into(),
         }),
+        Row::DroppedRange(DroppedRange {
+            first: VolumeId::new(2, datacenter(3)).unwrap(),
+            last: VolumeId::new(3, datacenter(3)).unwrap(),
+        }),
     ]
 }
 
@@ -206,6 +210,7 @@ fn commands() -> Vec<Command> {
             }],
         },
         Command::EndRecovery { incarnation: Incarnation(3), shared_volumes: [volume_id].into() },
+        Command::MergeDropped { volumes: vec![volume_id] },
     ]
 }
 
@@ -237,12 +242,13 @@ fn golden_bytes() {
             "g\\x03",
             "x\\x00\\x00\\x02\\x03",
             "u",
-            "o"
+            "o",
+            "j\\x00\\x00\\x02\\x03"
         ]
     );
 }
 
-const GOLDEN_ROWS: [&str; 19] = [
+const GOLDEN_ROWS: [&str; 20] = [
     "0e010003808040ac02040501068a419d",
     "0e01010103612d3102723106683a3930303006683a3930303106683a3930303206683a39303033090707070707070707\
      0707070707070707015999522b",
@@ -264,8 +270,9 @@ const GOLDEN_ROWS: [&str; 19] = [
     "0e01108304e0d403ac0290036dc4a68c",
     "0e011103c9010175a74f8a",
     "0e0116030c0d01018304823578d1",
+    "0e011783048306655e480f",
 ];
-const GOLDEN_COMMANDS: [&str; 35] = [
+const GOLDEN_COMMANDS: [&str; 36] = [
     "0d01000103612d3102723106683a3930303006683a3930303106683a3930303206683a3930303306683a393030340907\
      070707070707070707070707070707e78b67c0",
     "0d010102010607070707070707070707070707070707017d667b4e",
@@ -304,6 +311,7 @@ const GOLDEN_COMMANDS: [&str; 35] = [
     "0d012003018ed6cca2",
     "0d01210183040201010102a2a2e35e",
     "0d012603018304b91fd293",
+    "0d012701830417ac2231",
 ];
 
 fn hex(bytes: &[u8]) -> String {

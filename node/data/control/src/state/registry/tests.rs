@@ -29,8 +29,22 @@ impl Follower {
         let (writes, response) = (view.into_writes(), Response::decode(&response).unwrap());
         assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command wrote rows");
         kv.apply(writes);
+        let (before, mut cursor) = (Registry::clone(&self.registry), RegistryCursor::default());
+        assert_eq!(before.changed(&mut cursor), None);
         refresh(&mut self.registry, &self.changes, kv).unwrap();
         assert_eq!(*self.registry, Registry::load(kv).unwrap(), "{command:?} changes untracked rows");
+        if let Some(changed) = self.registry.changed(&mut cursor) {
+            let others = |registry: &Registry| {
+                let is_other = |volume: &VolumeId| !changed.contains(volume);
+                let mut rest = registry.clone();
+                rest.volumes.retain(|record| is_other(&record.id));
+                rest.mirrors.retain(|volume, _| is_other(volume));
+                rest.layouts.retain(|volume, _| is_other(volume));
+                rest.dropped_ranges.retain(|volume, _| is_other(volume));
+                (rest.volumes, rest.mirrors, rest.layouts, rest.dropped_ranges)
+            };
+            assert_eq!(others(&before), others(&self.registry), "readers miss a change of {command:?}");
+        }
         Ok(response)
     }
 }

@@ -86,6 +86,7 @@ impl Worker for HealthWatch {
         {
             tracing::info!(reason, "the health checks are not recorded yet");
         }
-        Ok(Next::After(if checks.is_empty() || !log.is_recorder() { CALM_PAUSE } else { SHORT_PAUSE }))
+        let pause = if checks.is_empty() || !log.is_recorder() { CALM_PAUSE } else { SHORT_PAUSE };
+        Ok(Next::After(self.state.replication.local.control.search_pause(pause)))
     }
 }

@@ -44,14 +44,84 @@ fn rows(store: &Store) -> WriteSet {
 
 /// Returns the part of a snapshot that starts after the key `after`.
 fn part(view: &GroupView, checkpoint: u64, after: &Bytes, size_target: usize) -> StatePart {
-    let Rows { encoded, last } = read_rows(view, after, size_target).unwrap();
-    let (crc32c, after) = (checksum(&encoded), after.clone());
-    StatePart { checkpoint, after, rows: encoded, crc32c, last, ..StatePart::default() }
+    part_without(view, checkpoint, (after, &Bytes::new()), size_target)
+}
+
+fn part_without(
+    view: &GroupView,
+    checkpoint: u64,
+    (after, digests): (&Bytes, &Bytes),
+    size_target: usize,
+) -> StatePart {
+    let digests = decode_rows(digests.clone()).unwrap();
+    let Rows { encoded, kept, last } = read_rows((view, checkpoint), after, &digests, size_target).unwrap();
+    let (crc32c, after) = (checksum(&encoded, &kept), after.clone());
+    StatePart { checkpoint, after, rows: encoded, kept, crc32c, last, ..StatePart::default() }
 }
 
 fn after(taken: Result<Taken, SnapshotError>) -> Bytes {
-    let Taken::After(after) = taken.unwrap() else { panic!("the copy was complete too early") };
+    let Taken::Part { after, .. } = taken.unwrap() else { panic!("the copy was complete too early") };
     after
+}
+
+/// Sends up to `parts` parts of the present state of `from`, like a new leader. Returns the bytes of rows that were
+/// sent, and whether the copy is complete.
+fn send(
+    (from, checkpoint): (&Store, u64),
+    (to, copies): (&Store, &Copies),
+    size_target: usize,
+    parts: usize,
+) -> (usize, bool) {
+    let (view, mut sent) = (from.view(GROUP), 0);
+    let mut next = StatePart { checkpoint, crc32c: checksum(&[], &[]), ..StatePart::default() };
+    for _ in 0..=parts {
+        sent += next.rows.len();
+        match copies.take(to, GROUP, &next).unwrap() {
+            Taken::Part { after, digests } => next = part_without(&view, checkpoint, (&after, &digests), size_target),
+            Taken::Whole(installation) => return (sent, installation.finish(|_| ()).is_ok()),
+        }
+    }
+    (sent, false)
+}
+
+fn numbered(numbers: impl Iterator<Item = u32>, value: Option<u8>) -> WriteSet {
+    numbers.map(|number| (number.to_be_bytes().to_vec(), value.map(|value| Bytes::from(vec![value; 88])))).collect()
+}
+
+#[test]
+fn another_leader_sends_only_the_rows_that_are_missing_or_have_changed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (from, to, copies) =
+        (open(&directory.path().join("from")), open(&directory.path().join("to")), Copies::default());
+    from.commit(GROUP, &numbered(0..10_000, Some(1))).unwrap();
+    assert_eq!(send((&from, 1), (&to, &copies), 100_000, 9), (900_000, false));
+    from.commit(GROUP, &numbered((0..10_000).step_by(1000), Some(2))).unwrap();
+    from.commit(GROUP, &numbered((500..10_000).step_by(1000), None)).unwrap();
+    let (sent, is_whole) = send((&from, 2), (&to, &copies), 100_000, 20);
+    assert!(is_whole && sent < 170_000, "{sent} bytes were sent");
+    assert!(rows(&to) == rows(&from));
+}
+
+#[test]
+fn a_copy_from_several_leaders_equals_the_last_checkpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
+    for seed in 0..150 {
+        let (random, copies) = (&mut meridian_env::Random::new(seed), Copies::default());
+        for checkpoint in 1.. {
+            for _ in 0..random.below(4) {
+                let (first, count) = (random.below(900) as u32, 1 << random.below(11));
+                let value = random.chance(600).then(|| random.below(3) as u8);
+                from.commit(GROUP, &numbered(first.saturating_sub(count)..first + count, value)).unwrap();
+            }
+            if send((&from, checkpoint), (&to, &copies), 2000 << random.below(5), random.index(8 * checkpoint as usize))
+                .1
+            {
+                break;
+            }
+        }
+        assert!(rows(&to) == rows(&from), "seed {seed}");
+    }
 }
 
 #[test]
@@ -65,7 +135,7 @@ fn a_snapshot_arrives_complete_with_any_part_size() {
         let (copies, mut next) = (Copies::default(), Bytes::new());
         let installation = loop {
             match copies.take(&to, GROUP, &part(&view, 1, &next, size_target)).unwrap() {
-                Taken::After(after) => next = after,
+                Taken::Part { after, .. } => next = after,
                 Taken::Whole(installation) => break installation,
             }
         };
@@ -75,7 +145,7 @@ fn a_snapshot_arrives_complete_with_any_part_size() {
 }
 
 #[test]
-fn a_transfer_resumes_at_its_last_key_but_restarts_for_another_checkpoint() {
+fn a_transfer_resumes_at_its_last_key_but_at_the_start_for_another_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     filled(&from);
@@ -84,12 +154,16 @@ fn a_transfer_resumes_at_its_last_key_but_restarts_for_another_checkpoint() {
     assert!(!first.is_empty());
     // The sender does not know how much has arrived. The receiver reports its position in reply to an empty part, and
     // also in reply to a part that begins at the wrong key.
-    let question = StatePart { checkpoint: 1, crc32c: checksum(&[]), ..StatePart::default() };
+    let question = StatePart { checkpoint: 1, crc32c: checksum(&[], &[]), ..StatePart::default() };
     assert_eq!(after(copies.take(&to, GROUP, &question)), first);
     assert_eq!(after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::from_static(&[9]), 9000))), first);
     let second = after(copies.take(&to, GROUP, &part(&view, 1, &first, 9000)));
     assert!(second > first);
-    assert_eq!(after(copies.take(&to, GROUP, &part(&view, 2, &second, 9000))), Bytes::new(), "must restart");
+    assert_eq!(
+        after(copies.take(&to, GROUP, &part(&view, 2, &second, 9000))),
+        Bytes::new(),
+        "the rows must be compared"
+    );
     assert!(rows(&to).is_empty(), "rows became visible before the last part");
 }
 
@@ -102,7 +176,7 @@ fn a_truncated_or_corrupt_part_changes_nothing() {
     let whole = part(&from.view(GROUP), 1, &Bytes::new(), usize::MAX);
     let cut = StatePart { rows: whole.rows.slice(..whole.rows.len() - 1), ..whole.clone() };
     assert!(matches!(copies.take(&to, GROUP, &cut), Err(SnapshotError::Checksum)));
-    let cut = StatePart { crc32c: checksum(&cut.rows), ..cut };
+    let cut = StatePart { crc32c: checksum(&cut.rows, &[]), ..cut };
     assert!(matches!(copies.take(&to, GROUP, &cut), Err(SnapshotError::CutShort)));
     let mut flipped = whole.rows.to_vec();
     flipped[7] ^= 0x80;
