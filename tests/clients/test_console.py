@@ -758,6 +758,19 @@ def test_rows_sort_and_have_actions_and_any_key_is_listed(console, s3, bucket):
     assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 2
 
 
+def test_a_folder_that_begins_with_many_delete_markers_is_shown_and_deleted(console, s3, versioned):
+    for thousand in range(12):
+        keys = [{"Key": f"d/{thousand:02}{number:03}"} for number in range(1000)]
+        s3.delete_objects(Bucket=versioned, Delete={"Objects": keys, "Quiet": True})
+    for key in ["d/last", "stays"]:
+        s3.put_object(Bucket=versioned, Key=key, Body=b"")
+    one = console(keys=KEYS["ann"])
+    one.open_bucket(versioned)
+    expect(one.page.locator("tbody a")).to_have_text(["d/", "stays"])
+    submit(one, "Delete d/", "Delete", {})
+    assert [it["Key"] for it in s3.list_objects(Bucket=versioned)["Contents"]] == ["stays"]
+
+
 def test_the_search_finds_buckets_users_and_nodes_by_keyboard(console, bucket):
     one = console()
     one.heading("Capacity")

@@ -64,6 +64,24 @@ def test_a_listing_among_many_delete_markers_has_bounded_pages_and_misses_nothin
         assert names(s3.list_objects_v2(Bucket=bucket, Delimiter=delimiter, MaxKeys=1)) == expected[:1]
 
 
+def test_an_import_lists_a_folder_that_begins_with_many_delete_markers(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 1) as nodes:
+        nodes.start()
+        s3 = nodes.client()
+        s3.create_bucket(Bucket="source")
+        s3.put_bucket_versioning(Bucket="source", VersioningConfiguration={"Status": "Enabled"})
+        for thousand in range(12):
+            keys = [{"Key": f"d/{thousand:02}{number:03}"} for number in range(1000)]
+            s3.delete_objects(Bucket="source", Delete={"Objects": keys, "Quiet": True})
+        for key in ["d/", "d/last"]:
+            s3.put_object(Bucket="source", Key=key, Body=b"")
+        source = ["--from", nodes.nodes["dc-a-1"]["s3"], "--region", "dc-a", "--bucket", "copy=source/d/"]
+        keys = ["--access-key", nodes.keys[0], "--secret-key", nodes.keys[1]]
+        nodes.cli("import", "start", "folder", *source, *keys, "--bandwidth", "1KiB", "--no-count")
+        pages = s3.get_paginator("list_objects_v2").paginate(Bucket="copy")
+        assert [it["Key"] for page in pages for it in page.get("Contents", [])] == ["last"]
+
+
 def test_a_busy_node_appends_to_all_its_disks(tmp_path):
     with Nodes(tmp_path, "--datacenters", 1, "--nodes", 1) as nodes:
         nodes.start()

@@ -434,8 +434,8 @@ impl Source {
         let mut selection = selection.clone();
         for _ in 0..EMPTY_PAGES_MAX {
             let mut page = self.current_page(&selection).await?;
+            page.objects.retain(|(key, _)| !key.is_empty()); // the folder itself
             if !page.truncated || !page.objects.is_empty() || !page.common_prefixes.is_empty() {
-                page.objects.retain(|(key, _)| !key.is_empty()); // the folder itself
                 return Ok(page);
             }
             if page.token.is_none() || page.token == selection.token {

@@ -47,6 +47,15 @@ export type Entry = { key: string; version: string; size: number; at: number; is
 
 /** A page of objects or of versions. `next` has the parameters that the query of the next page adds. */
 export async function listKeys(bucket: string, withVersions: boolean, query: Query) {
+  let page = await listOnce(bucket, withVersions, query);
+  // Among many delete markers, a page may be empty although more follows.
+  while (!page.entries.length && !page.folders.length && page.next?.["continuation-token"]) {
+    page = await listOnce(bucket, withVersions, { ...query, ...page.next });
+  }
+  return page;
+}
+
+async function listOnce(bucket: string, withVersions: boolean, query: Query) {
   const kind: Query = withVersions ? { versions: "" } : { "list-type": "2" };
   const { document } = await s3("GET", bucket, "", { ...kind, "encoding-type": "url", ...query });
   if (!document) throw new RequestError(502, "The listing can't be read.");

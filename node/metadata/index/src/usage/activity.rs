@@ -8,16 +8,17 @@ use meridian_types::{BucketId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
+use crate::history::row_keys;
 use crate::keys;
 use crate::kv::{KvRead, Overlay, Step};
 use crate::objects::row::{ObjectVersion, is_derived};
-use crate::record::{Row, collect, decode, row, scan};
+use crate::record::{Row, decode, row, scan};
 use crate::usage::usage_row;
 
 const MINUTE_MS: u64 = 60_000;
-/// A bucket keeps the counts of 400 days before its latest change.
+/// Counts are kept for 400 days.
 const MINUTES_KEPT: u32 = 400 * 24 * 60;
-/// Each new minute removes at most so many old ones.
+/// Each new minute removes at most so many old ones of its bucket, and as many of others.
 const REMOVALS_MAX: usize = 16;
 
 /// The changes in one step of time. `bytes` is the sum of the sizes of the written versions.
@@ -76,11 +77,29 @@ pub(crate) fn add_to_minute(
     if let Some(known) = view.get(&key)? {
         counts += Activity::from_record(&known).unwrap_or_default();
     } else {
-        let (start, end) = (keys::activity(bucket, 0), keys::activity(bucket, minute.saturating_sub(MINUTES_KEPT)));
-        let old = collect(view, &start, &end, REMOVALS_MAX, |row, _| Ok(Some(row.to_vec())))?;
-        old.into_iter().for_each(|row| view.delete(row));
+        remove_expired(view, bucket, minute.saturating_sub(MINUTES_KEPT))?;
     }
     view.put(key, counts.to_record());
+    Ok(())
+}
+
+/// Removes some counts of the minutes before `oldest`: those of `bucket`, and those of the buckets that follow it in a
+/// circle. So the counts of a bucket that is deleted, or no longer written, go too.
+fn remove_expired(view: &mut Overlay<'_>, bucket: BucketId, oldest: u32) -> Result<(), IndexError> {
+    let (first, end) = row_keys::under(keys::ACTIVITY.to_vec());
+    let (own, next) = (keys::activity(bucket, 0), keys::activity(bucket, u32::MAX));
+    let mut old = Vec::new();
+    for ranges in [&[(&own, &next)][..], &[(&next, &end), (&first, &own)]] {
+        let (limit, mut goes_on) = (old.len() + REMOVALS_MAX, true);
+        for (start, end) in ranges {
+            scan(view, start, end, |row, _| {
+                goes_on &= old.len() < limit && row.last_chunk().is_some_and(|it| u32::from_be_bytes(*it) < oldest);
+                old.extend(goes_on.then(|| row.to_vec()));
+                Ok(if goes_on { Step::Next } else { Step::Stop })
+            })?;
+        }
+    }
+    old.into_iter().for_each(|row| view.delete(row));
     Ok(())
 }
 
@@ -100,4 +119,29 @@ pub(crate) fn visit_minutes(
         visit(known.minute, known.activity);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::MemoryKv;
+
+    #[test]
+    fn the_counts_of_buckets_that_are_no_longer_written_expire_too() {
+        let (kv, buckets) = (MemoryKv::new(), [1, 2, 3, 4].map(|id| BucketId([id; 16])));
+        let (mut view, one) = (Overlay::new(&kv), Activity { writes: 1, deletes: 0, bytes: 0 });
+        for (bucket, minute) in buckets.into_iter().flat_map(|bucket| (0..40).map(move |minute| (bucket, minute))) {
+            add_to_minute(&mut view, bucket, minute, one).unwrap();
+        }
+        let mut left_after = |minutes: Range<u32>| {
+            minutes.for_each(|minute| add_to_minute(&mut view, buckets[2], minute, one).unwrap());
+            buckets.map(|bucket| {
+                let mut count = 0;
+                visit_minutes(&view, bucket, 0..40, |_, _| count += 1).unwrap();
+                count
+            })
+        };
+        assert_eq!(left_after(MINUTES_KEPT - 20..MINUTES_KEPT + 1), [40; 4]);
+        assert_eq!(left_after(MINUTES_KEPT + 40..MINUTES_KEPT + 50), [0; 4]);
+    }
 }

@@ -241,6 +241,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 fn refused(error: SnapshotError) -> Status {
     match error {
         SnapshotError::Store(error) => stopped(error),
+        SnapshotError::Deposed => Status::failed_precondition(error.to_string()),
         other => Status::data_loss(other.to_string()),
     }
 }
@@ -259,8 +260,8 @@ impl RaftRpc for RaftService {
         let (group, raft) = (GroupId(part.group), self.group(part.group)?);
         let copies = self.host.copies(group).ok_or_else(|| Status::not_found("the group has stopped"))?;
         let (vote, meta) = SnapshotHead::decode(&part.meta).map_err(malformed)?.into_parts();
-        let store = self.host.store().clone();
-        let taken = meridian_env::spawn_blocking(move || copies.take(&store, group, &part)).await;
+        let (store, term) = (self.host.store().clone(), vote.leader_id.term);
+        let taken = meridian_env::spawn_blocking(move || copies.take(&store, group, (&part, term))).await;
         let installation = match taken.map_err(stopped)?.map_err(refused)? {
             Taken::Part { after, digests } => {
                 return Ok(Response::new(StateReply { after, digests, body: Bytes::new() }));

@@ -9,7 +9,8 @@
 //!
 //! Invariants: a group sends one checkpoint and receives one copy at a time. As long as a checkpoint exists,
 //! overwritten rows of all groups stay on disk, so a copy that is idle for `IDLE_MAX` is dropped. A part's rows are
-//! used only after its checksum is verified.
+//! used only after its checksum is verified. A part may leave rows out only in response to digests of the rows that are
+//! there now.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -57,6 +58,10 @@ struct Outgoing {
 
 struct Incoming {
     checkpoint: u64,
+    /// The term of the leader that sends it.
+    term: u64,
+    /// The last reply for this checkpoint had digests.
+    has_digests: bool,
     /// The last key that has arrived.
     after: Bytes,
     /// Up to this key, the installation may have rows of earlier checkpoints.
@@ -119,29 +124,48 @@ impl Copies {
     /// names the correct position. Blocks.
     ///
     /// # Errors
-    /// `Checksum` and `CutShort` for a part that was damaged in transit, `Store` when the store fails.
-    pub fn take(&self, store: &Store, group: GroupId, part: &StatePart) -> Result<Taken, SnapshotError> {
+    /// `Checksum` and `CutShort` for a part that was damaged in transit, `Store` when the store fails. `Deposed` if
+    /// a leader of a later term than `term` is sending.
+    pub fn take(&self, store: &Store, group: GroupId, (part, term): (&StatePart, u64)) -> Result<Taken, SnapshotError> {
         if checksum(&part.rows, &part.kept) != part.crc32c {
             return Err(SnapshotError::Checksum);
         }
         let mut incoming = self.incoming.lock();
+        if incoming.as_ref().is_some_and(|known| term < known.term) {
+            return Err(SnapshotError::Deposed);
+        }
         let mut copy = match incoming.take() {
             Some(known) if known.checkpoint == part.checkpoint => known,
             Some(known) => {
                 tracing::info!(%group, "a snapshot continues from another checkpoint");
                 let older_through = known.older_through.max(known.after);
-                Incoming { checkpoint: part.checkpoint, after: Bytes::new(), older_through, ..known }
+                Incoming {
+                    checkpoint: part.checkpoint,
+                    has_digests: false,
+                    after: Bytes::new(),
+                    older_through,
+                    ..known
+                }
             }
             None => {
                 self.changed.notify_one();
                 tracing::info!(%group, "receiving a snapshot");
                 let (checkpoint, installation) = (part.checkpoint, store.install(group)?);
-                let (after, older_through) = Default::default();
-                Incoming { checkpoint, after, older_through, bytes: 0, installation, used: Instant::now() }
+                let (after, older_through, has_digests) = Default::default();
+                Incoming {
+                    checkpoint,
+                    term,
+                    has_digests,
+                    after,
+                    older_through,
+                    bytes: 0,
+                    installation,
+                    used: Instant::now(),
+                }
             }
         };
-        copy.used = Instant::now();
-        if part.after == copy.after {
+        (copy.term, copy.used) = (term, Instant::now());
+        if part.after == copy.after && (part.kept.is_empty() || copy.has_digests) {
             let rows = Rows { encoded: part.rows.clone(), kept: part.kept.clone(), last: part.last };
             let through = add_rows(&mut copy.installation, &copy.after, &rows, copy.after < copy.older_through)?;
             copy.after = Bytes::copy_from_slice(&through);
@@ -153,6 +177,7 @@ impl Copies {
         }
         let (after, has_older) = (copy.after.clone(), copy.after < copy.older_through);
         let digests = if has_older { digests(&mut copy.installation, copy.checkpoint, &after)? } else { Bytes::new() };
+        copy.has_digests = !digests.is_empty();
         *incoming = Some(copy);
         Ok(Taken::Part { after, digests })
     }

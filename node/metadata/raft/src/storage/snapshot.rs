@@ -79,6 +79,8 @@ pub(crate) enum SnapshotError {
     CutShort,
     #[error("checksum mismatch in a part of a copy")]
     Checksum,
+    #[error("a later leader is sending its copy")]
+    Deposed,
     #[error(transparent)]
     Store(#[from] StoreError),
 }

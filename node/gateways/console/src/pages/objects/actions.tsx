@@ -108,10 +108,14 @@ export function share(bucket: string, key: string) {
 
 /** Deletes everything whose key begins with `prefix`, until the form is closed. */
 export async function deleteBelow(bucket: string, prefix: string, withVersions: boolean, { report, isOpen }: Work) {
+  // The deletes may leave markers, which the next page need not pass again. The last listing is from the start.
+  let from: Record<string, string> | null = null;
   for (let deleted = 0; isOpen();) {
-    const { entries } = await listKeys(bucket, withVersions, { prefix });
-    if (!entries.length) return;
-    await deleteAll(bucket, entries);
+    const page: Awaited<ReturnType<typeof listKeys>> = await listKeys(bucket, withVersions, { prefix, ...from });
+    const entries = page.entries;
+    if (!entries.length && !from) return;
+    from = withVersions ? null : page.next;
+    if (entries.length) await deleteAll(bucket, entries);
     report(`${count((deleted += entries.length))} are deleted${prefix && ` in ${prefix}`} …`);
   }
   throw new Error("Stopped.");

@@ -172,9 +172,11 @@ function FolderPage({ bucket, prefix }: { bucket: string; prefix: string }) {
         const isEmpty = `The ${prefix ? "folder" : "bucket"} ${past ? "was empty." : "is empty. Drop files here to upload them."}`;
         const empty = showsDeleted
           ? "Nothing is deleted on this page."
-          : prefix !== parent
-            ? "No name begins so."
-            : isEmpty;
+          : next
+            ? "More follows on the next page."
+            : prefix !== parent
+              ? "No name begins so."
+              : isEmpty;
         const content = (
           <>
             {past && <PastNotice past={past} folder={parent} />}

@@ -76,7 +76,7 @@ fn send(
     let mut next = StatePart { checkpoint, crc32c: checksum(&[], &[]), ..StatePart::default() };
     for _ in 0..=parts {
         sent += next.rows.len();
-        match copies.take(to, GROUP, &next).unwrap() {
+        match copies.take(to, GROUP, (&next, 1)).unwrap() {
             Taken::Part { after, digests } => next = part_without(&view, checkpoint, (&after, &digests), size_target),
             Taken::Whole(installation) => return (sent, installation.finish(|_| ()).is_ok()),
         }
@@ -100,6 +100,29 @@ fn another_leader_sends_only_the_rows_that_are_missing_or_have_changed() {
     let (sent, is_whole) = send((&from, 2), (&to, &copies), 100_000, 20);
     assert!(is_whole && sent < 170_000, "{sent} bytes were sent");
     assert!(rows(&to) == rows(&from));
+}
+
+#[test]
+fn rows_are_not_kept_if_they_were_lost_or_replaced_after_their_digests() {
+    let directory = tempfile::tempdir().unwrap();
+    let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
+    from.commit(GROUP, &numbered(0..1000, Some(1))).unwrap();
+    let (view, copies) = (from.view(GROUP), Copies::default());
+    let question = |checkpoint| StatePart { checkpoint, crc32c: checksum(&[], &[]), ..StatePart::default() };
+    let mut keeping = StatePart::default();
+    for is_lost in [false, true] {
+        send((&from, 1), (&to, &copies), 50_000, 1);
+        let Ok(Taken::Part { after: start, digests }) = copies.take(&to, GROUP, (&question(2), 1)) else { panic!() };
+        keeping = part_without(&view, 2, (&start, &digests), 50_000);
+        assert!(!keeping.kept.is_empty());
+        match is_lost {
+            true => copies.clear(),
+            false => _ = send((&from, 3), (&to, &copies), 50_000, 1),
+        }
+        assert_eq!(after(copies.take(&to, GROUP, (&keeping, 1))), Bytes::new(), "the part must be ignored");
+    }
+    after(copies.take(&to, GROUP, (&question(4), 2)));
+    assert!(matches!(copies.take(&to, GROUP, (&keeping, 1)), Err(SnapshotError::Deposed)));
 }
 
 #[test]
@@ -134,7 +157,7 @@ fn a_snapshot_arrives_complete_with_any_part_size() {
         to.commit(GROUP, &WriteSet::from([(b"stale".to_vec(), Some(Bytes::new()))])).unwrap();
         let (copies, mut next) = (Copies::default(), Bytes::new());
         let installation = loop {
-            match copies.take(&to, GROUP, &part(&view, 1, &next, size_target)).unwrap() {
+            match copies.take(&to, GROUP, (&part(&view, 1, &next, size_target), 1)).unwrap() {
                 Taken::Part { after, .. } => next = after,
                 Taken::Whole(installation) => break installation,
             }
@@ -150,17 +173,17 @@ fn a_transfer_resumes_at_its_last_key_but_at_the_start_for_another_checkpoint() 
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     filled(&from);
     let (view, copies) = (from.view(GROUP), Copies::default());
-    let first = after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::new(), 9000)));
+    let first = after(copies.take(&to, GROUP, (&part(&view, 1, &Bytes::new(), 9000), 1)));
     assert!(!first.is_empty());
     // The sender does not know how much has arrived. The receiver reports its position in reply to an empty part, and
     // also in reply to a part that begins at the wrong key.
     let question = StatePart { checkpoint: 1, crc32c: checksum(&[], &[]), ..StatePart::default() };
-    assert_eq!(after(copies.take(&to, GROUP, &question)), first);
-    assert_eq!(after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::from_static(&[9]), 9000))), first);
-    let second = after(copies.take(&to, GROUP, &part(&view, 1, &first, 9000)));
+    assert_eq!(after(copies.take(&to, GROUP, (&question, 1))), first);
+    assert_eq!(after(copies.take(&to, GROUP, (&part(&view, 1, &Bytes::from_static(&[9]), 9000), 1))), first);
+    let second = after(copies.take(&to, GROUP, (&part(&view, 1, &first, 9000), 1)));
     assert!(second > first);
     assert_eq!(
-        after(copies.take(&to, GROUP, &part(&view, 2, &second, 9000))),
+        after(copies.take(&to, GROUP, (&part(&view, 2, &second, 9000), 1))),
         Bytes::new(),
         "the rows must be compared"
     );
@@ -175,13 +198,13 @@ fn a_truncated_or_corrupt_part_changes_nothing() {
     let copies = Copies::default();
     let whole = part(&from.view(GROUP), 1, &Bytes::new(), usize::MAX);
     let cut = StatePart { rows: whole.rows.slice(..whole.rows.len() - 1), ..whole.clone() };
-    assert!(matches!(copies.take(&to, GROUP, &cut), Err(SnapshotError::Checksum)));
+    assert!(matches!(copies.take(&to, GROUP, (&cut, 1)), Err(SnapshotError::Checksum)));
     let cut = StatePart { crc32c: checksum(&cut.rows, &[]), ..cut };
-    assert!(matches!(copies.take(&to, GROUP, &cut), Err(SnapshotError::CutShort)));
+    assert!(matches!(copies.take(&to, GROUP, (&cut, 1)), Err(SnapshotError::CutShort)));
     let mut flipped = whole.rows.to_vec();
     flipped[7] ^= 0x80;
     let flipped = StatePart { rows: flipped.into(), ..whole };
-    assert!(matches!(copies.take(&to, GROUP, &flipped), Err(SnapshotError::Checksum)));
+    assert!(matches!(copies.take(&to, GROUP, (&flipped, 1)), Err(SnapshotError::Checksum)));
     assert!(rows(&to).is_empty());
 }
 
@@ -190,7 +213,7 @@ fn an_empty_state_can_be_transferred() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let empty = part(&store.view(GROUP), 1, &Bytes::new(), 1);
-    assert!(matches!(Copies::default().take(&store, GROUP, &empty), Ok(Taken::Whole(_))));
+    assert!(matches!(Copies::default().take(&store, GROUP, (&empty, 1)), Ok(Taken::Whole(_))));
 }
 
 fn head() -> SnapshotHead {
