@@ -223,8 +223,8 @@ fn take_map(lanes: &Arc<Lanes>, source: &Source, workers: &Workers, bytes: &[u8]
 
 /// Processes a volume list. `queried_node` is the source's node that sent the list, or `None` if a relay sent it.
 /// Creates the files of new mirrors, then updates the watermark. Returns the volumes to fetch, and whether all
-/// mirrors were created and dropped. A mirror that can't be created now is shown in the status and retried with the next report. It
-/// does not delay other mirrors. `has_all` says that the reply includes all sealed volumes.
+/// mirrors were created and dropped. A mirror that can't be created now is shown in the status and retried with the
+/// next report. It does not delay other mirrors. `has_all` says that the reply includes all sealed volumes.
 async fn take_report(
     lanes: &Arc<Lanes>,
     source: &Source,

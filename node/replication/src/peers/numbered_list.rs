@@ -163,8 +163,8 @@ impl ListCopy {
         &self.rows
     }
 
-    /// Takes a page. If the copy is then at least as new as that page's list was, returns the volumes that have changed.
-    /// `None` means that a further page is needed.
+    /// Takes a page. If the copy is then at least as new as that page's list was, returns the volumes that have
+    /// changed. `None` means that a further page is needed.
     pub fn take(&mut self, page: &ListPage) -> Option<Vec<u32>> {
         let is_same_list = page.list == self.cursor.list;
         if is_same_list && page.through < self.cursor.sequence {

@@ -8,7 +8,6 @@ use meridian_types::{BucketId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
-use crate::history::row_keys;
 use crate::keys;
 use crate::kv::{KvRead, Overlay, Step};
 use crate::objects::row::{ObjectVersion, is_derived};
@@ -86,7 +85,7 @@ pub(crate) fn add_to_minute(
 /// Removes some counts of the minutes before `oldest`: those of `bucket`, and those of the buckets that follow it in a
 /// circle. So the counts of a bucket that is deleted, or no longer written, go too.
 fn remove_expired(view: &mut Overlay<'_>, bucket: BucketId, oldest: u32) -> Result<(), IndexError> {
-    let (first, end) = row_keys::under(keys::ACTIVITY.to_vec());
+    let (first, end) = (keys::activity(BucketId([0; 16]), 0), keys::activity(BucketId([0xff; 16]), u32::MAX));
     let (own, next) = (keys::activity(bucket, 0), keys::activity(bucket, u32::MAX));
     let mut old = Vec::new();
     for ranges in [&[(&own, &next)][..], &[(&next, &end), (&first, &own)]] {
