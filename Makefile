@@ -13,6 +13,7 @@ PART ?= large latency chaos chaos-large chaos-planted chaos-cores fuzz compose-t
     operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark
 ARGS ?=
 DIR ?=
+OBJECTS ?= 1000000
 
 help: ## list the targets
 	grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -139,6 +140,10 @@ bench-peers: dist-binary ## compare clusters of Meridian, Garage, SeaweedFS and 
 	. .ci/env.sh
 	python3 -B tests/peers/bench.py "$$CARGO_TARGET_DIR/dist/meridian" "$(or $(DIR),$$CARGO_TARGET_DIR/peers)" $(ARGS)
 
+bench-scale: release ## fill one node, and plot its costs against its size: OBJECTS=n [DIR=d]; continues where it ended
+	. .ci/env.sh
+	python3 -B tests/peers/scale.py "$$CARGO_TARGET_DIR/release/meridian" "$(or $(DIR),$$MERIDIAN_CACHE/scale)" $(OBJECTS)
+
 bench-kernels: install ## measure hot paths with Criterion and compare them with the last run
 	. .ci/env.sh
 	cd tests/kernel-benches
@@ -220,4 +225,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers spark
+    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers bench-scale spark
