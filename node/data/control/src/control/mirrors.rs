@@ -112,12 +112,6 @@ impl Mirroring<'_> {
         Ok(())
     }
 
-    /// How many mirrors of a source's volumes a node holds.
-    pub fn mirrors_on(&self, node: NodeId, source: DatacenterId) -> usize {
-        let registry = self.control.inner.proposing.registry();
-        registry.mirrors.iter().filter(|(volume, holder)| **holder == node && volume.datacenter() == source).count()
-    }
-
     /// Whether the mirror of a sealed volume is complete on the node that holds it.
     pub fn is_whole_mirror(&self, volume: VolumeId) -> bool {
         self.control.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&true)
