@@ -6,6 +6,7 @@ use std::sync::Arc;
 use meridian_admin_api::ReclaimListing;
 use meridian_replicas::Replicas;
 use meridian_replication::{MaintenanceReport, Progress, Replication, ReplicationService};
+use meridian_store::Store;
 use meridian_volume::{FileChecks, NeedleLists, VolumeSet};
 use meridian_workers::Workers;
 
@@ -55,7 +56,7 @@ impl Maintenance {
         config: MaintenanceConfig,
         replication: &Replication,
         replicas: &Replicas,
-        volumes: &Arc<VolumeSet>,
+        (volumes, store): (&Arc<VolumeSet>, &Store),
         (replication_service, comparison_service): (&ReplicationService, &ComparisonService),
         workers: &Workers,
     ) -> Self {
@@ -78,7 +79,7 @@ impl Maintenance {
         let responder = Arc::clone(&scrub);
         replication_service.serve_verification(move |request| responder.respond(request));
 
-        Reclaim::start(replication, replicas.clone(), Arc::clone(&reclaim), workers);
+        Reclaim::start(replication, (replicas.clone(), store.clone()), Arc::clone(&reclaim), workers);
         let (parts, figures) = ((replicas.clone(), needles), Arc::clone(&reclaim));
         let sweep = UnusedNeedles::start(replication, parts, figures, config.sweep_marks, workers);
         let responder = Arc::clone(&sweep);

@@ -39,7 +39,7 @@ use meridian_partitions::Reading;
 use meridian_replicas::{KEYS_IN_CALL_MAX, Replicas};
 use meridian_replication::{Local, Peers, Progress, Remote, Replication, Stable, in_words};
 use meridian_replicator::FinishedReads;
-use meridian_store::GroupView;
+use meridian_store::{GroupView, Store};
 use meridian_types::{BucketId, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
 use meridian_workers::{Health, Next, WorkError, Worker, Workers};
 use parking_lot::Mutex;
@@ -216,14 +216,19 @@ pub(crate) struct Reclaim {
 
 impl Reclaim {
     /// Starts three workers, because a round or a compaction can take a minute, and must not delay `FollowReads`.
-    pub fn start(replication: &Replication, replicas: Replicas, figures: Arc<ReclaimFigures>, workers: &Workers) {
+    pub fn start(
+        replication: &Replication,
+        (replicas, store): (Replicas, Store),
+        figures: Arc<ReclaimFigures>,
+        workers: &Workers,
+    ) {
         let Replication { local, peers, progress: Progress { stable, .. }, remote, .. } = replication.clone();
         let pace = ReclaimPace::new(Instant::now(), local.meta.request_count()).into();
         let (unread, has_completed_renames) = Default::default();
         let reclaim =
             Arc::new(Self { local, peers, stable, remote, figures, replicas, pace, unread, has_completed_renames });
         workers.spawn(FollowReads { reclaim: Arc::clone(&reclaim), reads: BTreeMap::new() });
-        workers.spawn(Compactions::new(&reclaim));
+        workers.spawn(Compactions::new(&reclaim, store));
         workers.run("reclaim", |health| reclaim.work(health));
     }
 

@@ -55,9 +55,9 @@ impl ReplicationParts {
         replicas.attach_mirrors(replication.mirror_reader());
         let gossip = Arc::clone(gossip);
         replication.reporter.count_live_nodes(Arc::new(move || gossip.live().len() as u32));
-        let services = (&self.service, &self.comparison);
+        let (stored, services) = ((&storage.volumes, &storage.store), (&self.service, &self.comparison));
         let maintenance =
-            Maintenance::start(self.maintenance, &replication, replicas, &storage.volumes, services, &workers.serving);
+            Maintenance::start(self.maintenance, &replication, replicas, stored, services, &workers.serving);
         self.service.set(replication.clone());
         workers.serving.task("record a rollback", mark_rollback(replication.clone(), self.identity));
         Ok((replication, maintenance))
