@@ -4,6 +4,8 @@
 mod cycles;
 #[path = "tidy/layout.rs"]
 mod layout;
+#[path = "tidy/pages.rs"]
+mod pages;
 #[path = "tidy/refusals.rs"]
 mod refusals;
 #[path = "tidy/source.rs"]

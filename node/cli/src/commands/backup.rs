@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use indicatif::ProgressBar;
 use meridian_admin_api::{
     AdminApi, BackupKeysQuery, BackupQuery, BackupRequest, BackupRestoreRequest, BackupStatus, BucketRequest,
-    PageQuery, ReplicationStatus, RestoredPage,
+    ReplicationStatus, RestoredPage,
 };
 use meridian_admin_client::AdminClient;
 use meridian_types::short_bytes;
@@ -120,8 +120,10 @@ async fn restore(
     bucket: &str,
     mut request: BackupRestoreRequest,
 ) -> Result<ExitCode> {
-    let known = client.list_buckets(&PageQuery::default()).await?;
-    let is_new = known.iter().all(|it| it.name != bucket);
+    let is_new = match client.show_bucket(bucket).await {
+        Err(error) if error.status == Some(http::StatusCode::NOT_FOUND) => true,
+        shown => shown.map(|_| false)?,
+    };
     if is_new {
         let new = BucketRequest { name: bucket.to_owned(), ..BucketRequest::default() };
         client.create_bucket(&new).await?;

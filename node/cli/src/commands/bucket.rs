@@ -10,8 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use meridian_admin_api::{
     AdminApi, BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest,
-    BucketRequest, DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo, PageQuery, WindowRequest,
-    WritesAtRisk,
+    BucketRequest, DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo, WindowRequest, WritesAtRisk,
 };
 use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
@@ -32,8 +31,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
         }
         BucketCommand::Limits { name, limits } => return limits::limits(connection, &client, &name, limits).await,
         BucketCommand::List => {
-            let mut buckets = client.list_buckets(&PageQuery::default()).await?;
-            buckets.retain(|it| !it.name.parse::<meridian_types::BucketName>().is_ok_and(|name| name.is_of_vdisk()));
+            let buckets = client.all_buckets().await?;
             return show(connection, &buckets, || rows_of(&buckets));
         }
         BucketCommand::Create { name, owner, replication, class, home, remote, cache_size, opaque_etags } => {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use meridian_admin_api::{
     AccessExplanation, AccessQuestion, AccessStatement, ActiveRequest, AdminApi, Created, GroupInfo, GroupRequest,
-    KeyInfo, KeyRequest, PageQuery, Pending, PolicyRequest, Revived, RightsChanged, UserInfo, UserRequest,
+    KeyInfo, KeyRequest, Pending, PolicyRequest, Revived, RightsChanged, UserInfo, UserRequest,
 };
 use meridian_admin_client::AdminClient;
 
@@ -41,7 +41,7 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
             show(connection, &made, || created(&made))
         }
         UserCommand::List => {
-            let users = client.list_users(&PageQuery::default()).await?;
+            let users = client.all_users().await?;
             let note = "The administrator of ready.json, `admin`, has no row.";
             show(connection, &users, || format!("{}\n\n{note}", users_table(&users)))
         }

@@ -20,8 +20,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use meridian_admin_api::{
-    AdminApi, AdminError, DrillPosition, LinksReport, LinksRequest, LogPoint, PageQuery, PositionQuery,
-    ReplicationStatus, WaitRequest, WritesRequest,
+    AdminApi, AdminError, DrillPosition, LinksReport, LinksRequest, LogPoint, PositionQuery, ReplicationStatus,
+    WaitRequest, WritesRequest,
 };
 use meridian_types::short_duration;
 use tokio::sync::Notify;
@@ -117,9 +117,12 @@ impl<'a> Drill<'a> {
     pub async fn forecast(&self, length: Duration) -> Result<DrillReport> {
         let mut asked = Err(anyhow::anyhow!("there is no other datacenter"));
         for site in &self.survivors {
-            asked =
-                async { anyhow::Ok((site.status().await?, site.client.list_buckets(&PageQuery::default()).await?)) }
-                    .await;
+            asked = async {
+                let (status, mut buckets) = (site.status().await?, site.client.all_buckets().await?);
+                buckets.extend(site.client.buckets_of_vdisks().await?);
+                anyhow::Ok((status, buckets))
+            }
+            .await;
             if asked.is_ok() {
                 break;
             }

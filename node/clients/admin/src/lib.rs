@@ -6,6 +6,7 @@
 mod client;
 pub mod departure;
 pub mod drill;
+mod lists;
 pub mod rotation;
 
 pub use client::{AdminClient, Retry};

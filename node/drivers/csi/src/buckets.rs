@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
-use meridian_admin_api::{AdminApi, BucketInfo, BucketRequest, NewVdisk, PageQuery, QuotaInfo};
+use meridian_admin_api::{AdminApi, BucketInfo, BucketRequest, NewVdisk, QuotaInfo};
 use meridian_admin_client::AdminClient;
 use meridian_s3_client::Api;
 use meridian_s3_client::xml::{self, Element};
@@ -29,7 +29,7 @@ pub struct Buckets {
 impl Buckets {
     /// Keys that are neither a driver's nor an administrator's have no buckets as volumes.
     pub async fn list(&self) -> Result<Vec<BucketInfo>, Status> {
-        let listed = self.admin.list_buckets(&PageQuery::default()).await.map_err(refused);
+        let listed = self.admin.all_buckets().await.map_err(refused);
         listed.or_else(|status| if status.code() == Code::PermissionDenied { Ok(Vec::new()) } else { Err(status) })
     }
 

@@ -6,7 +6,7 @@
 use std::str::FromStr;
 
 use http::StatusCode;
-use meridian_admin_api::{AdminApi, AdminError, KeyInfo, PageQuery, Pending, RightsChanged, UserInfo, UserRequest};
+use meridian_admin_api::{AdminApi, AdminError, KeyInfo, Pending, RightsChanged, UserInfo, UserRequest};
 use meridian_admin_client::AdminClient;
 
 use crate::status::{Problem, Reason};
@@ -110,7 +110,7 @@ impl Admin {
 
     /// The names of all users that were created for an `AccessKey` of this Kubernetes cluster.
     pub async fn users_of_keys(&self) -> Result<Vec<String>, Problem> {
-        let mut users = self.client.list_users(&PageQuery::default()).await?;
+        let mut users = self.client.all_users().await?;
         let prefix = self.account_name("");
         users.retain(|user| is_marked(user) && user.account.is_some() && user.name.starts_with(&prefix));
         Ok(users.into_iter().map(|user| user.name).collect())

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use meridian_admin_api::{AdminApi, PageQuery, QuotaInfo};
+use meridian_admin_api::{AdminApi, QuotaInfo};
 use meridian_import::bucket_quotas;
 use meridian_types::short_bytes;
 use serde::Serialize;
@@ -27,7 +27,7 @@ pub async fn import_quotas(connection: &ConnectionArgs, export: &Path) -> Result
     let archive = std::fs::read(export).with_context(|| format!("read {}", export.display()))?;
     let quotas = bucket_quotas(&archive).with_context(|| format!("read {}", export.display()))?;
     let client = connection.client()?;
-    let buckets = client.list_buckets(&PageQuery::default()).await?;
+    let buckets = client.all_buckets().await?;
     let mut report = QuotasReport::default();
     for (name, bytes) in quotas {
         let Some(bucket) = buckets.iter().find(|bucket| bucket.name == name) else {

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use http::StatusCode;
 use meridian_admin_api::{
-    ActiveRequest, AdminApi, AdminError, GroupInfo, GroupRequest, KeyRequest, PageQuery, UserInfo, UserRequest,
+    ActiveRequest, AdminApi, AdminError, GroupInfo, GroupRequest, KeyRequest, UserInfo, UserRequest,
 };
 use meridian_admin_client::AdminClient;
 use meridian_env::entropy;
@@ -47,7 +47,7 @@ pub async fn import_users(connection: &ConnectionArgs, export: &Path, dry_run: b
     let mut iam = read(export)?;
     if !dry_run {
         let client = connection.client()?;
-        let known = client.list_users(&PageQuery::default()).await?;
+        let known = client.all_users().await?;
         let mut creation = Creation { client: &client, iam: &iam, known, groups: HashMap::new(), left_out: Vec::new() };
         let groups = client.list_groups().await?;
         for group in &iam.groups {
