@@ -142,7 +142,8 @@ bench-peers: dist-binary ## compare clusters of Meridian, Garage, SeaweedFS and 
 
 bench-scale: release ## fill one node, and plot its costs against its size: OBJECTS=n [DIR=d]; continues where it ended
 	. .ci/env.sh
-	python3 -B tests/peers/scale.py "$$CARGO_TARGET_DIR/release/meridian" "$(or $(DIR),$$MERIDIAN_CACHE/scale)" $(OBJECTS)
+	python3 -B tests/peers/scale.py "$$CARGO_TARGET_DIR/release/meridian" "$(or $(DIR),$$MERIDIAN_CACHE/scale)" \
+	    $(OBJECTS) $(ARGS)
 
 bench-kernels: install ## measure hot paths with Criterion and compare them with the last run
 	. .ci/env.sh

@@ -28,7 +28,7 @@ import stores
 PORT, BUCKET, BODY = 10_000, "scale", bytes(range(64))
 SMALLEST, FOLDERS = 100_000, 100_000
 # The fill sends requests without signatures, several at once on each connection, so that it leaves the CPU to the node.
-FILL_STEP, FILL_CONNECTIONS, FILL_DEPTH = 100_000, 400, 10
+FILL_STEP, FILL_CONNECTIONS, FILL_DEPTH = 100_000, 300, 20
 SAMPLE, ROUNDS, REST_S, QUIET_S_MAX = 2500, 3, 15, 180
 PLOTTED = ["PUT, µs", "GET, µs", "LIST of 1,000, µs", "memory, MB", "restart, s", "at rest, % of a core"]
 
@@ -43,7 +43,8 @@ class Node:
     def __init__(self, directory):
         self.root, self.log, self.process = directory / "cluster", directory / "node.log", None
         if not (self.root / "ready.json").exists():
-            stores.run(ARGS.meridian, "init", "--dir", self.root, "--datacenters", 1, "--nodes", 1, "--port-base", PORT)
+            shape = ["--datacenters", 1, "--nodes", 1, "--partitions", ARGS.partitions]
+            stores.run(ARGS.meridian, "init", "--dir", self.root, *shape, "--port-base", PORT)
         (self.config,) = self.root.glob("*/*/node.toml")
         ready = json.loads((self.root / "ready.json").read_text())
         self.access_key, self.secret_key = ready["access_key"], ready["secret_key"]
@@ -293,5 +294,6 @@ PARSER = argparse.ArgumentParser(description=__doc__)
 PARSER.add_argument("meridian", type=os.path.abspath, help="the binary to measure")
 PARSER.add_argument("output", type=Path, help="the directory for the node's data and the results")
 PARSER.add_argument("objects", type=lambda text: int(float(text)), help="the last size, such as 3e7")
+PARSER.add_argument("--partitions", type=int, default=16, help="of a new node; the fill is fastest with 1")
 ARGS = PARSER.parse_args()
 main()
