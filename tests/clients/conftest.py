@@ -130,6 +130,14 @@ class Cluster:
         """Waits until every datacenter has all writes that were acknowledged before."""
         self.cli("replication", "wait", "--until", "now", "--in", ",".join(self.datacenters), "--timeout", "60s")
 
+    def await_direct_links(self):
+        """A datacenter that starts before another one uses a relay for some seconds, and the status warns of that."""
+        deadline = time.monotonic() + 30
+        line = [self.program, "replication", "status", "--ready-file", str(self.ready_file)]
+        while (status := subprocess.run(line, capture_output=True, text=True)).returncode:
+            assert time.monotonic() < deadline, status.stdout + status.stderr
+            time.sleep(0.2)
+
     def memory_peak(self):
         """The peak resident memory of the process, in bytes."""
         status = Path(f"/proc/{self.process.pid}/status").read_text()
@@ -196,6 +204,7 @@ def cluster():
                 f"{name}@example.com",
             )
         cluster.settle()
+        cluster.await_direct_links()
         yield cluster
         assert cluster.process.poll() is None, "the cluster exited unexpectedly"
         log = (cluster.directory / "log").read_text(errors="replace")
