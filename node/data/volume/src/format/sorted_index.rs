@@ -22,6 +22,7 @@
 //! Invariants: keys are in ascending order; the first page is written only after everything else is durable, so that an
 //! unfinished file is recognized; a finished file never changes.
 
+use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,8 @@ const WRITE_SIZE: usize = 1 << 20;
 /// wait for the whole file.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
+/// A pass over a volume keeps so many pages. Each node that has written to it has used a range of keys of its own.
+const RECENT_PAGES_MAX: usize = 32;
 const DAMAGED: &str = "a page fails its checksum";
 
 type Page = [u8; PAGE_SIZE];
@@ -279,6 +282,36 @@ impl SortedIndex {
 
     fn mark(&self, at: usize) {
         self.deleted[at / 64].fetch_or(1 << (at % 64), Ordering::Relaxed);
+    }
+}
+
+/// The pages that the last lookups of one reader have read. Deletes do not change pages, so they stay valid.
+#[derive(Default)]
+pub(crate) struct RecentPages {
+    index: Option<Arc<SortedIndex>>,
+    /// With their numbers, the last one first.
+    pages: VecDeque<(usize, Box<Page>)>,
+}
+
+impl RecentPages {
+    /// Like `SortedIndex::get`.
+    pub(crate) fn get(
+        &mut self,
+        index: &Arc<SortedIndex>,
+        key: NeedleKey,
+    ) -> Result<Option<NeedleLocation>, DiskError> {
+        if self.index.as_ref().is_none_or(|known| !Arc::ptr_eq(known, index)) {
+            *self = Self { index: Some(Arc::clone(index)), pages: VecDeque::new() };
+        }
+        let Some(number) = index.page_of(key) else { return Ok(None) };
+        let page = match self.pages.iter().position(|(of, _)| *of == number).and_then(|at| self.pages.remove(at)) {
+            Some((_, page)) => page,
+            None => Box::new(index.read(number)?),
+        };
+        let found = index.search(number, &page, key);
+        self.pages.truncate(RECENT_PAGES_MAX - 1);
+        self.pages.push_front((number, page));
+        Ok(found.map(|(_, location)| location))
     }
 }
 

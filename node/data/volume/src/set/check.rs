@@ -189,14 +189,14 @@ impl VolumeCheck {
         let start = self.offset;
         let mut window = Window::from_device(volume.data.clone(), committed);
         let mut part = CheckedPart { offset: start, read_bytes: 0, damaged: 0 };
+        let mut is_live = volume.live_test();
         for _ in 0..ENTRIES_IN_STEP_MAX {
             let Some((key, location)) = self.next_entry(committed)? else { break };
             let (offset, size) = (location.offset(), span(location.length));
-            let is_live = || volume.is_live(key, offset);
-            if is_live() {
+            if is_live(key, offset) {
                 // Call `is_live` again after a failed check. The needle may have been deleted during the read, and its
                 // space returned to the file system.
-                if !is_whole(&volume, &mut window, key, location)? && is_live() {
+                if !is_whole(&volume, &mut window, key, location)? && is_live(key, offset) {
                     let range = DamagedRange { offset, length: size, key: Some(key) };
                     part.damaged += u64::from(volume.note_damage(range));
                 }
@@ -347,11 +347,11 @@ fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
         return Ok(0);
     }
     let known: HashSet<Delete> = loaded.deletes.into_iter().collect();
-    let (mut lost, committed) = (Vec::new(), volume.committed());
+    let (mut lost, committed, mut is_live) = (Vec::new(), volume.committed(), volume.live_test());
     volume.visit_entries(&mut |entry| {
         let delete = (entry.0, entry.1.offset());
         let is_needle = as_gap(&entry).is_none() && delete.1 < committed;
-        if is_needle && !volume.is_live(delete.0, delete.1) && !known.contains(&delete) {
+        if is_needle && !is_live(delete.0, delete.1) && !known.contains(&delete) {
             lost.push(delete);
         }
     })?;

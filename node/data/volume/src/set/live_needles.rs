@@ -103,13 +103,13 @@ fn visit_live(
     if part.end <= VOLUME_HEADER_SIZE {
         return Ok(()); // no needle begins in the header
     }
-    let mut goes_on = true;
+    let (mut goes_on, mut is_live) = (true, volume.live_test());
     volume.visit_entries(&mut |entry| {
         let is_gap = as_gap(&entry).is_some();
         let (key, location) = entry;
         let offset = location.offset();
         let is_in_part = part.contains(&offset) && !is_gap && offset + span(location.length) <= through;
-        if goes_on && is_in_part && volume.is_live(key, offset) {
+        if goes_on && is_in_part && is_live(key, offset) {
             goes_on = visit(key, offset, location.length);
         }
     })?;

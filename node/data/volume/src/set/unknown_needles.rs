@@ -56,6 +56,7 @@ impl VolumeSet {
         let volume = self.opened(volume)?;
         blocking(move || {
             let (committed, mut left, mut end) = (volume.committed(), Vec::new(), from);
+            let mut is_live = volume.live_test();
             volume.visit_entries(&mut |entry| {
                 let (gap, (key, location)) = (as_gap(&entry), entry);
                 let behind = gap.as_ref().map_or_else(|| location.offset() + span(location.length), |gap| gap.end);
@@ -64,10 +65,11 @@ impl VolumeSet {
                 }
                 end = end.max(behind);
                 let is_unknown = gap.is_none() && known.binary_search(&key).is_err();
-                if is_unknown && volume.is_live(key, location.offset()) {
+                if is_unknown && is_live(key, location.offset()) {
                     left.push((key, location));
                 }
             })?;
+            drop(is_live);
             left.reverse();
             Ok(UnknownNeedles { volume, left, end, first_size })
         })

@@ -18,7 +18,7 @@ use crate::format::file_header::{FileHeader, VOLUME_HEADER_SIZE};
 use crate::format::index::{Index, NeedleLocation, Total};
 use crate::format::journal::{Entry, IndexJournal, as_gap};
 use crate::format::scan::scan;
-use crate::format::sorted_index::SortedIndex;
+use crate::format::sorted_index::{RecentPages, SortedIndex};
 use crate::volume::Volume;
 use crate::{DamagedRange, VolumeError};
 
@@ -55,13 +55,21 @@ impl Volume {
 
     /// Where the live needle with this key is. Blocks.
     pub(crate) fn locate(&self, key: NeedleKey) -> Result<Option<NeedleLocation>, VolumeError> {
+        self.locate_with(key, |sorted| sorted.get(key))
+    }
+
+    fn locate_with(
+        &self,
+        key: NeedleKey,
+        mut get: impl FnMut(&Arc<SortedIndex>) -> Result<Option<NeedleLocation>, DiskError>,
+    ) -> Result<Option<NeedleLocation>, VolumeError> {
         loop {
             let sorted = match self.look_up(key) {
                 Lookup::Found(location) => return Ok(Some(location)),
                 Lookup::Missing => return Ok(None),
                 Lookup::Sorted(sorted) => sorted,
             };
-            match sorted.get(key) {
+            match get(&sorted) {
                 Ok(Some(location)) => return Ok(Some(location)),
                 Ok(None) if self.uses(&sorted) => return Ok(None),
                 // The sorted index was replaced during the lookup, so look again.
@@ -74,7 +82,17 @@ impl Volume {
     /// Whether the needle with this key at `offset` is live, which means that this node knows of no delete for it.
     /// Returns true if the lookup fails. Blocks.
     pub(crate) fn is_live(&self, key: NeedleKey, offset: u64) -> bool {
-        self.locate(key).map_or(true, |found| found.is_some_and(|location| location.offset() == offset))
+        self.live_test()(key, offset)
+    }
+
+    /// Returns `is_live` for a pass over many needles. Neighbours in the file have similar keys, so the pass reads
+    /// most pages of the sorted index once.
+    pub(crate) fn live_test(&self) -> impl FnMut(NeedleKey, u64) -> bool {
+        let mut pages = RecentPages::default();
+        move |key, offset| {
+            let found = self.locate_with(key, |sorted| pages.get(sorted, key));
+            found.map_or(true, |found| found.is_some_and(|location| location.offset() == offset))
+        }
     }
 
     fn look_up(&self, key: NeedleKey) -> Lookup {

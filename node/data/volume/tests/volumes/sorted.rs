@@ -63,6 +63,20 @@ async fn startup_reads_no_index_entries_and_a_lookup_reads_one_index_page() {
 }
 
 #[tokio::test]
+async fn a_pass_over_the_needles_reads_each_index_page_once() {
+    const PAGES: u64 = 20;
+    let (disk, clock) = (FaultFileSystem::new(SimulatedFileSystem::new()), clock());
+    fill(&open(&disk, &clock), 255 * PAGES, 8).await;
+    drop(open(&disk, &clock));
+    let set = open(&disk, &clock);
+    set.delete(fid(1, 0)).await.unwrap();
+    disk.plan(Fault::Read, ".sorted-a", PAGES as _);
+    let unknown = set.unknown_needles(volume(1), 0, Vec::new(), 0).await.unwrap();
+    assert_eq!(unknown.extent().map(|(first, count)| (first.0, count)), Some((1, 255 * PAGES - 1)));
+    assert_eq!(disk.pending(), 1, "more reads than pages");
+}
+
+#[tokio::test]
 async fn a_sorted_index_that_is_damaged_or_gone_is_replaced() {
     let (disk, clock) = (SimulatedFileSystem::new(), clock());
     fill(&open(&disk, &clock), 3000, 8).await;
