@@ -77,6 +77,8 @@ pub struct Conversions {
     searched: Mutex<protected::Searched>,
     running: Mutex<BTreeMap<Task, (Instant, LayoutWork)>>,
     failures: Mutex<BTreeMap<(Task, VolumeId), Failure>>,
+    /// The new layouts that omit needles which are live here, each with the time of the first check that showed it.
+    omitting: Mutex<BTreeMap<(VolumeId, LayoutId), Instant>>,
 }
 
 impl Conversions {
@@ -104,6 +106,7 @@ impl Conversions {
             searched: Mutex::default(),
             running,
             failures,
+            omitting: Mutex::default(),
         });
         let weak = Arc::downgrade(&conversions);
         let report = move || weak.upgrade().and_then(|it| serde_json::to_string(&(it.summary(), it.own_work())).ok());

@@ -13,7 +13,7 @@ use crate::cloud::Mode;
 use crate::history::Value;
 use crate::plan::Settings;
 use crate::requests::Request;
-use crate::testbed::Stop;
+use crate::testbed::{DiskChange, LOGS_CUT, Stop};
 
 const TIER: &str = "remote=cloud";
 const DELETE_SECONDS: u64 = 60;
@@ -38,6 +38,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(tier_loses_an_object, tiered(2, 1), LostRemoteSegmentCounted),
         scenario!(tier_keeps_what_a_cut_off_datacenter_reads, tiered(2, 1).code([0; 3]), RemoteDeletedAtOnce),
         scenario!(tier_of_a_forgotten_owner, tiered(3, 1), RemoteDeletedAfterForget),
+        scenario!(tier_omits_needles_of_a_rebuilt_owner, tiered(2, 1)),
+        scenario!(tier_omits_needles_of_a_forgotten_owner, tiered(2, 1)),
         scenario!(tier_outlives_its_only_datacenter, tiered(2, 1).code([0; 3]), ForgetIgnoresRemotes),
         scenario!(tier_of_rebuilt_and_leaving_datacenters, tiered(3, 1).code([1, 0, 0])),
         scenario!(
@@ -241,6 +243,39 @@ async fn tier_of_a_forgotten_owner(scene: Scene<'_>) -> Result<()> {
     scene.run("dc-c", "remote confirm-deletes").await?;
     expect_segments(scene, 0).await?;
     read_all(scene, "dc-b", SIZES).await
+}
+
+/// The mirror learns of a compaction, but not of the delete before it. Returns the cut.
+async fn compact_with_an_unknown_delete(scene: Scene<'_>) -> Result<usize> {
+    begin(scene).await?;
+    let blobs = scene.put_blobs("dc-a", 1).await?;
+    convert(scene, TIER).await?;
+    let cut = scene.impair("dc-a", "dc-b", LOGS_CUT)?;
+    scene.call("dc-a", Request::rest("DELETE", &blobs[0]), 202).await?;
+    scene.run("dc-a", "volume compact --no-wait").await?;
+    scene.shown("dc-b", "volume status", |status| mentions(status, "omits needles")).await?;
+    Ok(cut)
+}
+
+async fn expect_no_omitted_needles(scene: Scene<'_>) -> Result<()> {
+    scene.shown("dc-b", "volume status", |status| !mentions(status, "omits needles")).await?;
+    read_all(scene, "dc-b", SIZES).await
+}
+
+async fn tier_omits_needles_of_a_rebuilt_owner(scene: Scene<'_>) -> Result<()> {
+    let cut = compact_with_an_unknown_delete(scene).await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.heal_links(cut)?;
+    scene.start("dc-a");
+    scene.settle().await?;
+    expect_no_omitted_needles(scene).await?;
+    expect_stored(scene, "dc-a,dc-b", (2, 0)).await
+}
+
+async fn tier_omits_needles_of_a_forgotten_owner(scene: Scene<'_>) -> Result<()> {
+    compact_with_an_unknown_delete(scene).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    expect_no_omitted_needles(scene).await
 }
 
 /// The volume has no mirror. A datacenter that has joined later has only its row.

@@ -88,6 +88,8 @@ pub enum VolumeError {
     DamagedSegment(SegmentName),
     #[error("the new layout can't replace volume {volume}: {reason}")]
     NotCovered { volume: VolumeId, reason: &'static str },
+    #[error("the new layout can't replace volume {0}: it omits needles that are live here")]
+    OmitsNeedles(VolumeId),
     #[error("the segments of volume {volume} can't be read: {reason}")]
     Undecodable { volume: VolumeId, reason: String },
     /// A data disk can't be used or changed as requested.

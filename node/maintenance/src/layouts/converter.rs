@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_control::{LayoutChange, VolumeRecord, VolumeState};
 use meridian_env::entropy;
@@ -14,10 +15,9 @@ use meridian_replication::in_words;
 use meridian_topology::{
     Conversion, ConvertedVolume, FileCensus, SegmentNodes, Standing, Tolerance, place_inside, plan_conversion,
 };
-use meridian_types::PlacedLayout;
 use meridian_types::{
-    Coding, DatacenterId, Layout, LayoutId, LayoutRecord, LayoutRule, NodeId, Planted, Ratio, ReplicaCode,
-    SegmentPlace, VolumeId,
+    Coding, DatacenterId, Layout, LayoutId, LayoutRecord, LayoutRule, NodeId, PlacedLayout, Planted, Ratio,
+    ReplicaCode, SegmentPlace, VolumeId,
 };
 use meridian_volume::VolumeStatus;
 use meridian_workers::{Next, WorkError, Worker};
@@ -31,6 +31,8 @@ const SEALED_AFTER_MS_MIN: u64 = HOUR_MS;
 const SEALED_AFTER_MS_MAX: u64 = 7 * 24 * HOUR_MS;
 /// A layout that this datacenter can't confirm for so long is given up.
 const CONFIRMED_AFTER_MS_MAX: u64 = 3 * 24 * HOUR_MS;
+/// A layout that omits live needles is given up sooner, if no other datacenter can send their deletes.
+const OMITTING_MAX: Duration = Duration::from_secs(60);
 /// The bytes of needles in a remote segment. The rest of 1 GiB is for its index, and for an uneven division.
 pub(super) const REMOTE_SEGMENT_SIZE: u64 = 960 << 20;
 /// A return to whole files leaves at least so much room on a disk.
@@ -290,7 +292,13 @@ impl Conversions {
             return false;
         };
         let is_released = record.released == placed.layout.id;
-        if !placed.is_confirmed && !is_released && now_ms > coding.built.unix_ms() + CONFIRMED_AFTER_MS_MAX {
+        // The deletes that the converter had may have been lost with its disk or its datacenter.
+        let awaits_owner =
+            own.is_none() && placed.layout.id.is_shared() && !self.peers.is_forgotten(record.volume.datacenter());
+        let omitting_since = self.omitting.lock().get(&(record.volume, placed.layout.id)).copied();
+        let is_hopeless = (!awaits_owner && omitting_since.is_some_and(|since| since.elapsed() >= OMITTING_MAX))
+            || now_ms > coding.built.unix_ms() + CONFIRMED_AFTER_MS_MAX;
+        if !placed.is_confirmed && !is_released && is_hopeless {
             return true;
         }
         if placed.layout.id.is_shared() {

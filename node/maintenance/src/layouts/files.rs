@@ -6,7 +6,9 @@ use std::sync::Arc;
 use meridian_control::LayoutChange;
 use meridian_replication::in_words;
 use meridian_types::{LayoutRecord, Planted, VolumeId};
+use meridian_volume::VolumeError;
 use meridian_workers::{Next, WorkError, Worker};
+use tokio::time::Instant;
 
 use super::{Conversions, INTERVAL, Task, Waiting};
 
@@ -41,6 +43,9 @@ impl Worker for FileKeeper {
             conversions
                 .keep_failures(task, steps.iter().filter(|(step, _)| step.task() == task).map(|(_, it)| it.volume));
         }
+        let is_checked =
+            |key: &_| steps.iter().any(|(step, it)| *step == Step::Check && (it.volume, it.newest_id()) == *key);
+        conversions.omitting.lock().retain(|key, _| is_checked(key));
         steps.sort_by_key(|(step, record)| (*step, record.volume));
         let next = steps.into_iter().find(|(step, record)| conversions.may_try(step.task(), record.volume));
         let Some((step, record)) = next.filter(|_| control.is_led() && !control.repairs().is_repair_paused()) else {
@@ -93,8 +98,10 @@ impl Conversions {
         let (volume, newest): (VolumeId, _) = (record.volume, record.newest().ok_or("it has no layout")?);
         match step {
             Step::Check => {
-                if newest.layout.coding.is_some() && !Planted::ReleasedUnverified.is_enabled() {
-                    self.layouts.check_covered(newest).await?;
+                let is_compared = newest.layout.coding.is_some() && !Planted::ReleasedUnverified.is_enabled();
+                if is_compared && !self.layouts.covers(newest).await? {
+                    self.omitting.lock().entry((volume, newest.layout.id)).or_insert_with(Instant::now);
+                    return Err(in_words(VolumeError::OmitsNeedles(volume)));
                 }
                 let checked = LayoutChange::Checked { id: newest.layout.id, node: self.local.node() };
                 self.local.control.change_layouts(vec![(volume, checked)]).await.map_err(in_words)

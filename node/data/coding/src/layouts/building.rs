@@ -284,22 +284,25 @@ impl Layouts {
             .collect())
     }
 
-    /// Fails unless the layout has every live needle of the local replica or mirror (holder-checks-replacement).
+    /// Whether the layout has every live needle of the local replica or mirror (holder-checks-replacement).
     ///
     /// # Errors
-    /// What differs, or why the indexes can't be read.
-    pub async fn check_covered(&self, placed: &PlacedLayout) -> Result<(), String> {
+    /// What else differs, or why the indexes can't be read.
+    pub async fn covers(&self, placed: &PlacedLayout) -> Result<bool, String> {
         let list = self.needles_of(placed).await?;
         if placed.layout.remote().is_some() {
             self.probe(placed).await?;
         }
-        self.volumes.stubs().check_covered(placed.layout.volume, list).await.map_err(text)
+        match self.volumes.stubs().check_covered(placed.layout.volume, list).await {
+            Err(meridian_volume::VolumeError::OmitsNeedles(_)) => Ok(false),
+            checked => checked.map(|()| true).map_err(text),
+        }
     }
 
     /// Replaces the local replica or mirror by a stub. `placed` must be released.
     ///
     /// # Errors
-    /// As `probe` and `check_covered`. The file then stays.
+    /// As `probe` and `Stubs::release_bytes`. The file then stays.
     pub async fn release_bytes(&self, placed: &PlacedLayout) -> Result<(), String> {
         let list = self.needles_of(placed).await?;
         if !Planted::ReleasedAlone.is_enabled() {

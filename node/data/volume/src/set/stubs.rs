@@ -133,7 +133,7 @@ impl Stubs<'_> {
     /// Fails unless the local file is complete, and `list` has each of its live needles.
     ///
     /// # Errors
-    /// `NotCovered`; those of `list_needles`.
+    /// `NotCovered`, `OmitsNeedles`; those of `list_needles`.
     pub async fn check_covered(&self, volume: VolumeId, list: NeedleList) -> Result<(), VolumeError> {
         let volume = self.set.opened(volume)?;
         blocking(move || check_covered(&volume, &list)).await
@@ -185,7 +185,7 @@ impl Stubs<'_> {
     /// Replaces the stub by the restored file, which must be as long. Durable on return.
     ///
     /// # Errors
-    /// `NotCovered` if the file misses a live needle; `Disk`. The stub then stays.
+    /// `OmitsNeedles` if the file misses a live needle; `Disk`. The stub then stays.
     pub async fn finish_rehydration(&self, mut rehydration: Rehydration) -> Result<(), VolumeError> {
         let set = self.set.shared();
         blocking(move || {
@@ -286,9 +286,10 @@ fn live(volume: &Volume) -> Result<Vec<IndexedNeedle>, VolumeError> {
     if let Some(range) = hiding {
         return Err(VolumeError::CorruptNeedle { volume: volume.id(), offset: range.offset });
     }
+    let mut is_live = volume.live_test();
     volume.visit_entries(&mut |entry| {
         let (offset, length) = (entry.1.offset(), entry.1.length);
-        if as_gap(&entry).is_none() && offset < status.committed && volume.is_live(entry.0, offset) {
+        if as_gap(&entry).is_none() && offset < status.committed && is_live(entry.0, offset) {
             needles.push(IndexedNeedle::new(entry.0, offset, offset, length));
         }
     })?;
@@ -300,15 +301,15 @@ fn live(volume: &Volume) -> Result<Vec<IndexedNeedle>, VolumeError> {
 }
 
 fn check_covered(volume: &Volume, list: &NeedleList) -> Result<(), VolumeError> {
-    let (status, refuse) = (volume.status(), |reason| Err(VolumeError::NotCovered { volume: volume.id(), reason }));
+    let status = volume.status();
     if !(status.sealed || status.mirror) || status.committed != list.length {
-        return refuse("the file here has another length");
+        return Err(VolumeError::NotCovered { volume: volume.id(), reason: "the file here has another length" });
     }
     let has = |needle: &IndexedNeedle| {
         let found = list.needles.binary_search_by_key(&needle.in_volume().start, |it| it.in_volume().start);
         found.is_ok_and(|at| (list.needles[at].key, list.needles[at].length) == (needle.key, needle.length))
     };
-    if live(volume)?.iter().all(has) { Ok(()) } else { refuse("it omits needles that are live here") }
+    if live(volume)?.iter().all(has) { Ok(()) } else { Err(VolumeError::OmitsNeedles(volume.id())) }
 }
 
 /// Blocks.
