@@ -557,6 +557,10 @@ impl Writable {
         loop {
             match self.replicas.create_on(&placement, node).await {
                 Ok(()) => return Ok(()),
+                // Another node has opened or abandoned the volume, and `OpenVolume` shows which. The node is healthy.
+                Err(ReplicaError::Peer(PeerError::Refused { refusal: PeerRefusal::CreationEnded(_), .. })) => {
+                    return Ok(());
+                }
                 Err(ReplicaError::Peer(PeerError::Refused { refusal: PeerRefusal::NoSuchVolume(_), .. }))
                     if Instant::now() < deadline =>
                 {

@@ -112,6 +112,8 @@ pub enum Refusal {
     OtherCertificate(NodeId),
     #[error("volume {0} is not here")]
     NoSuchVolume(VolumeId),
+    #[error("volume {0} is not being created any more")]
+    CreationEnded(VolumeId),
     #[error("the volume's file is at generation {current}")]
     WrongGeneration { current: FileGeneration },
     #[error("the volume is at epoch {current}, not {requested}")]

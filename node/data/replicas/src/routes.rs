@@ -124,10 +124,12 @@ impl Inner {
         match verb {
             Verb::Create => {
                 let placement = self.peers.placement(volume).ok_or(Refusal::NoSuchVolume(volume))?;
-                if placement.stage != Stage::Creating || (placement.epoch, placement.generation) != (epoch, generation)
-                {
-                    // seal-keeps-acknowledged: a lost replica is never replaced by an empty file.
-                    return Err(Refusal::Failed(format!("volume {volume} is not being created")));
+                // seal-keeps-acknowledged: a lost replica is never replaced by an empty file.
+                if placement.stage != Stage::Creating {
+                    return Err(Refusal::CreationEnded(volume));
+                }
+                if (placement.epoch, placement.generation) != (epoch, generation) {
+                    return Err(Refusal::Failed(format!("volume {volume} has another epoch or generation")));
                 }
                 self.create_here(&placement).await.map_err(|error| Refusal::from(&error))?;
                 json_of(&())

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use meridian_env::disk::Fault;
-use meridian_replicas::{ReplicaError, Replicas};
+use meridian_replicas::{PeerError, Placement, Refusal, ReplicaError, Replicas, Stage};
 use meridian_types::NeedleKey;
 use meridian_volume::{Appended, VOLUME_HEADER_SIZE};
 use tokio::task::JoinHandle;
@@ -363,4 +363,17 @@ async fn a_truncated_replica_is_not_completed_with_a_gap() {
     cluster.replicas(P).copy_here(volume(1)).await.unwrap_err();
     let given_up = cluster.replicas(P).give_up_rest(volume(1), &[S, T], 0).await;
     assert!(matches!(given_up, Ok(false)), "{given_up:?}");
+}
+
+/// The node that registers a volume and its primary may both create it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_creation_learns_that_it_is_late() {
+    let cluster = started().await;
+    let outdated = Placement { stage: Stage::Creating, ..cluster.placement(1) };
+    let Err(ReplicaError::Peer(PeerError::Refused { refusal, .. })) = cluster.replicas(S).create_on(&outdated, T).await
+    else {
+        panic!("the call was not refused")
+    };
+    assert!(matches!(refusal, Refusal::CreationEnded(_)), "{refusal}");
+    assert!(!cluster.replicas(S).is_suspect(T));
 }
