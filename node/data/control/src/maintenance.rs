@@ -132,12 +132,13 @@ impl Maintenance {
 /// Publishes the version of the registry in `changed`. Also notifies `wakes` when the committed state of repair or a
 /// cluster map changes.
 pub(crate) async fn follow_registry(proposing: Arc<Proposing>, changed: watch::Sender<u64>, wakes: [Arc<Notify>; 2]) {
-    let (mut applied, mut steps_before) = (proposing.group().applied(), (0, 0));
+    let (mut applied, mut steps_before) = (proposing.group().applied(), ([0; 3], 0));
     loop {
         let registry = proposing.registry();
         let version = registry.state.registry_version;
         changed.send_if_modified(|known| std::mem::replace(known, version) != version);
-        let steps = registry.copies.len() + registry.replaced_files.len() + registry.lost_nodes.len();
+        // Not their sum, because a copy that ends adds a replaced file.
+        let steps = [registry.copies.len(), registry.replaced_files.len(), registry.lost_nodes.len()];
         let steps = (steps, registry.maps.values().map(|map| map.version).sum::<u64>());
         if std::mem::replace(&mut steps_before, steps) != steps {
             wakes.iter().for_each(|wake| wake.notify_one());
