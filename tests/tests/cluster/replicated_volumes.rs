@@ -76,6 +76,15 @@ fn file(cluster: &Cluster, node: &str, volume: u64) -> Result<PathBuf> {
     found.next().with_context(|| format!("{node} has no file of volume {volume}"))
 }
 
+fn warnings(cluster: &Cluster, nodes: &[&str]) -> String {
+    let of = |node: &&str| {
+        let log = cluster.log(node);
+        let lines: Vec<&str> = log.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).collect();
+        format!("== warnings of {node}\n{}\n", lines.join("\n"))
+    };
+    nodes.iter().map(of).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node_failure() -> Result<()> {
     let options = ClusterOptions {
@@ -131,7 +140,8 @@ async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node_failu
             .await
             .with_context(|| code.to_owned())?;
         }
-        ensure!(started.elapsed() < WRITES_GO_ON, "{code}: writes stalled for {:?}", started.elapsed());
+        let stalled = started.elapsed();
+        ensure!(stalled < WRITES_GO_ON, "{code}: writes stalled for {stalled:?}\n{}", warnings(&cluster, &nodes));
     }
     let response = cluster.s3("dc-a-1").call(Method::PUT, "/code-001/x", &[], body("001", 0)).await?;
     ensure!(
