@@ -29,7 +29,9 @@ PORT, BUCKET, BODY = 10_000, "scale", bytes(range(64))
 SMALLEST, FOLDERS = 100_000, 100_000
 # The fill sends requests without signatures, several at once on each connection, so that it leaves the CPU to the node.
 FILL_STEP, FILL_CONNECTIONS, FILL_DEPTH = 100_000, 300, 20
-SAMPLE, ROUNDS, REST_S, QUIET_S_MAX = 2500, 3, 15, 180
+SAMPLE, ROUNDS, REST_S, QUIET_S_MAX = 2500, 3, 15, 3600
+# With the shortest time limit of a write, a search for failed writes begins within this time after a start.
+SHORT_WRITE_MS, SEARCH_BEGUN_S = 5000, 45
 PLOTTED = ["PUT, µs", "GET, µs", "LIST of 1,000, µs", "memory, MB", "restart, s", "at rest, % of a core"]
 
 
@@ -103,14 +105,18 @@ class Node:
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def rest(self, seconds):
-        """The share of a core, and the bytes that the node reads, while it gets no request."""
-        cpu_s, read = self.cpu_s(), self.field("io", "rchar")
+        """The share of a core that the node takes while it gets no request."""
+        cpu_s = self.cpu_s()
         time.sleep(seconds)
-        return (self.cpu_s() - cpu_s) / seconds, self.field("io", "rchar") - read
+        return (self.cpu_s() - cpu_s) / seconds
+
+    def metric(self, name):
+        text = self.request("GET", "/metrics", port=PORT + 1).decode()
+        return float(re.search(rf"(?m)^{name}\S* (\S+)", text)[1])
 
     def await_quiet(self):
         deadline = time.monotonic() + QUIET_S_MAX
-        while self.rest(2)[0] > 0.05 and time.monotonic() < deadline:
+        while self.rest(2) > 0.05 and time.monotonic() < deadline:
             pass
 
     def disk_bytes(self, part):
@@ -188,12 +194,14 @@ def measure(node, size):
     chart = f"/admin/v1/buckets/{BUCKET}/activity"
     row["chart of a day, s"] = timed(lambda: node.request("GET", chart, day, port=PORT + 1))
     node.command("snapshot", "delete", BUCKET, snapshot)
-    node.await_quiet()
-    # Failed writes would be searched for a few seconds after this start.
-    row["restart, s"] = timed(lambda: (node.stop(), node.start(write_ms_max=5000)))
-    node.await_quiet()
-    share, _ = node.rest(REST_S)
-    row["at rest, % of a core"], row["read since the restart, MB"] = 100 * share, node.field("io", "rchar") / 1e6
+    # An interrupted fill leaves writes with an unknown outcome, which the first round searches for. The second counts.
+    for _ in range(2):
+        row["restart, s"] = timed(lambda: (node.stop(), node.start(SHORT_WRITE_MS)))
+        time.sleep(SEARCH_BEGUN_S)
+        node.await_quiet()
+    row["at rest, % of a core"] = 100 * node.rest(REST_S)
+    row["searches of the rows since the restart"] = node.metric("meridian_unused_searches_total")
+    row["read since the restart, MB"] = node.field("io", "rchar") / 1e6
     row["metadata, B for each object"] = node.disk_bytes("meta") / size
     row["volumes, B for each object"] = node.disk_bytes("volumes") / size
     node.stop()
