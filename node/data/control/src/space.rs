@@ -34,6 +34,11 @@ const STEP_SIZE: u64 = 4 << 20;
 /// longer, and so do the pauses. Clients therefore always get at least four fifths of the disk's time.
 const REST_FACTOR: u32 = 4;
 
+/// The sorting of indexes makes no pauses while they take more memory than this.
+const INDEX_BYTES_PACED_MAX: u64 = 256 << 20;
+/// The index of a copy with fewer needles takes under 3 MB, and may wait for the worker.
+const LARGE_INDEX_NEEDLES_MIN: u64 = 1 << 16;
+
 /// A volume is searched again when more than 1/`SEARCH_SHARE` of its file has been deleted since the last search.
 const SEARCH_SHARE: u64 = 32;
 /// A volume with fewer new deletes is searched again after this time.
@@ -175,10 +180,24 @@ type Searched = BTreeMap<VolumeId, (u64, Instant)>;
 async fn sort_indexes(volumes: &VolumeSet) {
     for volume in volumes.unsorted_indexes() {
         let began = Instant::now();
-        if let Err(error) = volumes.sort_index(volume).await {
-            tracing::debug!(%volume, %error, "could not move a volume's index to disk; it stays in memory");
+        sort_index(volumes, volume).await;
+        if volumes.index_memory() <= INDEX_BYTES_PACED_MAX {
+            tokio::time::sleep(began.elapsed() * REST_FACTOR).await;
         }
-        tokio::time::sleep(began.elapsed() * REST_FACTOR).await;
+    }
+}
+
+/// Call it before the next copy takes the place of this one. Copies of small needles are faster than the worker's
+/// sorting, so their indexes would otherwise fill the memory.
+pub(crate) async fn sort_large_index(volumes: &VolumeSet, volume: VolumeId) {
+    if volumes.state(volume).is_some_and(|file| file.needles >= LARGE_INDEX_NEEDLES_MIN) {
+        sort_index(volumes, volume).await;
+    }
+}
+
+async fn sort_index(volumes: &VolumeSet, volume: VolumeId) {
+    if let Err(error) = volumes.sort_index(volume).await {
+        tracing::debug!(%volume, %error, "could not move a volume's index to disk; it stays in memory");
     }
 }
 

@@ -24,6 +24,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use crate::proposing::Proposing;
+use crate::space::sort_large_index;
 use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::state::error::{ControlError, replica_error};
 use crate::state::records::VolumeState;
@@ -102,10 +103,15 @@ impl LocalRepair {
             if !waits && !self.running.contains_key(&volume) {
                 let committed = registry.copies.get(&volume).filter(|copy| copy.to == node);
                 let (proposing, writable) = (Arc::clone(&self.proposing), Arc::clone(&self.writable));
-                let task = match committed.map(|copy| copy.replicas.clone()) {
-                    Some(holders) => self.copies.spawn(copy(self.replicas.clone(), proposing, volume, holders)),
-                    None => self.copies.spawn(async move { (volume, writable.complete(volume).await) }),
-                };
+                let (replicas, holders) = (self.replicas.clone(), committed.map(|copy| copy.replicas.clone()));
+                let task = self.copies.spawn(async move {
+                    let ended = match holders {
+                        Some(holders) => copy(replicas.clone(), proposing, volume, holders).await,
+                        None => (volume, writable.complete(volume).await),
+                    };
+                    sort_large_index(replicas.volumes(), volume).await;
+                    ended
+                });
                 self.running.insert(volume, task);
             }
         }
