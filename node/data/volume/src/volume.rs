@@ -333,7 +333,11 @@ impl Volume {
     pub(crate) fn write_batch(&self, mut pieces: Vec<IoSlice<'_>>, start: u64, end: u64) -> Result<(), DiskError> {
         let zeros = self.ahead.behind(start, end);
         pieces.extend_from_slice(&zeros);
-        self.data.write_at(&pieces, start)?;
+        // Mirrors fetch the bytes from the primary at once.
+        match self.role != ReplicaRole::Secondary && self.code.other_datacenters() > 0 {
+            true => self.data.write_at(&pieces, start)?,
+            false => self.data.write_uncached_at(&pieces, start)?,
+        }
         self.ahead.wrote(end, &zeros);
         Ok(())
     }

@@ -139,6 +139,12 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Writes all pieces consecutively from `offset`. After an error any part of them may be in the file.
     fn write_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError>;
 
+    /// Like `write_at`, for bytes that are not read again soon. Large writes bypass the page cache if the file system
+    /// allows it. They still need `sync_data`.
+    fn write_uncached_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
+        self.write_at(pieces, offset)
+    }
+
     /// Makes every earlier write and truncate of this file durable, including its length. Never retried
     /// (failed-sync-is-final).
     fn sync_data(&self) -> Result<(), DiskError>;

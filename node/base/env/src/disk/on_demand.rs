@@ -170,6 +170,10 @@ impl DiskFile for OnDemandFile {
         self.change(|file| file.write_at(pieces, offset))
     }
 
+    fn write_uncached_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
+        self.change(|file| file.write_uncached_at(pieces, offset))
+    }
+
     fn sync_data(&self) -> Result<(), DiskError> {
         self.with(|file| {
             let writes = self.0.writes.load(Ordering::Acquire);

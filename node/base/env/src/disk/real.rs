@@ -7,11 +7,13 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags};
+use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::poison::Poison;
@@ -19,6 +21,11 @@ use super::{DiskError, DiskFile, FileSystem};
 
 /// The maximum number of pieces in one vectored write (IOV_MAX of Linux).
 const PIECES_MAX: usize = 1024;
+/// A smaller write uses the page cache in any case: direct I/O waits for the disk once more, and saves little.
+const DIRECT_SIZE_MIN: usize = 1 << 20;
+/// Direct I/O needs aligned offsets, lengths and memory. Its bytes are copied into a buffer of this size.
+const DIRECT_ALIGNMENT: usize = 4096;
+const DIRECT_BUFFER_SIZE: usize = 2 << 20;
 
 /// Files of the operating system. All clones of an `Arc<RealFileSystem>` share one failure state: after a failed sync
 /// through one clone, writes fail through all of them.
@@ -116,6 +123,23 @@ impl RealFile {
     fn error(&self, act: &'static str, source: impl Into<io::Error>) -> DiskError {
         DiskError::io(act, &self.path, source)
     }
+
+    /// A second descriptor of the file, even if it was renamed. `None` if there is no direct I/O for it.
+    fn open_direct(&self) -> Option<File> {
+        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path).ok()
+    }
+}
+
+/// The bytes `range` of `pieces`.
+fn cut<'p>(pieces: &'p [IoSlice<'_>], range: Range<usize>) -> Vec<IoSlice<'p>> {
+    let mut position = 0;
+    let part = |piece: &'p IoSlice<'_>| {
+        let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(position).min(piece.len()));
+        position += piece.len();
+        IoSlice::new(&piece[start..end])
+    };
+    pieces.iter().map(part).filter(|part| !part.is_empty()).collect()
 }
 
 impl DiskFile for RealFile {
@@ -189,6 +213,31 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    /// The ends of the range go through the page cache, so no block is written both ways.
+    fn write_uncached_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
+        let size: usize = pieces.iter().map(|piece| piece.len()).sum();
+        let Some(direct) = (size >= DIRECT_SIZE_MIN).then(|| self.open_direct()).flatten() else {
+            return self.write_at(pieces, offset);
+        };
+        let mut done = (offset.next_multiple_of(DIRECT_ALIGNMENT as u64) - offset) as usize;
+        self.write_at(&cut(pieces, 0..done), offset)?;
+        let mut buffer: Vec<u8> = Vec::with_capacity(DIRECT_BUFFER_SIZE + DIRECT_ALIGNMENT);
+        let aligned = buffer.as_ptr().align_offset(DIRECT_ALIGNMENT);
+        while size - done >= DIRECT_ALIGNMENT {
+            let length = ((size - done) / DIRECT_ALIGNMENT * DIRECT_ALIGNMENT).min(DIRECT_BUFFER_SIZE);
+            buffer.resize(aligned, 0);
+            cut(pieces, done..done + length).iter().for_each(|piece| buffer.extend_from_slice(piece));
+            match rustix::io::pwrite(&direct, &buffer[aligned..], offset + done as u64) {
+                // The device needs a larger alignment, or a short write has lost it.
+                Ok(0) | Err(Errno::INVAL) => break,
+                Ok(count) => done += count,
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(self.poison.after_write(self.error("write", error))),
+            }
+        }
+        self.write_at(&cut(pieces, done..size), offset + done as u64)
+    }
+
     fn sync_data(&self) -> Result<(), DiskError> {
         self.poison.check("sync", &self.path)?;
         self.file.sync_data().map_err(|error| self.poison.after_sync(self.error("sync", error)))
@@ -260,6 +309,25 @@ mod tests {
         assert!(!file.read_cached_at(&mut read, 10).unwrap(), "a read past the end must return false");
         file.truncate(20).unwrap();
         assert_eq!(file.length().unwrap(), 20);
+    }
+
+    #[test]
+    fn uncached_writes_at_any_offset_replace_cached_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = RealFileSystem::new().create(&directory.path().join("file")).unwrap();
+        std::fs::rename(directory.path().join("file"), directory.path().join("renamed")).unwrap();
+        let (mut expected, random) = (vec![0; 1 << 20], &mut crate::Random::new(1));
+        file.write_at(&[IoSlice::new(&expected)], 0).unwrap();
+        for (offset, size) in [(0, 1 << 20), (8, 100), (4095, 1 << 20), (8192, (1 << 20) + 1), (1_000_008, 5_000_000)] {
+            let bytes: Vec<u8> = (0..size).map(|_| random.below(256) as u8).collect();
+            let pieces: Vec<_> = bytes.chunks(1 + random.index(9000)).map(IoSlice::new).collect();
+            file.write_uncached_at(&pieces, offset as u64).unwrap();
+            expected.resize(expected.len().max(offset + size), 0);
+            expected[offset..offset + size].copy_from_slice(&bytes);
+            let mut read = vec![1; expected.len() + 1];
+            assert_eq!(file.read_at(&mut read, 0).unwrap(), expected.len());
+            assert!(read[..expected.len()] == expected, "{size} bytes at {offset}");
+        }
     }
 
     #[test]

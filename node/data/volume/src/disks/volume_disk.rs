@@ -343,6 +343,10 @@ impl DiskFile for MovableFile {
         self.change(offset, |file| file.write_at(pieces, offset))
     }
 
+    fn write_uncached_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
+        self.change(offset, |file| file.write_uncached_at(pieces, offset))
+    }
+
     fn sync_data(&self) -> Result<(), DiskError> {
         self.volume.change(|_| self.handle().sync_data())
     }

@@ -290,6 +290,17 @@ impl DiskFile for VolumeFile {
         }
     }
 
+    fn write_uncached_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
+        self.writes.fetch_add(1, Ordering::AcqRel);
+        let packed = self.packed.read();
+        match packed.as_ref().filter(|packed| (VOLUME_HEADER_SIZE..packed.through).contains(&offset)) {
+            None => self.file.write_uncached_at(pieces, offset),
+            Some(packed) => {
+                packed.write(&pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<u8>>(), offset)
+            }
+        }
+    }
+
     fn sync_data(&self) -> Result<(), DiskError> {
         if let Some(packed) = &*self.packed.read() {
             packed.repairs.sync(|| packed.data.sync_data())?;

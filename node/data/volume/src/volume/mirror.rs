@@ -115,7 +115,7 @@ impl Verified {
     fn write(&self, file: &dyn DiskFile, bytes: &[u8]) -> Result<(), DiskError> {
         let mut written = 0;
         for (offset, range) in &self.pieces {
-            file.write_at(&[IoSlice::new(&bytes[range.clone()])], *offset)?;
+            file.write_uncached_at(&[IoSlice::new(&bytes[range.clone()])], *offset)?;
             written = offset + range.len() as u64;
         }
         if written < self.end { file.truncate(self.end) } else { Ok(()) }
