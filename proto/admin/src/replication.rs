@@ -275,7 +275,7 @@ pub struct BudgetStatus {
     /// `refuse` or `accept`.
     pub when_unreachable: String,
     pub state: BudgetState,
-    /// The datacenter whose writes are replicated with the largest lag.
+    /// The responding datacenter if its writes exceed the budget, and otherwise the one with the largest lag.
     pub datacenter: String,
     /// The replication lag of `datacenter`. Its writes within this time span have no remote copy yet, and would be lost
     /// if that datacenter were destroyed. `None` if the lag is unknown.

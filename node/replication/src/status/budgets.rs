@@ -40,8 +40,11 @@ impl Inspection {
             let is_uniform = report.is_some_and(|report| mirrors_alike(report));
             (uncopied(status, writer, code.unwrap_or(if is_uniform { usize::MAX } else { 0 })), writer)
         });
-        // An unknown lag is the worst.
-        let worst = lags.max_by_key(|((lag_ms, _), _)| lag_ms.unwrap_or(u64::MAX));
+        // An unknown lag is the worst. The lag of another datacenter must not hide that this one exceeds the budget.
+        let worst = lags.max_by_key(|((lag_ms, _), writer)| {
+            let lag_ms = lag_ms.unwrap_or(u64::MAX);
+            (*writer == status.asked && lag_ms > budget.max_loss_ms, lag_ms)
+        });
         let ((uncopied_ms, is_cut), datacenter) = worst.unwrap_or_default();
         let of_bucket = reports.iter().flat_map(|report| &report.budget_events);
         let mut events = Vec::new();
