@@ -251,6 +251,11 @@ impl FileContent {
         state.is_written || state.has_new_attributes
     }
 
+    /// Whether the next commit stores bytes, and not only attributes.
+    pub async fn is_written(&self) -> bool {
+        self.state.lock().await.is_written
+    }
+
     /// Changes attributes; stored by the next `commit`.
     pub async fn change_attributes(&self, change: impl FnOnce(&mut FileAttributes)) {
         let mut state = self.state.lock().await;

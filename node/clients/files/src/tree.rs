@@ -121,6 +121,14 @@ impl FileTree {
         }
     }
 
+    /// Whether any key lies below `path`.
+    ///
+    /// # Errors
+    /// `BadName`, `Denied`.
+    pub async fn is_directory(&self, path: &str) -> Result<bool, FileError> {
+        Ok(self.first_below(&format!("{}/", self.key(path)?)).await?.is_some())
+    }
+
     /// Like `find` with one request. It does not see directories, not even one that hides the file.
     ///
     /// # Errors

@@ -121,7 +121,7 @@ impl FileContent {
         let (own, before) = (&mut state.attributes, &state.stored_attributes);
         let owner = Owner { uid: before.uid, gid: before.gid, umask: !before.permissions };
         let stored = Found::file(&state.key, head, owner).attributes;
-        if self.checks_id && stored.id != before.id {
+        if self.checks_id && (stored.id, &stored.origin) != (before.id, &before.origin) {
             return Err(FileError::Changed);
         }
         adopt(&mut own.permissions, &before.permissions, stored.permissions);

@@ -166,7 +166,11 @@ impl Export {
         let Some(content) = node.state.lock().content.clone() else { return Ok(()) };
         let is_changed = content.is_dirty().await;
         // The condition of the commit is an ETag, which another file under this name can have too. All empty files do.
-        if is_changed && let Err(failure) = Box::pin(self.confirm_file(node)).await {
+        // A commit of bytes reads the file's id by itself.
+        if is_changed
+            && !content.is_written().await
+            && let Err(failure) = Box::pin(self.confirm_file(node)).await
+        {
             self.discard(node).await;
             return Err(failure);
         }

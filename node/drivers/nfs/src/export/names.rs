@@ -50,19 +50,29 @@ impl Export {
         });
         let _locks = self.lock_names(&[(directory.number(), name)]).await;
         self.record(directory).await?;
-        let (node, entries) = match self.child(directory, name).await? {
-            Some(node) => {
-                self.refresh(&node).await?;
-                let old = node.shown().attributes;
-                require(old.id == id || (creation.may_exist && old.kind == FileKind::File), nfsstat3::NFS3ERR_EXIST)?;
-                (node, self.unknown_change(directory))
-            }
-            None => {
-                let attributes = FileAttributes { id, ..self.new_attributes(&call.caller, directory, &creation)? };
-                let node = self.make(directory, name, attributes, creation.link_target).await?;
-                let entries = self.note_entries(directory, node.shown().fingerprint(name));
-                (node, entries)
-            }
+        let make = || async {
+            let attributes = FileAttributes { id, ..self.new_attributes(&call.caller, directory, &creation)? };
+            let node = self.make(directory, name, attributes, creation.link_target).await?;
+            let entries = self.note_entries(directory, node.shown().fingerprint(name));
+            Ok((node, entries))
+        };
+        // Clients look a name up before they create it. So the condition of the write usually replaces a read.
+        let path = path_below(&directory.path(), name);
+        let is_free = creation.kind == FileKind::File && self.config.tree.is_directory(&path).await == Ok(false);
+        let attempt: Option<Outcome<_>> = if is_free { Some(make().await) } else { None };
+        let (node, entries) = match attempt {
+            Some(made @ (Ok(_) | Err(Failure::Unavailable))) => made?,
+            refused => match self.child(directory, name).await? {
+                Some(node) => {
+                    self.refresh(&node).await?;
+                    let old = node.shown().attributes;
+                    let may_exist = old.id == id || (creation.may_exist && old.kind == FileKind::File);
+                    require(may_exist, nfsstat3::NFS3ERR_EXIST)?;
+                    (node, self.unknown_change(directory))
+                }
+                None if let Some(refused) = refused => refused?,
+                None => make().await?,
+            },
         };
         if creation.kind == FileKind::File && creation.change.size.is_some() {
             self.change(&call.caller, &node, Change { size: creation.change.size, ..Change::default() }, None).await?;
