@@ -15,7 +15,7 @@ use super::DiskError;
 use super::bucket::{Bucket, Names, REQUESTS_MAX};
 use super::format::{BLOCK, Builder, Checkpoint, Entry, FRAME_BYTES, Head, Kind, Link, Name, Usage, seal};
 use super::map::{Map, MapWriter};
-use super::policy::{self, Due};
+use super::policy::{self, Due, Pace};
 use super::state::Shared;
 use super::view::{Base, Overlay, View};
 
@@ -58,8 +58,13 @@ impl Compaction<'_> {
                 let state = shared.state.lock();
                 (state.view.base.clone(), state.is_paused, policy::checkpoint_due(&state.view, limits))
             };
+            let pace = match due {
+                _ if is_paused => Pace::Paused,
+                Due::Now => Pace::Busy,
+                Due::Soon | Due::No => Pace::Quiet,
+            };
             if planned.replace((base.name, is_paused)) != Some((base.name, is_paused)) {
-                let is_behind = policy::plan(&base.checkpoint, limits, is_paused, &self.damaged).is_urgent;
+                let is_behind = policy::plan(&base.checkpoint, limits, pace, &self.damaged).is_urgent;
                 shared.state.lock().is_behind = is_behind;
                 shared.wake_writer.notify_one();
             }
@@ -74,7 +79,7 @@ impl Compaction<'_> {
                 self.sweep(&base).await?;
             } else if due == Due::Now || is_behind || checkpoint_at.is_some_and(|at| at <= now) {
                 checkpoint_at = None;
-                self.checkpoint(is_paused).await?;
+                self.checkpoint(pace).await?;
             } else if let Some(at) = sweep_at.into_iter().chain(checkpoint_at).min() {
                 timeout_at(at, shared.wake_compaction.notified()).await.ok();
             } else {
@@ -83,12 +88,12 @@ impl Compaction<'_> {
         }
     }
 
-    async fn checkpoint(&mut self, is_paused: bool) -> Result<(), DiskError> {
+    async fn checkpoint(&mut self, pace: Pace) -> Result<(), DiskError> {
         let (shared, bucket, limits) = (self.shared, &self.shared.bucket, &self.shared.limits);
         let view = shared.state.lock().view.clone();
         let (old, budget_bytes) = (view.base.clone(), 2 * policy::checkpoint_bytes(&view, limits));
         let mut draft = Draft::new(bucket, view).await?;
-        let plan = policy::plan(&draft.checkpoint, limits, is_paused, &self.damaged);
+        let plan = policy::plan(&draft.checkpoint, limits, pace, &self.damaged);
         self.compact(&mut draft, plan.objects, budget_bytes).await?;
 
         let Draft { mut checkpoint, changes, .. } = draft;

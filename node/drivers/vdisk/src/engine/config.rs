@@ -68,6 +68,8 @@ pub struct Limits {
     pub segment_bytes: usize,
     /// Smaller objects are merged.
     pub small_bytes: u64,
+    /// A busy disk keeps so many small objects. Twice as many are merged even during a pause, because they take memory.
+    pub unmerged_objects: usize,
     pub flight_bytes: usize,
     pub read_bytes: usize,
     /// The caches, and the list of objects.
@@ -90,6 +92,7 @@ impl Limits {
             record_bytes: (memory_bytes / 16).min(4 << 20),
             segment_bytes,
             small_bytes: (segment_bytes / tuning.fanout) as u64,
+            unmerged_objects: tuning.checkpoint_records * (memory_bytes >> 23).clamp(2, 32),
             flight_bytes: memory_bytes / 8,
             read_bytes: (memory_bytes / 16).min(64 << 20),
             cache_bytes: memory_bytes / 8 * 3,

@@ -13,8 +13,6 @@ const SPACE_GOAL_PERCENT: u64 = 170;
 const LIVE_BYTES_PER_LOG_BYTE: u64 = 16;
 /// A checkpoint lists all objects, so a large disk writes fewer checkpoints.
 const OBJECTS_PER_LOG_RECORD: usize = 32;
-/// The small objects of so many checkpoints are merged even during a pause, because each one takes memory.
-const UNMERGED_CHECKPOINTS_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Due {
@@ -58,7 +56,17 @@ pub struct Plan {
     pub is_urgent: bool,
 }
 
-pub fn plan(checkpoint: &Checkpoint, limits: &Limits, is_paused: bool, damaged: &BTreeSet<Name>) -> Plan {
+/// How much optional work compaction may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    Paused,
+    /// Writes have filled the log. Copies would compete with them, and they may still overwrite the small objects.
+    Busy,
+    Quiet,
+}
+
+pub fn plan(checkpoint: &Checkpoint, limits: &Limits, pace: Pace, damaged: &BTreeSet<Name>) -> Plan {
+    let is_paused = pace == Pace::Paused;
     let usable = checkpoint.objects.iter().filter(|(name, usage)| usage.live > 0 && !damaged.contains(name));
     let live: u64 = usable.clone().map(|(_, usage)| usage.live_share(usage.bytes)).sum();
     let movable = usable.filter(|(name, _)| **name != checkpoint.position).map(|(name, usage)| (*name, *usage));
@@ -72,8 +80,9 @@ pub fn plan(checkpoint: &Checkpoint, limits: &Limits, is_paused: bool, damaged: 
     // Objects of earlier generations may be shared with the parent of a clone.
     let is_own = |name: &Name| name.generation == checkpoint.position.generation;
     let small = objects.iter().filter(|(name, usage)| is_small(name, usage));
-    let is_crowded = small.clone().count() > UNMERGED_CHECKPOINTS_MAX * limits.tuning.checkpoint_records;
-    let merges_own = !is_paused && small.filter(|(name, _)| is_own(name)).count() >= limits.tuning.fanout;
+    let is_crowded = small.clone().count() > 2 * limits.unmerged_objects;
+    let merged_min = if pace == Pace::Busy { limits.unmerged_objects } else { limits.tuning.fanout };
+    let merges_own = !is_paused && small.filter(|(name, _)| is_own(name)).count() >= merged_min;
 
     let dead = |usage: &Usage| u64::from(usage.bytes) - usage.live_share(usage.bytes);
     let stored = live + objects.iter().map(|(_, usage)| dead(usage)).sum::<u64>();
