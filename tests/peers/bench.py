@@ -1,4 +1,4 @@
-"""Measures Meridian and its peers in turns, and writes peers.md, peers.json and peers.svg (`make bench-peers`).
+"""Measures Meridian and its peers in turns, and writes peers.md, peers.json and two plots (`make bench-peers`).
 
 Each run starts each store anew, and only one store runs at a time. The tables show the medians of the runs."""
 
@@ -16,17 +16,22 @@ from pathlib import Path
 import stores
 
 PEERS, SHAPES, LINK = "Three nodes", "Shapes of Meridian", "Two sites of one node"
+BUSY = "Three nodes, 128 clients"
 REST = "a node at rest, % of a core"
-REST_S, READ_S = 10, 3
+PLOTS = [
+    ("peers.svg", PEERS, "CPU time for each operation"),
+    ("mixed.svg", BUSY, "objects of 1 KiB; mixed is 45 % GET, 30 % HEAD, 15 % PUT, 10 % DELETE"),
+]
+REST_S, READ_S, MIXED_S = 10, 3, 6
 # The name of a size, the number of objects, and the workloads.
 SIZES = [("1 KiB", 8000, ["put", "get", "list"]), ("64 KiB", 1500, ["put", "get"]), ("4 MiB", 64, ["put", "get"])]
 
 
-def load(cluster, workload, size, objects, clients=16):
+def load(cluster, workload, size, objects, clients=16, seconds=READ_S):
     """Runs one workload, and returns its row of the report. Every read is verified."""
     prefix = "large-" if workload.startswith("large") else ""
     words = [f"--{prefix}size", size.replace(" ", ""), f"--{prefix}objects", objects, f"--{prefix}clients", clients]
-    words += ["--s3-endpoint", ",".join(cluster.endpoints), "--workloads", workload, "--duration", f"{READ_S}s"]
+    words += ["--s3-endpoint", ",".join(cluster.endpoints), "--workloads", workload, "--duration", f"{seconds}s"]
     env = {"AWS_ACCESS_KEY_ID": cluster.keys[0], "AWS_SECRET_ACCESS_KEY": cluster.keys[1]}
     (row,) = json.loads(stores.run(ARGS.meridian, "bench", "--json", *words, env=env))["rows"]
     if row["errors"]:
@@ -50,6 +55,17 @@ def costs(cluster, sizes, clients=16):
             yield f"{name}, µs", (cluster.cpu_s() - before) / row["operations"] * 1e6
 
 
+def many_clients(cluster):
+    """Small PUTs, and then 45 % GET, 30 % HEAD, 15 % PUT and 10 % DELETE."""
+    time.sleep(3)
+    for workload, name in [("put", "PUT 1 KiB"), ("mixed", "mixed")]:
+        before = cluster.cpu_s()
+        row = load(cluster, workload, "1 KiB", 8000, clients=128, seconds=MIXED_S)
+        yield f"{name}, CPU in µs", (cluster.cpu_s() - before) / row["operations"] * 1e6
+    yield "mixed, p50 in ms", row["p50_ms"]
+    yield "mixed, p99 in ms", row["p99_ms"]
+
+
 def transfer(cluster, round_trip_ms):
     """The time from the first PUT until the other site has all objects."""
     stores.once_started(lambda: cluster.wait_for_copies(0))
@@ -68,13 +84,14 @@ def setups():
     peers += [("Garage, fsync", partial(stores.garage, fsync=True)), ("SeaweedFS, no fsync", stores.seaweedfs)]
     for name, start in [*builds, *peers, ("MinIO", stores.minio)]:
         yield PEERS, name, start, partial(costs, sizes=SIZES)
+        yield BUSY, name, start, many_clients
     for name, start in builds:
         yield SHAPES, name.replace("Meridian", "1 node"), partial(start, nodes=1), small
     yield SHAPES, "3 nodes", meridian, small
     yield SHAPES, "10 nodes, 64 clients", partial(meridian, nodes=10), partial(small, clients=64)
-    for partitions in (3, 256):
-        yield SHAPES, f"3 nodes, {partitions} partitions", partial(meridian, partitions=partitions), small
+    yield SHAPES, "3 nodes, 256 partitions", partial(meridian, partitions=256), small
     yield SHAPES, "3 sites of 3 nodes", partial(meridian, datacenters=3), small
+    yield SHAPES, "3 sites, 50 ms apart", partial(meridian, datacenters=3, round_trip_ms=50), small
     sites = [(name, partial(start, nodes=1, datacenters=2)) for name, start in builds]
     for name, start in [*sites, ("MinIO", stores.minio_sites)]:
         for delay in (0, 150):
@@ -93,7 +110,7 @@ def table(title, rows):
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-def plot(rows):
+def plot(title, rows):
     """One panel of bars for each workload, each with its own scale."""
     panels, parts = [(name, row) for name, row in rows.items() if name != REST], []
     height = 44 + 20 * max(len(row) for _, row in panels)
@@ -110,7 +127,7 @@ def plot(rows):
     size = f'width="880" height="{40 + (len(panels) + 1) // 2 * height}"'
     head = [f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="13">']
     head += [f'<rect {size} fill="white"/>']
-    head += ['<text x="16" y="26" font-size="16">Three nodes: CPU time for each operation (less is better)</text>']
+    head += [f'<text x="16" y="26" font-size="16">{title} (less is better)</text>']
     return "\n".join([*head, *parts, "</svg>\n"])
 
 
@@ -142,8 +159,9 @@ def main():
                 tables[title][name][column].append(value)
         (ARGS.output / "peers.json").write_text(json.dumps(tables, indent=1, ensure_ascii=False))
         (ARGS.output / "peers.md").write_text("\n".join(table(*entry) for entry in tables.items()))
-        if PEERS in tables:
-            (ARGS.output / "peers.svg").write_text(plot(tables[PEERS]))
+        for name, shown_table, subject in PLOTS:
+            if shown_table in tables:
+                (ARGS.output / name).write_text(plot(f"{shown_table}: {subject}", tables[shown_table]))
     print((ARGS.output / "peers.md").read_text())
     print(f"wrote the results to {ARGS.output}", file=sys.stderr)
 

@@ -9,7 +9,7 @@ pub enum Workload {
     Put,
     /// S3 GET of the objects that `put` wrote.
     Get,
-    /// A mix of 30% S3 PUTs and 70% S3 GETs.
+    /// A mix of S3 requests: 45% GET, 30% HEAD, 15% PUT and 10% DELETE.
     Mixed,
     /// S3 LIST with pages of 1,000 keys.
     List,

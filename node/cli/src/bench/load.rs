@@ -1,6 +1,7 @@
 //! The clients of a benchmark. They send signed S3 requests and blob requests over persistent connections, and verify
 //! the content of each read.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -22,8 +23,10 @@ use crate::arguments::Workload;
 
 /// The maximum number of keys in one page of a listing.
 const PAGE_KEYS: usize = 1000;
-/// How many of every ten operations in the mixed workload are PUTs.
-const MIXED_PUTS_OF_TEN: u64 = 3;
+/// The shares of the mixed workload, as in `warp mixed`: of every 20 operations, 9 are GETs, 6 HEADs, 3 PUTs and 2
+/// DELETEs. The order is `turn * MIXED_STRIDE`, so that the kinds alternate.
+const MIXED_ROUND: u64 = 20;
+const MIXED_STRIDE: u64 = 7;
 
 /// The target of requests and the credentials that sign them.
 #[derive(Debug, Clone)]
@@ -114,7 +117,8 @@ impl Load {
         for s3 in self.endpoints.s3.iter().cycle().take(volume.clients as usize) {
             let s3 = format!("{s3}/{}", self.bucket);
             let (load, contents) = (Arc::clone(self), Arc::clone(&contents));
-            let client = Client { load, s3, volume, contents, connections: Connections::new(&self.endpoints.tls) };
+            let connections = Connections::new(&self.endpoints.tls);
+            let client = Client { load, s3, volume, contents, connections, written: VecDeque::new() };
             clients.spawn(client.run(workload, Arc::clone(&turns), until));
         }
         let mut all = Measured::default();
@@ -162,6 +166,8 @@ struct Client {
     volume: Volume,
     contents: Arc<Contents>,
     connections: Connections,
+    /// The URLs that this client has written in the mixed workload, and has not deleted.
+    written: VecDeque<String>,
 }
 
 impl Client {
@@ -192,19 +198,34 @@ impl Client {
     /// Performs one operation. Returns the number of bytes transferred, and whether the content was verified.
     async fn perform(&mut self, workload: Workload, turn: u64, number: u64) -> Result<(u64, bool)> {
         match workload {
-            Workload::Put | Workload::LargePut => self.put(workload, number).await,
-            Workload::Mixed if turn % 10 < MIXED_PUTS_OF_TEN => self.put(workload, number).await,
-            Workload::Get | Workload::LargeGet | Workload::Mixed => self.get(workload, number).await,
+            Workload::Put | Workload::LargePut => self.put(&url(&self.s3, workload, number), number).await,
+            Workload::Mixed => self.mixed(turn, number).await,
+            Workload::Get | Workload::LargeGet => self.get(workload, number).await,
             Workload::List => self.list(number).await,
             Workload::BlobPut => self.put_blob(number).await,
             Workload::BlobGet => self.get_blob(number).await,
         }
     }
 
-    async fn put(&mut self, workload: Workload, number: u64) -> Result<(u64, bool)> {
+    /// Reads the objects of `put`, and writes and deletes others.
+    async fn mixed(&mut self, turn: u64, number: u64) -> Result<(u64, bool)> {
+        let kind = turn % MIXED_ROUND * MIXED_STRIDE % MIXED_ROUND;
+        let (method, url) = match (kind, self.written.pop_front_if(|_| kind >= 18)) {
+            (..9, _) => return self.get(Workload::Mixed, number).await,
+            (9..15, _) => (Method::HEAD, url(&self.s3, Workload::Mixed, number)),
+            (_, Some(written)) => (Method::DELETE, written),
+            (_, None) => {
+                let url = format!("{}/mixed-{turn:012}", self.s3);
+                return self.put(&url, number).await.inspect(|_| self.written.push_back(url));
+            }
+        };
+        expect(&self.load.send(&mut self.connections, method, &url).await?).map(|()| (0, false))
+    }
+
+    async fn put(&mut self, url: &str, number: u64) -> Result<(u64, bool)> {
         let body = self.contents.of(number);
         let hash = self.contents.hash_of(&body);
-        expect(&self.load.s3(&mut self.connections, Method::PUT, &url(&self.s3, workload, number), body, hash).await?)?;
+        expect(&self.load.s3(&mut self.connections, Method::PUT, url, body, hash).await?)?;
         Ok((self.volume.size, false))
     }
 
