@@ -1,5 +1,6 @@
 //! A cluster of real processes: a single `meridian dev` process, or one `meridian node` process per node.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -10,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::faults::links::{read_node_file, set_timing};
+use crate::faults::links::{read_node_file, set_number, set_timing};
 use crate::ports::PortRange;
 use crate::s3::S3;
 use crate::tls::{HttpClient, http_client};
@@ -44,6 +45,8 @@ pub struct ClusterOptions {
     pub nodes: u16,
     pub racks: u16,
     pub partitions: u16,
+    /// The least number of raft groups for the partitions. Only for `Shape::Nodes`.
+    pub groups: u16,
     /// The cluster's default replica code. With `None`, every datacenter keeps a copy of every object.
     pub code: Option<&'static str>,
     /// The program that runs the nodes. `None` selects the binary under test.
@@ -69,6 +72,7 @@ impl ClusterOptions {
             nodes: 1,
             racks: 1,
             partitions: 2,
+            groups: 1,
             code: None,
             program: None,
             wrapper: None,
@@ -220,6 +224,9 @@ impl Cluster {
             .output()?;
         check(&output)?;
         self.read_ready_file()?;
+        for node in self.nodes().iter().filter(|_| self.options.groups > 1) {
+            set_number(self, node, "cluster", "groups", self.options.groups.into())?;
+        }
         // A node normally delays its shutdown, so that load balancers have time to notice it. Tests have no load
         // balancer, so turn this delay off.
         self.nodes().iter().try_for_each(|node| set_timing(self, node, "stop_notice_ms", 0))
@@ -248,7 +255,24 @@ impl Cluster {
             wait_until("the ready file", READY_DEADLINE, async || ready_file.exists()).await?;
             self.read_ready_file()?;
         }
-        self.wait_ready().await
+        self.wait_ready().await?;
+        if self.options.groups > 1 {
+            wait_until("the splits, and their leaders", READY_DEADLINE, async || self.has_spread_groups()).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the groups of `options.groups` exist, and as many nodes as possible lead one.
+    fn has_spread_groups(&self) -> bool {
+        let led = |node: &String| {
+            let printed = self.cli_at(node, &["status", "--json"]).map(|output| output.stdout).unwrap_or_default();
+            let status: Value = serde_json::from_slice(&printed).unwrap_or_default();
+            let served = status["partitions"].as_array().into_iter().flatten().filter(|row| row["serving"] == true);
+            served.filter_map(|row| row["group"].as_u64()).collect::<BTreeSet<_>>().len()
+        };
+        let (led, groups): (Vec<_>, usize) = (self.nodes().iter().map(led).collect(), self.options.groups.into());
+        let groups = groups * self.datacenters().len();
+        led.iter().sum::<usize>() >= groups && led.iter().filter(|it| **it > 0).count() >= groups.min(led.len())
     }
 
     /// The names of the datacenters.

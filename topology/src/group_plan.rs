@@ -1,6 +1,8 @@
 //! Plans how the raft groups of a datacenter change when nodes join, leave or are lost. `plan_groups` is a pure
 //! function from the current plan and the nodes to the next plan.
 //!
+//! The partitions of a group move together, so "a partition" here stands for its group. Splits are in `group_splits`.
+//!
 //! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
 //! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, followed by nodes
 //! that are leaving. Next, each group is grown or shrunk to the right size for the number of nodes. Finally, replicas
@@ -17,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use meridian_types::NodeId;
+use serde::{Deserialize, Serialize};
 
 use crate::groups::{
     Group, Member, PARTITION_REPLICAS, control_voters, control_voters_count, partition_groups, partition_replicas_count,
@@ -27,25 +30,25 @@ use crate::groups::{
 pub const PARTITIONS_CHANGED_MAX: usize = 8;
 
 /// The members of the raft groups of a datacenter.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GroupPlan {
     /// The voters of two raft groups: the control group, which stores the datacenter's topology, and the catalog, which
     /// stores buckets and users. The first voter is the preferred leader of both groups.
     pub control: Vec<NodeId>,
     /// The other nodes, which replicate both groups without a vote.
     pub learners: Vec<NodeId>,
-    /// The replicas and the preferred leader of each partition, in the order of the partitions.
+    /// The groups of the partitions, in their order.
     pub partitions: Vec<Group>,
 }
 
 impl GroupPlan {
     /// The plan of a new datacenter.
     #[must_use]
-    pub fn first(members: &[Member], partitions: u16) -> Self {
+    pub fn first(members: &[Member], partitions: u16, groups_min: u16) -> Self {
         let control = control_voters(members);
         let learners: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
         let learners = learners.into_iter().filter(|node| !control.contains(node)).collect();
-        Self { control, learners, partitions: partition_groups(members, partitions) }
+        Self { control, learners, partitions: partition_groups(members, partitions, groups_min) }
     }
 
     /// Whether a node votes in any group.

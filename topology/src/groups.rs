@@ -1,5 +1,5 @@
-//! Decides which nodes of a datacenter vote in its raft groups: the control group's voters and each partition's
-//! replicas. The control group is the raft group that stores the datacenter's topology. The module does no I/O.
+//! Decides which nodes of a datacenter vote in its raft groups: the control group's voters, and the replicas of
+//! the groups of partitions. The control group stores the datacenter's topology. The module does no I/O.
 //!
 //! This placement is used to bootstrap the groups. It is deterministic, so every node that knows the datacenter's nodes
 //! computes the same groups. A peer in another datacenter therefore knows which node to query.
@@ -8,9 +8,11 @@
 //! leader counts; a group consists of consecutive nodes of one circular list. That list takes one node from each rack
 //! in turn, and skips a rack once all nodes of that rack have been taken.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use meridian_types::NodeId;
+use meridian_types::{NodeId, PartitionId};
+use serde::{Deserialize, Serialize};
 
 /// The replicas of a partition that must survive the loss of one node, and of two.
 pub const PARTITION_REPLICAS: usize = 3;
@@ -23,12 +25,45 @@ pub struct Member {
     pub rack: String,
 }
 
-/// The replicas of a partition, and its preferred leader.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A raft group of consecutive partitions: its replicas, and its preferred leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
+    pub partitions: Range<u16>,
     pub replicas: Vec<NodeId>,
     /// Bootstraps the group and is its initial leader.
     pub leader: NodeId,
+    /// The group is to split in the middle, and may have done so already.
+    pub is_splitting: bool,
+}
+
+impl Group {
+    /// The group of a partition. `groups` are in the order of their partitions.
+    #[must_use]
+    pub fn of(groups: &[Group], partition: PartitionId) -> Option<&Group> {
+        groups.get(groups.partition_point(|group| group.partitions.end <= partition.0))
+    }
+
+    /// The first partition of the group that the pending split founds.
+    #[must_use]
+    pub fn split_at(&self) -> Option<u16> {
+        let Range { start, end } = self.partitions;
+        (self.is_splitting && end - start > 1).then_some(start.midpoint(end))
+    }
+
+    /// The groups that result from splits at those of `starts` that are inside this one. They have its members.
+    #[must_use]
+    pub fn divided(&self, starts: &BTreeSet<u16>) -> Vec<Group> {
+        let Range { start, end } = self.partitions;
+        let bounds: Vec<u16> = [start].into_iter().chain(starts.range(start + 1..end).copied()).chain([end]).collect();
+        let is_splitting = self.is_splitting && bounds.len() == 2;
+        bounds.windows(2).map(|ends| Group { partitions: ends[0]..ends[1], is_splitting, ..self.clone() }).collect()
+    }
+}
+
+/// How many groups of partitions a datacenter has at least, if it has as many partitions: one for every three nodes.
+#[must_use]
+pub fn groups_count(nodes: usize, groups_min: u16) -> usize {
+    (nodes / PARTITION_REPLICAS).max(groups_min.into()).max(1)
 }
 
 /// How many nodes vote in the control group of a datacenter with this many nodes: an odd number, so that no vote is
@@ -60,24 +95,26 @@ pub fn control_voters(members: &[Member]) -> Vec<NodeId> {
     voters
 }
 
-/// Returns the group of each partition, indexed by partition number. Each group has three nodes, or all nodes if the
-/// datacenter has fewer than three.
+/// Returns the groups of a new datacenter, in the order of their partitions. Each group has three nodes, or all nodes
+/// if the datacenter has fewer than three.
 #[must_use]
-pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
+pub fn partition_groups(members: &[Member], partitions: u16, groups_min: u16) -> Vec<Group> {
     let nodes = interleaved(members);
     if nodes.is_empty() {
         return Vec::new();
     }
     let replicas = nodes.len().min(PARTITION_REPLICAS);
     let mut led: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
-    (0..usize::from(partitions))
-        .map(|partition| {
+    let count = groups_count(nodes.len(), groups_min).min(partitions.into());
+    let first = |group: usize| (group * usize::from(partitions) / count) as u16;
+    (0..count)
+        .map(|group| {
             // Round-robin, so that the replica counts of any two nodes differ by at most one.
             let dealt: Vec<NodeId> =
-                (0..replicas).map(|replica| nodes[(partition * replicas + replica) % nodes.len()]).collect();
+                (0..replicas).map(|replica| nodes[(group * replicas + replica) % nodes.len()]).collect();
             let leader = *dealt.iter().min_by_key(|node| led[node]).expect("at least one replica");
             *led.entry(leader).or_default() += 1;
-            Group { replicas: dealt, leader }
+            Group { partitions: first(group)..first(group + 1), replicas: dealt, leader, is_splitting: false }
         })
         .collect()
 }

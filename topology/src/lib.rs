@@ -16,6 +16,7 @@ mod conversion;
 mod disks;
 mod error;
 mod group_plan;
+mod group_splits;
 mod groups;
 mod policy;
 mod recovery;
@@ -37,6 +38,7 @@ pub use disks::{
 };
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};
+pub use group_splits::{CORES_PER_GROUP, GroupActivity, plan_splits};
 pub use groups::{
     Group, Member, PARTITION_REPLICAS, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups,
     partition_replicas_count,

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 /// The end of a replica's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
+    /// The group whose log it is. A split gives partitions to a group with a greater id, whose log continues theirs.
+    pub group: u32,
     /// The term and the index of its last entry.
     pub last: (u64, u64),
     /// The greatest term that the replica has seen.
@@ -26,7 +28,8 @@ pub struct LogEnd {
 
 /// The node with the latest log. `None` if no survivor has a replica.
 pub fn latest_replica(replicas: &BTreeMap<NodeId, LogEnd>) -> Option<NodeId> {
-    let rank = |end: &LogEnd| if Planted::RecoveryTakesAnyLog.is_enabled() { (0, 0) } else { end.last };
+    let rank =
+        |end: &LogEnd| if Planted::RecoveryTakesAnyLog.is_enabled() { (0, (0, 0)) } else { (end.group, end.last) };
     replicas.iter().rev().max_by_key(|(_, end)| rank(end)).map(|(node, _)| *node)
 }
 
@@ -34,14 +37,14 @@ pub fn latest_replica(replicas: &BTreeMap<NodeId, LogEnd>) -> Option<NodeId> {
 pub fn has_majority(replicas: &BTreeMap<NodeId, LogEnd>) -> bool {
     let votes = |node: &&NodeId| replicas.get(*node).is_some_and(|end| end.may_vote);
     let is_enough = |voters: &BTreeSet<NodeId>| voters.iter().filter(votes).count() * 2 > voters.len();
-    let latest = replicas.values().max_by_key(|end| end.last);
+    let latest = replicas.values().max_by_key(|end| (end.group, end.last));
     latest.is_some_and(|end| !end.voters.is_empty() && end.voters.iter().all(is_enough))
 }
 
-/// Whether a recovery restarts the group. A group that one replica has alone is restarted too, which loses nothing:
-/// an interrupted recovery may have made it so, and the other replicas may not know that yet.
+/// Whether a recovery restarts the group. A group is restarted too if a replica knows only one member, which loses
+/// nothing: an interrupted recovery may have made it so, and the other replicas may not know that yet.
 pub fn needs_restart(replicas: &BTreeMap<NodeId, LogEnd>) -> bool {
-    !has_majority(replicas) || replicas.values().max_by_key(|end| end.last).is_some_and(|end| end.is_alone)
+    !has_majority(replicas) || replicas.values().any(|end| end.is_alone)
 }
 
 #[cfg(test)]
@@ -50,7 +53,7 @@ mod tests {
 
     fn end(last: (u64, u64), voters: &[&[u32]]) -> LogEnd {
         let voters = voters.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect();
-        LogEnd { last, term: last.0, voters, is_alone: false, may_vote: true }
+        LogEnd { group: 16, last, term: last.0, voters, is_alone: false, may_vote: true }
     }
 
     fn of<const N: usize>(replicas: [(u32, LogEnd); N]) -> BTreeMap<NodeId, LogEnd> {
@@ -61,6 +64,8 @@ mod tests {
     fn the_latest_log_decides_also_if_it_is_a_learner_or_the_shorter_one() {
         let replicas = of([(1, end((2, 90), &[&[1, 2, 3]])), (7, end((3, 80), &[&[1, 2, 3]]))]);
         assert_eq!((latest_replica(&replicas), has_majority(&replicas)), (Some(NodeId(7)), false));
+        let split = of([(1, end((3, 90), &[&[1, 2, 3]])), (2, LogEnd { group: 24, ..end((2, 50), &[&[1, 2, 3]]) })]);
+        assert_eq!(latest_replica(&split), Some(NodeId(2)), "the old group has not changed the partition since");
         assert_eq!((latest_replica(&of([])), needs_restart(&of([]))), (None, true));
     }
 

@@ -201,6 +201,11 @@ impl Settings {
         Self { partitions, ..self }
     }
 
+    /// That many partitions, each in a raft group of its own.
+    pub fn groups(self, groups: u64) -> Self {
+        self.partitions(groups).with("cluster", "groups", groups)
+    }
+
     pub fn code(self, code: [u64; 3]) -> Self {
         Self { code, ..self }
     }
@@ -247,7 +252,12 @@ impl Settings {
                 [("raft_heartbeat_ms", 900), ("raft_election_ms_min", 2000), ("raft_election_ms_max", 3000)];
             options.extend(slow_raft.map(|(key, value)| ("timing", key, value)));
         }
-        let (partitions, distance_ms) = (*pick(random, &[1, 1, 2, 2, 3]), *pick(random, &[1, 10, 40, 100]));
+        let (partitions, distance_ms) = (*pick(random, &[1, 2, 2, 3, 4, 8]), *pick(random, &[1, 10, 40, 100]));
+        options.extend((partitions > 1 && random.chance(300)).then_some(("cluster", "groups", 2)));
+        // Groups then split at any moment of a run, and a node that was away needs a copy.
+        for (key, values) in [("split_rows", &[3, 10, 30, 100][..]), ("raft_log_entries", &[20, 200])] {
+            options.extend(random.chance(600).then(|| ("metadata", key, *pick(random, values))));
+        }
         Self { datacenters, nodes, code: [remote, racks, same_rack], partitions, distance_ms, options }
     }
 

@@ -13,7 +13,7 @@ use crate::journal::{Journal, Violation};
 use crate::operators::{Operator, safe_datacenters};
 use crate::plan::{Action, NO_CACHE, Operation, Plan, SMALL_CACHE, Step, Workload};
 use crate::requests::Request;
-use crate::scenarios::Script;
+use crate::scenarios::{self, Script};
 use crate::testbed::{Stop, Testbed};
 use crate::workloads::Workloads;
 
@@ -59,7 +59,7 @@ pub async fn run(
 
 async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Result<()> {
     if let Some(script) = script {
-        match script(cluster).await {
+        match scenarios::run(cluster, script).await {
             Err(error) if error.is::<Unrepairable>() => return Ok(()),
             outcome => outcome?,
         }

@@ -22,6 +22,7 @@ mod reclaim;
 mod remotes;
 mod renames;
 mod scene;
+mod splits;
 mod tiers;
 mod transitions;
 mod vdisks;
@@ -43,6 +44,11 @@ pub struct Scenario {
     pub script: Script,
     /// The scenario fails with each of these bugs.
     pub catches: &'static [Planted],
+}
+
+pub async fn run(cluster: &Cluster, script: Script) -> Result<()> {
+    scene::Scene(cluster).spread_groups().await?;
+    script(cluster).await
 }
 
 macro_rules! scenario {
@@ -75,6 +81,7 @@ pub fn all() -> Vec<Scenario> {
         reclaim::all,
         remotes::all,
         renames::all,
+        splits::all,
         tiers::all,
         transitions::all,
         vdisks::all,

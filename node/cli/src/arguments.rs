@@ -469,14 +469,6 @@ pub enum JobsCommand {
     },
 }
 
-/// The default number of partitions for `meridian dev`. Partitions run in parallel. Having more partitions than
-/// processors adds no parallelism, and only means that fewer writes are batched into each log entry.
-fn dev_partitions() -> u16 {
-    const PARTITIONS_MAX: usize = 16;
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    (processors / 2).clamp(1, PARTITIONS_MAX) as u16
-}
-
 #[derive(Debug, Clone, Args)]
 pub struct DevArgs {
     /// The directory of the cluster. It is created at the first start and used again later. Default:
@@ -496,8 +488,8 @@ pub struct DevArgs {
     /// apart.
     #[arg(long, default_value_t = 9000)]
     pub port_base: u16,
-    /// Number of partitions of the object index. It cannot be changed later. Default: one for every two processors.
-    #[arg(long, default_value_t = dev_partitions(), hide_default_value = true)]
+    /// Number of partitions of the object index. It cannot be changed later.
+    #[arg(long, default_value_t = 16)]
     pub partitions: u16,
     /// Length of a day in lifecycle rules, in seconds, for tests.
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=86_400))]

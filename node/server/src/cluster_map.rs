@@ -18,7 +18,7 @@ use meridian_control::{
 };
 use meridian_index::{DatacenterNode, DatacenterRow, DatacenterState, Joined, merge_datacenter, queries};
 use meridian_store::{GroupId, Store};
-use meridian_topology::{Group, GroupPlan, partition_groups};
+use meridian_topology::{Group, GroupPlan};
 use meridian_types::{DatacenterId, NodeId};
 use meridian_wire::Peer;
 use meridian_wire::tls::server_name;
@@ -166,16 +166,21 @@ impl ClusterMap {
     /// The members of the raft groups of this datacenter.
     pub fn groups(&self) -> GroupPlan {
         match self.maps.get(&self.own) {
-            Some(map) => GroupPlan::from(&map.groups),
-            None => GroupPlan::first(&self.initial_members().members(), self.partitions),
+            Some(map) => map.groups.clone(),
+            None => self.first_plan(&self.initial_members()),
         }
     }
 
-    /// The replicas of each partition of another datacenter.
+    /// All first nodes must compute the same plan. They may differ in `cluster.groups`, so only splits reach that.
+    fn first_plan(&self, datacenter: &Datacenter) -> GroupPlan {
+        GroupPlan::first(&datacenter.members(), self.partitions, 1)
+    }
+
+    /// The groups of the partitions of another datacenter.
     pub fn partitions_of(&self, datacenter: &Datacenter) -> Vec<Group> {
         match self.maps.get(&datacenter.id) {
-            Some(map) => GroupPlan::from(&map.groups).partitions,
-            None => partition_groups(&datacenter.members(), self.partitions),
+            Some(map) => map.groups.partitions.clone(),
+            None => self.first_plan(datacenter).partitions,
         }
     }
 
@@ -217,7 +222,7 @@ impl ClusterMap {
         let initial_members = self.initial_members();
         let mut nodes: Vec<MapNode> = initial_members.nodes.iter().map(node).collect();
         nodes.sort_by_key(|node| node.id);
-        let groups = GroupPlan::first(&initial_members.members(), self.partitions).into();
+        let groups = self.first_plan(&initial_members);
         (!self.joins).then_some(DatacenterMap { datacenter: self.own, version: 1, nodes, groups })
     }
 

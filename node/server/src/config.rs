@@ -8,6 +8,7 @@ pub mod address;
 mod disks;
 mod exposure;
 mod feature_level;
+mod metadata;
 mod named_files;
 mod node_limits;
 mod secrets;
@@ -31,6 +32,7 @@ use crate::identity::METADATA;
 pub use self::disks::DeclaredDisk;
 
 pub use exposure::{AuditSection, Exposure, MonitoringSection, ProxiesSection, WebsiteSection};
+pub use metadata::MetadataSection;
 pub use node_limits::LimitsSection;
 pub use secrets::Secrets;
 pub use services::{KmsSection, LdapSection, OidcSection, Services};
@@ -87,6 +89,8 @@ pub struct NodeFile {
     pub replication: ReplicationSection,
     #[serde(default, skip_serializing_if = "LogSection::is_default")]
     pub log: LogSection,
+    #[serde(default, skip_serializing_if = "MetadataSection::is_default")]
+    pub metadata: MetadataSection,
     #[serde(default)]
     pub lifecycle: LifecycleSection,
     #[serde(default)]
@@ -134,6 +138,9 @@ pub struct ClusterSection {
     pub id: String,
     /// The number of partitions. It is fixed for the life of the cluster, and the same in every datacenter.
     pub partitions: u16,
+    /// The least number of raft groups for the partitions. Splits reach it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups: Option<u16>,
     /// The default replica code of volumes. It applies to buckets that have no replica code of their own.
     pub replication: String,
     /// The id of the administrator's account. A cluster from before this setting has `admin`.
@@ -486,6 +493,8 @@ pub struct NodeConfig {
     pub cluster_name: String,
     pub account: String,
     pub partitions: u16,
+    pub groups_min: u16,
+    pub metadata: MetadataSection,
     pub code: ReplicaCode,
     pub datacenter: Datacenter,
     pub member: Member,
@@ -661,6 +670,8 @@ impl NodeConfig {
             cluster,
             cluster_name: file.cluster.name,
             partitions: file.cluster.partitions,
+            groups_min: metadata::groups_min(file.cluster.groups, file.cluster.partitions)?,
+            metadata: file.metadata.checked()?,
             code,
             datacenter,
             member,

@@ -124,7 +124,8 @@ impl RunningNode {
         let identity = Arc::clone(&parts.identity);
         let (replication, maintenance) = parts.start(&storage, &consensus, &workers)?;
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
-        serving.spawn(group_plans::GroupPlanner::new(&consensus.control, &consensus.meta));
+        serving.spawn(group_plans::GroupPlanner::new(&config, &consensus.control, &consensus.meta));
+        serving.spawn(group_plans::SplitRequests::new(&config, &consensus.control, &consensus.meta));
         joining::begin(&replication).await?;
         serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
         let view =

@@ -242,6 +242,7 @@ impl ClusterPlan {
             name: self.name.clone(),
             id: hex::encode(entropy::secret::<16>()),
             partitions: self.partitions,
+            groups: None,
             replication: code.to_string(),
             account: Some(meridian_object::new_account_id()),
         };
@@ -305,6 +306,7 @@ impl ClusterPlan {
             timing: TimingSection::default(),
             replication: ReplicationSection::default(),
             log: LogSection::default(),
+            metadata: Default::default(),
             lifecycle: LifecycleSection::default(),
             rest: self.rest,
             encryption: EncryptionSection::default(),

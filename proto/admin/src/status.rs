@@ -110,6 +110,9 @@ pub struct NodeSummary {
 pub struct PartitionSummary {
     /// Its number, or `catalog`.
     pub partition: String,
+    /// The first partition of its raft group. The catalog has a group of its own, and no number.
+    #[serde(default)]
+    pub group: Option<u16>,
     /// The id of a node. Only a node with a replica knows the leader and its term.
     pub leader: Option<u32>,
     pub term: Option<u64>,

@@ -196,6 +196,10 @@ pub enum Planted {
     LeaseHolderNotAwaited,
     /// A new leader does not wait for the leases of earlier terms (apply-after-holders-know).
     EarlierLeasesIgnored,
+    /// A replica that has missed a split founds the new group with its outdated rows (one-group-per-partition).
+    MissedSplitKeepsRows,
+    /// A node that leaves a group also deletes the partitions that were split off (one-group-per-partition).
+    LeavingDeletesSplitRows,
     /// Bytes that look like a compressed chunk are decoded (compression-is-invisible).
     CompressionGuessedFromBytes,
     /// A write is accepted outside the datacenters of its class (class-names-datacenters).
@@ -393,6 +397,8 @@ impl Planted {
         Planted::LeaseClockStops,
         Planted::LeaseHolderNotAwaited,
         Planted::EarlierLeasesIgnored,
+        Planted::MissedSplitKeepsRows,
+        Planted::LeavingDeletesSplitRows,
         Planted::CompressionGuessedFromBytes,
         Planted::ClassDatacentersIgnored,
         Planted::RemoteUsedUnconfirmed,

@@ -217,7 +217,8 @@ fn size() -> Size {
 
 fn prepare(datacenters: u16, size: &Size) -> Result<Cluster> {
     let partitions = size.partitions;
-    let options = ClusterOptions { datacenters, nodes: 3, partitions, ..ClusterOptions::new(Shape::Nodes) };
+    let options =
+        ClusterOptions { datacenters, nodes: 3, partitions, groups: partitions, ..ClusterOptions::new(Shape::Nodes) };
     let cluster = Cluster::create(options)?;
     for node in cluster.nodes() {
         set_timing(&cluster, &node, "silent_after_ms", 3000)?;

@@ -124,6 +124,7 @@ async fn a_datacenter_is_restarted_from_its_only_surviving_node() -> Result<()> 
         datacenters,
         nodes: 3,
         partitions: PARTITIONS,
+        groups: PARTITIONS,
         code: Some(code),
         ..ClusterOptions::new(Shape::Nodes)
     };

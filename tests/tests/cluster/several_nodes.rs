@@ -116,7 +116,7 @@ async fn every_node_serves_every_key() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_are_distributed_and_every_node_is_registered() -> Result<()> {
-    let cluster = Cluster::start(options()).await?;
+    let cluster = Cluster::start(ClusterOptions { groups: 4, ..options() }).await?;
     let mut last = Value::Null;
     // A node that started late leads no partitions at first, so wait until the leaders are spread over all nodes.
     let is_spread = async || {
@@ -249,7 +249,8 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_a_replica_of_a_partition_serve_its_keys() -> Result<()> {
     // Five nodes: each partition has three replicas, so two in five requests reach a node without a replica.
-    let mut cluster = Cluster::start(ClusterOptions { nodes: 5, racks: 2, partitions: 2, ..options() }).await?;
+    let mut cluster =
+        Cluster::start(ClusterOptions { nodes: 5, racks: 2, partitions: 2, groups: 2, ..options() }).await?;
     let nodes: Vec<String> = cluster.nodes();
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
     cluster.s3(nodes[3]).create_bucket(BUCKET).await?;

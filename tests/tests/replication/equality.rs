@@ -178,7 +178,7 @@ async fn unreplicated_writes_are_listed_as_backlog_and_not_as_differences() -> R
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_is_not_reported_as_empty_if_partitions_can_not_be_read() -> Result<()> {
-    let options = ClusterOptions { datacenters: 2, nodes: 2, ..ClusterOptions::new(Shape::Nodes) };
+    let options = ClusterOptions { datacenters: 2, nodes: 2, groups: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
     let second_leads = async || {
         let status = cluster.cli_at("dc-a-1", &["status", "--json"]).map(|output| output.stdout).unwrap_or_default();

@@ -119,7 +119,7 @@ fn the_first_plan_of_a_datacenter_is_left_as_it_is() {
             let nodes: Vec<_> = (1..=count).map(|node| (node, node % racks, Stays)).collect();
             let nodes = named(&nodes);
             for partitions in [1, 7, 16, 64] {
-                let plan = GroupPlan::first(&members(&nodes), partitions);
+                let plan = GroupPlan::first(&members(&nodes), partitions, partitions);
                 let (settled, copied) = settle(plan.clone(), &nodes);
                 check_settled(&settled, &nodes);
                 // The planner may move replicas of the first plan only if there are more than two racks, or racks of
@@ -133,7 +133,7 @@ fn the_first_plan_of_a_datacenter_is_left_as_it_is() {
 #[test]
 fn a_lost_node_is_replaced_by_the_new_one_and_nothing_else_moves() {
     let before = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Stays)]);
-    let plan = GroupPlan::first(&members(&before), 16);
+    let plan = GroupPlan::first(&members(&before), 16, 16);
     let after = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Lost), (4, 3, Stays)]);
     let (settled, copied) = settle(plan, &after);
     check_settled(&settled, &after);
@@ -144,7 +144,7 @@ fn a_lost_node_is_replaced_by_the_new_one_and_nothing_else_moves() {
 #[test]
 fn groups_keep_a_lost_node_while_its_replacement_is_joining() {
     let before = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Stays)]);
-    let plan = GroupPlan::first(&members(&before), 16);
+    let plan = GroupPlan::first(&members(&before), 16, 16);
     let mut after = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Lost), (4, 3, GroupStanding::Joining)]);
     let (waiting, copied) = settle(plan.clone(), &after);
     assert_eq!((groups(&waiting), copied), (groups(&plan), 0));
@@ -159,7 +159,7 @@ fn groups_keep_a_lost_node_while_its_replacement_is_joining() {
 #[test]
 fn from_one_node_to_five_and_back() {
     let mut nodes = named(&[(1, 1, Stays)]);
-    let mut plan = GroupPlan::first(&members(&nodes), 16);
+    let mut plan = GroupPlan::first(&members(&nodes), 16, 16);
     for count in 2..=5 {
         nodes.extend(named(&[(count, count, Stays)]));
         plan = settle(plan, &nodes).0;
@@ -185,7 +185,7 @@ fn from_one_node_to_five_and_back() {
 #[test]
 fn a_group_without_a_majority_is_left_to_the_operator() {
     let before = named(&[(1, 1, Stays), (2, 1, Stays), (3, 1, Stays)]);
-    let plan = GroupPlan::first(&members(&before), 4);
+    let plan = GroupPlan::first(&members(&before), 4, 4);
     let after = named(&[(1, 1, Lost), (2, 1, Lost), (3, 1, Stays), (4, 1, Stays), (5, 1, Stays)]);
     let (settled, copied) = settle(plan.clone(), &after);
     assert_eq!((groups(&settled), copied), (groups(&plan), 0));
@@ -195,7 +195,7 @@ fn a_group_without_a_majority_is_left_to_the_operator() {
 fn with_three_equal_racks_each_partition_has_a_replica_in_every_rack() {
     let mut nodes: Vec<_> = (1..=6).map(|node| (node, node % 3, Stays)).collect();
     let first = named(&nodes);
-    let mut plan = GroupPlan::first(&members(&first), 32);
+    let mut plan = GroupPlan::first(&members(&first), 32, 32);
     nodes.extend((7..=9).map(|node| (node, node % 3, Stays)));
     let grown = named(&nodes);
     plan = settle(plan, &grown).0;
@@ -214,7 +214,7 @@ fn with_three_equal_racks_each_partition_has_a_replica_in_every_rack() {
 #[test]
 fn with_racks_of_two_two_and_one_nodes_no_rack_holds_the_majority_of_a_partition() {
     let nodes = named(&[(1, 1, Stays), (2, 1, Stays), (3, 2, Stays), (4, 2, Stays), (5, 3, Stays)]);
-    let (plan, _) = settle(GroupPlan::first(&members(&nodes), 16), &nodes);
+    let (plan, _) = settle(GroupPlan::first(&members(&nodes), 16, 16), &nodes);
     assert!(plan.partitions.iter().all(|group| racks_of(&group.replicas, &nodes) == 3), "{plan:?}");
     check_settled(&plan, &nodes);
 }
@@ -240,7 +240,7 @@ proptest! {
         let listed = |nodes: &BTreeMap<u32, GroupStanding>| {
             named(&nodes.iter().map(|(node, standing)| (*node, node % racks, *standing)).collect::<Vec<_>>())
         };
-        let mut plan = GroupPlan::first(&members(&listed(&nodes)), partitions);
+        let mut plan = GroupPlan::first(&members(&listed(&nodes)), partitions, partitions);
         for change in changes {
             for (node, standing) in change {
                 // A lost node does not return.
@@ -269,7 +269,7 @@ fn settle_for_two(mut plan: GroupPlan, nodes: &[GroupNode]) -> GroupPlan {
 fn five_replicas_survive_two_nodes_and_any_rack() {
     for (count, racks) in (4..=9).flat_map(|count| (1..=count).map(move |racks| (count, racks))) {
         let nodes = named(&(1..=count).map(|node| (node, node % racks, Stays)).collect::<Vec<_>>());
-        let plan = settle_for_two(GroupPlan::first(&members(&nodes), 16), &nodes);
+        let plan = settle_for_two(GroupPlan::first(&members(&nodes), 16, 16), &nodes);
         for replicas in groups(&plan) {
             assert_eq!(replicas.len(), if count < 5 { 3 } else { 5 });
             let in_rack = |rack| replicas.iter().filter(|node| node.0 % racks == rack).count();
@@ -284,7 +284,7 @@ fn five_replicas_survive_two_nodes_and_any_rack() {
 fn a_node_that_is_away_gives_up_its_votes_only_if_another_can_take_them() {
     for count in 3..=7 {
         let mut nodes = named(&(1..=count).map(|node| (node, 1, Stays)).collect::<Vec<_>>());
-        let before = settle_for_two(GroupPlan::first(&members(&nodes), 16), &nodes);
+        let before = settle_for_two(GroupPlan::first(&members(&nodes), 16, 16), &nodes);
         nodes[0].standing = GroupStanding::Away;
         let (after, has_spare) = (settle_for_two(before.clone(), &nodes), ![3, 5].contains(&count));
         assert_eq!((after.has_vote(NodeId(1)), after.learners.contains(&NodeId(1))), (!has_spare, has_spare));

@@ -1,7 +1,5 @@
 //! Group placement for datacenters of up to twelve nodes, in any number of racks.
 
-use std::collections::BTreeSet;
-
 use super::*;
 
 fn members(nodes: u32, racks: u32) -> Vec<Member> {
@@ -18,7 +16,7 @@ fn replicas_and_leaders_are_spread_evenly() {
     for nodes in 1..=12 {
         for racks in 1..=nodes {
             for partitions in 1..=40 {
-                let groups = partition_groups(&members(nodes, racks), partitions);
+                let groups = partition_groups(&members(nodes, racks), partitions, partitions);
                 assert_eq!(groups.len(), usize::from(partitions));
                 for group in &groups {
                     let distinct: BTreeSet<_> = group.replicas.iter().collect();
@@ -37,7 +35,7 @@ fn replicas_and_leaders_are_spread_evenly() {
 #[test]
 fn no_rack_holds_a_majority_of_a_partition_when_there_are_three_racks() {
     for nodes in [3, 6, 9] {
-        for group in partition_groups(&members(nodes, 3), 32) {
+        for group in partition_groups(&members(nodes, 3), 32, 32) {
             let racks: BTreeSet<_> = group.replicas.iter().map(|node| (node.0 - 1) % 3).collect();
             assert_eq!(racks.len(), 3, "{group:?}");
         }
@@ -47,7 +45,7 @@ fn no_rack_holds_a_majority_of_a_partition_when_there_are_three_racks() {
 #[test]
 fn with_two_racks_every_partition_has_a_replica_in_each_rack() {
     for nodes in 2..=10 {
-        for group in partition_groups(&members(nodes, 2), 32) {
+        for group in partition_groups(&members(nodes, 2), 32, 32) {
             let racks: BTreeSet<_> = group.replicas.iter().map(|node| (node.0 - 1) % 2).collect();
             assert_eq!(racks.len(), 2, "{nodes} nodes: {group:?}");
         }
@@ -67,6 +65,17 @@ fn the_order_in_which_nodes_are_named_does_not_matter() {
     let forward = members(7, 3);
     let mut backward = forward.clone();
     backward.reverse();
-    assert_eq!(partition_groups(&forward, 16), partition_groups(&backward, 16));
+    assert_eq!(partition_groups(&forward, 16, 16), partition_groups(&backward, 16, 16));
     assert_eq!(control_voters(&forward), control_voters(&backward));
+}
+
+#[test]
+fn a_new_datacenter_has_a_group_for_every_three_nodes() {
+    for (nodes, count) in [(1, 1), (3, 1), (5, 1), (6, 2), (10, 3), (60, 16)] {
+        let groups = partition_groups(&members(nodes, 1), 16, 1);
+        assert_eq!(groups.len(), count);
+        assert!(groups.iter().flat_map(|group| group.partitions.clone()).eq(0..16));
+        assert!((0..16).all(|it| Group::of(&groups, PartitionId(it)).unwrap().partitions.contains(&it)));
+        assert_eq!(Group::of(&groups, PartitionId::CATALOG), None);
+    }
 }

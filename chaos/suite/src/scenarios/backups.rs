@@ -15,7 +15,7 @@ pub fn all() -> Vec<Scenario> {
     let short_logs = shape(2, 1).partitions(2).with("log", "retain_bytes", 8 << 10);
     let short_days = || shape(2, 1).with("lifecycle", "day_seconds", 20);
     vec![
-        scenario!(backup_through_an_outage_and_kills, shape(1, 3).partitions(2), BackupPassesFailure),
+        scenario!(backup_through_an_outage_and_kills, shape(1, 3).groups(2), BackupPassesFailure),
         scenario!(backup_of_a_key_that_changes_during_its_upload, shape(1, 1), BackupMissesOverwrite),
         scenario!(backup_with_a_request_that_arrives_late, shape(1, 1), BackupTrustsTimeouts),
         scenario!(backup_after_a_gap_in_the_log, short_logs, BackupIgnoresGap),

@@ -28,7 +28,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(time_server_a_year_ahead, shape(2, 3), UnconfirmedTimeTrusted),
         scenario!(start_minutes_ahead_during_a_cut, shape(2, 1)),
         scenario!(start_after_a_month, shape(2, 1)),
-        scenario!(one_fast_clock_of_three, shape(1, 3).partitions(4)),
+        scenario!(one_fast_clock_of_three, shape(1, 3).groups(4)),
         scenario!(write_after_a_read_from_a_fast_clock, shape(2, 1), RemoteStampNotMerged, WallClockWins),
     ]
 }

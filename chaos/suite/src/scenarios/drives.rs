@@ -13,12 +13,7 @@ const CACHE_BYTES: u64 = 80 << 10;
 
 pub fn all() -> Vec<Scenario> {
     vec![
-        scenario!(
-            drive_through_an_outage,
-            shape(1, 3).partitions(2),
-            UnconfirmedWriteEvicted,
-            UnconfirmedDeleteForgotten
-        ),
+        scenario!(drive_through_an_outage, shape(1, 3).groups(2), UnconfirmedWriteEvicted, UnconfirmedDeleteForgotten),
         scenario!(drive_caches_in_a_cut, shape(2, 1), CacheChangeIsNewWrite),
         scenario!(drive_with_a_failing_remote, shape(1, 1)),
         scenario!(drive_with_writes_that_the_remote_refuses, shape(1, 1)),

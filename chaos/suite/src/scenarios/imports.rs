@@ -11,7 +11,7 @@ use crate::testbed::Stop;
 pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(transition_of_imported_versions, shape(2, 1)),
-        scenario!(import_through_crashes, shape(1, 3).partitions(2)),
+        scenario!(import_through_crashes, shape(1, 3).groups(2)),
         scenario!(import_of_a_forgotten_datacenter, shape(2, 1)),
     ]
 }

@@ -29,11 +29,11 @@ pub fn all() -> Vec<Scenario> {
             EarlierLeasesIgnored
         ),
         scenario!(lease_of_a_suspended_node, shape(1, 3), LeaseClockStops),
-        scenario!(revoked_policy_at_a_cut_off_node, shape(1, 3).partitions(3), LeaseHolderNotAwaited),
+        scenario!(revoked_policy_at_a_cut_off_node, shape(1, 3).groups(3), LeaseHolderNotAwaited),
         scenario!(reads_without_a_link_to_the_leader, shape(1, 3)),
         scenario!(user_requests_without_a_quorum, shape(1, 3)),
-        scenario!(writes_while_a_disk_hangs, shape(1, 3).partitions(3)),
-        scenario!(writes_while_a_lease_holder_fails, shape(1, 3).partitions(3)),
+        scenario!(writes_while_a_disk_hangs, shape(1, 3).groups(3)),
+        scenario!(writes_while_a_lease_holder_fails, shape(1, 3).groups(3)),
     ]
 }
 

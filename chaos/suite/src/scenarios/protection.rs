@@ -20,14 +20,10 @@ use crate::requests::Request;
 use crate::testbed::Stop;
 
 pub fn all() -> Vec<Scenario> {
-    let soon = |nodes| shape(1, nodes).partitions(4).with("timing", "repair_after_ms", 20_000);
+    let soon = |nodes| shape(1, nodes).groups(4).with("timing", "repair_after_ms", 20_000);
     vec![
         scenario!(second_node_lost_after_the_repair_of_the_first, soon(5), MetadataStaysAsItIs),
-        scenario!(
-            two_of_seven_coded_nodes_lost_at_once,
-            coded(1, 7).partitions(4).code([0, 0, 2]),
-            MetadataStaysAsItIs
-        ),
+        scenario!(two_of_seven_coded_nodes_lost_at_once, coded(1, 7).groups(4).code([0, 0, 2]), MetadataStaysAsItIs),
         scenario!(conversion_beside_full_disks, coded(1, 1), SegmentsShareDisk),
         scenario!(nodes_restarted_one_by_one, coded(2, 3)),
         scenario!(data_disk_goes_back_in_time, shape(2, 1)),

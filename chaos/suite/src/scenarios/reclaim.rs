@@ -28,7 +28,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(bytes_of_failed_writes, short_writes.clone()),
         scenario!(bytes_of_failed_writes_after_a_rebuild, short_writes.clone()),
         scenario!(write_slower_than_its_limit, short_writes, HorizonIgnored),
-        scenario!(only_a_crash_causes_a_search, shape(1, 3).partitions(2).with("timing", "write_ms_max", 5000)),
+        scenario!(only_a_crash_causes_a_search, shape(1, 3).groups(2).with("timing", "write_ms_max", 5000)),
         scenario!(expired_blobs, shape(2, 1)),
         scenario!(dropped_volumes_become_ranges, shape(2, 1)),
     ]

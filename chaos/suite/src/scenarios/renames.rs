@@ -18,7 +18,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(renames_during_a_cut, two(), MovedBytesReclaimed),
         scenario!(rename_of_a_version_that_is_locked_elsewhere, two()),
         scenario!(renamed_copies_lost_with_their_datacenter, two(), RenameIsCopyAndDelete),
-        scenario!(renamed_copies_lost_with_a_node, shape(2, 3).partitions(2).code([1, 0, 0])),
+        scenario!(renamed_copies_lost_with_a_node, shape(2, 3).groups(2).code([1, 0, 0])),
     ]
 }
 

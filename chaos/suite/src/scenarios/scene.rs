@@ -39,6 +39,31 @@ impl<'c> Scene<'c> {
         self.settle().await
     }
 
+    /// Waits until the groups of `cluster.groups` exist, and as many nodes as possible lead one.
+    pub async fn spread_groups(self) -> Result<()> {
+        let Some((.., groups)) = self.0.settings.options.iter().find(|option| option.1 == "groups") else {
+            return Ok(());
+        };
+        self.settle().await?;
+        let nodes = self.nodes();
+        let datacenters: std::collections::BTreeSet<_> = nodes.iter().map(|node| &node.datacenter.name).collect();
+        let groups = *groups as usize * datacenters.len();
+        let led = async || {
+            let mut led = Vec::new();
+            for node in &nodes {
+                let status = self.json(&node.machine.name, "status").await;
+                let served = rows(&status["partitions"]).filter(|row| row["serving"] == true);
+                let served: std::collections::BTreeSet<_> = served.filter_map(|row| row["group"].as_u64()).collect();
+                led.push(served.len());
+            }
+            led
+        };
+        let is_spread = |led: &Vec<usize>| {
+            led.iter().sum::<usize>() >= groups && led.iter().filter(|it| **it > 0).count() >= groups.min(led.len())
+        };
+        self.until(led, is_spread).await.map(drop)
+    }
+
     pub fn simulator(self) -> &'c Simulator {
         self.0.testbed.simulator().expect("scenarios run only in the simulator")
     }

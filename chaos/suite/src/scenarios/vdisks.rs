@@ -32,7 +32,7 @@ macro_rules! limited {
 }
 
 pub fn all() -> Vec<Scenario> {
-    let three_leaders = shape(1, 3).partitions(3).code([0, 0, 0]).with("timing", "read_grace_ms", 20_000);
+    let three_leaders = shape(1, 3).groups(3).code([0, 0, 0]).with("timing", "read_grace_ms", 20_000);
     vec![
         limited!(vdisk_host_resumes_after_its_fence, shape(1, 1).partitions(2), FenceIgnored),
         limited!(vdisk_host_crashes_with_a_gap, shape(1, 1), DiskGapReplayed, DiskAckBeforeEarlier),
@@ -40,7 +40,7 @@ pub fn all() -> Vec<Scenario> {
         limited!(vdisk_snapshots_and_clones_after_reclaim, shape(1, 1).partitions(2)),
         limited!(vdisk_failover_in_a_cut, shape(2, 1).partitions(2)),
         limited!(vdisk_failover_with_remote_acks, shape(2, 1).partitions(2)),
-        limited!(vdisk_remote_acks_of_several_nodes, shape(2, 3).partitions(2)),
+        limited!(vdisk_remote_acks_of_several_nodes, shape(2, 3).groups(2)),
         limited!(vdisk_survivor_crashes_after_its_ack, shape(2, 1)),
         limited!(vdisk_in_a_rebuilt_datacenter, shape(2, 1).partitions(2)),
         limited!(vdisk_leaves_a_removed_datacenter, shape(2, 1)),

@@ -23,7 +23,7 @@ pub(super) const WEBHOOKS: &str = r#"webhook = [
 const KEYS: usize = 4;
 
 pub fn all() -> Vec<Scenario> {
-    vec![scenario!(events_while_leaders_change, shape(1, 3).partitions(4), EventCursorBeforeAccept)]
+    vec![scenario!(events_while_leaders_change, shape(1, 3).groups(4), EventCursorBeforeAccept)]
 }
 
 #[derive(Default)]
@@ -70,6 +70,8 @@ async fn events_while_leaders_change(scene: Scene<'_>) -> Result<()> {
     spawn_local(Rc::clone(&receiver).serve(TcpListener::bind("127.0.0.1:8000".parse()?).await?));
     let _silent = TcpListener::bind("127.0.0.1:8001".parse()?).await?;
     scene.nodes().iter().try_for_each(|node| node.machine.configure(|file| file.extend(webhooks.clone())))?;
+    scene.kill("dc-a").await?;
+    scene.start("dc-a");
     scene.begin().await?;
     scene.run("dc-a", "bucket events add bucket silent").await?;
     scene.run("dc-a", "bucket events add bucket orders").await?;

@@ -146,10 +146,11 @@ pub async fn status(connection: &ConnectionArgs, details: bool) -> Result<ExitCo
 }
 
 fn print_details(status: &Status) -> Result<()> {
-    print_rows(&status.partitions, &["PARTITION", "LEADER", "TERM", "SERVED HERE"], |row| {
+    print_rows(&status.partitions, &["PARTITION", "GROUP", "LEADER", "TERM", "SERVED HERE"], |row| {
         let leader = status.nodes.iter().find(|node| Some(node.id) == row.leader);
         vec![
             row.partition.clone(),
+            row.group.map(|first| first.to_string()).unwrap_or_default(),
             leader.map_or_else(|| "?".to_owned(), |node| node.name.clone()),
             row.term.map_or_else(|| "null".to_owned(), |term| term.to_string()),
             if row.serving { "yes" } else { "" }.to_owned(),

@@ -35,9 +35,7 @@ pub use placement::liveness::Liveness;
 pub use repair::MissingLimits;
 pub use repair::round::RepairRound;
 pub use state::changes::RegistryCursor;
-pub use state::cluster_map::{
-    DatacenterMap, GroupMap, MapNode, NodeAddresses, NodeState, PartitionMembers, cluster_maps,
-};
+pub use state::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState, cluster_maps};
 pub use state::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, MirrorSet, Refusal, Response};
 pub use state::dropped_volumes::EmptyVolume;
 pub use state::error::ControlError;

@@ -14,7 +14,7 @@ mod proposals;
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
-use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp, encode_record};
 use serde::{Deserialize, Serialize};
 
 use crate::comparison::compared_rows::Correction;
@@ -115,6 +115,12 @@ row!(Outcome, RememberedRequest, 1);
 impl Command {
     pub fn encode(&self) -> Bytes {
         self.to_record().into()
+    }
+
+    /// The bytes of `Command::Local` with these proposals.
+    pub fn encode_local(proposals: &[&Proposal]) -> Bytes {
+        // A variant is encoded as its position, followed by its content.
+        encode_record(<Self as Row>::KIND, <Self as Row>::VERSION, &(0u32, proposals)).into()
     }
 
     /// # Errors

@@ -49,3 +49,21 @@ pub enum MetaError {
     )]
     DiskFailed { partition: PartitionId, reason: String },
 }
+
+impl MetaError {
+    /// Whether the attempt has not committed anything and never will.
+    pub fn is_certain(&self) -> bool {
+        match self {
+            Self::NotLeader { .. }
+            | Self::Unavailable { .. }
+            | Self::Busy { .. }
+            | Self::Skewed { .. }
+            | Self::Clock { .. }
+            | Self::TooLarge { .. }
+            | Self::NotHere { .. }
+            | Self::DiskFailed { .. }
+            | Self::NoSuchPartition { .. } => true,
+            Self::Unknown { .. } | Self::Damaged { .. } | Self::Stopped => false,
+        }
+    }
+}

@@ -11,7 +11,7 @@
 //! Invariants: before `start` returns, the hybrid clock has been advanced to the greatest stamp of every partition on
 //! this node. The background tasks end at `shutdown`, or when the last handle is dropped.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,19 +29,23 @@ use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHo
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
-use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp, VolumeId};
 use meridian_workers::{StopOnDrop, Workers};
 use tokio::sync::{Notify, watch};
 
 use crate::MetaError;
+use crate::bodies::{BodyStore, SentBody};
 use crate::closing::Closing;
 use crate::proposer::EntryCommand;
 use crate::reading::Reading;
-use crate::replicas::{Follower, Plan, Replica, Slots, Starter};
-use crate::slot::Slot;
+use crate::replicas::{Follower, GroupLoad, Plan, Slots, Starter};
+use crate::slot::{Bodies, Slot};
 
 /// How long `raise_incarnation` waits before it retries a partition that has no leader.
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
+
+/// How often a call checks whether the group that a split has founded runs.
+const SPLIT_PAUSE: Duration = Duration::from_millis(5);
 
 /// How long `cut` starts again, and how long the writes run between two attempts.
 const CUT_WAIT: Duration = Duration::from_secs(8);
@@ -56,7 +60,7 @@ pub struct MetaConfig {
     pub datacenter: DatacenterId,
     /// The number of partitions in the cluster, not counting the catalog.
     pub partitions: u16,
-    /// The members of each partition's group, in the order of the partitions.
+    /// The members of each group and the number of its partitions, in the order of the partitions.
     pub groups: Vec<GroupMembers>,
     /// The members of the catalog's group.
     pub catalog: GroupMembers,
@@ -70,16 +74,17 @@ pub struct MetaConfig {
 }
 
 impl MetaConfig {
-    /// Gives all groups the same members. By default, closed timestamps advance within 1 s after activity and every 3 s
-    /// when idle, and a call times out after 5 s.
+    /// Puts all partitions into one group. By default, closed timestamps advance within 1 s after activity and every
+    /// 3 s when idle, and a call times out after 5 s.
     pub fn new(datacenter: DatacenterId, partitions: u16, members: BTreeSet<NodeId>) -> Self {
         let members = GroupMembers::from(members);
-        Self::placed(datacenter, vec![members.clone(); usize::from(partitions)], members)
+        Self::placed(datacenter, vec![members.clone().with_states(partitions.into(), None)], members)
     }
 
-    /// Gives each group its own members. There is one partition per element of `groups`, at most `PARTITIONS_MAX`.
+    /// Gives each group its own members. Together they have at most `PARTITIONS_MAX` partitions.
     pub fn placed(datacenter: DatacenterId, groups: Vec<GroupMembers>, catalog: GroupMembers) -> Self {
-        let partitions = u16::try_from(groups.len()).expect("at most PARTITIONS_MAX partitions");
+        let partitions = u16::try_from(groups.iter().map(GroupMembers::states).sum::<u32>())
+            .expect("at most PARTITIONS_MAX partitions");
         Self {
             datacenter,
             partitions,
@@ -102,6 +107,8 @@ struct Inner {
     host: Arc<RaftHost>,
     slots: Arc<Slots>,
     partitions: u16,
+    wait: Duration,
+    bodies: Bodies,
     plan: watch::Sender<Option<Arc<Plan>>>,
     advanced: Arc<watch::Sender<u64>>,
     activity: Arc<Notify>,
@@ -130,26 +137,13 @@ impl Meta {
             clock: clock.clone(),
             activity: Arc::new(Notify::new()),
             advanced: Arc::new(watch::Sender::new(0)),
+            split: Arc::new(Notify::new()),
+            bodies: Bodies::default(),
             workers: workers.clone(),
             wait: Duration::from_millis(config.propose_wait_ms_max),
         };
-        let partitions: Vec<PartitionId> = all_partitions(config.partitions).collect();
-        let members: Plan = config.groups.into_iter().chain([config.catalog]).collect();
-        let (mut slots, mut replicas, mut damaged) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        for (partition, members) in partitions.iter().copied().zip(&members) {
-            let replica = match starter.open(partition, members).await {
-                // The node must run, to serve the other partitions and to report the damage.
-                Err(error) if host.is_store_damaged() => {
-                    tracing::error!(%partition, %error, "a damaged replica can't start; the node runs without it");
-                    damaged.insert(partition);
-                    None
-                }
-                opened => opened?,
-            };
-            slots.push(replica.as_ref().map_or_else(|| starter.remote(partition, members), Replica::slot));
-            replicas.extend(replica.map(|replica| (partition, replica)));
-        }
-        let slots = Slots::new(slots);
+        let first = Plan::new(config.groups, config.catalog);
+        let slots = Slots::new(all_partitions(config.partitions).map(|it| starter.remote(it, &first)).collect());
         let closing = Closing {
             slots: slots.clone(),
             clock,
@@ -160,16 +154,8 @@ impl Meta {
         };
         let (plan, changes) = watch::channel(None);
         let (advanced, activity) = (starter.advanced.clone(), starter.activity.clone());
-        let follower = Follower {
-            starter,
-            slots: slots.clone(),
-            plan: changes,
-            partitions,
-            routed: members,
-            replicas,
-            leaving: BTreeSet::new(),
-            damaged,
-        };
+        let (wait, bodies) = (starter.wait, starter.bodies.clone());
+        let follower = Follower::open(starter, slots.clone(), first, changes).await?;
         workers.spawn(closing);
         workers.run_to_end("replicas of partitions", |health| follower.run(health));
         let partitions = config.partitions;
@@ -178,6 +164,8 @@ impl Meta {
             host,
             slots,
             partitions,
+            wait,
+            bodies,
             plan,
             advanced,
             activity,
@@ -203,7 +191,7 @@ impl Meta {
     /// Whether every group has the members that `plan` specifies, as reported by the leader of the group. Only then can
     /// the next plan be made. Returns false while a group has no leader.
     pub async fn has_reached(&self, plan: &GroupPlan) -> bool {
-        let groups = all_partitions(self.inner.partitions).map(GroupId::partition).zip(self.members(plan));
+        let groups = self.members(plan).0;
         let mut reached = futures::stream::iter(groups)
             .map(|(group, members)| async move { self.inner.host.has_members(group, &members).await })
             .buffer_unordered(GROUP_REQUESTS_MAX);
@@ -221,9 +209,26 @@ impl Meta {
         slots.iter().filter_map(|slot| Some((slot.partition, slot.group().ok()?.member_change()?))).collect()
     }
 
+    /// The first partition of the new group, if `group` is splitting, and the new group has a leader.
+    pub async fn founded_by_split(&self, plan: &GroupPlan, group: &meridian_topology::Group) -> Option<u16> {
+        let at = group.split_at()?;
+        // The plan may have replaced the leader since the split, so all nodes are asked.
+        let nodes: std::collections::BTreeSet<_> = plan.control.iter().chain(&plan.learners).copied().collect();
+        self.inner.host.is_founded(GroupId::partition(PartitionId(at)), &nodes.into()).await.then_some(at)
+    }
+
+    /// The groups of partitions that this node leads.
+    ///
+    /// # Errors
+    /// `Damaged` if a row can't be read.
+    pub fn group_loads(&self) -> Result<Vec<GroupLoad>, MetaError> {
+        self.inner.slots.loads()
+    }
+
     fn members(&self, plan: &GroupPlan) -> Plan {
-        assert_eq!(plan.partitions.len(), usize::from(self.inner.partitions), "the plan names each partition");
-        plan.partitions.iter().map(GroupMembers::from).chain([GroupMembers::from(plan)]).collect()
+        let partitions = plan.partitions.iter().flat_map(|group| group.partitions.clone());
+        assert!(partitions.eq(0..self.inner.partitions), "the plan names each partition");
+        Plan::new(plan.partitions.iter().map(GroupMembers::from), GroupMembers::from(plan))
     }
 
     /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest stamp of the
@@ -253,7 +258,34 @@ impl Meta {
     ) -> Result<Outcome, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
         // Boxed, so that this future does not further enlarge the callers' futures.
-        self.slot(partition)?.propose(request, draft, chunk_stamp_max).boxed().await
+        self.current_slot(partition).await?.propose(request, draft, chunk_stamp_max).boxed().await
+    }
+
+    /// Like `propose` for a PUT without chunks, whose `body` another node appends as the leader. Also returns the
+    /// volume of the body. `None` if the leader has declined, and nothing was proposed.
+    ///
+    /// # Errors
+    /// As `propose`. A retry must use `propose`, with a chunk of its own.
+    pub async fn propose_with_body(
+        &self,
+        partition: PartitionId,
+        request: RequestId,
+        draft: Draft,
+        seen: Timestamp,
+        body: SentBody,
+    ) -> Result<Option<(Outcome, VolumeId)>, MetaError> {
+        self.inner.requests.fetch_add(1, Ordering::Relaxed);
+        self.slot(partition)?.send_body(request, draft, seen, body).await
+    }
+
+    /// Lets this node append the bodies of `propose_with_body`. Only the first call has an effect.
+    pub fn attach_bodies(&self, store: impl BodyStore) {
+        let _ = self.inner.bodies.set(Box::new(store));
+    }
+
+    /// Whether the proposals of a partition are forwarded to another node.
+    pub fn is_led_elsewhere(&self, partition: PartitionId) -> bool {
+        self.slot(partition).is_ok_and(|slot| slot.is_led_elsewhere())
     }
 
     /// Runs a query on a state that includes everything that was acknowledged before this call. If this node has a
@@ -290,11 +322,10 @@ impl Meta {
         prefers_here: bool,
     ) -> Result<Reading<Q>, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
-        let slot = self.slot(partition)?;
         let encode = || EncodedQuery { body: query::encode(&query), effort: query.effort() };
-        let at = match slot.read_at_once()? {
+        let at = match self.slot(partition)?.read_at_once()? {
             Some(view) => ReadAt::Here(view),
-            None => read_boxed(&slot, &encode, prefers_here).await?,
+            None => self.read_boxed(partition, &encode, prefers_here).await?,
         };
         Ok(Reading::new(partition, query, at))
     }
@@ -321,7 +352,7 @@ impl Meta {
     /// # Errors
     /// `NoSuchPartition`, `NotHere`.
     pub fn local_view(&self, partition: PartitionId) -> Result<GroupView, MetaError> {
-        Ok(self.slot(partition)?.group()?.view())
+        Ok(self.slot(partition)?.group()?.view_of(GroupId::partition(partition)))
     }
 
     /// Whether a `local_view` that is taken after this call has everything that was acknowledged before it.
@@ -596,7 +627,7 @@ impl Meta {
     pub fn compact_removed(&self, partition: PartitionId) -> Result<(), MetaError> {
         let slot = self.slot(partition)?;
         let group = slot.group()?;
-        queries::removed_ranges().iter().for_each(|(start, end)| group.compact(start, end));
+        queries::removed_ranges().iter().for_each(|(start, end)| group.compact(slot.state(), start, end));
         Ok(())
     }
 
@@ -629,7 +660,7 @@ impl Meta {
     /// # Errors
     /// `NoSuchPartition`, `NotHere`.
     pub fn applied(&self, partition: PartitionId) -> Result<u64, MetaError> {
-        Ok(*self.slot(partition)?.group()?.applied().borrow())
+        Ok(self.slot(partition)?.group()?.changed(GroupId::partition(partition)))
     }
 
     /// Changes whenever this node applies an entry of the catalog. `None` while it has no replica.
@@ -682,26 +713,44 @@ impl Meta {
     }
 
     pub(crate) fn slot(&self, partition: PartitionId) -> Result<Arc<Slot>, MetaError> {
-        let found = if partition.is_catalog() {
-            self.inner.slots.last()
-        } else if partition.0 < self.inner.partitions {
-            self.inner.slots.get(usize::from(partition.0))
-        } else {
-            None
-        };
-        found.ok_or(MetaError::NoSuchPartition { partition })
+        self.inner.slots.get(partition).ok_or(MetaError::NoSuchPartition { partition })
+    }
+
+    /// Like `slot`, but right after a split, waits for the slot of the new group.
+    async fn current_slot(&self, partition: PartitionId) -> Result<Arc<Slot>, MetaError> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let slot = self.slot(partition)?;
+            if !slot.route.is_outdated() {
+                return Ok(slot);
+            } else if waited >= self.inner.wait {
+                return Err(MetaError::NotLeader { partition, leader: None });
+            }
+            tokio::time::sleep(SPLIT_PAUSE).boxed().await;
+            waited += SPLIT_PAUSE;
+        }
+    }
+
+    /// Not generic, so that the large future is compiled once.
+    fn read_boxed<'a>(
+        &'a self,
+        partition: PartitionId,
+        query: &'a (dyn Fn() -> EncodedQuery + Sync),
+        prefers_here: bool,
+    ) -> BoxFuture<'a, Result<ReadAt, MetaError>> {
+        Box::pin(async move {
+            loop {
+                let slot = self.current_slot(partition).await?;
+                match slot.read(query, prefers_here).await {
+                    // A partition changes its group at most once for each halving.
+                    Err(MetaError::NotLeader { .. }) if slot.route.is_outdated() => {}
+                    read => return read,
+                }
+            }
+        })
     }
 }
 
 fn all_partitions(count: u16) -> impl Iterator<Item = PartitionId> + use<> {
     (0..count).map(PartitionId).chain([PartitionId::CATALOG])
-}
-
-/// Not generic, so that the large future is compiled once.
-fn read_boxed<'a>(
-    slot: &'a Slot,
-    query: &'a (dyn Fn() -> EncodedQuery + Sync),
-    prefers_here: bool,
-) -> BoxFuture<'a, Result<ReadAt, MetaError>> {
-    slot.read(query, prefers_here).boxed()
 }

@@ -1,12 +1,13 @@
-//! The proposer task. Each partition has one. No other task stamps the partition's mutations (gives them their
+//! The proposer task. Each raft group has one. No other task stamps the mutations of its partitions (gives them their
 //! timestamps) or proposes them to raft.
 //!
-//! The task stamps the waiting proposals in order and batches them into raft entries. It keeps several entries in
-//! flight, and returns each proposal's outcome to its caller. It does not retry a proposal that may have been
-//! committed. The caller retries such a proposal, with the same request id (retry-under-request-id).
+//! The task stamps the waiting proposals in order. One raft entry carries them, and the other commands that wait, for
+//! all partitions of the group. The task keeps several entries in flight, and returns each proposal's outcome to its
+//! caller. It does not retry a proposal that may have been committed. The caller retries such a proposal, with the same
+//! request id (retry-under-request-id).
 //!
 //! Invariants:
-//! - Stamps are taken in the order of `Group::propose` calls, which is the order of the log.
+//! - Stamps are taken in the order of the commands in the log.
 //! - A timestamp can be passed to the clock, which then *observes* it: from then on, the clock issues only greater
 //!   timestamps.
 //! - Before a mutation is stamped, the clock observes the stamps of the chunks (pieces of object data) that the
@@ -14,22 +15,24 @@
 //! - Before a batch from another datacenter is proposed, the clock observes the stamps in that batch
 //!   (stamps-only-rise).
 //! - Nothing is stamped while `Leadership::serving` is false.
-//! - After an election, nothing is stamped until the clock has observed the partition's greatest stamp
+//! - After an election, nothing is stamped until the clock has observed the greatest stamp of each partition
 //!   (stamps-only-rise).
 
 pub(crate) mod pauses;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use meridian_env::{ClockError, HybridClock};
-use meridian_index::{Command, Draft, Outcome, Proposal, Refusal, Response, queries};
-use meridian_raft::{Group, Leadership, ProposeError};
+use meridian_index::{Command, Draft, Outcome, PartitionState, Proposal, Refusal, Response, queries};
+use meridian_raft::{AppliedResponse, Group, Leadership, ProposeError};
 use meridian_replicator::{Batch, LogEntry};
+use meridian_store::GroupId;
 use meridian_types::{BucketId, DatacenterId, PartitionId, RequestId, Stamp, Timestamp};
 use meridian_workers::Workers;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot, watch};
@@ -38,18 +41,20 @@ use tokio::time::Instant;
 
 use self::pauses::{PAUSE_MAX, Pause, Pauses, lapse};
 use crate::MetaError;
+use crate::bodies::{SettleNeedle, has_created_row};
 
-/// The maximum number of proposals in one raft entry.
-pub(crate) const PROPOSALS_IN_ENTRY_MAX: usize = 256;
-/// A proposal is not added to a raft entry if the entry would then exceed this many bytes.
+/// The maximum number of proposals and other commands in one raft entry.
+const WORK_IN_ENTRY_MAX: usize = 256;
+/// Nothing is added to a raft entry that has this many bytes.
 const ENTRY_SIZE_TARGET: usize = 1 << 20;
 /// The maximum number of entries in flight. At this limit, waiting proposals accumulate and make the next entry larger.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
 /// An item in the proposer's queue.
+pub(crate) type Queued = (PartitionId, Work);
+
 pub(crate) enum Work {
     Local(Box<Waiting>),
-    /// A command that gets an entry of its own.
     Entry {
         command: EntryCommand,
         reply: oneshot::Sender<Result<Response, MetaError>>,
@@ -85,9 +90,11 @@ pub(crate) struct Caller {
     pub(crate) reply: oneshot::Sender<Result<Outcome, MetaError>>,
     pub(crate) deadline: Instant,
     pub(crate) _share: OwnedSemaphorePermit,
+    /// Set if this node has appended the body.
+    pub(crate) needle: Option<SettleNeedle>,
 }
 
-/// A command that gets an entry of its own.
+/// A command other than the proposals of clients.
 pub(crate) enum EntryCommand {
     Remote(Batch),
     Close(Timestamp),
@@ -95,10 +102,38 @@ pub(crate) enum EntryCommand {
     Plain(Command),
 }
 
-/// An entry in flight.
-enum ProposedEntry {
+/// One command of an entry, with those who wait for it.
+enum Part {
     Local(Vec<Proposed>),
-    Entry { reply: oneshot::Sender<Result<Response, MetaError>>, is_activity: bool },
+    Command { encoded: Bytes, reply: oneshot::Sender<Result<Response, MetaError>>, is_activity: bool },
+}
+
+/// An entry that is being built, or is in flight.
+#[derive(Default)]
+struct Entry {
+    parts: Vec<(PartitionId, Part)>,
+    /// The bytes of all parts, and of the proposals among them.
+    size: usize,
+    local_size: usize,
+}
+
+impl Entry {
+    /// A proposal joins the earlier ones of its partition, unless another command of that partition lies between.
+    fn add_proposal(&mut self, partition: PartitionId, proposed: Proposed) {
+        (self.size, self.local_size) = (self.size + proposed.size, self.local_size + proposed.size);
+        match self.parts.iter_mut().rfind(|(other, _)| *other == partition) {
+            Some((_, Part::Local(earlier))) => earlier.push(proposed),
+            _ => self.parts.push((partition, Part::Local(vec![proposed]))),
+        }
+    }
+
+    fn commands(&self) -> Vec<(GroupId, Bytes)> {
+        let encode = |part: &Part| match part {
+            Part::Local(all) => Command::encode_local(&all.iter().map(|it| &it.proposal).collect::<Vec<_>>()),
+            Part::Command { encoded, .. } => encoded.clone(),
+        };
+        self.parts.iter().map(|(partition, part)| (GroupId::partition(*partition), encode(part))).collect()
+    }
 }
 
 /// A proposal in flight. It keeps what is needed to stamp and propose it again.
@@ -109,50 +144,53 @@ struct Proposed {
     caller: Caller,
 }
 
-type Completion = (ProposedEntry, Result<Bytes, ProposeError>);
+type Completion = (Entry, Result<AppliedResponse, ProposeError>);
 
 pub(crate) struct Proposer {
-    pub(crate) datacenter: DatacenterId,
-    pub(crate) partition: PartitionId,
-    pub(crate) group: Group,
-    pub(crate) clock: Arc<HybridClock>,
-    pub(crate) queue: mpsc::Receiver<Work>,
+    datacenter: DatacenterId,
+    group: Group,
+    clock: Arc<HybridClock>,
+    queue: mpsc::Receiver<Queued>,
     /// Notified after each applied mutation, so that the closed timestamps of the partitions advance soon. A closed
     /// timestamp is a promise that no later mutation of the partition is stamped at or below it.
-    pub(crate) activity: Arc<Notify>,
-    pub(crate) workers: Workers,
+    activity: Arc<Notify>,
+    /// The microseconds that `apply` has spent on the proposals of clients.
+    pub(crate) busy_us: Arc<AtomicU64>,
+    workers: Workers,
     leadership: watch::Receiver<Leadership>,
-    /// Work that is processed before the queue: items that did not fit into the previous entry, and proposals that need
-    /// a new stamp.
-    pushed_back: VecDeque<Work>,
-    /// The raft term in which the clock has observed the partition's greatest stamp.
+    /// Work that is processed before the queue: writes whose pause has ended, and proposals that need a new stamp.
+    pushed_back: VecDeque<Queued>,
+    /// The raft term in which the clock has observed the greatest stamps of the partitions.
     term_observed: Option<u64>,
+    /// The partitions whose state could not be read then. A command for one of them would stop the whole group.
+    damaged: BTreeMap<PartitionId, MetaError>,
     pauses: Pauses,
 }
 
 impl Proposer {
     pub(crate) fn new(
         datacenter: DatacenterId,
-        partition: PartitionId,
         group: Group,
         clock: Arc<HybridClock>,
-        queue: mpsc::Receiver<Work>,
+        queue: mpsc::Receiver<Queued>,
         activity: Arc<Notify>,
         workers: Workers,
     ) -> Self {
         let leadership = group.leadership();
+        let (busy_us, pushed_back, term_observed, damaged, pauses) = Default::default();
         Self {
             datacenter,
-            partition,
             group,
             clock,
             queue,
             activity,
+            busy_us,
             workers,
             leadership,
-            pushed_back: VecDeque::new(),
-            term_observed: None,
-            pauses: Pauses::default(),
+            pushed_back,
+            term_observed,
+            damaged,
+            pauses,
         }
     }
 
@@ -162,17 +200,13 @@ impl Proposer {
         self.propose_all().await;
         self.queue.close();
         self.pauses.end(None, &mut self.pushed_back);
-        while let Some(work) = self.pushed_back.pop_front().or_else(|| self.queue.try_recv().ok()) {
-            match work {
-                Work::Local(waiting) => waiting.caller.refuse(MetaError::Stopped),
-                Work::Pause { reply, .. } => {
-                    let _ = reply.send(Err(MetaError::Stopped));
-                }
-                Work::Entry { reply, .. } | Work::Resume { reply, .. } => {
-                    let _ = reply.send(Err(MetaError::Stopped));
-                }
-            }
+        while let Some((_, work)) = self.waiting_work() {
+            work.refuse(MetaError::Stopped);
         }
+    }
+
+    fn waiting_work(&mut self) -> Option<Queued> {
+        self.pushed_back.pop_front().or_else(|| self.queue.try_recv().ok())
     }
 
     async fn propose_all(&mut self) {
@@ -186,160 +220,115 @@ impl Proposer {
                 () = lapse(self.pauses.lapse_at) => {
                     self.pauses.end(None, &mut self.pushed_back);
                 }
-                Some((proposed_entry, result)) = in_flight.next() => self.complete(proposed_entry, result),
+                Some((entry, result)) = in_flight.next() => self.complete(entry, result),
                 work = next_work(&mut self.pushed_back, &mut self.queue), if has_room => {
                     let Some(work) = work else { return };
                     // Other tasks that are ready run first, so that their proposals join the same entry.
                     yield_now().await;
-                    if let Some(entry) = self.propose_work(work).await {
-                        in_flight.push_back(entry);
+                    let entry = self.gather(work).await;
+                    if !entry.parts.is_empty() {
+                        let applied = self.group.propose_all(entry.commands());
+                        in_flight.push_back(Box::pin(async move { (entry, applied.await) }));
                     }
                 }
             }
         }
     }
 
-    /// Proposes `work`. A local proposal is stamped and batched into one entry with other waiting proposals. Returns
-    /// `None` if nothing was proposed.
-    async fn propose_work(&mut self, work: Work) -> Option<BoxFuture<'static, Completion>> {
+    /// Builds an entry from `first` and the work that is already queued. It does not wait for more, so batching adds no
+    /// delay.
+    async fn gather(&mut self, first: Queued) -> Entry {
+        let (mut entry, mut next, mut count) = (Entry::default(), Some(first), 0);
+        while let Some((partition, work)) = next {
+            self.add(&mut entry, partition, work).await;
+            count += 1;
+            next = (count < WORK_IN_ENTRY_MAX && entry.size < ENTRY_SIZE_TARGET).then(|| self.waiting_work()).flatten();
+        }
+        entry
+    }
+
+    async fn add(&mut self, entry: &mut Entry, partition: PartitionId, work: Work) {
+        // A pause must end even if its caller has gone.
+        if work.is_cancelled() && !matches!(work, Work::Resume { .. }) {
+            return;
+        }
+        if let Err(error) = self.check_serving(partition) {
+            return work.refuse(error);
+        }
         match work {
-            Work::Entry { command, reply } => self.propose_entry(command, reply),
-            Work::Pause { bucket, reply } => {
-                if !reply.is_closed() {
-                    let _ = reply.send(self.pause(bucket).await);
-                }
-                None
+            Work::Local(waiting) if self.pauses.delays(partition, &waiting.draft.operation) => {
+                self.pauses.waiting.push((partition, Work::Local(waiting)));
             }
+            Work::Local(waiting) => {
+                let Waiting { request, draft, chunk_stamp_max, size, caller } = *waiting;
+                // A mutation must be stamped above its chunks (closed-before-watermark).
+                self.clock.observe(chunk_stamp_max);
+                match self.stamp(partition, caller.deadline).await {
+                    Ok(timestamp) => {
+                        let proposal = Proposal::new(request, Stamp::new(timestamp, self.datacenter), draft);
+                        entry.add_proposal(partition, Proposed { proposal, chunk_stamp_max, size, caller });
+                    }
+                    Err(error) => caller.refuse(error),
+                }
+            }
+            Work::Entry { command, reply } => self.add_command(entry, partition, command, reply),
+            Work::Pause { bucket, reply } => drop(reply.send(self.pause(partition, bucket).await)),
             Work::Resume { bucket, began, at, reply } => {
-                let pause = Pause { bucket, began, term: Some(self.leadership.borrow().term) };
-                if self.pauses.end(Some(pause), &mut self.pushed_back) {
-                    return self.propose_entry(EntryCommand::Close(at), reply);
+                let pause = Pause { partition, bucket, began, term: Some(self.leadership.borrow().term) };
+                match self.pauses.end(Some(pause), &mut self.pushed_back) {
+                    true => self.add_command(entry, partition, EntryCommand::Close(at), reply),
+                    false => drop(reply.send(Err(pauses::lapsed(partition)))),
                 }
-                let _ = reply.send(Err(pauses::lapsed(self.partition)));
-                None
-            }
-            Work::Local(first) => {
-                let batch = self.gather(first);
-                if let Err(error) = self.check_serving() {
-                    batch.into_iter().for_each(|waiting| waiting.caller.refuse(error.clone()));
-                    return None;
-                }
-                self.propose_local(batch).await
             }
         }
     }
 
-    async fn pause(&mut self, bucket: BucketId) -> Result<Timestamp, MetaError> {
-        self.check_serving()?;
-        let began = self.stamp(Instant::now() + PAUSE_MAX).await?;
-        let has_begun = self.pauses.begin(Pause { bucket, began, term: self.term_observed });
-        if has_begun { Ok(began) } else { Err(MetaError::Busy { partition: self.partition }) }
+    async fn pause(&mut self, partition: PartitionId, bucket: BucketId) -> Result<Timestamp, MetaError> {
+        let began = self.stamp(partition, Instant::now() + PAUSE_MAX).await?;
+        let has_begun = self.pauses.begin(Pause { partition, bucket, began, term: self.term_observed });
+        if has_begun { Ok(began) } else { Err(MetaError::Busy { partition }) }
     }
 
-    /// Collects the proposals that go into one entry with `first`. It takes only proposals that are already queued and
-    /// does not wait for more, so batching adds no delay.
-    fn gather(&mut self, first: Box<Waiting>) -> Vec<Waiting> {
-        let (mut batch, mut size) = (Vec::new(), 0);
-        let mut next = Some(Work::Local(first));
-        while let Some(work) = next {
-            match work {
-                // The caller cancelled before the proposal was stamped, so the proposal is dropped.
-                Work::Local(waiting) if waiting.caller.reply.is_closed() => {}
-                Work::Local(waiting) if self.pauses.delays(&waiting.draft.operation) => {
-                    self.pauses.waiting.push(Work::Local(waiting))
-                }
-                Work::Local(waiting) if batch.is_empty() || size + waiting.size <= ENTRY_SIZE_TARGET => {
-                    size += waiting.size;
-                    batch.push(*waiting);
-                }
-                other => {
-                    self.pushed_back.push_front(other);
-                    break;
-                }
-            }
-            if batch.len() == PROPOSALS_IN_ENTRY_MAX {
-                break;
-            }
-            next = self.pushed_back.pop_front().or_else(|| self.queue.try_recv().ok());
-        }
-        batch
-    }
-
-    async fn propose_local(&mut self, batch: Vec<Waiting>) -> Option<BoxFuture<'static, Completion>> {
-        if let Some(chunk_stamp_max) = batch.iter().map(|waiting| waiting.chunk_stamp_max).max() {
-            // A mutation must be stamped above its chunks (closed-before-watermark).
-            self.clock.observe(chunk_stamp_max);
-        }
-        let (mut proposals, mut rest) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        for Waiting { request, draft, chunk_stamp_max, size, caller } in batch {
-            match self.stamp(caller.deadline).await {
-                Ok(timestamp) => {
-                    proposals.push(Proposal::new(request, Stamp::new(timestamp, self.datacenter), draft));
-                    rest.push((chunk_stamp_max, size, caller));
-                }
-                Err(error) => caller.refuse(error),
-            }
-        }
-        if proposals.is_empty() {
-            return None;
-        }
-        let command = Command::Local(proposals);
-        let applied = self.group.propose(command.encode());
-        let Command::Local(proposals) = command else { unreachable!("built above") };
-        let proposed = proposals.into_iter().zip(rest);
-        let proposed = proposed.map(|(proposal, (chunk_stamp_max, size, caller))| Proposed {
-            proposal,
-            chunk_stamp_max,
-            size,
-            caller,
-        });
-        let proposed_entry = ProposedEntry::Local(proposed.collect());
-        Some(Box::pin(async move { (proposed_entry, applied.await) }))
-    }
-
-    fn propose_entry(
-        &mut self,
+    fn add_command(
+        &self,
+        entry: &mut Entry,
+        partition: PartitionId,
         command: EntryCommand,
         reply: oneshot::Sender<Result<Response, MetaError>>,
-    ) -> Option<BoxFuture<'static, Completion>> {
-        if reply.is_closed() {
-            return None;
-        }
-        let checked = self.check_serving().and_then(|()| self.observe_entry(&command));
-        if let Err(error) = checked {
-            let _ = reply.send(Err(error));
-            return None;
+    ) {
+        if let Err(error) = self.observe_entry(&command) {
+            return drop(reply.send(Err(clock_error(partition, error))));
         }
         let is_activity = matches!(&command, EntryCommand::Remote(batch) if !batch.entries.is_empty());
-        let command = match command {
-            EntryCommand::Remote(batch) => Command::Foreign(batch),
-            EntryCommand::Close(at) => Command::Close(at),
-            EntryCommand::Plain(command) => command,
+        let encoded = match command {
+            EntryCommand::Remote(batch) => Command::Foreign(batch).encode(),
+            EntryCommand::Close(at) => Command::Close(at).encode(),
+            EntryCommand::Plain(command) => command.encode(),
         };
-        let applied = self.group.propose(command.encode());
-        Some(Box::pin(async move { (ProposedEntry::Entry { reply, is_activity }, applied.await) }))
+        entry.size += encoded.len();
+        entry.parts.push((partition, Part::Command { encoded, reply, is_activity }));
     }
 
     /// Lets the clock observe the entry's timestamps before the entry is proposed. Later local stamps are then greater
     /// than these timestamps. `apply` would refuse a local stamp that is not greater.
-    fn observe_entry(&self, command: &EntryCommand) -> Result<(), MetaError> {
+    fn observe_entry(&self, command: &EntryCommand) -> Result<(), ClockError> {
         match command {
             EntryCommand::Close(at) => self.clock.observe(*at),
             EntryCommand::Remote(batch) => {
                 // The batch's closed timestamp is checked for skew, but the clock does not observe it: an idle peer
                 // with a fast clock must not advance the local clock.
-                self.clock.check_remote(batch.closed).map_err(|error| self.clock_error(error))?;
+                self.clock.check_remote(batch.closed)?;
                 // Stamps increase within a batch, so it is enough to observe the last one. If the last log entry of the
                 // batch can't be decoded, nothing is observed, and `apply` will refuse that entry.
                 let last = batch.entries.last().and_then(|entry| LogEntry::decode(entry).ok());
                 if let Some(entry) = last {
-                    self.clock.observe_remote(entry.stamp.timestamp).map_err(|error| self.clock_error(error))?;
+                    self.clock.observe_remote(entry.stamp.timestamp)?;
                 }
             }
             // These rows were copied from another datacenter. Their stamps are checked and observed like the stamps in
             // a remote batch.
             EntryCommand::Plain(Command::Adopt(part)) => {
-                self.clock.observe_remote(part.greatest()).map_err(|error| self.clock_error(error))?;
+                self.clock.observe_remote(part.greatest())?;
             }
             EntryCommand::Plain(_) => {}
         }
@@ -347,68 +336,63 @@ impl Proposer {
     }
 
     /// Checks that this node may stamp: it is the leader and has applied the first entry of its term. Once per term,
-    /// this function also lets the clock observe the partition's greatest stamp (stamps-only-rise).
-    fn check_serving(&mut self) -> Result<(), MetaError> {
+    /// this function also lets the clock observe the greatest stamps of the partitions (stamps-only-rise).
+    fn check_serving(&mut self, partition: PartitionId) -> Result<(), MetaError> {
         let Leadership { leader, term, serving } = *self.leadership.borrow();
-        if !serving {
-            return Err(MetaError::NotLeader { partition: self.partition, leader });
+        if !serving || !self.group.has(GroupId::partition(partition)) {
+            return Err(MetaError::NotLeader { partition, leader });
         }
         if self.term_observed != Some(term) {
-            let state = queries::state(&self.group.view())
-                .map_err(|error| MetaError::Damaged { partition: self.partition, reason: error.to_string() })?;
-            self.clock.observe(state.greatest);
-            self.term_observed = Some(term);
+            (self.damaged, self.term_observed) = (observe_greatest(&self.group, &self.clock), Some(term));
         }
-        Ok(())
+        self.damaged.get(&partition).cloned().map_or(Ok(()), Err)
     }
 
-    async fn stamp(&self, deadline: Instant) -> Result<Timestamp, MetaError> {
+    async fn stamp(&self, partition: PartitionId, deadline: Instant) -> Result<Timestamp, MetaError> {
         let stamped = match self.clock.next() {
             Err(
                 ClockError::WaitForBound { .. } | ClockError::RestartWait { .. } | ClockError::WallClockJumped { .. },
-            ) => tokio::time::timeout_at(deadline, self.clock.next_waiting()).await.map_err(|_| MetaError::Clock {
-                partition: self.partition,
-                reason: "timed out waiting for the clock".to_owned(),
-            })?,
+            ) => tokio::time::timeout_at(deadline, self.clock.next_waiting())
+                .await
+                .map_err(|_| MetaError::Clock { partition, reason: "timed out waiting for the clock".to_owned() })?,
             other => other,
         };
-        stamped.map_err(|error| self.clock_error(error))
-    }
-
-    fn clock_error(&self, error: ClockError) -> MetaError {
-        match error {
-            ClockError::Skewed { ahead_ms, .. } => MetaError::Skewed { ahead_ms },
-            other => MetaError::Clock { partition: self.partition, reason: other.to_string() },
-        }
+        stamped.map_err(|error| clock_error(partition, error))
     }
 
     /// Responds to all callers that wait for an entry.
-    fn complete(&mut self, proposed_entry: ProposedEntry, result: Result<Bytes, ProposeError>) {
-        let response = self.open(result);
-        match proposed_entry {
-            ProposedEntry::Entry { reply, is_activity } => {
-                if is_activity && response.is_ok() {
-                    self.activity.notify_one();
+    fn complete(&mut self, entry: Entry, result: Result<AppliedResponse, ProposeError>) {
+        if let Ok(applied) = &result {
+            let busy_us = applied.took.as_micros() as u64 * entry.local_size as u64 / entry.size.max(1) as u64;
+            self.busy_us.fetch_add(busy_us, Ordering::Relaxed);
+        }
+        for (index, (partition, part)) in entry.parts.into_iter().enumerate() {
+            let response = open(partition, &result, index);
+            match (part, response) {
+                (Part::Command { reply, is_activity, .. }, response) => {
+                    if is_activity && response.is_ok() {
+                        self.activity.notify_one();
+                    }
+                    let _ = reply.send(response);
                 }
-                let _ = reply.send(response);
-            }
-            ProposedEntry::Local(proposals) => match response {
-                Ok(Response::Local(outcomes)) if outcomes.len() == proposals.len() => {
+                (Part::Local(proposals), Ok(Response::Local(outcomes))) if outcomes.len() == proposals.len() => {
                     self.activity.notify_one();
-                    self.complete_local(proposals, outcomes);
+                    self.complete_local(partition, proposals, outcomes);
                 }
-                Ok(other) => {
+                (Part::Local(proposals), Ok(other)) => {
                     let reason = format!("{} proposals returned {other:?}", proposals.len());
-                    tracing::error!(partition = %self.partition, reason, "unexpected response of a partition");
-                    let error = MetaError::Damaged { partition: self.partition, reason };
+                    tracing::error!(%partition, reason, "unexpected response of a partition");
+                    let error = MetaError::Damaged { partition, reason };
                     proposals.into_iter().for_each(|proposed| proposed.caller.refuse(error.clone()));
                 }
-                Err(error) => proposals.into_iter().for_each(|proposed| proposed.caller.refuse(error.clone())),
-            },
+                (Part::Local(proposals), Err(error)) => {
+                    proposals.into_iter().for_each(|proposed| proposed.caller.refuse(error.clone()));
+                }
+            }
         }
     }
 
-    fn complete_local(&mut self, proposals: Vec<Proposed>, outcomes: Vec<Outcome>) {
+    fn complete_local(&mut self, partition: PartitionId, proposals: Vec<Proposed>, outcomes: Vec<Outcome>) {
         let mut again = Vec::new();
         for (Proposed { proposal, chunk_stamp_max, size, caller }, outcome) in proposals.into_iter().zip(outcomes) {
             match outcome {
@@ -419,37 +403,87 @@ impl Proposer {
                     let (request, draft) = (proposal.request, proposal.into_draft());
                     again.push(Work::Local(Box::new(Waiting { request, draft, chunk_stamp_max, size, caller })));
                 }
-                Outcome::Refused(Refusal::Restamp { above }) => caller.refuse(MetaError::Clock {
-                    partition: self.partition,
-                    reason: format!("no stamp above {above} in time"),
-                }),
+                Outcome::Refused(Refusal::Restamp { above }) => {
+                    caller.refuse(MetaError::Clock { partition, reason: format!("no stamp above {above} in time") })
+                }
                 outcome => {
+                    if let Some((settle, is_used)) = caller.needle.zip(has_created_row(proposal.stamp, &outcome)) {
+                        settle(is_used);
+                    }
                     let _ = caller.reply.send(Ok(outcome));
                 }
             }
         }
-        again.into_iter().rev().for_each(|work| self.pushed_back.push_front(work));
+        again.into_iter().rev().for_each(|work| self.pushed_back.push_front((partition, work)));
+    }
+}
+
+/// The response to the command at `index` of an entry.
+fn open(
+    partition: PartitionId,
+    result: &Result<AppliedResponse, ProposeError>,
+    index: usize,
+) -> Result<Response, MetaError> {
+    let applied = result.as_ref().map_err(|error| match *error {
+        ProposeError::NotLeader { leader } => MetaError::NotLeader { partition, leader },
+        ProposeError::Unknown => MetaError::Unknown { partition },
+        ProposeError::Busy => MetaError::Busy { partition },
+        ProposeError::Stopped => MetaError::Stopped,
+    })?;
+    // Without a response, a split has given the partition to another group.
+    let bytes = applied.responses[index].as_ref().ok_or(MetaError::NotLeader { partition, leader: None })?;
+    Response::decode(bytes).map_err(|error| MetaError::Damaged { partition, reason: error.to_string() })
+}
+
+fn clock_error(partition: PartitionId, error: ClockError) -> MetaError {
+    match error {
+        ClockError::Skewed { ahead_ms, .. } => MetaError::Skewed { ahead_ms },
+        other => MetaError::Clock { partition, reason: other.to_string() },
+    }
+}
+
+/// The state row of each partition of a group.
+pub(crate) fn states(group: &Group) -> impl Iterator<Item = Result<PartitionState, MetaError>> {
+    group.states().map(|state| {
+        queries::state(&group.view_of(state))
+            .map_err(|error| MetaError::Damaged { partition: state.to_partition(), reason: error.to_string() })
+    })
+}
+
+/// Returns the partitions whose greatest stamp can't be read.
+pub(crate) fn observe_greatest(group: &Group, clock: &HybridClock) -> BTreeMap<PartitionId, MetaError> {
+    let observed = states(group).map(|state| state.map(|state| clock.observe(state.greatest)));
+    group.states().zip(observed).filter_map(|(state, observed)| Some((state.to_partition(), observed.err()?))).collect()
+}
+
+impl Work {
+    fn is_cancelled(&self) -> bool {
+        match self {
+            Self::Local(waiting) => waiting.caller.reply.is_closed(),
+            Self::Pause { reply, .. } => reply.is_closed(),
+            Self::Entry { reply, .. } | Self::Resume { reply, .. } => reply.is_closed(),
+        }
     }
 
-    fn open(&self, result: Result<Bytes, ProposeError>) -> Result<Response, MetaError> {
-        let partition = self.partition;
-        let bytes = result.map_err(|error| match error {
-            ProposeError::NotLeader { leader } => MetaError::NotLeader { partition, leader },
-            ProposeError::Unknown => MetaError::Unknown { partition },
-            ProposeError::Busy => MetaError::Busy { partition },
-            ProposeError::Stopped => MetaError::Stopped,
-        })?;
-        Response::decode(&bytes).map_err(|error| MetaError::Damaged { partition, reason: error.to_string() })
+    fn refuse(self, error: MetaError) {
+        match self {
+            Self::Local(waiting) => waiting.caller.refuse(error),
+            Self::Pause { reply, .. } => drop(reply.send(Err(error))),
+            Self::Entry { reply, .. } | Self::Resume { reply, .. } => drop(reply.send(Err(error))),
+        }
     }
 }
 
 impl Caller {
     fn refuse(self, error: MetaError) {
+        if let Some(settle) = self.needle.filter(|_| error.is_certain()) {
+            settle(false);
+        }
         let _ = self.reply.send(Err(error)); // the caller may have cancelled
     }
 }
 
-async fn next_work(pushed_back: &mut VecDeque<Work>, queue: &mut mpsc::Receiver<Work>) -> Option<Work> {
+async fn next_work(pushed_back: &mut VecDeque<Queued>, queue: &mut mpsc::Receiver<Queued>) -> Option<Queued> {
     match pushed_back.pop_front() {
         Some(work) => Some(work),
         None => queue.recv().await,

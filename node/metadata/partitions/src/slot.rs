@@ -6,7 +6,7 @@
 //! is full, new proposals are refused immediately. A call that times out has an unknown outcome
 //! (retry-under-request-id).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,19 +18,20 @@ use meridian_index::{BucketHome, Command, CopyReason, CopyRow, Draft, Outcome, R
 use meridian_raft::{
     EncodedQuery, ForwardError, ForwardHandler, Group, ReadAt, ReadError, Route, decode_forwarded, encode_forwarded,
 };
-use meridian_store::GroupView;
+use meridian_store::{GroupId, GroupView};
 use meridian_types::limits::MUTATION_SIZE_MAX;
-use meridian_types::{BucketId, Incarnation, PartitionId, RequestId, Timestamp};
+use meridian_types::{BucketId, Incarnation, PartitionId, RequestId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::MetaError;
+use crate::bodies::{BodyStore, SentBody, SettleNeedle};
 use crate::proposer::pauses::{PAUSE_MAX, lapsed};
-use crate::proposer::{Caller, EntryCommand, Waiting, Work};
+use crate::proposer::{Caller, EntryCommand, Queued, Waiting, Work};
 
-/// The maximum number of proposals in the queue of one partition.
-pub(crate) const PROPOSALS_WAITING_MAX: usize = 4096;
+/// The maximum number of proposals in the queue of one group.
+pub(crate) const PROPOSALS_WAITING_MAX: usize = 16_384;
 /// The maximum total size in bytes of one partition's queued and in-flight proposals.
 const PROPOSALS_SIZE_MAX: usize = 32 << 20;
 
@@ -47,10 +48,14 @@ pub(crate) struct Slot {
     pub(crate) partition: PartitionId,
     pub(crate) route: Route,
     /// The queue of the local proposer, if this node has a replica.
-    queue: Option<mpsc::Sender<Work>>,
+    queue: Option<mpsc::Sender<Queued>>,
     shares: Arc<Semaphore>,
     wait: Duration,
+    bodies: Bodies,
 }
+
+/// Set once the node has its volumes.
+pub(crate) type Bodies = Arc<OnceLock<Box<dyn BodyStore>>>;
 
 /// A request that is forwarded to the leader of a partition. The encoding identifies variants by their position, so add
 /// new ones at the end.
@@ -64,6 +69,7 @@ enum Request {
     RaiseIncarnation { to: Incarnation },
     Pause { bucket: BucketId },
     Resume { bucket: BucketId, began: Timestamp, at: Timestamp },
+    WithBody { request: RequestId, draft: Box<Draft>, seen: Timestamp, body: SentBody },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -73,15 +79,27 @@ enum Reply {
     Frozen,
     Copy(Box<CopyRow>),
     Paused(Timestamp),
+    /// With the volume of the body. `None` if nothing was proposed.
+    WithBody(Option<(Outcome, VolumeId)>),
 }
 
 impl Slot {
     /// `wait` is the time limit of every call.
-    pub(crate) fn new(partition: PartitionId, route: Route, queue: Option<mpsc::Sender<Work>>, wait: Duration) -> Self {
-        Self { partition, route, queue, shares: Arc::new(Semaphore::new(PROPOSALS_SIZE_MAX)), wait }
+    pub(crate) fn new(
+        partition: PartitionId,
+        route: Route,
+        queue: Option<mpsc::Sender<Queued>>,
+        wait: Duration,
+        bodies: Bodies,
+    ) -> Self {
+        Self { partition, route, queue, shares: Arc::new(Semaphore::new(PROPOSALS_SIZE_MAX)), wait, bodies }
     }
 
-    /// The local replica.
+    pub(crate) fn state(&self) -> GroupId {
+        GroupId::partition(self.partition)
+    }
+
+    /// The local replica of the partition's group.
     pub(crate) fn group(&self) -> Result<&Group, MetaError> {
         self.route.here().ok_or(MetaError::NotHere { partition: self.partition })
     }
@@ -110,7 +128,7 @@ impl Slot {
 
     /// Whether calls must be forwarded. This is the case if this node has no replica. It is also the case if a leader
     /// is known and this node is not serving as the leader.
-    fn is_led_elsewhere(&self) -> bool {
+    pub(crate) fn is_led_elsewhere(&self) -> bool {
         match self.route.here() {
             None => true,
             Some(group) => {
@@ -126,11 +144,7 @@ impl Slot {
         draft: Draft,
         chunk_stamp_max: Timestamp,
     ) -> Result<Outcome, MetaError> {
-        let partition = self.partition;
-        let size = postcard::experimental::serialized_size(&draft).expect("our types serialise into memory");
-        if size > MUTATION_SIZE_MAX {
-            return Err(MetaError::TooLarge { partition, size, size_max: MUTATION_SIZE_MAX });
-        }
+        let size = self.size_of(&draft)?;
         self.check_disk()?;
         if self.is_led_elsewhere() {
             let draft = Box::new(draft);
@@ -139,7 +153,47 @@ impl Slot {
                 other => Err(self.unexpected_response("a proposal", &other)),
             };
         }
-        self.propose_here(request, draft, chunk_stamp_max, size).await
+        self.propose_here(request, draft, chunk_stamp_max, size, None).await
+    }
+
+    /// See `Meta::propose_with_body`.
+    pub(crate) async fn send_body(
+        &self,
+        request: RequestId,
+        draft: Draft,
+        seen: Timestamp,
+        body: SentBody,
+    ) -> Result<Option<(Outcome, VolumeId)>, MetaError> {
+        self.check_disk()?;
+        match self.forward(&Request::WithBody { request, draft: Box::new(draft), seen, body }).await? {
+            Reply::WithBody(proposed) => Ok(proposed),
+            other => Err(self.unexpected_response("a proposal with its body", &other)),
+        }
+    }
+
+    async fn append_and_propose(
+        &self,
+        request: RequestId,
+        mut draft: Draft,
+        seen: Timestamp,
+        body: SentBody,
+    ) -> Result<Option<(Outcome, VolumeId)>, MetaError> {
+        if !self.is_serving() {
+            return Err(MetaError::NotLeader { partition: self.partition, leader: self.route.leader() });
+        }
+        self.check_room(true)?;
+        let Some((store, chunks)) = self.bodies.get().zip(draft.chunks_of_put()) else { return Ok(None) };
+        let Some((chunk, settle)) = store.append(body).await else { return Ok(None) };
+        *chunks = vec![chunk];
+        let size = self.size_of(&draft)?;
+        let outcome = self.propose_here(request, draft, seen.max(chunk.stamp), size, Some(settle)).await?;
+        Ok(Some((outcome, chunk.fid.volume)))
+    }
+
+    fn size_of(&self, draft: &Draft) -> Result<usize, MetaError> {
+        let size = postcard::experimental::serialized_size(draft).expect("our types serialise into memory");
+        let too_large = MetaError::TooLarge { partition: self.partition, size, size_max: MUTATION_SIZE_MAX };
+        if size > MUTATION_SIZE_MAX { Err(too_large) } else { Ok(size) }
     }
 
     async fn propose_here(
@@ -148,6 +202,7 @@ impl Slot {
         draft: Draft,
         chunk_stamp_max: Timestamp,
         size: usize,
+        needle: Option<SettleNeedle>,
     ) -> Result<Outcome, MetaError> {
         let partition = self.partition;
         self.check_disk()?;
@@ -157,7 +212,8 @@ impl Slot {
         let (reply, result) = oneshot::channel();
         // The deadline for the stamp is earlier than the caller's deadline. So if the clock can't issue a stamp, the
         // caller gets the clock's error instead of a timeout.
-        let caller = Caller { reply, deadline: Instant::now() + self.wait.mul_f32(STAMP_WAIT_SHARE), _share: share };
+        let caller =
+            Caller { reply, deadline: Instant::now() + self.wait.mul_f32(STAMP_WAIT_SHARE), _share: share, needle };
         self.enqueue(Work::Local(Box::new(Waiting { request, draft, chunk_stamp_max, size, caller })))?;
         self.await_reply(result).await
     }
@@ -359,7 +415,7 @@ impl Slot {
                 self.route.refused_by_leader(None);
                 return Err(MetaError::NotLeader { partition, leader: None });
             }
-            Ok(Reply::Paused(_)) => {}
+            Ok(Reply::Paused(_) | Reply::WithBody(None)) => {}
             // Waits until this node has applied the change as well, so that the caller's next local read includes it.
             Ok(_) => {
                 let _ = self.route.applied(result.index, FORWARD_DEADLINE.min(self.wait)).await;
@@ -405,7 +461,7 @@ impl Slot {
 
     fn enqueue(&self, work: Work) -> Result<(), MetaError> {
         let queue = self.queue.as_ref().ok_or(MetaError::NotHere { partition: self.partition })?;
-        queue.try_send(work).map_err(|error| match error {
+        queue.try_send((self.partition, work)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => MetaError::Busy { partition: self.partition },
             mpsc::error::TrySendError::Closed(_) => MetaError::Stopped,
         })
@@ -430,7 +486,10 @@ impl ForwardHandler for Slot {
         let reply = match decode_forwarded(&body)? {
             Request::Local { request, draft, chunk_stamp_max } => {
                 let size = body.len();
-                self.propose_here(request, *draft, chunk_stamp_max, size).await.map(Reply::Outcome)
+                self.propose_here(request, *draft, chunk_stamp_max, size, None).await.map(Reply::Outcome)
+            }
+            Request::WithBody { request, draft, seen, body } => {
+                self.append_and_propose(request, *draft, seen, body).await.map(Reply::WithBody)
             }
             Request::Close(at) => self.close_here(at).await.map(Reply::Closed),
             Request::Pause { bucket } => self.pause_here(bucket).await.map(Reply::Paused),

@@ -234,7 +234,7 @@ async fn after_the_wall_clock_is_set_back_writes_are_refused_but_reads_succeed()
 async fn a_full_queue_rejects_new_proposals_but_queued_proposals_are_applied() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
-    let keys: Vec<_> = (0..5000).map(|number| format!("{number:04}")).collect();
+    let keys: Vec<_> = (0..20_000).map(|number| format!("{number:05}")).collect();
     let outcomes = futures::future::join_all(keys.iter().map(|key| stack.put(key))).await;
     let stored =
         outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Object(ObjectOutcome::Stored { .. })))).count();
@@ -349,8 +349,8 @@ async fn the_other_partitions_start_if_the_state_of_one_is_damaged() {
     std::fs::write(table, bytes).unwrap();
 
     let stack = Stack::start(directory.path()).await;
-    assert!(stack.meta.local_view(PARTITION).is_err(), "the damaged replica is in use");
-    assert!(!stack.host.stop_group(group).await, "its group runs, and could lead without a proposer");
+    let refused = stack.meta.propose(PARTITION, entropy::request_id(), put("key"), Timestamp::ZERO).await;
+    assert!(matches!(refused, Err(MetaError::Damaged { .. })), "{refused:?}");
     stamp_of(stack.meta.propose(PartitionId(1), entropy::request_id(), put("key"), Timestamp::ZERO).await.unwrap());
     stack.stop().await;
 }

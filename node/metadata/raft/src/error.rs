@@ -11,6 +11,8 @@ pub enum RaftError {
     NotAMember { group: GroupId, node: NodeId },
     #[error("group {group} is already running")]
     Running { group: GroupId },
+    #[error("group {group} can't start here before this node has applied the split that founds it")]
+    NotSplit { group: GroupId },
     #[error("raft configuration: {reason}")]
     Config { reason: String },
     #[error("start group {group}: {reason}")]

@@ -33,7 +33,8 @@ use crate::group::member_changes::{MemberChange, MemberPlan};
 use crate::group::members::GroupMembers;
 use crate::lease::Lease;
 use crate::storage::copies::Copies;
-use crate::storage::types::{Command, Raft, Reply, TypeConfig};
+use crate::storage::extent::Owned;
+use crate::storage::types::{AppliedResponse, Command, Raft, Reply, TypeConfig};
 
 /// One raft group on this node. Cheap to clone. A `Group` keeps the store open, so drop the `Group` when the host,
 /// which runs all groups of this node, shuts down.
@@ -42,39 +43,54 @@ pub struct Group {
     inner: Arc<Inner>,
 }
 
-struct Inner {
-    id: GroupId,
-    raft: Raft,
-    store: Store,
-    leadership: watch::Receiver<Leadership>,
-    applied: watch::Receiver<u64>,
-    members: Arc<MemberPlan>,
-    copies: Arc<Copies>,
-    lease: Arc<Lease>,
+pub(crate) struct Inner {
+    pub id: GroupId,
+    pub raft: Raft,
+    pub store: Store,
+    pub leadership: watch::Receiver<Leadership>,
+    pub applied: watch::Receiver<u64>,
+    pub members: Arc<MemberPlan>,
+    pub copies: Arc<Copies>,
+    pub lease: Arc<Lease>,
+    pub owned: Arc<Owned>,
 }
 
 impl Group {
-    pub(crate) fn new(
-        id: GroupId,
-        raft: Raft,
-        store: Store,
-        leadership: watch::Receiver<Leadership>,
-        applied: watch::Receiver<u64>,
-        members: Arc<MemberPlan>,
-        copies: Arc<Copies>,
-        lease: Arc<Lease>,
-    ) -> Self {
-        Self { inner: Arc::new(Inner { id, raft, store, leadership, applied, members, copies, lease }) }
+    pub(crate) fn new(inner: Inner) -> Self {
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// The states that the group has now, as far as this replica knows.
+    pub fn states(&self) -> impl Iterator<Item = GroupId> + use<> {
+        self.inner.id.states(self.inner.owned.states())
+    }
+
+    /// Once this is false, it stays false.
+    pub fn has(&self, state: GroupId) -> bool {
+        self.inner.owned.has(state)
+    }
+
+    /// The index of the last applied entry that may have changed a state. It also grows across a split.
+    pub fn changed(&self, state: GroupId) -> u64 {
+        self.inner.owned.changed(state)
     }
 
     pub fn id(&self) -> GroupId {
         self.inner.id
     }
 
-    /// Proposes a command for the group's state machine, without blocking. The order of calls is the order in the log.
-    pub fn propose(&self, command: Bytes) -> ProposalReceiver {
+    /// Like `propose_all`, for one command to the first state, which never leaves the group.
+    pub fn propose(&self, command: Bytes) -> impl Future<Output = Result<Bytes, ProposeError>> + use<> {
+        let applied = self.propose_all(vec![(self.inner.id, command)]);
+        applied.map(|applied| applied?.responses.pop().flatten().ok_or(ProposeError::Unknown))
+    }
+
+    /// Proposes one entry with commands for the group's states, without blocking. The order of calls is the order in
+    /// the log.
+    pub fn propose_all(&self, commands: Vec<(GroupId, Bytes)>) -> ProposalReceiver {
         let (reply, receiver) = Reply::channel();
-        let send = self.inner.raft.client_write_ff(Command(command), Some(reply));
+        let commands = commands.into_iter().map(|(state, command)| (state.0, command)).collect();
+        let send = self.inner.raft.client_write_ff(Command::Apply(commands), Some(reply));
         // The queue accepts the proposal at once or is full, so the future never waits. Without `unconstrained`, a task
         // that has used up its tokio scheduling budget would get `Pending`, which would look like a full queue.
         let state = match tokio::task::coop::unconstrained(send).now_or_never() {
@@ -119,9 +135,14 @@ impl Group {
         self.inner.store.room()
     }
 
-    /// The current applied state. Reading it is linearizable only after `read_index`.
+    /// The first state, as it is applied now. Reading it is linearizable only after `read_index`.
     pub fn view(&self) -> GroupView {
-        self.inner.store.view(self.inner.id)
+        self.view_of(self.inner.id)
+    }
+
+    /// Like `view`. If the state has left the group, the view has the rows of the new group on this node.
+    pub fn view_of(&self, state: GroupId) -> GroupView {
+        self.inner.store.view(state)
     }
 
     /// Sets the target members. Whenever this node is the leader, it changes the group to these members: new nodes join
@@ -134,8 +155,8 @@ impl Group {
 
     /// The change of members that is in progress, if this node leads the group.
     pub fn member_change(&self) -> Option<MemberChange> {
-        let Inner { id, raft, members, copies, store, .. } = &*self.inner;
-        member_changes::progress(*id, raft, members, copies, store)
+        let Inner { id, raft, members, copies, store, owned, .. } = &*self.inner;
+        member_changes::progress((*id, owned.states()), raft, members, copies, store)
     }
 
     /// Whether this is the only node that has data of the group. The result is valid only while this node leads the
@@ -148,9 +169,9 @@ impl Group {
         &self.inner.lease
     }
 
-    /// Compacts this key range of the state, which frees the disk space of removed rows. Blocks on the disk.
-    pub fn compact(&self, start: &[u8], end: &[u8]) {
-        self.inner.store.compact(self.inner.id, start, end);
+    /// Compacts this key range of a state, which frees the disk space of removed rows. Blocks on the disk.
+    pub fn compact(&self, state: GroupId, start: &[u8], end: &[u8]) {
+        self.inner.store.compact(state, start, end);
     }
 
     /// Watches the leadership. A value is available at once. After the group has stopped there is no leader.
@@ -195,14 +216,14 @@ enum State {
     Refused(ProposeError),
 }
 
-/// A future for the outcome of a proposal. It yields the state machine's response once the entry is committed and
+/// A future for the outcome of a proposal. It yields the state machines' responses once the entry is committed and
 /// applied on this node. Dropping the future does not cancel the proposal.
 pub struct ProposalReceiver {
     state: State,
 }
 
 impl Future for ProposalReceiver {
-    type Output = Result<Bytes, ProposeError>;
+    type Output = Result<AppliedResponse, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let receiver = match &mut self.state {
@@ -210,7 +231,7 @@ impl Future for ProposalReceiver {
             State::Refused(error) => return Poll::Ready(Err(error.clone())),
         };
         Poll::Ready(match ready!(Pin::new(receiver).poll(context)) {
-            Ok(Ok(response)) => Ok(response.data.0),
+            Ok(Ok(response)) => Ok(response.data),
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader { leader: leader(&forward) })
             }

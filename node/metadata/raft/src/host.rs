@@ -15,7 +15,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_index::Machine;
 use meridian_store::{Column, GroupId, Store};
 use meridian_streams::{PeerChannels, PeerStreams};
 use meridian_types::NodeId;
@@ -35,12 +34,13 @@ use crate::group::member_changes::{self, MemberPlan};
 use crate::group::members::GroupMembers;
 use crate::group::network::{Network, Peers};
 use crate::group::preferred_leader::{self, HAND_OVER_MAX};
-use crate::group::{Group, trim};
+use crate::group::{Group, Inner, trim};
 use crate::host::held_views::HeldViews;
 use crate::host::service::RaftService;
 use crate::lease::{Lease, Leases};
 use crate::route::Route;
 use crate::storage::copies::Copies;
+use crate::storage::extent::{self, Machines, Owned};
 use crate::storage::log_size::{LogSize, TrimLimits};
 use crate::storage::log_store::LogStore;
 use crate::storage::record::{LEFT_ROW, decode_left};
@@ -134,7 +134,7 @@ pub struct RaftHost {
     _heartbeats: StopOnDrop,
     workers: Workers,
     groups: Mutex<Groups>,
-    /// The handlers of forwarded requests, by group. The references are weak to avoid a cycle, because the handlers
+    /// The handlers of forwarded requests, by state. The references are weak to avoid a cycle, because the handlers
     /// hold groups of this host.
     handlers: Mutex<BTreeMap<GroupId, Weak<dyn ForwardHandler>>>,
     pub(crate) views: HeldViews,
@@ -155,7 +155,8 @@ struct Groups {
 
 struct Running {
     raft: Raft,
-    machine: Arc<dyn Machine>,
+    machines: Machines,
+    owned: Arc<Owned>,
     members: Arc<MemberPlan>,
     /// The group's commit index at the time this node left the group, if it has left before.
     left: Option<u64>,
@@ -258,19 +259,20 @@ impl RaftHost {
         self.is_bootstrapped.store(true, Ordering::Relaxed);
     }
 
-    /// Returns a route to the group from this node. `here` is this node's replica of the group, if there is one.
-    pub fn route(&self, group: GroupId, members: GroupMembers, here: Option<Group>) -> Route {
-        Route::new(self.peers.clone(), group, members, here)
+    /// Returns a route to a state from this node. `members` are those of its group, and `here` is this node's replica
+    /// of that group, if there is one.
+    pub fn route(&self, state: GroupId, members: GroupMembers, here: Option<Group>) -> Route {
+        Route::new(self.peers.clone(), state, members, here)
     }
 
-    /// From now on requests that other nodes forward for `group` are handled by `handler`, until the handler is
+    /// From now on requests that other nodes forward for `state` are handled by `handler`, until the handler is
     /// dropped.
-    pub fn handle_forwarded(&self, group: GroupId, handler: &Arc<dyn ForwardHandler>) {
-        self.handlers.lock().insert(group, Arc::downgrade(handler));
+    pub fn handle_forwarded(&self, state: GroupId, handler: &Arc<dyn ForwardHandler>) {
+        self.handlers.lock().insert(state, Arc::downgrade(handler));
     }
 
-    pub(crate) fn handler(&self, group: GroupId) -> Option<Arc<dyn ForwardHandler>> {
-        self.handlers.lock().get(&group)?.upgrade()
+    pub(crate) fn handler(&self, state: GroupId) -> Option<Arc<dyn ForwardHandler>> {
+        self.handlers.lock().get(&state)?.upgrade()
     }
 
     /// Starts a group. If the group has stored state on this node, it restarts from that state. Otherwise it is
@@ -281,22 +283,22 @@ impl RaftHost {
     /// false, the call is equivalent to `join_group`.
     ///
     /// # Errors
-    /// `NotAMember`, `Running`, `Config`, `Stopped`; `Store` and `Start` when the stored state cannot be read.
+    /// `NotAMember`, `Running`, `NotSplit`, `Config`, `Stopped`; `Store` and `Start` when the store cannot be read.
     pub async fn start_group(
         self: &Arc<Self>,
         group: GroupId,
-        machine: Arc<dyn Machine>,
+        machines: impl Into<Machines>,
         members: impl Into<GroupMembers>,
     ) -> Result<Group, RaftError> {
-        let members = members.into();
+        let (machines, members) = (machines.into(), members.into());
         let node = self.config.local.node;
         if !self.founds_groups() {
-            return self.start(group, machine, members, Origin::Joined).await;
+            return self.start(group, machines, members, Origin::Joined).await;
         }
         if !members.holds(node) {
             return Err(RaftError::NotAMember { group, node });
         }
-        self.start(group, machine, members, Origin::Bootstrapped).await
+        self.start(group, machines, members, Origin::Bootstrapped).await
     }
 
     /// Starts the replica of a group that other nodes have bootstrapped. The replica uses its stored state, or starts
@@ -308,22 +310,22 @@ impl RaftHost {
     pub async fn join_group(
         self: &Arc<Self>,
         group: GroupId,
-        machine: Arc<dyn Machine>,
+        machines: impl Into<Machines>,
         members: impl Into<GroupMembers>,
     ) -> Result<Group, RaftError> {
-        self.start(group, machine, members.into(), Origin::Joined).await
+        self.start(group, machines.into(), members.into(), Origin::Joined).await
     }
 
     #[boxed]
     async fn start(
         self: &Arc<Self>,
         group: GroupId,
-        machine: Arc<dyn Machine>,
+        machines: Machines,
         members: GroupMembers,
         origin: Origin,
     ) -> Result<Group, RaftError> {
         let reservation = self.reserve(group)?;
-        let started = self.start_reserved(group, machine, members, origin).await;
+        let started = self.start_reserved(group, machines, members, origin).await;
         drop(reservation);
         let leftover = {
             let mut groups = self.groups.lock();
@@ -353,7 +355,7 @@ impl RaftHost {
     async fn start_reserved(
         &self,
         group: GroupId,
-        machine: Arc<dyn Machine>,
+        machines: Machines,
         members: GroupMembers,
         origin: Origin,
     ) -> Result<Group, RaftError> {
@@ -365,14 +367,17 @@ impl RaftHost {
         if ![GroupId::CONTROL, GroupId::CATALOG].contains(&group) {
             lease.update(|state, _| state.holders_max = crate::lease::state::PARTITION_HOLDERS_MAX);
         }
+        let extent = extent::claim(&self.store, group, members.states()).map_err(|error| failed(&error))?;
+        let extent = extent.ok_or(RaftError::NotSplit { group })?;
+        let owned = Owned::new(group, extent.states);
         let (progress, size) =
-            (Progress::new(lease.clone()), LogSize::new(TrimLimits { bytes, entries, entries_kept }));
+            (Progress::new(lease.clone(), owned.clone()), LogSize::new(TrimLimits { bytes, entries, entries_kept }));
         let copies = Arc::new(Copies::default());
         let (applied, applied_term) = (progress.index.subscribe(), progress.term.subscribe());
         let (hold, released) = mpsc::channel(1);
         let log = LogStore::new(self.store.clone(), group, size.clone(), lease.clone(), hold.clone());
         log.restore_lease().map_err(|error| failed(&error))?;
-        let state = StateMachine::open(self.store.clone(), group, machine.clone(), progress, copies.clone(), hold);
+        let state = StateMachine::open(self.store.clone(), (group, extent), &machines, progress, copies.clone(), hold);
         let state = state.map_err(|error| failed(&error))?;
         let candidacy = Arc::new(Candidacy::default());
         let plan = Arc::new(MemberPlan::new(members.clone()));
@@ -407,7 +412,15 @@ impl RaftHost {
             .task("trimming of a raft log", trim::run(raft.clone(), size, copies.clone(), network, self.heartbeat()));
         workers.task("preferred leader", restore_preferred_leader);
         workers.run(format!("members of group {group}"), |health| {
-            member_changes::run(group, node, raft.clone(), plan.clone(), self.heartbeat(), leadership.clone(), health)
+            member_changes::run(
+                (group, owned.clone()),
+                node,
+                raft.clone(),
+                plan.clone(),
+                self.heartbeat(),
+                leadership.clone(),
+                health,
+            )
         });
         // Register the group (below) before it starts an election, so that messages from peers find it.
         let initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
@@ -424,7 +437,8 @@ impl RaftHost {
         let left = left.map(|row| decode_left(&row)).transpose().map_err(|error| failed(&error))?;
         let running = Running {
             raft: raft.clone(),
-            machine,
+            machines,
+            owned: owned.clone(),
             members: plan.clone(),
             left,
             leadership: leadership.clone(),
@@ -443,7 +457,8 @@ impl RaftHost {
             // No other node can lead: there is no reason to wait for an election timeout.
             raft.trigger().elect(false).await.map_err(|error| failed(&error))?;
         }
-        Ok(Group::new(group, raft, self.store.clone(), leadership, applied, plan, copies, lease))
+        let store = self.store.clone();
+        Ok(Group::new(Inner { id: group, raft, store, leadership, applied, members: plan, copies, lease, owned }))
     }
 
     /// The gRPC service that the other nodes call; add it to the node's server.
@@ -554,10 +569,6 @@ impl RaftHost {
         self.groups.lock().running.get(&group)?.as_ref().map(|running| running.candidacy.clone())
     }
 
-    pub(crate) fn machine(&self, group: GroupId) -> Option<Arc<dyn Machine>> {
-        self.groups.lock().running.get(&group)?.as_ref().map(|running| running.machine.clone())
-    }
-
     pub(crate) fn copies(&self, group: GroupId) -> Option<Arc<Copies>> {
         self.groups.lock().running.get(&group)?.as_ref().map(|running| running.copies.clone())
     }
@@ -591,5 +602,6 @@ async fn bootstrap_late(group: GroupId, raft: Raft, members: BTreeSet<NodeId>, w
 }
 
 mod leaving;
+mod splits;
 #[cfg(test)]
 mod tests;

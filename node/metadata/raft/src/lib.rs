@@ -2,9 +2,11 @@
 //! network layer that openraft needs.
 //!
 //! A node runs one [`RaftHost`]. Its groups are the control group (which manages the datacenter), the catalog (buckets
-//! and users), and the partitions. Each is a [`Group`] that accepts opaque commands and applies them through a
-//! `Machine`. A [`Route`] reaches a group from any node of the datacenter, whether that node is the leader, another
-//! replica, or has no replica. openraft stays inside this crate: none of its types is public, so that upgrading or
+//! and users), and the groups of the partitions. Each is a [`Group`] that accepts opaque commands and applies them to
+//! its states, each through a `Machine`. A group with several states can split in two. A [`Route`] reaches a state
+//! from any node of the datacenter, whether that node is the leader, another replica, or has no replica.
+//!
+//! openraft stays inside this crate: none of its types is public, so that upgrading or
 //! replacing openraft changes only this crate. Timestamping, batching and retrying proposals is left to the callers.
 //! The on-disk format is in docs/formats/raft-log.md.
 //!
@@ -33,4 +35,6 @@ pub use host::{HostConfig, RaftHost};
 pub use meridian_streams::PeerChannels;
 pub use route::{EncodedQuery, Forwarded, ReadAt, Route, SentQuery};
 pub use salvage::{SalvageSources, salvage_replica};
+pub use storage::extent::Machines;
 pub use storage::stopped_replica::StoppedReplica;
+pub use storage::types::AppliedResponse;

@@ -1,12 +1,13 @@
-//! Access to a raft group from any node of its datacenter. That node may be the leader, another replica, or a node
-//! without a replica.
+//! Access to a state of a raft group from any node of its datacenter. That node may be the leader, another replica, or
+//! a node without a replica.
 //!
 //! This module finds the leader, forwards requests to it, and provides linearizable reads: a read sees everything that
 //! was acknowledged before the read began. The module does not retry a request whose outcome is unknown. The caller
 //! retries it, using a request id (retry-under-request-id).
 //!
 //! Invariants: every call has a deadline. A forwarded request is sent to at most one node. A read uses only a read
-//! index that was requested after the read arrived. Reads that wait together share one read index.
+//! index that was requested after the read arrived. Reads that wait together share one read index. A view is
+//! returned only if the group still had the state after the view was taken (`one-group-per-partition`).
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -22,7 +23,6 @@ use meridian_types::NodeId;
 use meridian_wire::raft::{ForwardRequest, GroupRefusal, GroupRequest, QueryReply};
 use meridian_wire::{call, raft_client};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -30,7 +30,6 @@ use tonic::{Code, Status, Streaming};
 
 use crate::error::{ForwardError, ReadError};
 use crate::group::Group;
-use crate::group::leadership::Leadership;
 use crate::group::members::GroupMembers;
 use crate::group::network::Peers;
 
@@ -46,7 +45,7 @@ const FOLLOWER_WAIT: Duration = Duration::from_millis(500);
 /// The first such wait, if the replica has not been current since another node had to serve a read.
 const LAGGING_FOLLOWER_WAIT: Duration = Duration::from_millis(20);
 
-/// Reaches one group. Cheap to clone.
+/// Reaches one state. Cheap to clone.
 #[derive(Clone)]
 pub struct Route {
     inner: Arc<Inner>,
@@ -54,7 +53,7 @@ pub struct Route {
 
 struct Inner {
     peers: Peers,
-    group: GroupId,
+    state: GroupId,
     /// The replica on this node, if there is one.
     here: Option<Group>,
     /// Used to find the leader when this node has no replica, or its replica can't serve a read.
@@ -147,10 +146,10 @@ impl SentQuery {
 }
 
 impl Route {
-    pub(crate) fn new(peers: Peers, group: GroupId, members: GroupMembers, here: Option<Group>) -> Self {
+    pub(crate) fn new(peers: Peers, state: GroupId, members: GroupMembers, here: Option<Group>) -> Self {
         let search = Mutex::new(Search { next: members.first(), voters: members.voters().clone() });
         let (arrived, confirmed, served_elsewhere, caught_up) = Default::default();
-        Self { inner: Arc::new(Inner { peers, group, here, search, arrived, confirmed, served_elsewhere, caught_up }) }
+        Self { inner: Arc::new(Inner { peers, state, here, search, arrived, confirmed, served_elsewhere, caught_up }) }
     }
 
     /// Records that the members of the group are changing from `before` to `after`. The leader is searched for among
@@ -164,6 +163,11 @@ impl Route {
         self.inner.here.as_ref()
     }
 
+    /// Whether the state has left the replica of this route in a split. Reads then fail at once, and need a new route.
+    pub fn is_outdated(&self) -> bool {
+        self.here().is_some_and(|group| !group.has(self.inner.state))
+    }
+
     /// The replica on this node, unless its disk is full. A replica with a full disk can't follow the leader, so reads
     /// then go to the leader.
     fn follower(&self) -> Option<&Group> {
@@ -172,7 +176,7 @@ impl Route {
 
     /// Whether this node leads the group and may act on its state.
     pub fn is_serving(&self) -> bool {
-        self.inner.here.as_ref().is_some_and(|group| group.leadership().borrow().serving)
+        self.inner.here.as_ref().is_some_and(|group| group.leadership().borrow().serving) && !self.is_outdated()
     }
 
     /// The leader as far as this node knows. If this node has no replica, the result may be outdated.
@@ -217,7 +221,7 @@ impl Route {
             ForwardError::NoLeader
         })?;
         let request =
-            ForwardRequest { caller: self.inner.peers.local.caller(), group: self.inner.group.0, to: node.0, body };
+            ForwardRequest { caller: self.inner.peers.local.caller(), group: self.inner.state.0, to: node.0, body };
         let ordinary = |request| async move { raft_client(channel).forward(request).await };
         let exchange = self.inner.peers.call((node, Method::Forward), request, deadline, ordinary);
         let response = tokio::select! {
@@ -261,7 +265,8 @@ impl Route {
     pub async fn applied(&self, index: u64, deadline: Duration) -> Result<(), ReadError> {
         let Some(group) = self.follower() else { return Ok(()) };
         let mut applied = group.applied();
-        match tokio::time::timeout(deadline, applied.wait_for(|applied| *applied >= index)).await {
+        match tokio::time::timeout(deadline, applied.wait_for(|applied| *applied >= index || self.is_outdated())).await
+        {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadError::Stopped),
             Err(_) => Err(ReadError::Unconfirmed { reason: format!("entry {index} has not arrived here") }),
@@ -294,6 +299,7 @@ impl Route {
             // The time limit also covers the wait behind the requests of other reads.
             let attempt = tokio::time::timeout_at(until, self.try_read(until, query)).await;
             let error = match attempt.unwrap_or(Err(ReadError::NoQuorum)) {
+                _ if self.is_outdated() => return Err(ReadError::NotLeader { leader: None }),
                 Ok(view) => return Ok(view),
                 Err(ReadError::Stopped) => return Err(ReadError::Stopped),
                 Err(error) => error,
@@ -340,7 +346,7 @@ impl Route {
 
     /// Like `read`, but returns `None` if it would have to wait.
     pub fn read_at_once(&self) -> Option<GroupView> {
-        self.if_current(Group::view)
+        self.if_current(|group| group.view_of(self.inner.state))
     }
 
     /// Whether the local replica is known to have applied everything that was acknowledged before this call.
@@ -372,12 +378,15 @@ impl Route {
             true => Some(view(group)).filter(|_| is_alone()),
             false => group.lease().read_at_once(|| view(group)),
         };
-        view.inspect(|_| caught_up())
+        view.filter(|_| !self.is_outdated()).inspect(|_| caught_up())
     }
 
     async fn try_read(&self, until: Instant, query: Option<Encode<'_>>) -> Result<ReadAt, ReadError> {
         if let Some(view) = self.read_at_once() {
             return Ok(ReadAt::Here(view));
+        }
+        if self.is_outdated() {
+            return Err(ReadError::NotLeader { leader: None });
         }
         let Some(group) = self.follower() else {
             let unusable =
@@ -386,14 +395,14 @@ impl Route {
             return self.send(query).await;
         };
         let caught_up = self.catching_up();
-        if let Some(view) = group.lease().read(|| group.view()).await {
+        if let Some(view) = group.lease().read(|| group.view_of(self.inner.state)).await {
             caught_up();
             return Ok(ReadAt::Here(view));
         }
         let index = self.shared_read_index(group).await?;
         self.applied(index, until.saturating_duration_since(Instant::now())).await?;
         caught_up();
-        Ok(ReadAt::Here(group.view()))
+        Ok(ReadAt::Here(group.view_of(self.inner.state)))
     }
 
     /// Obtains a read index. Only one request to the leader runs at a time. All reads that arrive meanwhile share the
@@ -409,19 +418,19 @@ impl Route {
             let index = tokio::time::timeout(READ_INDEX_DEADLINE, group.leader_read_index()).await;
             index.unwrap_or(Err(ReadError::NoQuorum))?
         } else {
-            self.remote_read_index(group.leadership()).await?
+            self.remote_read_index(group).await?
         };
         *confirmed = Confirmed { through, index };
         Ok(index)
     }
 
-    async fn remote_read_index(&self, leadership: watch::Receiver<Leadership>) -> Result<u64, ReadError> {
-        let leader = leadership.borrow().leader.filter(|node| *node != self.inner.peers.local.node);
+    async fn remote_read_index(&self, group: &Group) -> Result<u64, ReadError> {
+        let leader = group.leadership().borrow().leader.filter(|node| *node != self.inner.peers.local.node);
         let node = leader.ok_or(ReadError::NotLeader { leader: None })?;
         let mut client = self.channel(node).map(raft_client).ok_or(ReadError::NotLeader { leader: None })?;
         let ordinary = |request| async move { client.read_index(request).await };
-        let exchange =
-            self.inner.peers.call((node, Method::ReadIndex), self.request(node), READ_INDEX_DEADLINE, ordinary);
+        let request = GroupRequest { caller: self.inner.peers.local.caller(), group: group.id().0, to: node.0 };
+        let exchange = self.inner.peers.call((node, Method::ReadIndex), request, READ_INDEX_DEADLINE, ordinary);
         let response = tokio::select! {
             response = exchange => response,
             () = self.deposed(node) => return Err(ReadError::NotLeader { leader: None }),
@@ -438,7 +447,7 @@ impl Route {
             ReadError::NotLeader { leader: None }
         })?;
         let request =
-            ForwardRequest { caller: self.inner.peers.local.caller(), group: self.inner.group.0, to: node.0, body };
+            ForwardRequest { caller: self.inner.peers.local.caller(), group: self.inner.state.0, to: node.0, body };
         let failed = |status: Status| {
             self.look_elsewhere(node, 0);
             ReadError::Unconfirmed { reason: status.message().to_owned() }
@@ -464,10 +473,6 @@ impl Route {
         });
         let (reply, pieces) = Box::pin(exchange).await.map_err(failed)?;
         accepted(&reply).map(|()| ReadAt::There(SentQuery::new(node, pieces)))
-    }
-
-    fn request(&self, node: NodeId) -> GroupRequest {
-        GroupRequest { caller: self.inner.peers.local.caller(), group: self.inner.group.0, to: node.0 }
     }
 }
 

@@ -18,10 +18,12 @@ use meridian_wire::{LocalNode, call, raft_client};
 use tokio::runtime::Handle;
 
 use crate::error::RaftError;
+use crate::storage::extent;
 use crate::storage::record::{
-    APPLIED_ROW, COMMITTED_ROW, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed, decode_entry,
-    decode_vote, encode_committed, encode_purged, entry_row, entry_rows_from,
+    APPLIED_ROW, COMMITTED_ROW, EXTENT_ROW, Extent, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed,
+    decode_entry, decode_extent, decode_vote, encode_committed, encode_purged, entry_row, entry_rows_from,
 };
+use crate::storage::states::StatesInstallation;
 use crate::storage::types::LogId;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
@@ -30,8 +32,6 @@ const ROUNDS_MAX: usize = 15;
 /// The number of rows that are requested at a time.
 const ROWS_IN_CALL: u32 = 512;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// A key above all rows of a state. Rows begin with a tag, and no tag has this value.
-const STATE_END: &[u8] = &[u8::MAX];
 
 /// The nodes from which the state of a damaged group can be copied.
 pub struct SalvageSources {
@@ -47,6 +47,7 @@ pub struct SalvageSources {
 struct Position {
     applied: Bytes,
     last: LogId,
+    extent: Extent,
     /// The vote of the node from which the state was copied.
     vote: Option<Bytes>,
 }
@@ -68,16 +69,31 @@ pub fn salvage_replica(
         salvage.copy_log(group, &rows.start, &rows.end)
     };
     [VOTE_ROW, LEFT_ROW].into_iter().try_for_each(copy)?;
-    let Some(own) = position(salvage.log_row(group, APPLIED_ROW)?, None).map_err(failed)? else {
-        // Nothing was applied, so the state is empty.
-        [COMMITTED_ROW, PURGED_ROW].into_iter().try_for_each(copy)?;
+    let Some(extent) = salvage.log_row(group, EXTENT_ROW)? else { return Ok(None) };
+    let extent = decode_extent(&extent).map_err(|error| failed(error.to_string()))?;
+    let mut last_damaged = None;
+    for state in group.states(extent.states) {
+        if !salvage.copy_state(state)? {
+            last_damaged = Some(state);
+        }
+    }
+    // A damaged state is empty in the new store. No recovery may take it for inherited rows.
+    let is_intact = last_damaged.is_none();
+    let Some(own) = position(salvage.log_row(group, APPLIED_ROW)?, extent, None).map_err(failed)? else {
+        // Nothing was applied, so no node relies on the states.
+        [APPLIED_ROW, COMMITTED_ROW, PURGED_ROW, EXTENT_ROW].into_iter().try_for_each(copy)?;
         copy_entries_from(0)?;
+        if !is_intact {
+            let mut batch = salvage.store().batch();
+            extent::write(&mut batch, group, &Extent { inherited: None, ..extent });
+            salvage.store().write(batch)?;
+        }
         return Ok(None);
     };
     let own_last = own.last;
-    let (source, Position { applied, last, vote }) = match salvage.copy_state(group)? {
+    let (source, Position { applied, last, extent: kept, vote }) = match is_intact {
         true => (None, own),
-        false => fetch(salvage, group, own_last, sources).map(|(node, found)| (Some(node), found)).map_err(failed)?,
+        false => fetch(salvage, group, &own, sources).map(|(node, found)| (Some(node), found)).map_err(failed)?,
     };
     // If the log has another entry at the position of the state, the entries after it were never committed.
     let continues = last == own_last || {
@@ -94,6 +110,11 @@ pub fn salvage_replica(
     let own_term = own_vote.transpose().map_err(|error| failed(error.to_string()))?.map(|vote| vote.leader_id.term);
     let mut batch = salvage.store().batch();
     batch.put(Column::Log, group, APPLIED_ROW, &applied);
+    extent::write(&mut batch, group, &kept);
+    extent::shrink(&mut batch, group, (&extent, Some(own_last)), kept.states);
+    if last_damaged >= Some(group.plus(kept.states)) {
+        extent::write(&mut batch, group.plus(kept.states), &Extent::of(extent.states - kept.states));
+    }
     batch.put(Column::Log, group, PURGED_ROW, &encode_purged(&last));
     batch.put(Column::Log, group, COMMITTED_ROW, &encode_committed(&committed));
     // A node's term is never below the term of its log. This node has not voted in the later term of the source.
@@ -105,24 +126,24 @@ pub fn salvage_replica(
 }
 
 /// `None` if nothing was applied.
-fn position(applied: Option<Bytes>, vote: Option<Bytes>) -> Result<Option<Position>, String> {
+fn position(applied: Option<Bytes>, extent: Extent, vote: Option<Bytes>) -> Result<Option<Position>, String> {
     let Some(applied) = applied else { return Ok(None) };
     let last = decode_applied(&applied).map_err(|error| error.to_string())?.last;
-    Ok(last.map(|last| Position { applied, last, vote }))
+    Ok(last.map(|last| Position { applied, last, extent, vote }))
 }
 
-/// Installs the state of the first node that has applied at least `needed`.
+/// Installs the states of the first node that has applied at least as much as this one.
 fn fetch(
     salvage: &Salvage,
     group: GroupId,
-    needed: LogId,
+    own: &Position,
     sources: &SalvageSources,
 ) -> Result<(NodeId, Position), String> {
     let mut reasons = vec!["this datacenter has no other node".to_owned()];
     for _ in (0..ROUNDS_MAX).take_while(|_| !sources.nodes.is_empty()) {
         reasons.clear();
         for node in &sources.nodes {
-            match fetch_from(salvage, group, needed, sources, *node) {
+            match fetch_from(salvage, group, own, sources, *node) {
                 Ok(position) => return Ok((*node, position)),
                 Err(reason) => reasons.push(format!("node {node}: {reason}")),
             }
@@ -135,7 +156,7 @@ fn fetch(
 fn fetch_from(
     salvage: &Salvage,
     group: GroupId,
-    needed: LogId,
+    own: &Position,
     sources: &SalvageSources,
     node: NodeId,
 ) -> Result<Position, String> {
@@ -156,18 +177,22 @@ fn fetch_from(
     };
     let install = || {
         let present = |row: &Bytes| Some(row.clone()).filter(|row| !row.is_empty());
-        let position = position(present(&reply.applied), present(&reply.vote))?;
-        let position = position.filter(|position| position.last >= needed).ok_or("its replica is behind this one")?;
-        let mut installation = salvage.store().install(group).map_err(|error| error.to_string())?;
+        let extent = decode_extent(&reply.extent).map_err(|error| error.to_string())?;
+        let states = extent.states.min(own.extent.states);
+        let position = position(present(&reply.applied), Extent { states, ..extent }, present(&reply.vote))?;
+        let position = position.filter(|position| position.last >= own.last).ok_or("its replica is behind this one")?;
+        let mut installation =
+            StatesInstallation::begin(salvage.store(), group, states).map_err(|error| error.to_string())?;
+        let end = Bytes::copy_from_slice(&(states as u16).to_be_bytes());
         let mut next = Some(Bytes::new());
         while let Some(start) = next {
-            let page = read(Some(RowRange { start, end: Bytes::from_static(STATE_END), rows_max: ROWS_IN_CALL }))?;
+            let page = read(Some(RowRange { start, end: end.clone(), rows_max: ROWS_IN_CALL }))?;
             for row in &page.rows {
-                installation.put(&row.key, &row.value).map_err(|error| error.to_string())?;
+                installation.write(&row.key, Some(&row.value)).map_err(|error| error.to_string())?;
             }
             next = page.rows.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat().into());
         }
-        installation.finish(|_| ()).map_err(|error| error.to_string())?;
+        installation.finish(states, |_| ()).map_err(|error| error.to_string())?;
         Ok(position)
     };
     let installed = install();

@@ -140,10 +140,11 @@ impl Engine {
         self.slots.read().get(&group).copied().unwrap_or(Slot::First)
     }
 
-    /// Calls `pin` with the group's current slot. No group can switch slots until `pin` returns.
-    pub(crate) fn with_slot<T>(&self, group: GroupId, pin: impl FnOnce(Slot) -> T) -> T {
+    /// Calls `pin` with a function that returns the current prefix of a state. No state can switch slots until `pin`
+    /// returns.
+    pub(crate) fn with_prefixes<T>(&self, pin: impl FnOnce(&dyn Fn(GroupId) -> [u8; 4]) -> T) -> T {
         let slots = self.slots.read();
-        pin(slots.get(&group).copied().unwrap_or(Slot::First))
+        pin(&|group| slots.get(&group).copied().unwrap_or(Slot::First).prefix(group))
     }
 
     pub(crate) fn get(&self, column: Column, group: GroupId, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -198,13 +199,15 @@ impl Engine {
         StoreError::Failed { reason: self.failure.record(reason).clone() }
     }
 
-    /// In one atomic batch, makes `slot` the group's state, deletes the rows of the other slot, and applies `writes`.
-    pub(crate) fn flip(&self, group: GroupId, slot: Slot, mut writes: Writes) -> Result<(), StoreError> {
+    /// In one atomic batch, makes each slot the current one, deletes the rows of the other slots, and applies `writes`.
+    pub(crate) fn flip(&self, flipped: &[(GroupId, Slot)], mut writes: Writes) -> Result<(), StoreError> {
         let mut slots = self.slots.write();
-        self.database.put(&mut writes.batch, Family::Own, &slot_row(group), &[SLOT_ROW_VERSION, slot as u8]);
-        self.delete_slot(group, slot.other(), &mut writes);
+        for &(group, slot) in flipped {
+            self.database.put(&mut writes.batch, Family::Own, &slot_row(group), &[SLOT_ROW_VERSION, slot as u8]);
+            self.delete_slot(group, slot.other(), &mut writes);
+        }
         self.write(writes)?;
-        slots.insert(group, slot);
+        slots.extend(flipped.iter().copied());
         Ok(())
     }
 

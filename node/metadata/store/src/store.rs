@@ -231,7 +231,12 @@ impl Store {
 
     /// Takes a snapshot of a group's state. Later writes do not change it.
     pub fn view(&self, group: GroupId) -> GroupView {
-        GroupView::new(self.inner.engine.clone(), group)
+        GroupView::new(&self.inner.engine, group)
+    }
+
+    /// Like `view`, for several states as of the same moment.
+    pub fn views(&self, groups: impl Iterator<Item = GroupId>) -> Vec<GroupView> {
+        GroupView::of_each(&self.inner.engine, groups)
     }
 
     /// A view in which each read sees the group's latest state. It is meant for the single writer of that state.

@@ -27,44 +27,51 @@ self_cell! {
     }
 }
 
-struct ViewInner {
-    pinned: Pinned,
+/// A group's state at the moment of `Store::view`. Cheap to make and to clone.
+#[derive(Clone)]
+pub struct GroupView {
+    pinned: Arc<Pinned>,
     group: GroupId,
     prefix: [u8; 4],
     /// The key ranges that are known to be empty in the pinned snapshot.
     empty: Arc<EmptyRanges>,
 }
 
-/// A group's state at the moment of `Store::view`. Cheap to make and to clone.
-#[derive(Clone)]
-pub struct GroupView {
-    inner: Arc<ViewInner>,
+fn pin(engine: &Arc<Engine>) -> Arc<Pinned> {
+    Arc::new(Pinned::new(engine.clone(), |engine| engine.database.snapshot()))
 }
 
 impl GroupView {
-    pub(crate) fn new(engine: Arc<Engine>, group: GroupId) -> Self {
-        let (prefix, (pinned, empty)) = engine.with_slot(group, |slot| {
-            let prefix = slot.prefix(group);
-            let snapshot = || Pinned::new(engine.clone(), |engine| engine.database.snapshot());
-            (prefix, engine.empty.pin(prefix, snapshot))
-        });
-        Self { inner: Arc::new(ViewInner { pinned, group, prefix, empty }) }
+    pub(crate) fn new(engine: &Arc<Engine>, group: GroupId) -> Self {
+        engine.with_prefixes(|prefix_of| {
+            let prefix = prefix_of(group);
+            let (pinned, empty) = engine.empty.pin(prefix, || pin(engine));
+            Self { pinned, group, prefix, empty }
+        })
+    }
+
+    /// Views of the same moment. They know no empty ranges.
+    pub(crate) fn of_each(engine: &Arc<Engine>, groups: impl Iterator<Item = GroupId>) -> Vec<Self> {
+        engine.with_prefixes(|prefix_of| {
+            let pinned = pin(engine);
+            let view = |group| Self { pinned: pinned.clone(), group, prefix: prefix_of(group), empty: Arc::default() };
+            groups.map(view).collect()
+        })
     }
 
     fn rows(&self) -> Rows<'_> {
-        let ViewInner { pinned, prefix, empty, .. } = &*self.inner;
         Rows {
-            engine: pinned.borrow_owner(),
+            engine: self.pinned.borrow_owner(),
             column: Column::State,
-            prefix: *prefix,
-            snapshot: Some(pinned.borrow_dependent()),
-            empty: empty.clone(),
+            prefix: self.prefix,
+            snapshot: Some(self.pinned.borrow_dependent()),
+            empty: self.empty.clone(),
             learns: true,
         }
     }
 
     pub fn group(&self) -> GroupId {
-        self.inner.group
+        self.group
     }
 
     /// Reads one of the group's rows in the column family `Column::Log`, from the same RocksDB snapshot as the state.
@@ -72,8 +79,8 @@ impl GroupView {
     /// # Errors
     /// `KvError` when RocksDB fails.
     pub fn log_row(&self, row: &[u8]) -> Result<Option<Bytes>, KvError> {
-        let engine = self.inner.pinned.borrow_owner();
-        let prefix = engine.prefix(Column::Log, self.inner.group);
+        let engine = self.pinned.borrow_owner();
+        let prefix = engine.prefix(Column::Log, self.group);
         self.read(Column::Log, key(prefix, row))
     }
 
@@ -82,20 +89,20 @@ impl GroupView {
     /// # Errors
     /// `KvError` when RocksDB fails.
     pub fn scan_from(&self, start: &[u8], visit: &mut Visit<'_>) -> Result<(), KvError> {
-        let prefix = self.inner.prefix;
+        let prefix = self.prefix;
         self.rows().forward_keys(key(prefix, start), &prefix_end(prefix), visit).map_err(failed)
     }
 
     fn read(&self, column: Column, key: Vec<u8>) -> Result<Option<Bytes>, KvError> {
-        let engine = self.inner.pinned.borrow_owner();
-        let found = self.inner.pinned.borrow_dependent().get(column.into(), &key);
+        let engine = self.pinned.borrow_owner();
+        let found = self.pinned.borrow_dependent().get(column.into(), &key);
         found.map_err(|error| failed(engine.damage.note(error)))
     }
 }
 
 impl KvRead for GroupView {
     fn get(&self, row: &[u8]) -> Result<Option<Bytes>, KvError> {
-        self.read(Column::State, key(self.inner.prefix, row))
+        self.read(Column::State, key(self.prefix, row))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), KvError> {

@@ -286,7 +286,7 @@ impl Source {
         let link = |node| dialing.link(&peer.name, node).map(Arc::new);
         let links = peer.nodes.iter().map(link).collect::<Result<Vec<_>, ReplicationError>>()?;
         let member = |node: &PeerNode| Member { node: node.node, rack: node.rack.clone() };
-        let groups = partition_groups(&peer.nodes.iter().map(member).collect::<Vec<_>>(), partitions);
+        let groups = partition_groups(&peer.nodes.iter().map(member).collect::<Vec<_>>(), partitions, 1);
         let facts = SourceFacts { watermark: DataWatermark::new(committed), ..SourceFacts::default() };
         Ok(Self {
             peer,
@@ -385,7 +385,7 @@ impl Source {
     /// node with a replica. After a refusal, all nodes are tried in turn until one serves the partition.
     pub fn link_for(&self, partition: PartitionId) -> Arc<Link> {
         let nodes = self.nodes();
-        let Some(group) = nodes.groups.get(usize::from(partition.0)).filter(|_| !partition.is_catalog()) else {
+        let Some(group) = Group::of(&nodes.groups, partition) else {
             return self.link(); // every node has the catalog
         };
         if let Some(refusals) = nodes.refusals.lock().get(&partition) {

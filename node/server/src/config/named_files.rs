@@ -23,6 +23,7 @@ impl NodeFile {
             timing: _,
             replication: _,
             log: _,
+            metadata: _,
             lifecycle: _,
             rest: _,
             encryption: _,

@@ -23,6 +23,7 @@ fn file() -> NodeFile {
             name: "t".into(),
             id: "0".repeat(32),
             partitions: 4,
+            groups: None,
             replication: "100".into(),
             account: None,
         },
@@ -41,6 +42,7 @@ fn file() -> NodeFile {
         limits: LimitsSection::default(),
         replication: ReplicationSection::default(),
         log: LogSection::default(),
+        metadata: Default::default(),
         lifecycle: LifecycleSection::default(),
         rest: RestSection::default(),
         encryption: EncryptionSection::default(),
@@ -101,6 +103,9 @@ fn each_mistake_is_reported_with_its_fix() {
     assert!(refusal(|f| f.lifecycle.day_seconds = 0).contains("lifecycle.day_seconds"));
     assert!(refusal(|f| f.s3.bucket_logs_seconds = 0).contains("s3.bucket_logs_seconds"));
     assert!(refusal(|f| f.s3.keep_alive_ms = 0).contains("s3.keep_alive_ms"));
+    assert!(refusal(|f| f.cluster.groups = Some(5)).contains("cluster.groups: 5 is outside 1..=4"));
+    assert!(refusal(|f| f.metadata.split_rows = 0).contains("metadata.split_rows"));
+    assert!(refusal(|f| f.metadata.raft_log_entries = 1).contains("metadata.raft_log_entries"));
     assert!(refusal(|f| f.cluster.partitions = 0).contains("cluster.partitions"));
     assert!(refusal(|f| f.datacenters[1].id = 1).contains("dc-b"));
     assert!(refusal(|f| f.datacenters[1].id = 0).contains("1..=254"));

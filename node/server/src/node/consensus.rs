@@ -277,6 +277,8 @@ fn host_config(config: &NodeConfig, members: Members) -> HostConfig {
         heartbeat_ms: config.timing.raft_heartbeat_ms,
         election_ms_min: config.timing.raft_election_ms_min,
         election_ms_max: config.timing.raft_election_ms_max,
+        log_entries_max: config.metadata.raft_log_entries,
+        log_entries_kept: config.metadata.raft_log_entries / 5,
         ..HostConfig::new(local_node(config))
     }
 }

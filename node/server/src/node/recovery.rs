@@ -3,7 +3,8 @@
 //!
 //! 1. While they still run, it checks that the named nodes are off, and that the recovery can succeed.
 //! 2. Every survivor starts again without its raft groups. That ends all leases.
-//! 3. Each partition without a majority restarts from the latest log, and takes back from the other datacenters the
+//! 3. Every survivor applies each split that any of them knows of. The groups that this concerns restart from the
+//!    latest log, and so do those without a majority. Their partitions take back from the other datacenters the
 //!    entries that only they have. The control group always restarts, which loses nothing if it has a majority.
 //! 4. The other replicas of these groups give up their votes, and every survivor records the lost nodes.
 //! 5. The survivors resume.
@@ -16,6 +17,7 @@ mod other_datacenters;
 mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -244,6 +246,8 @@ pub(super) async fn take_back_after_restore(survivor: Survivor, incarnation: Inc
 
 /// The groups that restart, and what the other datacenters have.
 struct Plan {
+    /// The partitions of each group, as all splits leave them.
+    groups: Vec<Range<u16>>,
     origins: BTreeMap<GroupName, Origin>,
     elsewhere: Elsewhere,
 }
@@ -377,11 +381,28 @@ impl Recovery {
         self.states.iter().filter_map(|(node, state)| Some((*node, state.groups.get(&group)?.end.clone()?))).collect()
     }
 
+    /// The partitions of each group, after every split that a survivor has applied, has in a log, or has in its map.
+    fn known_groups(&self) -> Vec<Range<u16>> {
+        let mut bounds = BTreeSet::from([0, self.config.partitions]);
+        for state in self.states.values() {
+            let maps = state.maps.iter().filter(|map| map.datacenter == self.config.datacenter.id);
+            bounds.extend(maps.flat_map(|map| &map.groups.partitions).map(|group| group.partitions.start));
+            bounds.extend(state.stored.iter().flat_map(|group| [group.start, group.end]).chain(state.splits.clone()));
+        }
+        bounds.iter().zip(bounds.iter().skip(1)).map(|(start, end)| *start..*end).collect()
+    }
+
+    /// Whether a survivor has these partitions in a larger group.
+    fn is_behind_split(&self, group: &Range<u16>) -> bool {
+        self.states.values().flat_map(|state| &state.stored).any(|it| it.contains(&group.start) && it != group)
+    }
+
     async fn plan(&self, others: &Others, accepts_empty: bool) -> Result<Plan> {
-        let (mut origins, mut gone) = (BTreeMap::new(), Vec::new());
+        let (groups, mut origins, mut gone) = (self.known_groups(), BTreeMap::new(), Vec::new());
+        let dividing: BTreeSet<u16> = groups.iter().filter(|it| self.is_behind_split(it)).cloned().flatten().collect();
         for group in self.groups() {
             let replicas = self.replicas(group);
-            if group.is_none() || needs_restart(&replicas) {
+            if group.is_none_or(|partition| dividing.contains(&partition.0)) || needs_restart(&replicas) {
                 let term = replicas.values().map(|end| end.term).max().unwrap_or(0);
                 gone.extend(group.filter(|_| replicas.is_empty()).map(name_of));
                 origins.insert(group, (latest_replica(&replicas).unwrap_or(self.config.member.id), term));
@@ -398,7 +419,7 @@ impl Recovery {
             .iter()
             .filter_map(|(group, (node, _))| Some(((*group)?, &self.states[node].groups[group])))
             .collect();
-        Ok(Plan { elsewhere: others.compare(&chosen).await?, origins })
+        Ok(Plan { elsewhere: others.compare(&chosen).await?, groups, origins })
     }
 
     fn report(&self, dry_run: bool) -> RecoveryReport {
@@ -414,7 +435,7 @@ impl Recovery {
     async fn run(
         &self,
         others: &Others,
-        Plan { origins, elsewhere }: Plan,
+        Plan { groups, origins, elsewhere }: Plan,
         remembered: Option<Incarnation>,
     ) -> Result<RecoveryReport> {
         let (own, is_trial) = (self.config.datacenter.id, remembered.is_none());
@@ -423,12 +444,20 @@ impl Recovery {
         let (incarnation, mut complete_until) = (Incarnation(last.0 + 1), Timestamp::MAX);
         let (mut report, mut restarted) =
             (RecoveryReport { problems: elsewhere.problems, ..self.report(is_trial) }, BTreeMap::new());
+        let dividing = groups.iter().filter(|group| self.is_behind_split(group));
+        let dividing: Vec<_> = dividing.map(|it| (it.clone(), origins[&Some(PartitionId(it.start))])).collect();
+        if !is_trial && !dividing.is_empty() {
+            self.step_all(Step::Divide(dividing)).await?;
+        }
         for (group, origin) in origins.clone() {
             let Some(partition) = group else { continue };
             let before = self.states[&origin.0].groups[&Some(partition)].logs[&own];
             let (mut head, mut returned) = (before, elsewhere.missing.get(&partition).copied().unwrap_or(0));
             if !is_trial {
-                self.step::<()>(origin.0, Step::Restart(partition, origin, incarnation)).await?;
+                let begun = groups.iter().find(|group| group.start == partition.0).map(|group| group.len() as u32);
+                if let Some(states) = begun.or(partition.is_catalog().then_some(1)) {
+                    self.step::<()>(origin.0, Step::Restart((partition, states), origin, incarnation)).await?;
+                }
                 head = self.take_back(others, partition, origin.0, head, &mut report.problems).await?;
                 returned = head.position.sequence.0 - before.position.sequence.0;
             }
@@ -453,6 +482,7 @@ impl Recovery {
             node: origin.0,
             survivors: self.states.keys().copied().collect(),
             restarted,
+            group_starts: groups.iter().map(|group| group.start).collect(),
             files: self.states.values().flat_map(|state| state.files.clone()).collect(),
             kept: kept.clone(),
             incarnation,

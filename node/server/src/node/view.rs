@@ -20,6 +20,7 @@ use meridian_replication::Replication;
 use meridian_rest::NodeView;
 use meridian_s3::AccessCheck;
 use meridian_sigv4::SecretKey;
+use meridian_topology::Group;
 use meridian_traces::Tracer;
 use meridian_types::{NodeId, PartitionId};
 use meridian_workers::Workers;
@@ -71,7 +72,7 @@ impl View {
     fn is_writable(&self, partition: PartitionId, map: Option<&DatacenterMap>, live: &BTreeSet<NodeId>) -> bool {
         let voters = map.and_then(|map| match partition.is_catalog() {
             true => Some(&map.groups.control),
-            false => map.groups.partitions.get(usize::from(partition.0)).map(|members| &members.replicas),
+            false => Group::of(&map.groups.partitions, partition).map(|group| &group.replicas),
         });
         let runs = |node: &NodeId| *node == self.config.member.id || live.contains(node);
         let has_quorum = voters.is_none_or(|all| all.iter().filter(|node| runs(node)).count() * 2 > all.len());
@@ -187,6 +188,9 @@ impl NodeView for View {
                 let leader = self.meta.leader(partition);
                 PartitionSummary {
                     partition: if partition.is_catalog() { "catalog".to_owned() } else { partition.to_string() },
+                    group: map
+                        .as_ref()
+                        .and_then(|map| Some(Group::of(&map.groups.partitions, partition)?.partitions.start)),
                     leader: leader.map(|(node, _)| node.0),
                     term: leader.map(|(_, term)| term),
                     serving: self.meta.serving(partition),

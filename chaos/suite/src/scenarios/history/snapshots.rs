@@ -21,11 +21,7 @@ use crate::testbed::{BULK_CUT, DiskChange};
 
 pub fn all() -> Vec<Scenario> {
     vec![
-        scenario!(
-            snapshots_between_files_and_manifests,
-            shape(1, 3).partitions(3).code([0, 0, 0]),
-            SnapshotWithoutPause
-        ),
+        scenario!(snapshots_between_files_and_manifests, shape(1, 3).groups(3).code([0, 0, 0]), SnapshotWithoutPause),
         scenario!(snapshots_on_both_sides_of_a_cut, shape(2, 1).partitions(2), UnseenSnapshotLockIgnored),
         scenario!(space_returns_after_the_last_hold, shape(2, 1), HoldIgnoredByReclaim),
         scenario!(snapshots_around_a_transition, shape(2, 1)),

@@ -14,12 +14,12 @@ use crate::testbed::{BULK_CUT, DiskChange};
 
 pub fn all() -> Vec<Scenario> {
     vec![
-        scenario!(four_of_fourteen_nodes_destroyed, coded(1, 14).partitions(4).code([0, 0, 2])),
-        scenario!(recovery_from_a_survivor_that_was_cut_off, shape(1, 5).partitions(4), RecoveryTrustsChunks),
+        scenario!(four_of_fourteen_nodes_destroyed, coded(1, 14).groups(4).code([0, 0, 2])),
+        scenario!(recovery_from_a_survivor_that_was_cut_off, shape(1, 5).groups(4), RecoveryTrustsChunks),
         scenario!(recovery_takes_the_latest_log, shape(1, 5).code([0, 0, 2]), RecoveryTakesAnyLog),
-        scenario!(recovery_is_interrupted_at_every_step, shape(2, 3).partitions(2).code([1, 1, 0])),
-        scenario!(recovery_is_cancelled_when_the_lost_nodes_return, shape(1, 3).partitions(2)),
-        scenario!(recovery_without_a_replica_of_a_partition, shape(1, 5).partitions(4)),
+        scenario!(recovery_is_interrupted_at_every_step, shape(2, 3).groups(2).code([1, 1, 0])),
+        scenario!(recovery_is_cancelled_when_the_lost_nodes_return, shape(1, 3).groups(2)),
+        scenario!(recovery_without_a_replica_of_a_partition, shape(1, 5).groups(4)),
         scenario!(lost_nodes_are_shown_until_their_objects_are_deleted, shape(1, 4).code([0, 0, 0])),
         scenario!(nodes_are_lost_while_a_mirror_fills, shape(1, 5).code([0, 0, 0])),
         scenario!(restored_node_takes_back_its_writes, shape(2, 1).partitions(2)),
@@ -28,14 +28,14 @@ pub fn all() -> Vec<Scenario> {
 }
 
 /// Destroys `lost`, and recovers at `place`. Returns the report.
-async fn recover(scene: Scene<'_>, place: &str, lost: &str) -> Result<Json> {
+pub async fn recover(scene: Scene<'_>, place: &str, lost: &str) -> Result<Json> {
     let lost = scene.at(lost);
     scene.retire(&lost).await?;
     Ok(serde_json::from_str(&scene.run(place, &recovery_command(&scene.node(place), &lost)).await?)?)
 }
 
 /// Gives the datacenter new nodes for lost ones.
-async fn replace(scene: Scene<'_>, place: &str, lost: std::ops::Range<usize>) -> Result<()> {
+pub async fn replace(scene: Scene<'_>, place: &str, lost: std::ops::Range<usize>) -> Result<()> {
     for number in lost {
         scene.run(place, &format!("node replace dc-a-{number} dc-a-{}", number + 20)).await?;
         scene.adopt_new_nodes()?;
@@ -74,33 +74,46 @@ async fn four_of_fourteen_nodes_destroyed(scene: Scene<'_>) -> Result<()> {
     replace(scene, "dc-a-9", 1..5).await
 }
 
+/// The names of the nodes that have a replica of the first group, and those of the others.
+async fn holders_of_first_group(scene: Scene<'_>) -> (Vec<String>, Vec<String>) {
+    let (mut holders, mut others) = (Vec::new(), Vec::new());
+    for node in scene.nodes() {
+        let status = scene.json(&node.machine.name, "status").await;
+        let holds = rows(&status["partitions"]).any(|it| it["group"] == 0 && it["term"].is_u64());
+        if holds { &mut holders } else { &mut others }.push(node.machine.name.clone());
+    }
+    (holders, others)
+}
+
 /// One partition goes back to before some renames, and the others do not. The old names return beside the new ones,
 /// and deleting them must not free the bytes.
 async fn recovery_from_a_survivor_that_was_cut_off(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
-    scene.put_all("dc-a-5", "old", SIZES).await?;
+    let (holders, others) = holders_of_first_group(scene).await;
+    let (lost, used) = (holders[..2].join(","), &others[1]);
+    scene.put_all(used, "old", SIZES).await?;
     pass(5).await;
-    let cut = scene.cut_off(&scene.at("dc-a-3"))?;
+    let cut = scene.cut_off(&scene.at(&holders[2]))?;
     for size in SIZES {
         let rename =
             request("PUT", &format!("new/{size}?renameObject")).header("x-amz-rename-source", format!("old/{size}"));
-        scene.insist("dc-a-5", rename).await?;
+        scene.insist(used, rename).await?;
     }
     pass(90).await;
-    scene.kill("dc-a-1,dc-a-2").await?;
+    scene.kill(&lost).await?;
     scene.heal_links(cut)?;
-    recover(scene, "dc-a-4", "dc-a-1,dc-a-2").await?;
+    recover(scene, &others[0], &lost).await?;
     scene.settle().await?;
-    let (old, new) = (scene.list("dc-a-5", "old/").await?, scene.list("dc-a-5", "new/").await?);
+    let (old, new) = (scene.list(used, "old/").await?, scene.list(used, "new/").await?);
     let twice: Vec<usize> =
         SIZES.filter(|it| old.contains_key(&format!("old/{it}")) && new.contains_key(&format!("new/{it}"))).collect();
     ensure!(!twice.is_empty(), "no rename is half undone: {old:?} {new:?}");
     for size in &twice {
-        scene.insist("dc-a-5", request("DELETE", &format!("old/{size}"))).await?;
+        scene.insist(used, request("DELETE", &format!("old/{size}"))).await?;
     }
     pass(150).await;
     for size in twice {
-        scene.expect("dc-a-5", &format!("new/{size}"), Some(size)).await?;
+        scene.expect(used, &format!("new/{size}"), Some(size)).await?;
     }
     Ok(())
 }
@@ -182,18 +195,19 @@ async fn recovery_is_cancelled_when_the_lost_nodes_return(scene: Scene<'_>) -> R
 async fn recovery_without_a_replica_of_a_partition(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     scene.put_all("dc-a-5", "key", SIZES).await?;
-    let lost = scene.at("dc-a-1,dc-a-2,dc-a-3");
+    let (holders, survivors) = holders_of_first_group(scene).await;
+    let lost = scene.at(&holders.join(","));
     scene.retire(&lost).await?;
-    let line = recovery_command(&scene.node("dc-a-5"), &lost);
+    let line = recovery_command(&scene.node(&survivors[1]), &lost);
     ensure!(scene.command(None, &line).await.is_err_and(|it| it.contains("--empty-partitions")), "it did not ask");
-    scene.run("dc-a-5", &format!("{line} --empty-partitions")).await?;
-    let left = scene.list("dc-a-4", "key/").await?;
+    scene.run(&survivors[1], &format!("{line} --empty-partitions")).await?;
+    let left = scene.list(&survivors[0], "key/").await?;
     ensure!((1..SIZES.len()).contains(&left.len()), "one partition is lost, and these are left: {left:?}");
     for (key, value) in left {
-        scene.expect("dc-a-4", &key, Some(value.0)).await?;
+        scene.expect(&survivors[0], &key, Some(value.0)).await?;
     }
     for size in SIZES {
-        scene.insist("dc-a-4", put(&format!("again/{size}"), size)).await?;
+        scene.insist(&survivors[0], put(&format!("again/{size}"), size)).await?;
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use meridian_raft::{GroupMembers, MemberChange};
 use meridian_store::GroupId;
 use meridian_topology::{
     GroupNode, GroupPlan, GroupStanding, Node, PARTITION_REPLICAS_MAX, Policy, Tree, partition_replicas_count,
+    plan_groups, plan_splits,
 };
 use meridian_types::{DatacenterId, LayoutRecord, LayoutRule, NodeId, Planted, ReplicaCode, Scope};
 
@@ -207,7 +208,7 @@ impl Control {
 
     /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is what an
     /// earlier call has planned no change for. If that is still the input, planning is skipped.
-    pub fn group_work(&self, settled: Option<&GroupInput>) -> Option<GroupWork> {
+    pub fn group_work(&self, settled: Option<&GroupInput>, groups_min: u16) -> Option<GroupWork> {
         let registry = self.inner.proposing.registry();
         let map = registry.maps.get(&self.inner.config.datacenter).filter(|_| self.is_leader())?;
         let node = |node: &MapNode| GroupNode {
@@ -222,9 +223,12 @@ impl Control {
         };
         let nodes: Vec<GroupNode> = map.nodes.iter().map(node).collect();
         let input = GroupInput { version: map.version, nodes, survives_two: self.survives_two(&registry) };
-        let current = GroupPlan::from(&map.groups);
+        let current = map.groups.clone();
         let is_lost = |node: &GroupNode| node.standing >= GroupStanding::Away && current.has_vote(node.node);
-        let next = || meridian_topology::plan_groups(&current, &input.nodes, input.survives_two);
+        let next = || {
+            plan_groups(&current, &input.nodes, input.survives_two)
+                .or_else(|| plan_splits(&current, &input.nodes, groups_min))
+        };
         Some(GroupWork {
             next: if settled == Some(&input) { None } else { next() },
             names_lost: input.nodes.iter().any(is_lost),
@@ -259,16 +263,18 @@ impl Control {
         let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return (0, 0) };
         let members = map.nodes.iter().filter(|node| node.state == NodeState::Member).count();
         let wanted = partition_replicas_count(members, self.survives_two(&registry));
-        (map.groups.partitions.iter().filter(|group| group.replicas.len() < wanted).count(), wanted)
+        let short = map.groups.partitions.iter().filter(|group| group.replicas.len() < wanted);
+        (short.map(|group| group.partitions.len()).sum(), wanted)
     }
 
     /// The groups in which the nodes that `is_gone` selects leave no majority: `control`, and `partition N`.
     pub fn groups_without_majority(&self, is_gone: impl Fn(NodeId) -> bool) -> Vec<String> {
         let Some(DatacenterMap { groups, .. }) = self.map() else { return Vec::new() };
         let is_stuck = |voters: &[NodeId]| voters.iter().filter(|node| is_gone(**node)).count() * 2 >= voters.len();
-        let partitions = groups.partitions.iter().enumerate().filter(|(_, group)| is_stuck(&group.replicas));
+        let partitions = groups.partitions.iter().filter(|group| is_stuck(&group.replicas));
+        let partitions = partitions.flat_map(|group| group.partitions.clone());
         let control = is_stuck(&groups.control).then(|| "control".to_owned());
-        control.into_iter().chain(partitions.map(|(number, _)| format!("partition {number}"))).collect()
+        control.into_iter().chain(partitions.map(|number| format!("partition {number}"))).collect()
     }
 
     /// Whether a node is being added or replaced.
@@ -284,8 +290,8 @@ impl Control {
     /// # Errors
     /// The errors of any control command. After an error, the change is planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
-        tracing::info!(voters = ?plan.control, "changing the members of the raft groups");
-        self.inner.proposing.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
+        tracing::info!(voters = ?plan.control, groups = plan.partitions.len(), "changing the plan of the raft groups");
+        self.inner.proposing.commit_repair(Command::SetGroups { version, groups: plan }).await
     }
 
     /// Removes the leaving nodes that are no longer needed. Call this only when the raft groups have their planned

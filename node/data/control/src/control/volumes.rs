@@ -62,6 +62,12 @@ impl Control {
         Ok(volume)
     }
 
+    /// Whether this node has an open volume with this replica code, and is its primary.
+    pub fn is_primary_for(&self, code: ReplicaCode) -> bool {
+        let (volume, registry) = (self.inner.writable.first(code), self.inner.proposing.registry());
+        volume.and_then(|volume| registry.volume(volume)).is_some_and(|record| record.primary == self.node())
+    }
+
     /// Like `lease_volume`, but keeps to the volume `last` if a busy node still writes to it, among others.
     ///
     /// # Errors

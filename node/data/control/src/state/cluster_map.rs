@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use meridian_index::kv::{KvRead, Overlay};
-use meridian_topology::{Group, GroupPlan};
+use meridian_topology::GroupPlan;
 use meridian_types::{DatacenterId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -69,49 +69,6 @@ pub struct MapNode {
     pub addresses: NodeAddresses,
 }
 
-/// The replicas of a partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionMembers {
-    pub replicas: Vec<NodeId>,
-    /// The preferred leader of the partition.
-    pub leader: NodeId,
-}
-
-/// The members of the raft groups of a datacenter.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct GroupMap {
-    /// The voters of the control group and of the catalog (the raft group for buckets and users). The first voter is
-    /// the preferred leader.
-    pub control: Vec<NodeId>,
-    /// The nodes that replicate the control group and the catalog, but do not vote.
-    pub learners: Vec<NodeId>,
-    /// The replicas of each partition, in order.
-    pub partitions: Vec<PartitionMembers>,
-}
-
-impl GroupMap {
-    /// Whether a node votes in any group.
-    pub(crate) fn has_vote(&self, node: NodeId) -> bool {
-        self.control.contains(&node) || self.partitions.iter().any(|partition| partition.replicas.contains(&node))
-    }
-}
-
-impl From<&GroupMap> for GroupPlan {
-    fn from(map: &GroupMap) -> Self {
-        let group = |members: &PartitionMembers| Group { replicas: members.replicas.clone(), leader: members.leader };
-        let partitions = map.partitions.iter().map(group).collect();
-        Self { control: map.control.clone(), learners: map.learners.clone(), partitions }
-    }
-}
-
-impl From<GroupPlan> for GroupMap {
-    fn from(plan: GroupPlan) -> Self {
-        let members = |group: Group| PartitionMembers { replicas: group.replicas, leader: group.leader };
-        let partitions = plan.partitions.into_iter().map(members).collect();
-        Self { control: plan.control, learners: plan.learners, partitions }
-    }
-}
-
 /// The map of one datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterMap {
@@ -120,7 +77,7 @@ pub struct DatacenterMap {
     pub version: u64,
     /// All nodes that the datacenter has ever had, by id.
     pub nodes: Vec<MapNode>,
-    pub groups: GroupMap,
+    pub groups: GroupPlan,
 }
 
 impl DatacenterMap {
@@ -355,13 +312,16 @@ pub(crate) fn set_groups(
     state: ControlState,
     own: DatacenterId,
     version: u64,
-    groups: GroupMap,
+    groups: GroupPlan,
 ) -> Result<Response, Failure> {
     let Some(map) = read_map(view, own)? else { return Err(Refusal::NoMap.into()) };
     if map.groups == groups {
         return Ok(Response::RepairCommitted);
     }
-    if map.version != version || groups.partitions.len() != map.groups.partitions.len() || groups.control.is_empty() {
+    // Groups only split.
+    let starts = groups.partitions.iter().map(|group| group.partitions.start).collect();
+    let ranges = |plan: &GroupPlan| plan.partitions.iter().map(|group| group.partitions.clone()).collect::<Vec<_>>();
+    if map.version != version || ranges(&map.groups.divided(&starts)) != ranges(&groups) || groups.control.is_empty() {
         return Err(Refusal::StalePlan.into());
     }
     put_map(view, DatacenterMap { groups, ..map });

@@ -10,13 +10,14 @@
 //! Invariants: variants are only ever added at the end; a command contains everything that `apply` needs.
 
 use bytes::Bytes;
+use meridian_topology::GroupPlan;
 use meridian_types::{
     DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, RecordError, RecordKind, ReplicaCode, RequestId,
     Timestamp, VolumeId, decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
 
-use super::cluster_map::{DatacenterMap, GroupMap, NodeAddresses, NodeState};
+use super::cluster_map::{DatacenterMap, NodeAddresses, NodeState};
 use super::layout_rows::{LayoutChange, NodeDisks};
 use super::rebuild::RebuildStage;
 use super::records::HealthRecord;
@@ -124,7 +125,7 @@ pub enum Command {
     SetNodeState { node: NodeId, state: NodeState },
     /// Sets the voters of the raft groups. `version` is the version of the cluster map when the change was planned. The
     /// command is refused if the map has changed since.
-    SetGroups { version: u64, groups: GroupMap },
+    SetGroups { version: u64, groups: GroupPlan },
     /// Drops each listed volume whose blobs have all expired by the time `at`.
     DropExpired { volumes: Vec<VolumeId>, at: Timestamp },
     /// All disks of this datacenter were lost, and its raft groups were created again. The counters for volume ids and

@@ -16,11 +16,12 @@ use std::fmt::Display;
 use meridian_index::Machine;
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_topology::Policy;
+use meridian_topology::{Group, GroupPlan};
 use meridian_types::{DatacenterId, Epoch, Incarnation, NodeId, PartitionId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::VolumeHeader;
 use serde::{Deserialize, Serialize};
 
-use super::cluster_map::{DatacenterMap, GroupMap, NodeState, PartitionMembers};
+use super::cluster_map::{DatacenterMap, NodeState};
 use super::command::{Command, Response};
 use super::dropped_volumes::is_merged;
 use super::error::{ControlError, unexpected_response};
@@ -68,6 +69,8 @@ pub struct GroupRestart {
     pub survivors: BTreeSet<NodeId>,
     /// The partitions that were restarted, each with its only voter.
     pub restarted: BTreeMap<PartitionId, NodeId>,
+    /// The first partition of each group that any survivor knows of.
+    pub group_starts: BTreeSet<u16>,
     pub files: Vec<SurvivingFile>,
     /// The volumes of this datacenter that have mirrors in other datacenters.
     pub kept: BTreeMap<VolumeId, KeptVolume>,
@@ -163,19 +166,23 @@ impl GroupRestart {
     }
 
     /// The plan without the lost nodes. The only voter of a restarted group leads it, and adds the others again.
-    fn groups(&self, before: &GroupMap) -> GroupMap {
+    fn groups(&self, before: &GroupPlan) -> GroupPlan {
         let remaining = |first: Option<NodeId>, nodes: &[NodeId]| -> Vec<NodeId> {
             let others = nodes.iter().copied().filter(|node| self.survivors.contains(node) && Some(*node) != first);
             first.into_iter().chain(others).collect()
         };
-        let partitions = (0..).map(PartitionId).zip(&before.partitions).map(|(partition, members)| {
+        let partitions = before.divided(&self.group_starts).partitions.into_iter().map(|members| {
+            let partition = PartitionId(members.partitions.start);
             let leader = self.restarted.get(&partition).copied().or(self.survivors.get(&members.leader).copied());
             let replicas = remaining(leader, &members.replicas);
-            replicas.first().copied().map_or_else(|| members.clone(), |leader| PartitionMembers { replicas, leader })
+            replicas
+                .first()
+                .copied()
+                .map_or_else(|| members.clone(), |leader| Group { replicas, leader, ..members.clone() })
         });
         let control = remaining(Some(self.node), &before.control);
         let learners = self.survivors.iter().copied().filter(|node| !control.contains(node)).collect();
-        GroupMap { control, learners, partitions: partitions.collect() }
+        GroupPlan { control, learners, partitions: partitions.collect() }
     }
 
     fn note_recovery(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
@@ -355,8 +362,8 @@ mod tests {
         let state = NodeState::Member;
         let nodes = (1..=3).map(|node| MapNode { id: NodeId(node), state, addresses: addresses(node) }).collect();
         let all: Vec<NodeId> = (1..=3).map(NodeId).collect();
-        let partitions = vec![PartitionMembers { replicas: all.clone(), leader: NodeId(2) }; 4];
-        let groups = GroupMap { control: all, learners: Vec::new(), partitions };
+        let partitions = vec![Group { partitions: 0..4, replicas: all.clone(), leader: NodeId(2), is_splitting: true }];
+        let groups = GroupPlan { control: all, learners: Vec::new(), partitions };
         commit(&mut kv, Command::LearnMap(DatacenterMap { datacenter: own(), version: 1, nodes, groups }));
         for (code, primary, secondaries) in [("000", 1, vec![]), ("001", 2, vec![NodeId(3)])] {
             let (code, primary, created) = (code.parse().unwrap(), NodeId(primary), Timestamp::from_raw(9));
@@ -387,6 +394,7 @@ mod tests {
             node: NodeId(1),
             survivors: [NodeId(1)].into(),
             restarted: BTreeMap::new(),
+            group_starts: [0, 2].into(),
             files: Vec::new(),
             kept: kept.clone(),
             incarnation: Incarnation(renewed_incarnation(kv).unwrap().0.max(4) + 1),
@@ -413,7 +421,7 @@ mod tests {
         assert!(map.version > before.maps[&own()].version + 1000);
         assert_eq!(map.present().map(|node| node.id).collect::<Vec<_>>(), [NodeId(1)]);
         assert!(!map.groups.has_vote(NodeId(2)) && !map.groups.has_vote(NodeId(3)));
-        assert_eq!((map.groups.control.len(), map.groups.partitions.len()), (1, 4));
+        assert_eq!((map.groups.control.len(), map.groups.partitions.len()), (1, 2));
         assert!(after.state.next_volume > before.state.next_volume + 1000);
         assert!(after.state.next_key > before.state.next_key + KEYS_IN_LEASE_MAX);
         let first = after.primaries_of(NodeId(1)).next().unwrap();

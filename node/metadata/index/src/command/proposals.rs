@@ -5,7 +5,7 @@ use meridian_types::{BucketId, RequestId, Stamp, Timestamp, TraceContext};
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
-use crate::{VdiskPass, WriteFreezeAttempt};
+use crate::{ChunkRef, ObjectOperation, VdiskPass, WriteFreezeAttempt};
 
 /// An operation that a leader has stamped.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -56,6 +56,14 @@ impl<Id, At> Proposal<Id, At> {
 impl Draft {
     pub fn with_pass(operation: impl Into<Operation>, pass: Option<VdiskPass>) -> Self {
         Self { pass, ..Self::from(operation) }
+    }
+
+    /// `None` unless the operation is a PUT.
+    pub fn chunks_of_put(&mut self) -> Option<&mut Vec<ChunkRef>> {
+        match &mut self.operation {
+            Operation::Object(ObjectOperation::Put { body, .. }) => Some(&mut body.chunks),
+            _ => None,
+        }
     }
 
     pub fn under_write_freeze(operation: impl Into<Operation>, bucket: BucketId, attempt: WriteFreezeAttempt) -> Self {

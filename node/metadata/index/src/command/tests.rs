@@ -537,3 +537,10 @@ proptest! {
         let _ = Command::decode(&bytes);
     }
 }
+
+#[test]
+fn borrowed_proposals_are_encoded_like_the_command() {
+    let proposals = proposals();
+    let encoded = Command::encode_local(&proposals.iter().collect::<Vec<_>>());
+    assert_eq!(encoded, Command::Local(proposals).encode());
+}

@@ -8,7 +8,7 @@ use meridian_index::{
     Condition, IndexMachine, ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, VersionMode,
 };
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
-use meridian_store::{GroupId, SharedMemory, Store};
+use meridian_store::{SharedMemory, Store};
 use meridian_types::{BucketId, ClusterId, Incarnation, NodeId, Sequence};
 use meridian_wire::LocalNode;
 use tokio::sync::Semaphore;
@@ -29,7 +29,7 @@ impl PeerChannels for Alone {
 struct Fixture {
     group: Group,
     clock: Arc<HybridClock>,
-    queue: mpsc::Sender<Work>,
+    queue: mpsc::Sender<Queued>,
     workers: Workers,
     task: tokio::task::JoinHandle<()>,
     host: Arc<RaftHost>,
@@ -56,8 +56,7 @@ impl Fixture {
         let (queue, receiver) = mpsc::channel(64);
         let workers = Workers::for_tests();
         let activity = Arc::new(Notify::new());
-        let proposer =
-            Proposer::new(datacenter(), PARTITION, group.clone(), clock.clone(), receiver, activity, workers.clone());
+        let proposer = Proposer::new(datacenter(), group.clone(), clock.clone(), receiver, activity, workers.clone());
         let task = tokio::spawn(proposer.run());
         Self { group, clock, queue, workers, task, host, _directory: directory }
     }
@@ -71,7 +70,7 @@ impl Fixture {
     fn enqueue(&self, key: &str) -> oneshot::Receiver<Result<Outcome, MetaError>> {
         let (reply, response) = oneshot::channel();
         let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        let caller = Caller { reply, deadline: Instant::now() + Duration::from_secs(20), _share: share };
+        let caller = Caller { reply, deadline: Instant::now() + Duration::from_secs(20), _share: share, needle: None };
         let body = ObjectBody { etag: "d41d8cd98f00b204e9800998ecf8427e".to_owned(), ..ObjectBody::default() };
         let (bucket, key) = (BucketId([7; 16]), key.parse().unwrap());
         let operation = Operation::Object(ObjectOperation::Put {
@@ -89,7 +88,7 @@ impl Fixture {
             size: 100,
             caller,
         }));
-        self.queue.try_send(work).map_err(|_| "queue").unwrap();
+        self.queue.try_send((PARTITION, work)).map_err(|_| "queue").unwrap();
         response
     }
 
@@ -179,13 +178,13 @@ async fn a_write_is_stamped_above_the_snapshot_unless_the_pause_has_lapsed() {
     fixture.serving().await;
     for lapses in [false, true] {
         let (before, (reply, paused)) = (fixture.put("before").await.unwrap(), oneshot::channel());
-        assert!(fixture.queue.try_send(Work::Pause { bucket, reply }).is_ok());
+        assert!(fixture.queue.try_send((PARTITION, Work::Pause { bucket, reply })).is_ok());
         let began = paused.await.unwrap().unwrap();
         if lapses {
             fixture.put("waits for the lapse").await.unwrap();
         }
         let (write, at, (reply, resumed)) = (fixture.enqueue("after"), began.plus_ms(200), oneshot::channel());
-        assert!(fixture.queue.try_send(Work::Resume { bucket, began, at, reply }).is_ok());
+        assert!(fixture.queue.try_send((PARTITION, Work::Resume { bucket, began, at, reply })).is_ok());
         assert!(began > before);
         assert_eq!(resumed.await.unwrap().is_err(), lapses);
         let outcome = write.await.unwrap();

@@ -125,7 +125,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
     let directory = tempfile::tempdir().unwrap();
     let addresses = Arc::new(Addresses::default());
     let members: Vec<_> = (1..=3).map(|node| Member { node: NodeId(node), rack: format!("rack-{node}") }).collect();
-    let mut plan = GroupPlan::first(&members, PARTITION_COUNT);
+    let mut plan = GroupPlan::first(&members, PARTITION_COUNT, PARTITION_COUNT);
     let path = |node: u32| directory.path().join(node.to_string());
     let starts = (1..=3).map(|node| (node, path(node)));
     let mut nodes = Vec::new();
@@ -185,7 +185,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
 async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), Arc::new(Addresses::default()));
     let members: Vec<_> = (1..=3).map(|node| Member { node: NodeId(node), rack: format!("rack-{node}") }).collect();
-    let (mut plan, partition) = (GroupPlan::first(&members, 1), PartitionId(0));
+    let (mut plan, partition) = (GroupPlan::first(&members, 1, 1), PartitionId(0));
     let mut nodes = Vec::new();
     for node in 1..=4 {
         nodes.push(Node::start(&directory.path().join(node.to_string()), node, &plan, node < 4, &addresses).await);
@@ -231,7 +231,7 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
 async fn closing_all_partitions_waits_for_their_elections() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), Arc::new(Addresses::default()));
     let members: Vec<_> = (1..=3).map(|node| Member { node: NodeId(node), rack: format!("rack-{node}") }).collect();
-    let plan = GroupPlan::first(&members, 1);
+    let plan = GroupPlan::first(&members, 1, 1);
     let start =
         async |node: u32| Node::start(&directory.path().join(node.to_string()), node, &plan, true, &addresses).await;
     // One node of three can't elect a leader.

@@ -5,11 +5,12 @@
 //! up. It then changes the voters by joint consensus. If the leader itself is no longer a voter, it transfers
 //! leadership. Finally, the leader removes the nodes that are not target members. Each step is derived from the group's
 //! current members, so the next leader can continue after a crash, even during a joint change. Proposals continue
-//! meanwhile.
+//! meanwhile. If the group is to split, the leader proposes that when the group has its target members.
 //!
 //! Invariants: a node becomes a voter only when it has all but the last few entries. After a restart, a replica's
 //! initial list of target members may be outdated. The replica therefore begins no change until it is given the target
-//! members again.
+//! members again. After a split, the members stay as they are until the plan has the new group. That group then has a
+//! majority of replicas, so none is needed any more to found it (`one-group-per-partition`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +31,9 @@ use crate::group::members::GroupMembers;
 use crate::group::network::CommittedMembers;
 use crate::group::preferred_leader::{BEHIND_MAX, HAND_OVER_MAX, HEARTBEATS_FRESH, hand_over};
 use crate::storage::copies::Copies;
-use crate::storage::types::{Membership, Raft, TypeConfig};
+use crate::storage::extent::Owned;
+use crate::storage::states::parse_key;
+use crate::storage::types::{Command, Membership, Raft, TypeConfig};
 
 /// The pause before a refused change is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -148,6 +151,8 @@ enum Step {
     ChangeVoters(BTreeSet<u64>),
     GiveLeadAway,
     Remove(BTreeSet<u64>),
+    /// The group keeps so many states.
+    Split(u32),
 }
 
 /// What the leader `own` does next to bring the group from `present` to `wanted`.
@@ -169,9 +174,18 @@ fn next_step(present: &Members, own: u64, wanted: &GroupMembers) -> Option<Step>
     (!surplus.is_empty()).then_some(Step::Remove(surplus))
 }
 
+/// Like `next_step` for a group with `states` states. Only a joint change is ended without a current plan.
+fn planned_step((present, states): (&Members, u32), own: u64, wanted: &Wanted) -> Option<Step> {
+    match next_step(present, own, &wanted.members) {
+        Some(Step::EndJointChange) => Some(Step::EndJointChange),
+        _ if !wanted.is_current || states != wanted.members.states() => None,
+        step => step.or(wanted.members.states_after_split().map(Step::Split)),
+    }
+}
+
 /// Changes the group to its target members whenever this node leads. Returns when the group stops.
 pub(crate) async fn run(
-    group: GroupId,
+    (group, owned): (GroupId, Arc<Owned>),
     own: NodeId,
     raft: Raft,
     plan: Arc<MemberPlan>,
@@ -187,16 +201,14 @@ pub(crate) async fn run(
         if leadership.wait_for(|leadership| leadership.serving).await.is_err() {
             return;
         }
-        let Wanted { members, is_current } = changes.borrow_and_update().clone();
+        let wanted = changes.borrow_and_update().clone();
         let present = raft.with_raft_state(|state| Members::from(state.membership_state.effective().membership()));
         let Ok(present) = present.await else { return };
-        let step = match next_step(&present, own, &members) {
-            Some(Step::EndJointChange) => Some(Step::EndJointChange),
-            step => step.filter(|_| is_current),
-        };
+        let step = planned_step((&present, owned.states()), own, &wanted);
         // Update `is_alone` before the step, so that it is false by the time another node receives any data of the
         // group.
-        plan.is_alone.store(step.is_none() && present.nodes == BTreeSet::from([own]), Ordering::Release);
+        let keeps_members = matches!(step, None | Some(Step::Split(_)));
+        plan.is_alone.store(keeps_members && present.nodes == BTreeSet::from([own]), Ordering::Release);
         let Some(step) = step else {
             health.succeeded();
             let deposed = async { leadership.wait_for(|leadership| !leadership.serving).await.is_ok() };
@@ -217,7 +229,7 @@ pub(crate) async fn run(
             }
         }
         tracing::info!(%group, ?step, "changing the members of a group");
-        if let Err(reason) = perform(&raft, step, members.first(), heartbeat, &leadership).await {
+        if let Err(reason) = perform((group, &raft), step, wanted.members.first(), heartbeat, &leadership).await {
             tracing::debug!(%group, reason, "could not change the members; will retry");
             health.failed(reason);
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -228,7 +240,7 @@ pub(crate) async fn run(
 }
 
 async fn perform(
-    raft: &Raft,
+    (group, raft): (GroupId, &Raft),
     step: Step,
     preferred_leader: NodeId,
     heartbeat: Duration,
@@ -239,6 +251,10 @@ async fn perform(
         Step::AddLearners(nodes) => ChangeMembers::AddNodes(nodes.into_iter().map(|node| (node, ())).collect()),
         Step::ChangeVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
         Step::Remove(nodes) => ChangeMembers::RemoveNodes(nodes),
+        Step::Split(kept) => {
+            let applied = raft.client_write(Command::Split(group.plus(kept).0)).await;
+            return applied.map(drop).map_err(|error| error.to_string());
+        }
         Step::GiveLeadAway => {
             let transferred = hand_over(raft, preferred_leader, heartbeat, leadership.clone());
             let transferred = tokio::time::timeout(HAND_OVER_MAX, transferred).await;
@@ -296,7 +312,7 @@ pub(crate) async fn committed_members(raft: &Raft) -> Option<CommittedMembers> {
 
 /// The membership change in progress. `None` if there is no change, or if this node does not lead the group.
 pub(crate) fn progress(
-    group: GroupId,
+    (group, states): (GroupId, u32),
     raft: &Raft,
     plan: &MemberPlan,
     copies: &Copies,
@@ -316,7 +332,11 @@ pub(crate) fn progress(
         !is_member || copies.last_key(*node).is_some()
     });
     let joining = joining.filter_map(|id| {
-        let copied_percent = copies.last_key(id).and_then(|key| store.percent_before(group, &key));
+        let copied_percent = copies.last_key(id).and_then(|key| {
+            let (position, row) = parse_key(&key);
+            let within = store.percent_before(group.plus(position as u32), row)?;
+            Some(((position as u32 * 100 + u32::from(within)) / states).min(100) as u8)
+        });
         let node = NodeId(u32::try_from(id).ok()?);
         Some(JoiningReplica { node, copied_percent, entries_behind: entries_behind(&metrics, id) })
     });
@@ -348,6 +368,7 @@ mod tests {
                 Step::EndJointChange => present.voters = vec![present.voters.pop().unwrap()],
                 Step::AddLearners(nodes) => present.nodes.extend(nodes),
                 Step::ChangeVoters(voters) => present.voters.push(voters.clone()),
+                Step::Split(_) => unreachable!("only `planned_step` splits"),
                 Step::GiveLeadAway => own = *present.voters[0].first().unwrap(),
                 Step::Remove(nodes) => present.nodes.retain(|node| !nodes.contains(node)),
             }
@@ -369,6 +390,19 @@ mod tests {
             Step::Remove([1].into()),
         ];
         assert_eq!(steps(1, &[1, 2, 3], &[], &members(&[2, 3, 4], &[])), expected);
+    }
+
+    #[test]
+    fn members_change_before_a_split_and_after_the_plan_has_recorded_it_but_not_in_between() {
+        let present = Members { voters: vec![[1, 2, 3].into()], nodes: [1, 2, 3].into() };
+        let step = |states, voters: &[u32], planned, after_split| {
+            let members = members(voters, &[]).with_states(planned, after_split);
+            planned_step((&present, states), 1, &Wanted { members, is_current: true })
+        };
+        assert_eq!(step(16, &[1, 2, 4], 16, Some(8)), Some(Step::AddLearners([4].into())));
+        assert_eq!(step(16, &[1, 2, 3], 16, Some(8)), Some(Step::Split(8)));
+        assert_eq!([&[1, 2, 3], &[1, 2, 4]].map(|voters| step(8, voters, 16, Some(8))), [None, None]);
+        assert_eq!(step(8, &[1, 2, 4], 8, None), Some(Step::AddLearners([4].into())));
     }
 
     #[test]

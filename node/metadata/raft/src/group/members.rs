@@ -13,6 +13,8 @@ pub struct GroupMembers {
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
     first: NodeId,
+    states: u32,
+    states_after_split: Option<u32>,
 }
 
 impl GroupMembers {
@@ -23,7 +25,7 @@ impl GroupMembers {
     /// When `first` is not a voter.
     pub fn new(voters: BTreeSet<NodeId>, first: NodeId) -> Self {
         assert!(voters.contains(&first), "the first leader is one of the voters");
-        Self { voters, learners: BTreeSet::new(), first }
+        Self { voters, learners: BTreeSet::new(), first, states: 1, states_after_split: None }
     }
 
     /// Adds learners. Nodes that are voters are ignored.
@@ -32,6 +34,22 @@ impl GroupMembers {
         self.learners.extend(learners);
         self.learners.retain(|node| !self.voters.contains(node));
         self
+    }
+
+    /// Sets the number of the group's states, which is 1 by default. With `after_split`, the group is to split, and to
+    /// keep that many.
+    #[must_use]
+    pub fn with_states(self, states: u32, after_split: Option<u32>) -> Self {
+        Self { states, states_after_split: after_split, ..self }
+    }
+
+    /// The group has fewer if it has split, and the plan does not say so yet. It never has more.
+    pub fn states(&self) -> u32 {
+        self.states
+    }
+
+    pub fn states_after_split(&self) -> Option<u32> {
+        self.states_after_split
     }
 
     pub fn voters(&self) -> &BTreeSet<NodeId> {
@@ -54,9 +72,10 @@ impl GroupMembers {
 }
 
 impl From<&Group> for GroupMembers {
-    /// The replicas of a partition.
     fn from(group: &Group) -> Self {
+        let after_split = group.split_at().map(|at| u32::from(at - group.partitions.start));
         Self::new(group.replicas.iter().copied().collect(), group.leader)
+            .with_states(group.partitions.len() as u32, after_split)
     }
 }
 

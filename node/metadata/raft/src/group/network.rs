@@ -244,7 +244,7 @@ impl Connection {
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let bytes = rpc.entries.iter().map(|entry| match &entry.payload {
-            EntryPayload::Normal(command) => command.0.len() as u64,
+            EntryPayload::Normal(command) => command.size() as u64,
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         });
         let on_link = Duration::from_millis(bytes.sum::<u64>() / LINK_BYTES_PER_MS_MIN);
@@ -348,7 +348,7 @@ impl Connection {
         let SnapshotData::Held(checkpoint) = snapshot.snapshot else {
             return Err(read_error(io::Error::other("a snapshot that is being received can't be sent")));
         };
-        let meta = Bytes::from(SnapshotHead::new(vote, &snapshot.meta).encode());
+        let meta = Bytes::from(SnapshotHead::new(vote, &snapshot.meta, &checkpoint.extent).encode());
         let failed = |error| StreamingError::from(self.error(RPCTypes::InstallSnapshot, PART_DEADLINE, error));
         // The first part has no rows. The member responds with the last key that it received in an earlier attempt, and
         // the transfer continues after that key.

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use meridian_store::GroupView;
 use meridian_types::NodeId;
 use meridian_workers::Workers;
 use parking_lot::Mutex;
+
+use crate::storage::states::StatesView;
 
 /// The maximum number of pinned views, for all readers together.
 const VIEWS_HELD_MAX: usize = 1024;
@@ -30,7 +31,7 @@ struct Held {
     last: u64,
     /// Whether `release_idle` runs.
     is_watched: bool,
-    views: BTreeMap<u64, (NodeId, Instant, GroupView)>,
+    views: BTreeMap<u64, (NodeId, Instant, StatesView)>,
 }
 
 impl HeldViews {
@@ -40,7 +41,7 @@ impl HeldViews {
 
     /// Pins `view` for `reader`, and returns the id of the view. The id is valid only on this node, and only until the
     /// node restarts. To be called within a tokio runtime.
-    pub(crate) fn hold(&self, reader: NodeId, view: GroupView) -> u64 {
+    pub(crate) fn hold(&self, reader: NodeId, view: StatesView) -> u64 {
         let mut held = self.held.lock();
         let now = Instant::now();
         if !std::mem::replace(&mut held.is_watched, true) {
@@ -60,7 +61,7 @@ impl HeldViews {
         id
     }
 
-    pub(crate) fn get(&self, reader: NodeId, id: u64) -> Option<GroupView> {
+    pub(crate) fn get(&self, reader: NodeId, id: u64) -> Option<StatesView> {
         let mut held = self.held.lock();
         let (owner, used, view) = held.views.get_mut(&id)?;
         if *owner != reader {
@@ -109,7 +110,7 @@ mod tests {
         let store = Store::open(directory.path(), &SharedMemory::new(1 << 20, 8 << 20)).unwrap();
         let views = HeldViews { age_max: Duration::from_millis(20), ..HeldViews::new(&Workers::for_tests()) };
         for _ in 0..2 {
-            views.hold(NodeId(1), store.view(GroupId::CONTROL));
+            views.hold(NodeId(1), StatesView::new(&store, GroupId::CONTROL, 1));
             assert_eq!(store.stats().views, 1);
             let released = async {
                 while store.stats().views > 0 {

@@ -9,6 +9,7 @@ use futures::stream::FuturesUnordered;
 use meridian_boxed::boxed;
 use meridian_index::kv::Step;
 use meridian_store::{Column, GroupId, Store, StoreError};
+use meridian_types::Planted;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{RaftHost, Reservation};
@@ -17,7 +18,9 @@ use crate::group::member_changes;
 use crate::group::members::GroupMembers;
 use crate::group::network::CommittedMembers;
 use crate::group::preferred_leader::HEARTBEATS_FRESH;
-use crate::storage::record::{LEFT_ROW, PURGED_ROW, encode_left};
+use crate::storage::extent;
+use crate::storage::record::{EXTENT_ROW, Extent, LEFT_ROW, PURGED_ROW, encode_left};
+use crate::storage::states::StatesInstallation;
 
 impl RaftHost {
     /// Whether this node has any rows of a group, whether or not the group is running.
@@ -58,8 +61,12 @@ impl RaftHost {
         // Query again: the leader may have added this node back, and may rely on entries that the replica acknowledged
         // before it stopped.
         let Some(committed) = self.committed_without_this_node(group, members).await else { return Ok(false) };
-        let store = self.store.clone();
-        let deleted = meridian_env::spawn_blocking(move || delete_replica(&store, group, committed)).await;
+        let extent =
+            extent::read(&self.store, group).map_err(|error| RaftError::Start { group, reason: error.to_string() })?;
+        // Without a replica, the rows of the first state may belong to another group.
+        let (Some(Extent { states, .. }), store) = (extent, self.store.clone()) else { return Ok(true) };
+        let states = if Planted::LeavingDeletesSplitRows.is_enabled() { states * 2 } else { states };
+        let deleted = meridian_env::spawn_blocking(move || delete_replica(&store, (group, states), committed)).await;
         deleted.map_err(|error| RaftError::Start { group, reason: error.to_string() })??;
         self.store.synced().await?;
         tracing::info!(%group, "deleted the replica of a group that this node has left");
@@ -85,7 +92,7 @@ impl RaftHost {
     }
 
     /// The committed members as the leader reports them. Queries `members` to find the leader.
-    async fn committed_members(&self, group: GroupId, members: &GroupMembers) -> Option<CommittedMembers> {
+    pub(super) async fn committed_members(&self, group: GroupId, members: &GroupMembers) -> Option<CommittedMembers> {
         let own = self.config.local.node;
         if let Some(raft) = self.raft(group)
             && let Some(known) = member_changes::committed_members(&raft).await
@@ -113,11 +120,12 @@ impl RaftHost {
     }
 }
 
-/// Replaces the state by an empty one, and deletes the log in the same batch. Two rows remain. The vote is kept,
+/// Replaces the states by empty ones, and deletes the log in the same batch. Two rows remain. The vote is kept,
 /// because this node must not vote again in an old term if it returns to the group. The group's commit index is
 /// recorded for `may_vote`. This call blocks.
-fn delete_replica(store: &Store, group: GroupId, committed: u64) -> Result<(), StoreError> {
-    store.install(group)?.finish(|batch| {
+fn delete_replica(store: &Store, (group, states): (GroupId, u32), committed: u64) -> Result<(), StoreError> {
+    StatesInstallation::begin(store, group, states)?.finish(states, |batch| {
+        batch.delete(Column::Log, group, EXTENT_ROW);
         batch.delete_range(Column::Log, group, b"", LEFT_ROW);
         batch.delete(Column::Log, group, PURGED_ROW);
         batch.put(Column::Log, group, LEFT_ROW, &encode_left(committed));

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use meridian_index::Machine;
-use meridian_index::kv::{KvRead, Step};
+use meridian_index::kv::Step;
 use meridian_store::{GroupId, GroupView};
 use meridian_streams::{Handler, Method};
 use meridian_types::NodeId;
@@ -33,11 +33,12 @@ use crate::group::confirm;
 use crate::group::member_changes::committed_members;
 use crate::group::network::{decode_body, encode_body};
 use crate::host::RaftHost;
+use crate::host::splits::Owner;
 use crate::lease::state::Renewal;
 use crate::storage::copies::Taken;
-use crate::storage::record::{APPLIED_ROW, VOTE_ROW};
+use crate::storage::record::{APPLIED_ROW, EXTENT_ROW, VOTE_ROW, decode_extent};
 use crate::storage::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
-use crate::storage::state::applied_in;
+use crate::storage::states::StatesView;
 use crate::storage::types::{Raft, TypeConfig};
 
 /// A scan that takes longer is refused on the stream, where the caller can't tell it from a failure of this node.
@@ -158,27 +159,27 @@ impl RaftService {
     }
 
     async fn serve_forwarded(&self, request: ForwardRequest) -> Result<ForwardReply, Status> {
-        self.group(request.group)?;
-        let handler = self.host.handler(GroupId(request.group));
-        let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
+        let state = GroupId(request.group);
+        let handler = self.host.handler(state).ok_or_else(|| not_here(state))?;
         let body = handler.handle(request.body).await.map_err(malformed)?;
-        // Read the applied index from the state after the handler has replied, so that the index covers all effects of
-        // the request. openraft's metrics can't be used, because they are updated later.
-        let view = self.host.store().view(GroupId(request.group));
-        let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
+        // The index is published before the reply to a proposal, so it covers all effects of the request. openraft's
+        // metrics can't be used, because they are updated later.
+        let index = self.host.owner(state).map_or(0, |owner| owner.owned.changed(state));
         Ok(ForwardReply { body, index })
     }
 
-    /// The group's machine and a linearizable view for it, or else the refusal.
-    async fn current(&self, group: GroupId) -> Result<Result<(Arc<dyn Machine>, GroupView), QueryReply>, Status> {
-        let parts = self.host.machine(group).zip(self.host.lease(group));
-        let (machine, lease) = parts.ok_or_else(|| Status::not_found(format!("group {group} does not run here")))?;
-        let view = || self.host.store().view(group);
+    /// The machine of a state and a linearizable view for it, or else the refusal.
+    async fn current(&self, state: GroupId) -> Result<Result<(Arc<dyn Machine>, GroupView), QueryReply>, Status> {
+        let Owner { raft, lease, machines, owned } = self.host.owner(state).ok_or_else(|| not_here(state))?;
+        let view = || self.host.store().view(state);
         self.host.store().check().map_err(stopped)?;
-        if let Some(view) = lease.read(view).await {
-            return Ok(Ok((machine, view)));
-        }
-        Ok(crate::group::linearizable(&self.group(group.0)?).await.map(|()| (machine, view())).map_err(|error| {
+        let view = match lease.read(view).await {
+            Some(view) => Ok(view),
+            None => crate::group::linearizable(&raft).await.map(|()| view()),
+        };
+        // one-group-per-partition: a split may have been applied meanwhile.
+        let view = view.and_then(|view| owned.has(state).then_some(view).ok_or(ReadError::NotLeader { leader: None }));
+        Ok(view.map(|view| (machines.of(state), view)).map_err(|error| {
             let (refusal, leader) = refusal_of(&error);
             QueryReply { refusal, leader, body: Bytes::new() }
         }))
@@ -230,6 +231,10 @@ fn reply<T: Serialize>(message: &T) -> RaftReply {
     RaftReply { body: encode_body(message) }
 }
 
+fn not_here(state: GroupId) -> Status {
+    Status::not_found(format!("no group with state {state} runs here"))
+}
+
 fn malformed(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
@@ -259,16 +264,25 @@ impl RaftRpc for RaftService {
         self.host.check(&shown, part.caller.as_ref(), part.to)?;
         let (group, raft) = (GroupId(part.group), self.group(part.group)?);
         let copies = self.host.copies(group).ok_or_else(|| Status::not_found("the group has stopped"))?;
-        let (vote, meta) = SnapshotHead::decode(&part.meta).map_err(malformed)?.into_parts();
+        let (vote, meta, sent) = SnapshotHead::decode(&part.meta).map_err(malformed)?.into_parts();
+        let owner = self.host.owner(group).ok_or_else(|| not_here(group))?;
+        let states = owner.owned.states();
+        if let Some(split) = sent.split.filter(|_| sent.states < states)
+            && self.host.applies_split_first(group, &owner, vote, split).await
+        {
+            return Err(Status::unavailable("this replica applies a split first"));
+        }
         let (store, term) = (self.host.store().clone(), vote.leader_id.term);
-        let taken = meridian_env::spawn_blocking(move || copies.take(&store, group, (&part, term))).await;
+        let taken =
+            meridian_env::spawn_blocking(move || copies.take(&store, (group, states.min(sent.states)), (&part, term)))
+                .await;
         let installation = match taken.map_err(stopped)?.map_err(refused)? {
             Taken::Part { after, digests } => {
                 return Ok(Response::new(StateReply { after, digests, body: Bytes::new() }));
             }
             Taken::Whole(installation) => installation,
         };
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(installation) };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(installation, sent) };
         let response = raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         Ok(Response::new(StateReply { body: encode_body(&response), ..StateReply::default() }))
     }
@@ -311,11 +325,18 @@ impl RaftRpc for RaftService {
     async fn open_replica(&self, request: Request<GroupRequest>) -> Result<Response<OpenReplicaReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
-        self.group(request.group)?;
-        let view = self.host.store().view(GroupId(request.group));
-        let applied = view.log_row(APPLIED_ROW).map_err(stopped)?.unwrap_or_default();
-        let vote = view.log_row(VOTE_ROW).map_err(stopped)?.unwrap_or_default();
-        Ok(Response::new(OpenReplicaReply { view: self.host.views.hold(peer.node, view), applied, vote }))
+        let group = GroupId(request.group);
+        self.group(group.0)?;
+        let states = self.host.owner(group).ok_or_else(|| not_here(group))?.owned.states();
+        let view = StatesView::new(self.host.store(), group, states);
+        let [applied, vote, extent] = [APPLIED_ROW, VOTE_ROW, EXTENT_ROW]
+            .map(|row| view.first().log_row(row).map(Option::unwrap_or_default).map_err(stopped));
+        let (applied, vote, extent) = (applied?, vote?, extent?);
+        // The number is lowered before the batch of a split is written.
+        if decode_extent(&extent).map_err(stopped)?.states > states {
+            return Err(Status::unavailable("the group is splitting"));
+        }
+        Ok(Response::new(OpenReplicaReply { view: self.host.views.hold(peer.node, view), applied, vote, extent }))
     }
 
     async fn read_view(&self, request: Request<ReadViewRequest>) -> Result<Response<ReadViewReply>, Status> {
@@ -345,11 +366,14 @@ fn refusal_of(error: &ReadError) -> (i32, u32) {
     }
 }
 
-fn read_rows(view: &dyn KvRead, range: RowRange) -> Result<ReadViewReply, meridian_index::kv::KvError> {
+fn read_rows(view: &StatesView, range: RowRange) -> Result<ReadViewReply, meridian_index::kv::KvError> {
     let RowRange { start, end, rows_max } = range;
     let rows_max = rows_max.clamp(1, ROWS_MAX) as usize;
     let (mut rows, mut size, mut more) = (Vec::new(), 0, false);
     let mut visit = |key: &[u8], value: &[u8]| {
+        if key >= &end[..] {
+            return Step::Stop;
+        }
         if rows.len() == rows_max || size >= ROWS_SIZE_TARGET {
             more = true;
             return Step::Stop;
@@ -358,6 +382,6 @@ fn read_rows(view: &dyn KvRead, range: RowRange) -> Result<ReadViewReply, meridi
         rows.push(Row { key: key.to_vec().into(), value: value.to_vec().into() });
         Step::Next
     };
-    view.scan(&start, &end, &mut visit)?;
+    view.scan_from(&start, &mut visit)?;
     Ok(ReadViewReply { rows, more })
 }

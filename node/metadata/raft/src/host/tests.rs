@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use meridian_chaos::link_proxy::{Direction, LinkProxy};
-use meridian_index::MachineError;
 use meridian_index::kv::{KvRead, Overlay, Step};
+use meridian_index::{Machine, MachineError};
 use meridian_store::{Column, SharedMemory};
 use meridian_types::{ClusterId, DatacenterId};
 use tempfile::TempDir;
@@ -520,3 +520,4 @@ mod members;
 mod preferred_leader;
 mod restart;
 mod routes;
+mod splits;

@@ -16,12 +16,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_store::{GroupId, GroupView, Installation, Store};
+use meridian_store::{GroupId, Store};
 use meridian_wire::raft::StatePart;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::storage::record::Extent;
 use crate::storage::snapshot::{Rows, SnapshotError, add_rows, checksum, digests};
+use crate::storage::states::{StatesInstallation, StatesView};
 use crate::storage::types::SnapshotMeta;
 
 /// How long a copy may make no progress before both sides drop it.
@@ -33,7 +35,8 @@ const HOLD_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) struct Checkpoint {
     pub id: u64,
-    pub view: GroupView,
+    pub view: StatesView,
+    pub extent: Extent,
     pub meta: SnapshotMeta,
 }
 
@@ -68,7 +71,7 @@ struct Incoming {
     older_through: Bytes,
     /// The size of the rows that have arrived.
     bytes: u64,
-    installation: Installation,
+    installation: StatesInstallation,
     used: Instant,
 }
 
@@ -79,7 +82,7 @@ pub(crate) enum Taken {
         after: Bytes,
         digests: Bytes,
     },
-    Whole(Installation),
+    Whole(StatesInstallation),
 }
 
 impl Copies {
@@ -121,12 +124,17 @@ impl Copies {
     }
 
     /// Accepts a part of a copy. A part that does not begin where the previous one ended is refused, and the result
-    /// names the correct position. Blocks.
+    /// names the correct position. Only the rows of the first `states` states are kept. Blocks.
     ///
     /// # Errors
     /// `Checksum` and `CutShort` for a part that was damaged in transit, `Store` when the store fails. `Deposed` if
     /// a leader of a later term than `term` is sending.
-    pub fn take(&self, store: &Store, group: GroupId, (part, term): (&StatePart, u64)) -> Result<Taken, SnapshotError> {
+    pub fn take(
+        &self,
+        store: &Store,
+        (group, states): (GroupId, u32),
+        (part, term): (&StatePart, u64),
+    ) -> Result<Taken, SnapshotError> {
         if checksum(&part.rows, &part.kept) != part.crc32c {
             return Err(SnapshotError::Checksum);
         }
@@ -134,7 +142,7 @@ impl Copies {
         if incoming.as_ref().is_some_and(|known| term < known.term) {
             return Err(SnapshotError::Deposed);
         }
-        let mut copy = match incoming.take() {
+        let mut copy = match incoming.take().filter(|known| known.installation.states() == states) {
             Some(known) if known.checkpoint == part.checkpoint => known,
             Some(known) => {
                 tracing::info!(%group, "a snapshot continues from another checkpoint");
@@ -150,7 +158,7 @@ impl Copies {
             None => {
                 self.changed.notify_one();
                 tracing::info!(%group, "receiving a snapshot");
-                let (checkpoint, installation) = (part.checkpoint, store.install(group)?);
+                let (checkpoint, installation) = (part.checkpoint, StatesInstallation::begin(store, group, states)?);
                 let (after, older_through, has_digests) = Default::default();
                 Incoming {
                     checkpoint,
@@ -180,6 +188,11 @@ impl Copies {
         copy.has_digests = !digests.is_empty();
         *incoming = Some(copy);
         Ok(Taken::Part { after, digests })
+    }
+
+    /// Drops the rows that have arrived.
+    pub fn drop_incoming(&self) {
+        *self.incoming.lock() = None;
     }
 
     /// Records that the leader needs this voter's log entries after `index`.

@@ -156,7 +156,7 @@ fn cut(entries: &mut Vec<Entry>, bytes_max: usize) {
     let mut bytes = 0;
     let reaches = |entry: &Entry| {
         if let EntryPayload::Normal(command) = &entry.payload {
-            bytes += command.0.len();
+            bytes += command.size();
         }
         bytes >= bytes_max
     };

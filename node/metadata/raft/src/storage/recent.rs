@@ -68,7 +68,7 @@ impl RecentEntries {
 
 fn size_of(entry: &Entry) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(command) => command.0.len(),
+        EntryPayload::Normal(command) => command.size(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
@@ -81,7 +81,10 @@ mod tests {
     use crate::storage::types::{Command, log_id};
 
     fn entry(term: u64, index: u64, size: usize) -> Entry {
-        Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(Command(Bytes::from(vec![7; size]))) }
+        Entry {
+            log_id: log_id(term, index),
+            payload: EntryPayload::Normal(Command::Apply(vec![(0, Bytes::from(vec![7; size]))])),
+        }
     }
 
     fn indexes(recent: &RecentEntries, start: u64, end: u64) -> Option<Vec<u64>> {

@@ -6,6 +6,7 @@
 //! e index u64 BE    a log entry
 //! l                 left: the group's commit index when this node left the group
 //! p                 purged: the last entry that is no longer in the log
+//! s                 the extent: which states the replica has
 //! v                 the vote
 //! ```
 //!
@@ -16,7 +17,6 @@
 use std::io;
 use std::ops::Range;
 
-use bytes::Bytes;
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ pub(crate) const APPLIED_ROW: &[u8] = b"a";
 pub(crate) const COMMITTED_ROW: &[u8] = b"c";
 pub(crate) const LEFT_ROW: &[u8] = b"l";
 pub(crate) const PURGED_ROW: &[u8] = b"p";
+pub(crate) const EXTENT_ROW: &[u8] = b"s";
 pub(crate) const VOTE_ROW: &[u8] = b"v";
 const ENTRY_TAG: u8 = b'e';
 const ENTRY_ROW_LENGTH: usize = 9;
@@ -88,7 +89,7 @@ impl From<MembershipRecord> for Membership {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum PayloadRecord {
     Blank,
-    Command(Bytes),
+    Command(Command),
     Membership(MembershipRecord),
 }
 
@@ -101,7 +102,7 @@ struct EntryRecord {
 pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
     let payload = match &entry.payload {
         EntryPayload::Blank => PayloadRecord::Blank,
-        EntryPayload::Normal(command) => PayloadRecord::Command(command.0.clone()),
+        EntryPayload::Normal(command) => PayloadRecord::Command(command.clone()),
         EntryPayload::Membership(membership) => PayloadRecord::Membership(membership.into()),
     };
     encode_record(RecordKind::RaftEntry, ENTRY_VERSION, &EntryRecord { id: (&entry.log_id).into(), payload })
@@ -111,7 +112,7 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
     let record: EntryRecord = decode_record(RecordKind::RaftEntry, ENTRY_VERSION, bytes)?;
     let payload = match record.payload {
         PayloadRecord::Blank => EntryPayload::Blank,
-        PayloadRecord::Command(command) => EntryPayload::Normal(Command(command)),
+        PayloadRecord::Command(command) => EntryPayload::Normal(command),
         PayloadRecord::Membership(membership) => EntryPayload::Membership(membership.into()),
     };
     Ok(Entry { log_id: record.id.into(), payload })
@@ -151,6 +152,7 @@ enum StateRecord {
     Committed(LogIdRecord),
     Purged(LogIdRecord),
     Left { committed: u64 },
+    Extent { states: u32, split: Option<LogIdRecord>, inherited: Option<(u32, LogIdRecord)> },
 }
 
 /// A membership and the id of the log entry that introduced it.
@@ -177,6 +179,39 @@ impl From<AppliedMembership> for StoredMembership {
 pub(crate) struct Applied {
     pub last: Option<LogId>,
     pub membership: StoredMembership,
+}
+
+/// The states of a replica (`one-group-per-partition`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Extent {
+    /// Their number. The first has the id of the group.
+    pub states: u32,
+    /// The entry of the group's last split.
+    pub split: Option<LogId>,
+    /// Set while the replica has only the rows that it had before a split that it has missed: the id of the group that
+    /// they belonged to, and the last entry that was applied there.
+    pub inherited: Option<(u32, LogId)>,
+}
+
+impl Extent {
+    pub(crate) const fn of(states: u32) -> Self {
+        Self { states, split: None, inherited: None }
+    }
+}
+
+pub(crate) fn encode_extent(extent: &Extent) -> Vec<u8> {
+    let (split, inherited) = (extent.split.as_ref(), extent.inherited.map(|(group, last)| (group, (&last).into())));
+    encode_state(&StateRecord::Extent { states: extent.states, split: split.map(LogIdRecord::from), inherited })
+}
+
+pub(crate) fn decode_extent(bytes: &[u8]) -> Result<Extent, RecordError> {
+    match decode_state(bytes)? {
+        StateRecord::Extent { states: states @ 1.., split, inherited } => {
+            let inherited = inherited.map(|(group, last)| (group, last.into()));
+            Ok(Extent { states, split: split.map(LogId::from), inherited })
+        }
+        _ => Err(wrong_state()),
+    }
 }
 
 fn encode_state(record: &StateRecord) -> Vec<u8> {

@@ -9,8 +9,8 @@
 //! short run of them (a *digest*), and the leader sends only the runs that differ.
 //!
 //! ```text
-//! meta    record GroupSnapshot v1: vote, last applied log id, membership
-//! rows    one after another: key length u32 LE | value length u32 LE | key | value
+//! meta    record GroupSnapshot v1: vote, last applied log id, membership, number of states, last split
+//! rows    one after another: key length u32 LE | value length u32 LE | key (see `states`) | value
 //! ```
 //!
 //! Invariants: a part holds only whole rows, and omits no row of the range that it covers, except in its `kept`
@@ -20,12 +20,13 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use meridian_index::kv::{KvError, Step};
-use meridian_store::{GroupId, GroupView, Installation, Store, StoreError};
+use meridian_store::{GroupId, Store, StoreError};
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 
 use crate::storage::copies::Checkpoint;
-use crate::storage::record::{AppliedMembership, LogIdRecord, VoteRecord, io_error};
+use crate::storage::record::{AppliedMembership, Extent, LogIdRecord, VoteRecord, io_error};
+use crate::storage::states::{StatesInstallation, StatesView};
 use crate::storage::types::{LogId, SnapshotMeta, Vote};
 
 const HEAD_VERSION: u8 = 1;
@@ -42,7 +43,8 @@ const REMOVED_AT_ONCE_MAX: usize = if cfg!(test) { 50 } else { 10_000 };
 /// A snapshot on this node: either one to send, or one that was received.
 pub(crate) enum SnapshotData {
     Held(Checkpoint),
-    Received(Installation),
+    /// With the extent of the sender.
+    Received(StatesInstallation, Extent),
 }
 
 /// The metadata of the snapshot. Every part carries it.
@@ -51,12 +53,15 @@ pub(crate) struct SnapshotHead {
     vote: VoteRecord,
     last: Option<LogIdRecord>,
     membership: AppliedMembership,
+    states: u32,
+    split: Option<LogIdRecord>,
 }
 
 impl SnapshotHead {
-    pub(crate) fn new(vote: &Vote, meta: &SnapshotMeta) -> Self {
+    pub(crate) fn new(vote: &Vote, meta: &SnapshotMeta, extent: &Extent) -> Self {
         let last = meta.last_log_id.as_ref().map(LogIdRecord::from);
-        Self { vote: vote.into(), last, membership: (&meta.last_membership).into() }
+        let (states, split) = (extent.states, extent.split.as_ref().map(LogIdRecord::from));
+        Self { vote: vote.into(), last, membership: (&meta.last_membership).into(), states, split }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -67,9 +72,10 @@ impl SnapshotHead {
         decode_record(RecordKind::GroupSnapshot, HEAD_VERSION, bytes)
     }
 
-    pub(crate) fn into_parts(self) -> (Vote, SnapshotMeta) {
+    pub(crate) fn into_parts(self) -> (Vote, SnapshotMeta, Extent) {
+        let extent = Extent { split: self.split.map(LogId::from), ..Extent::of(self.states.max(1)) };
         let last_log_id = self.last.map(LogId::from);
-        (self.vote.into(), SnapshotMeta { last_log_id, last_membership: self.membership.into() })
+        (self.vote.into(), SnapshotMeta { last_log_id, last_membership: self.membership.into() }, extent)
     }
 }
 
@@ -143,7 +149,7 @@ fn run_hash(checkpoint: u64, encoded: &[u8]) -> [u8; 16] {
 /// # Errors
 /// When the view can't be read.
 pub(crate) fn read_rows(
-    (view, checkpoint): (&GroupView, u64),
+    (view, checkpoint): (&StatesView, u64),
     after: &[u8],
     digests: &[(Bytes, Bytes)],
     size_target: usize,
@@ -174,7 +180,11 @@ pub(crate) fn read_rows(
 ///
 /// # Errors
 /// When the store fails.
-pub(crate) fn digests(installation: &mut Installation, checkpoint: u64, after: &[u8]) -> Result<Bytes, StoreError> {
+pub(crate) fn digests(
+    installation: &mut StatesInstallation,
+    checkpoint: u64,
+    after: &[u8],
+) -> Result<Bytes, StoreError> {
     let (mut digests, mut run, mut rows, mut size) = (BytesMut::new(), BytesMut::new(), 0, 0);
     installation.scan_from(&above(after), &mut |key, value| {
         put_row(&mut run, key, value);
@@ -195,7 +205,7 @@ pub(crate) fn digests(installation: &mut Installation, checkpoint: u64, after: &
 /// # Errors
 /// `CutShort` if the last row is incomplete; nothing is added then. `Store` when the store fails.
 pub(crate) fn add_rows(
-    installation: &mut Installation,
+    installation: &mut StatesInstallation,
     after: &Bytes,
     part: &Rows,
     has_older: bool,
@@ -217,16 +227,20 @@ pub(crate) fn add_rows(
                 }
                 if start.is_some() { Step::Stop } else { Step::Next }
             })?;
-            older.iter().try_for_each(|key| installation.delete(key))?;
+            older.iter().try_for_each(|key| installation.write(key, None))?;
         }
     }
-    rows.iter().try_for_each(|(key, value)| installation.put(key, value))?;
+    rows.iter().try_for_each(|(key, value)| installation.write(key, Some(value)))?;
     Ok(through)
 }
 
 /// Copies a view's rows into an installation of `store`, without a network transfer.
-pub(crate) fn copy(view: &GroupView, store: &Store, group: GroupId) -> io::Result<Installation> {
-    let mut installation = store.install(group).map_err(io_error)?;
+pub(crate) fn copy(
+    view: &StatesView,
+    store: &Store,
+    (group, states): (GroupId, u32),
+) -> io::Result<StatesInstallation> {
+    let mut installation = StatesInstallation::begin(store, group, states).map_err(io_error)?;
     let rows = read_rows((view, 0), &[], &[], usize::MAX).map_err(io_error)?;
     add_rows(&mut installation, &Bytes::new(), &rows, false).map_err(io_error)?;
     Ok(installation)

@@ -5,20 +5,24 @@
 //!   The log is synced, and changes that were lost in a crash are applied again from the log.
 //! - A reply is sent after its batch is visible.
 //! - A batch waits until the holders of read leases know of its entries (apply-after-holders-know).
+//! - A command changes only a state that the replica has. After a split, it has no effect on the others.
 //! - If the machine returns an error, the group stops, and nothing of the current batch is written.
 //! - A snapshot is a view of the store at the time when the snapshot is requested. It is kept only while it is being
 //!   sent to a member (see the module `copies`), because overwritten rows of all groups stay on disk as long as a view
 //!   is open.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use meridian_index::Machine;
 use meridian_index::kv::Overlay;
-use meridian_store::{Column, GroupId, GroupView, LiveView, Store};
-use meridian_types::NodeId;
+use meridian_store::{Column, GroupId, LiveView, Store};
+use meridian_types::{NodeId, Planted};
 use openraft::alias::SnapshotOf;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
@@ -27,9 +31,11 @@ use tokio::sync::{mpsc, watch};
 use crate::lease::Lease;
 use crate::lease::state::Roster;
 use crate::storage::copies::{Checkpoint, Copies};
-use crate::storage::record::{APPLIED_ROW, Applied, decode_applied, encode_applied, io_error};
+use crate::storage::extent::{self, Machines, Owned};
+use crate::storage::record::{APPLIED_ROW, Applied, Extent, decode_applied, encode_applied, io_error};
 use crate::storage::snapshot::{SnapshotData, copy};
-use crate::storage::types::{AppliedResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::storage::states::StatesView;
+use crate::storage::types::{AppliedResponse, Command, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// A batch is written when it reaches `BATCH_COMMAND_BYTES` bytes of commands or `BATCH_ENTRIES_MAX` entries.
 const BATCH_COMMAND_BYTES: usize = 4 << 20;
@@ -41,16 +47,18 @@ pub(crate) struct Progress {
     pub index: watch::Sender<u64>,
     /// The term of the last applied entry.
     pub term: watch::Sender<u64>,
+    owned: Arc<Owned>,
     lease: Arc<Lease>,
 }
 
 impl Progress {
-    pub(crate) fn new(lease: Arc<Lease>) -> Self {
-        Self { index: watch::Sender::new(0), term: watch::Sender::new(0), lease }
+    pub(crate) fn new(lease: Arc<Lease>, owned: Arc<Owned>) -> Self {
+        Self { index: watch::Sender::new(0), term: watch::Sender::new(0), owned, lease }
     }
 
-    fn publish(&self, applied: &Applied, members_changed: bool) {
+    fn publish(&self, applied: &Applied, changed: impl Iterator<Item = GroupId>, members_changed: bool) {
         let Some(last) = applied.last else { return };
+        self.owned.set_changed(changed, last.index);
         self.index.send_replace(last.index);
         self.term.send_if_modified(|term| std::mem::replace(term, last.leader_id.term) != last.leader_id.term);
         self.lease.set_applied((last.leader_id.term, last.index), members_changed.then(|| roster(&applied.membership)));
@@ -69,8 +77,9 @@ fn roster(stored: &StoredMembership) -> Roster {
 pub(crate) struct StateMachine {
     store: Store,
     group: GroupId,
-    machine: Arc<dyn Machine>,
-    live: LiveView,
+    /// The machine and the rows of each state that the replica had when it started.
+    states: Vec<(Arc<dyn Machine>, LiveView)>,
+    extent: Extent,
     applied: Applied,
     progress: Progress,
     copies: Arc<Copies>,
@@ -81,54 +90,94 @@ impl StateMachine {
     /// `hold` is dropped together with the state machine. The `RaftHost` then knows that the store is unused.
     pub(crate) fn open(
         store: Store,
-        group: GroupId,
-        machine: Arc<dyn Machine>,
+        (group, extent): (GroupId, Extent),
+        machines: &Machines,
         progress: Progress,
         copies: Arc<Copies>,
         hold: mpsc::Sender<Infallible>,
     ) -> Result<Self, io::Error> {
-        let live = store.live(group);
+        let states = group.states(extent.states).map(|state| (machines.of(state), store.live(state))).collect();
         let row = store.get(Column::Log, group, APPLIED_ROW).map_err(io_error)?;
         let applied = row.map(|row| decode_applied(&row)).transpose().map_err(io_error)?.unwrap_or_default();
-        progress.publish(&applied, true);
-        Ok(Self { store, group, machine, live, applied, progress, copies, _hold: hold })
+        progress.publish(&applied, group.states(extent.states), true);
+        Ok(Self { store, group, states, extent, applied, progress, copies, _hold: hold })
     }
 
     /// Applies consecutive entries as one batch, then replies.
     async fn apply_batch(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
         let Some(last) = entries.last().map(|(entry, _)| entry.log_id.index) else { return Ok(()) };
         self.progress.lease.released(last).await?;
-        let mut applied = self.applied.clone();
-        let mut overlay = Overlay::new(&self.live);
-        let mut responses = Vec::new();
-        for (entry, responder) in entries {
-            let response = match entry.payload {
-                EntryPayload::Blank => AppliedResponse::default(),
-                EntryPayload::Normal(command) => {
-                    AppliedResponse(self.machine.apply(&mut overlay, &command.0).map_err(|error| {
-                        tracing::error!(group = %self.group, index = entry.log_id.index, %error,
-                            "applying an entry failed; the group stops");
-                        io_error(error)
-                    })?)
+        let (began, count) = (Instant::now(), entries.len() as u32);
+        let (mut applied, mut extent) = (self.applied.clone(), self.extent);
+        let (mut batch, mut overlays, mut replies) = (self.store.batch(), BTreeMap::new(), Vec::new());
+        for (Entry { log_id, payload }, responder) in entries {
+            let mut responses = Vec::new();
+            match payload {
+                EntryPayload::Blank => {}
+                EntryPayload::Normal(Command::Apply(commands)) => {
+                    for (state, command) in commands {
+                        responses.push(self.apply_command(&mut overlays, extent.states, (GroupId(state), &command))?);
+                    }
+                }
+                EntryPayload::Normal(Command::Split(at)) => {
+                    let kept = at.saturating_sub(self.group.0);
+                    if (1..extent.states).contains(&kept) {
+                        let (rest, members) = ((GroupId(at), extent.states - kept), applied.membership.membership());
+                        extent::found((&self.store, &mut batch), rest, log_id, members)?;
+                        extent = Extent { split: Some(log_id), ..Extent::of(kept) };
+                        tracing::info!(group = %self.group, new = at, "the group has split");
+                    }
                 }
                 EntryPayload::Membership(membership) => {
-                    applied.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    AppliedResponse::default()
+                    applied.membership = StoredMembership::new(Some(log_id), membership);
                 }
-            };
-            applied.last = Some(entry.log_id);
-            responses.extend(responder.map(|responder| (responder, response)));
+            }
+            applied.last = Some(log_id);
+            replies.extend(responder.map(|responder| (responder, responses)));
         }
-        let mut batch = self.store.batch();
-        batch.extend(self.group, &overlay.into_writes());
+        let changed: Vec<GroupId> = overlays.keys().copied().collect();
+        overlays.into_iter().for_each(|(state, overlay)| batch.extend(state, &overlay.into_writes()));
         batch.put(Column::Log, self.group, APPLIED_ROW, &encode_applied(&applied));
-        self.store.write(batch).map_err(io_error)?;
-        self.progress.publish(&applied, applied.membership.log_id() != self.applied.membership.log_id());
-        self.applied = applied;
-        for (responder, response) in responses {
-            responder.send(response);
+        if extent != self.extent {
+            extent::write(&mut batch, self.group, &extent);
+            self.progress.owned.shrink(extent.states);
+            self.copies.drop_incoming();
         }
+        self.store.write(batch).map_err(io_error)?;
+        let members_changed = applied.membership.log_id() != self.applied.membership.log_id();
+        self.progress.publish(&applied, changed.into_iter(), members_changed);
+        (self.applied, self.extent) = (applied, extent);
+        let took = began.elapsed() / count;
+        replies.into_iter().for_each(|(responder, responses)| responder.send(AppliedResponse { responses, took }));
         Ok(())
+    }
+
+    /// `None` if the state is not among the first `states`.
+    fn apply_command<'s>(
+        &'s self,
+        overlays: &mut BTreeMap<GroupId, Overlay<'s>>,
+        states: u32,
+        (state, command): (GroupId, &[u8]),
+    ) -> io::Result<Option<Bytes>> {
+        let Some(position) = state.0.checked_sub(self.group.0).filter(|position| *position < states) else {
+            return Ok(None);
+        };
+        let (machine, rows) = &self.states[position as usize];
+        let response = machine.apply(overlays.entry(state).or_insert_with(|| Overlay::new(rows)), command);
+        response.map(Some).map_err(|error| {
+            tracing::error!(group = %self.group, %state, %error, "applying an entry failed; the group stops");
+            io_error(error)
+        })
+    }
+
+    fn checkpoint(&self) -> Checkpoint {
+        let Applied { last: last_log_id, membership: last_membership } = self.applied.clone();
+        Checkpoint {
+            id: meridian_env::entropy::below(1 << 63),
+            view: StatesView::new(&self.store, self.group, self.extent.states),
+            extent: self.extent,
+            meta: SnapshotMeta { last_log_id, last_membership },
+        }
     }
 }
 
@@ -136,19 +185,6 @@ type HeldSnapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 fn held(checkpoint: Checkpoint) -> HeldSnapshot {
     Snapshot { meta: checkpoint.meta.clone(), snapshot: SnapshotData::Held(checkpoint) }
-}
-
-/// Wraps a view of the store as an openraft snapshot.
-fn snapshot(view: GroupView) -> io::Result<HeldSnapshot> {
-    let applied = applied_in(&view)?;
-    let meta = SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership };
-    Ok(held(Checkpoint { id: meridian_env::entropy::below(1 << 63), view, meta }))
-}
-
-/// Reads the applied position from a view. The position is from the same point in time as the view's rows.
-pub(crate) fn applied_in(view: &GroupView) -> io::Result<Applied> {
-    let row = view.log_row(APPLIED_ROW).map_err(io_error)?;
-    Ok(row.map(|row| decode_applied(&row)).transpose().map_err(io_error)?.unwrap_or_default())
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -168,7 +204,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             if let EntryPayload::Normal(command) = &entry.payload {
-                bytes += command.0.len();
+                bytes += command.size();
             }
             // The next entry has to wait for the new members.
             let changes_members = matches!(entry.payload, EntryPayload::Membership(_));
@@ -182,24 +218,35 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { view: self.store.view(self.group), _hold: self._hold.clone() }
+        SnapshotBuilder { checkpoint: self.checkpoint(), _hold: self._hold.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
         let applied = Applied { last: meta.last_log_id, membership: meta.last_membership.clone() };
         let row = encode_applied(&applied);
         let group = self.group;
-        let installation = match data {
-            SnapshotData::Received(installation) => installation,
-            SnapshotData::Held(checkpoint) => copy(&checkpoint.view, &self.store, group)?,
+        let (installation, sent) = match data {
+            SnapshotData::Received(installation, sent) => (installation, sent),
+            SnapshotData::Held(held) => (copy(&held.view, &self.store, (group, held.extent.states))?, held.extent),
         };
-        installation.finish(|batch| batch.put(Column::Log, group, APPLIED_ROW, &row)).map_err(io_error)?;
+        let extent = Extent { states: sent.states.min(self.extent.states), ..sent };
+        self.progress.owned.shrink(extent.states);
+        let finished = installation.finish(extent.states, |batch| {
+            batch.put(Column::Log, group, APPLIED_ROW, &row);
+            extent::write(batch, group, &extent);
+            extent::shrink(batch, group, (&self.extent, self.applied.last), extent.states);
+            let rest = (group.plus(extent.states), self.extent.states - extent.states);
+            if let Some(split) = sent.split.filter(|_| rest.1 > 0 && Planted::MissedSplitKeepsRows.is_enabled()) {
+                drop(extent::found((&self.store, batch), rest, split, applied.membership.membership()));
+            }
+        });
+        finished.map_err(io_error)?;
         // Sync before returning, because the leader then relies on the snapshot, and the log before the snapshot is
         // removed.
         self.store.synced().await.map_err(io_error)?;
         tracing::info!(%group, last = ?meta.last_log_id, "installed a snapshot");
-        self.applied = applied;
-        self.progress.publish(&self.applied, true);
+        (self.applied, self.extent) = (applied, extent);
+        self.progress.publish(&self.applied, group.states(extent.states), true);
         Ok(())
     }
 
@@ -209,13 +256,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Ok(Some(held(checkpoint)));
         }
         // Before anything has been applied there is no snapshot.
-        if self.applied.last.is_none() { Ok(None) } else { snapshot(self.store.view(self.group)).map(Some) }
+        Ok(self.applied.last.map(|_| held(self.checkpoint())))
     }
 }
 
 /// Makes a snapshot of the present state.
 pub(crate) struct SnapshotBuilder {
-    view: GroupView,
+    checkpoint: Checkpoint,
     /// The builder runs in a task of its own, and its view keeps the store open. So stopping the group waits for it.
     _hold: mpsc::Sender<Infallible>,
 }
@@ -224,6 +271,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<HeldSnapshot, io::Error> {
-        snapshot(self.view.clone())
+        Ok(held(self.checkpoint.clone()))
     }
 }

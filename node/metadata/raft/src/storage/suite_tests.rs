@@ -17,9 +17,10 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::lease::{Lease, Leases};
-use crate::storage::copies::Copies;
+use crate::storage::extent::Owned;
 use crate::storage::log_size::{LogSize, TrimLimits};
 use crate::storage::log_store::LogStore;
+use crate::storage::record::Extent;
 use crate::storage::state::{Progress, StateMachine};
 use crate::storage::types::{Command, Entry, TypeConfig, Vote, log_id};
 
@@ -47,8 +48,8 @@ fn hold() -> mpsc::Sender<Infallible> {
 fn open(path: &Path) -> (LogStore, StateMachine) {
     let store = Store::open(path, &SharedMemory::new(1 << 20, 8 << 20)).unwrap();
     let log = LogStore::new(store.clone(), GROUP, LogSize::new(TrimLimits::NEVER), lease(), hold());
-    let (machine, copies) = (Arc::new(NoMachine), Arc::new(Copies::default()));
-    (log, StateMachine::open(store, GROUP, machine, Progress::new(lease()), copies, hold()).unwrap())
+    let (machines, progress) = (Arc::new(NoMachine).into(), Progress::new(lease(), Owned::new(GROUP, 1)));
+    (log, StateMachine::open(store, (GROUP, Extent::of(1)), &machines, progress, Arc::default(), hold()).unwrap())
 }
 
 /// Builds empty stores. Each is closed and reopened `reopens` times before it is used.
@@ -78,7 +79,10 @@ async fn the_storage_suite_passes_on_a_store_that_was_closed_and_opened() {
 }
 
 fn entry(term: u64, index: u64) -> Entry {
-    Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(Command(Bytes::from(vec![index as u8; 10]))) }
+    Entry {
+        log_id: log_id(term, index),
+        payload: EntryPayload::Normal(Command::Apply(vec![(GROUP.0, Bytes::from(vec![index as u8; 10]))])),
+    }
 }
 
 async fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send) {
@@ -131,7 +135,7 @@ async fn a_message_to_a_follower_is_bounded_by_bytes_and_never_empty() {
     let (mut log, _) = open(directory.path());
     let large = |index| Entry {
         log_id: log_id(1, index),
-        payload: EntryPayload::Normal(Command(Bytes::from(vec![0; 300 << 10]))),
+        payload: EntryPayload::Normal(Command::Apply(vec![(GROUP.0, Bytes::from(vec![0; 300 << 10]))])),
     };
     append(&mut log, (0..4).map(large)).await;
     assert_eq!(log.limited_get_log_entries(0, 4).await.unwrap().len(), 2);

@@ -5,6 +5,7 @@
 //! (stamps-only-rise). Members carry no address: `PeerChannels` knows the addresses.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
@@ -54,13 +55,31 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId { leader_id: CommittedLeaderId::new(term), index }
 }
 
-/// A command for the group's state machine.
+/// The content of a log entry. The variants are never reordered: postcard writes their position.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Command(pub Bytes);
+pub(crate) enum Command {
+    /// Commands for state machines, each with the id of its state.
+    Apply(Vec<(u32, Bytes)>),
+    /// The states from this id on become a new group.
+    Split(u32),
+}
+
+impl Command {
+    /// The size of its commands, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Apply(commands) => commands.iter().map(|(_, command)| command.len()).sum(),
+            Self::Split(_) => 0,
+        }
+    }
+}
 
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Command({} bytes)", self.0.len())
+        match self {
+            Self::Apply(_) => write!(f, "Apply({} bytes)", self.size()),
+            Self::Split(at) => write!(f, "Split({at})"),
+        }
     }
 }
 
@@ -70,13 +89,18 @@ impl fmt::Display for Command {
     }
 }
 
-/// The state machine's response to a command.
+/// The result of applying an entry.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct AppliedResponse(pub Bytes);
+pub struct AppliedResponse {
+    /// The response to each command. `None` if its state has left the group in a split, so that it had no effect.
+    pub responses: Vec<Option<Bytes>>,
+    /// The entry's share of the time for applying its batch.
+    pub took: Duration,
+}
 
 impl fmt::Debug for AppliedResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AppliedResponse({} bytes)", self.0.len())
+        write!(f, "AppliedResponse({} responses)", self.responses.len())
     }
 }
 

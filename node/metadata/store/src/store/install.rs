@@ -69,16 +69,19 @@ impl Installation {
     /// # Errors
     /// `StoreError` when the store fails.
     pub fn scan_from(&mut self, start: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        if !self.writes.batch.is_empty() {
-            self.write_out()?;
-        }
+        self.write_out()?;
         let (engine, prefix) = (&*self.engine, self.slot.prefix(self.group));
         let rows = Rows { engine, column: Column::State, prefix, snapshot: None, empty: Arc::default(), learns: false };
         rows.forward_keys(key(prefix, start), &prefix_end(prefix), visit).map_err(StoreError::rocks("scan rows"))
     }
 
-    fn write_out(&mut self) -> Result<(), StoreError> {
-        self.engine.write(std::mem::take(&mut self.writes))
+    /// Writes the rows that are still in memory.
+    ///
+    /// # Errors
+    /// As `put`.
+    pub fn write_out(&mut self) -> Result<(), StoreError> {
+        let writes = std::mem::take(&mut self.writes);
+        if writes.batch.is_empty() { Ok(()) } else { self.engine.write(writes) }
     }
 
     /// Makes the installed rows the group's state. `extra` can add writes to the same atomic batch. The change is
@@ -86,13 +89,25 @@ impl Installation {
     ///
     /// # Errors
     /// `StoreError` when the store fails; the old state then stays.
-    pub fn finish(mut self, extra: impl FnOnce(&mut Batch<'_>)) -> Result<(), StoreError> {
-        self.write_out()?;
-        let engine = self.engine.clone();
+    pub fn finish(self, extra: impl FnOnce(&mut Batch<'_>)) -> Result<(), StoreError> {
+        Self::finish_all(vec![self], extra)
+    }
+
+    /// Like `finish`, for several states of one store in one atomic batch.
+    ///
+    /// # Errors
+    /// As `finish`.
+    ///
+    /// # Panics
+    /// If `all` is empty.
+    pub fn finish_all(mut all: Vec<Self>, extra: impl FnOnce(&mut Batch<'_>)) -> Result<(), StoreError> {
+        all.iter_mut().try_for_each(Self::write_out)?;
+        let engine = all[0].engine.clone();
         let mut batch = Batch::new(&engine);
         extra(&mut batch);
-        engine.flip(self.group, self.slot, batch.writes)?;
-        self.finished = true;
+        let flipped: Vec<_> = all.iter().map(|one| (one.group, one.slot)).collect();
+        engine.flip(&flipped, batch.writes)?;
+        all.iter_mut().for_each(|one| one.finished = true);
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! from before the first change until after the last, so a node that restarts in between stays stopped.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use meridian_index::{Command, DatacenterRow, ForeignOutcome, IndexMachine, Machi
 use meridian_raft::StoppedReplica;
 use meridian_replication::query_peers;
 use meridian_replicator::LogHead;
-use meridian_store::GroupId;
+use meridian_store::{Batch, GroupId};
 use meridian_topology::{DiskState, LogEnd};
 use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp};
 use meridian_wire::recovery::recovery_server::{Recovery, RecoveryServer};
@@ -59,8 +60,11 @@ pub(super) enum Step {
     AskOthers,
     /// `()`. The node starts again without its raft groups.
     Stop,
-    /// `()`. The node becomes the only voter of the partition.
-    Restart(PartitionId, Origin, Incarnation),
+    /// `()`. Each of these ranges of partitions that is part of a larger replica becomes a replica of its own, which
+    /// restarts or follows its origin.
+    Divide(Vec<(Range<u16>, Origin)>),
+    /// `()`. The node becomes the only voter of the group, which has that many partitions from the given one on.
+    Restart((PartitionId, u32), Origin, Incarnation),
     /// `RestartedControl`. Without an origin, it is a trial that changes nothing.
     RestartControl(Box<GroupRestart>, Option<Origin>),
     /// Applies an encoded `Command::Remote` with this datacenter's own entries. The result is the new `LogHead` if
@@ -81,7 +85,10 @@ pub(super) struct NodeState {
     pub wall: Timestamp,
     pub maps: Vec<DatacenterMap>,
     pub datacenters: Vec<DatacenterRow>,
-    /// An entry for every group. Where the node has no replica, it describes an empty one.
+    /// The partitions of each of its replicas, and the first partitions of the groups that their logs would found.
+    pub stored: Vec<Range<u16>>,
+    pub splits: Vec<u16>,
+    /// An entry for every partition and for control. Where the node has no replica, it describes an empty one.
     pub groups: BTreeMap<GroupName, ReplicaState>,
     pub files: Vec<SurvivingFile>,
 }
@@ -184,7 +191,11 @@ impl Survivor {
         let (marker, store) = (self.config.data.join(STOPPED), &self.storage.store);
         let is_change = matches!(
             step,
-            Step::Restart(..) | Step::RestartControl(_, Some(_)) | Step::TakeBack(..) | Step::Follow(..)
+            Step::Divide(_)
+                | Step::Restart(..)
+                | Step::RestartControl(_, Some(_))
+                | Step::TakeBack(..)
+                | Step::Follow(..)
         );
         ensure!(!is_change || (self.is_stopped && !*self.signal.borrow()), "this node is not stopped for a recovery");
         let is_changed = marker.metadata().is_ok_and(|file| file.len() > 0);
@@ -211,21 +222,27 @@ impl Survivor {
                 self.signal.send_if_modified(|is_set| self.is_stopped && !std::mem::replace(is_set, true));
                 return if matches!(step, Step::Cancel) { encoded(true) } else { encoded(()) };
             }
-            Step::Restart(partition, origin, to) => {
-                let raise = Command::RaiseIncarnation { to }.encode();
-                let change =
-                    |view: &mut Overlay<'_>| Ok(self.machine(Some(partition)).apply(view, &raise).map(drop)?);
-                self.after_log(Some(partition), Some((origin, &mut batch)), change)?;
+            Step::Divide(groups) => encoded(self.divide(groups, &mut batch)?),
+            Step::Restart((first, states), origin, to) => {
+                let (group, raise) = (GroupId::partition(first), Command::RaiseIncarnation { to }.encode());
+                let replica = self.replica(group, states)?;
+                for state in group.states(states) {
+                    let change = |view: &mut Overlay<'_>| Ok(self.machine(state).apply(view, &raise)?);
+                    self.after_log(&replica, state, Some(&mut batch), change)?;
+                }
+                replica.restart(origin, &mut batch);
                 encoded(())
             }
             Step::RestartControl(restart, origin) => {
-                let into = origin.map(|origin| (origin, &mut batch));
-                encoded(self.after_log(None, into, |view| Ok(restart.apply(view)?))?.1)
+                let (replica, into) = (self.replica(GroupId::CONTROL, 1)?, origin.map(|_| &mut batch));
+                let restarted = self.after_log(&replica, GroupId::CONTROL, into, |view| Ok(restart.apply(view)?))?;
+                origin.inspect(|origin| replica.restart(*origin, &mut batch));
+                encoded(restarted)
             }
             Step::TakeBack(partition, command) => {
                 let state = store.view(GroupId::partition(partition));
                 let mut view = Overlay::new(&state);
-                let taken = match Response::decode(&self.machine(Some(partition)).apply(&mut view, &command)?)? {
+                let taken = match Response::decode(&self.machine(state.group()).apply(&mut view, &command)?)? {
                     Response::Foreign(ForeignOutcome::Applied(cursor) | ForeignOutcome::Ignored(cursor)) => {
                         Ok(LogHead { position: cursor.position, closed: cursor.applied_through })
                     }
@@ -237,7 +254,8 @@ impl Survivor {
             }
             Step::Follow(origins, map) => {
                 for (group, origin) in origins.into_iter().filter(|(_, (node, _))| *node != self.config.member.id) {
-                    StoppedReplica::open(store, id_of(group))?.inspect(|replica| replica.follow(origin, &mut batch));
+                    let replica = StoppedReplica::open(store, id_of(group))?.filter(|replica| replica.end().is_some());
+                    replica.inspect(|replica| replica.follow(origin, &mut batch));
                 }
                 let state = store.view(GroupId::CONTROL);
                 let mut view = Overlay::new(&state);
@@ -253,43 +271,72 @@ impl Survivor {
         result
     }
 
-    fn machine(&self, group: GroupName) -> Box<dyn Machine> {
+    fn machine(&self, state: GroupId) -> Box<dyn Machine> {
         let datacenter = self.config.datacenter.id;
-        match group {
-            Some(partition) => Box::new(IndexMachine { datacenter, partition }),
-            None => Box::new(ControlMachine { datacenter, understood: self.config.feature_level }),
+        match state {
+            GroupId::CONTROL => Box::new(ControlMachine { datacenter, understood: self.config.feature_level }),
+            _ => Box::new(IndexMachine { datacenter, partition: state.to_partition() }),
         }
     }
 
-    /// Calls `change` with the state of a group after its whole log. With `into`, the changes are added to the batch,
-    /// with the writes that make this node the only member. Otherwise they are discarded.
+    /// This node's replica of a group, or an empty one with `states` states.
+    fn replica(&self, group: GroupId, states: u32) -> Result<StoppedReplica> {
+        Ok(StoppedReplica::open(&self.storage.store, group)?.unwrap_or_else(|| StoppedReplica::empty(group, states)))
+    }
+
+    fn divide(&self, groups: Vec<(Range<u16>, Origin)>, batch: &mut Batch<'_>) -> Result<()> {
+        let replicas = StoppedReplica::of_partitions(&self.storage.store, self.config.partitions)?;
+        for (partitions, origin) in groups {
+            let [start, end] = [partitions.start, partitions.end].map(|it| GroupId::partition(PartitionId(it)));
+            let is_larger = |it: &&StoppedReplica| it.states().contains(&start) && it.states() != (start..end);
+            let Some(part) = replicas.iter().find(is_larger).map(|whole| whole.part(start..end)) else { continue };
+            if origin.0 != self.config.member.id {
+                part.follow(origin, batch);
+                continue;
+            }
+            for state in start.states(end.0 - start.0) {
+                self.after_log(&part, state, Some(batch), |_| Ok(()))?;
+            }
+            part.restart(origin, batch);
+        }
+        Ok(())
+    }
+
+    /// Calls `change` with a state of a replica after its whole log. With `into`, the changes are added to that batch.
+    /// Otherwise they are discarded.
     fn after_log<T>(
         &self,
-        group: GroupName,
-        into: Option<(Origin, &mut meridian_store::Batch<'_>)>,
+        replica: &StoppedReplica,
+        state: GroupId,
+        into: Option<&mut Batch<'_>>,
         change: impl FnOnce(&mut Overlay<'_>) -> Result<T>,
-    ) -> Result<(Option<LogEnd>, T)> {
-        let replica = StoppedReplica::open(&self.storage.store, id_of(group))?;
-        let end = replica.as_ref().map(StoppedReplica::end);
-        let replica = replica.unwrap_or_else(|| StoppedReplica::empty(id_of(group)));
-        let state = self.storage.store.view(id_of(group));
-        let mut view = Overlay::new(&state);
+    ) -> Result<T> {
+        let rows = self.storage.store.view(state);
+        let mut view = Overlay::new(&rows);
         if self.is_stopped {
-            replica.apply_log(&*self.machine(group), &mut view)?;
+            replica.apply_log(state, &*self.machine(state), &mut view)?;
         }
         let changed = change(&mut view)?;
-        if let Some((origin, batch)) = into {
-            replica.restart(origin, &view.into_writes(), batch);
+        if let Some(batch) = into {
+            batch.extend(state, &view.into_writes());
         }
-        Ok((end, changed))
+        Ok(changed)
     }
 
     fn inspect(&self, origins: &[DatacenterId]) -> Result<NodeState> {
         let (own, node) = (self.config.datacenter.id, self.config.member.id);
-        let (end, incarnation) = self.after_log(None, None, |view| Ok(renewed_incarnation(&*view)?))?;
-        let mut groups = BTreeMap::from([(None, ReplicaState { end, incarnation, ..ReplicaState::default() })]);
+        let (control, catalog) = (self.replica(GroupId::CONTROL, 1)?, self.replica(GroupId::CATALOG, 1)?);
+        let (incarnation, maps) = self.after_log(&control, GroupId::CONTROL, None, |view| {
+            Ok((renewed_incarnation(&*view)?, cluster_maps(&*view)?.into_values().collect()))
+        })?;
+        let mut groups =
+            BTreeMap::from([(None, ReplicaState { end: control.end(), incarnation, ..ReplicaState::default() })]);
+        let replicas = StoppedReplica::of_partitions(&self.storage.store, self.config.partitions)?;
         for partition in (0..self.config.partitions).map(PartitionId).chain([PartitionId::CATALOG]) {
-            let read = self.after_log(Some(partition), None, |view| {
+            let (state, none) =
+                (GroupId::partition(partition), StoppedReplica::empty(GroupId::partition(partition), 1));
+            let replica = replicas.iter().chain([&catalog]).find(|it| it.states().contains(&state)).unwrap_or(&none);
+            let read = self.after_log(replica, state, None, |view| {
                 let mut logs = BTreeMap::from([(own, queries::log_head(&*view, own)?)]);
                 for origin in origins {
                     let cursor = queries::cursor(&*view, *origin)?;
@@ -297,8 +344,8 @@ impl Survivor {
                 }
                 Ok((logs, queries::state(&*view)?.incarnation, queries::stable(&*view)?.settled))
             });
-            let (end, (logs, incarnation, settled)) = read.with_context(|| format!("partition {partition}"))?;
-            groups.insert(Some(partition), ReplicaState { end, incarnation, logs, settled });
+            let (logs, incarnation, settled) = read.with_context(|| format!("partition {partition}"))?;
+            groups.insert(Some(partition), ReplicaState { end: replica.end(), incarnation, logs, settled });
         }
         let files =
             self.storage.volumes.states().into_iter().filter(|it| !it.mirror && it.header.volume.datacenter() == own);
@@ -312,8 +359,13 @@ impl Survivor {
             is_stopped: self.is_stopped && !*self.signal.borrow(),
             has_unused_disk: self.disk == DiskState::Unused && groups.values().all(|it| it.end.is_none()),
             wall: self.storage.clock.wall(),
-            maps: self.after_log(None, None, |view| Ok(cluster_maps(&*view)?))?.1.into_values().collect(),
-            datacenters: self.after_log(Some(PartitionId::CATALOG), None, |view| Ok(queries::datacenters(&*view)?))?.1,
+            maps,
+            datacenters: self.after_log(&catalog, GroupId::CATALOG, None, |view| Ok(queries::datacenters(&*view)?))?,
+            stored: replicas
+                .iter()
+                .map(|it| it.states().start.to_partition().0..it.states().end.to_partition().0)
+                .collect(),
+            splits: replicas.iter().flat_map(StoppedReplica::splits).map(|at| at.to_partition().0).collect(),
             groups,
             files: files.collect(),
         })

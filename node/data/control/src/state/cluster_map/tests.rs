@@ -29,8 +29,13 @@ fn addresses(name: &str) -> NodeAddresses {
 fn first(nodes: u32) -> DatacenterMap {
     let node = |id: u32| MapNode { id: NodeId(id), state: NodeState::Member, addresses: addresses(&format!("a-{id}")) };
     let control: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
-    let partition = PartitionMembers { replicas: control.clone(), leader: NodeId(1) };
-    let groups = GroupMap { control, learners: Vec::new(), partitions: vec![partition] };
+    let partition = meridian_topology::Group {
+        partitions: 0..16,
+        replicas: control.clone(),
+        leader: NodeId(1),
+        is_splitting: false,
+    };
+    let groups = GroupPlan { control, learners: Vec::new(), partitions: vec![partition] };
     DatacenterMap { datacenter: datacenter(3), version: 1, nodes: (1..=nodes).map(node).collect(), groups }
 }
 
@@ -71,8 +76,13 @@ impl Group {
     fn set_groups(&mut self, nodes: &[u32]) -> Response {
         let map = self.map();
         let control: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
-        let partition = PartitionMembers { replicas: control.clone(), leader: control[0] };
-        let groups = GroupMap { control, learners: Vec::new(), partitions: vec![partition] };
+        let partition = meridian_topology::Group {
+            partitions: 0..16,
+            replicas: control.clone(),
+            leader: control[0],
+            is_splitting: false,
+        };
+        let groups = GroupPlan { control, learners: Vec::new(), partitions: vec![partition] };
         self.apply(Command::SetGroups { version: map.version, groups })
     }
 
@@ -151,7 +161,7 @@ fn a_group_change_based_on_an_outdated_map_is_refused() {
     let mut group = Group::new();
     let before = group.map();
     group.apply(Command::AddNode(addresses("a-4")));
-    let groups = GroupMap { control: vec![NodeId(1)], ..before.groups.clone() };
+    let groups = GroupPlan { control: vec![NodeId(1)], ..before.groups.clone() };
     let stale = Command::SetGroups { version: before.version, groups };
     assert_eq!(group.apply(stale), Response::Refused(Refusal::StalePlan));
     assert_eq!(group.map().groups, before.groups);

@@ -4,7 +4,7 @@ use meridian_index::kv::MemoryKv;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Command, GroupMap, MapNode, NodeAddresses, NodeState, PartitionMembers, RebuildStage, VolumeExpiry};
+use crate::{Command, MapNode, NodeAddresses, NodeState, RebuildStage, VolumeExpiry};
 
 fn datacenter(id: u8) -> DatacenterId {
     DatacenterId::new(id).unwrap()
@@ -129,10 +129,15 @@ fn map() -> DatacenterMap {
     let info = NodeInfo { name: "a-1".parse().unwrap(), rack: "r1".to_owned(), s3, rest, grpc, bulk };
     let (grpc_outside, bulk_outside) = ("w:9002".to_owned(), "w:9003".to_owned());
     let addresses = NodeAddresses { info, gossip, grpc_outside, bulk_outside };
-    let groups = GroupMap {
+    let groups = meridian_topology::GroupPlan {
         control: vec![NodeId(1)],
         learners: vec![NodeId(2)],
-        partitions: vec![PartitionMembers { replicas: vec![NodeId(1), NodeId(2)], leader: NodeId(2) }],
+        partitions: vec![meridian_topology::Group {
+            partitions: 0..16,
+            replicas: vec![NodeId(1), NodeId(2)],
+            leader: NodeId(2),
+            is_splitting: false,
+        }],
     };
     let node = MapNode { id: NodeId(1), state: NodeState::Leaving, addresses };
     DatacenterMap { datacenter: datacenter(3), version: 7, nodes: vec![node], groups }
@@ -266,7 +271,7 @@ const GOLDEN_ROWS: [&str; 20] = [
     "0e010d013d1170ed",
     "0e010e83040201042e64eeda",
     "0e010f030701010203612d3102723106683a3930303006683a3930303106683a3930303206683a3930303306683a3930\
-     303406773a3930303206773a3930303301010102010201020292a42809",
+     303406773a3930303206773a39303033010101020100100201020200ecbc1a41",
     "0e01108304e0d403ac0290036dc4a68c",
     "0e011103c9010175a74f8a",
     "0e0116030c0d01018304823578d1",
@@ -300,11 +305,11 @@ const GOLDEN_COMMANDS: [&str; 36] = [
     "0d01170101830410872e80",
     "0d011802018104123b58a8",
     "0d0119030701010203612d3102723106683a3930303006683a3930303106683a3930303206683a3930303306683a3930\
-     303406773a3930303206773a3930303301010102010201020263cd0d2f",
+     303406773a3930303206773a39303033010101020100100201020200bbbb9922",
     "0d011a03612d3102723106683a3930303006683a3930303106683a3930303206683a3930303306683a3930303406773a\
      3930303206773a39303033fcfe8d52",
     "0d011b0102bc6d40d5",
-    "0d011c0701010102010201020208c1c3cb",
+    "0d011c07010101020100100201020200a305ac6a",
     "0d011d018304ac0245515e13",
     "0d011e03c901bcb3ba1b",
     "0d011f01830403323030030201010104020102018020c801010401769b9fab",

@@ -11,10 +11,11 @@ impl Cluster {
         let replica = StoppedReplica::open(&store, GROUP).unwrap().expect("the node has a replica");
         let state = store.view(GROUP);
         let mut view = Overlay::new(&state);
-        replica.apply_log(&Journal, &mut view).unwrap();
+        replica.apply_log(GROUP, &Journal, &mut view).unwrap();
         Journal.apply(&mut view, b"restarted").unwrap();
         let mut batch = store.batch();
-        replica.restart((NodeId(node), 0), &view.into_writes(), &mut batch);
+        batch.extend(GROUP, &view.into_writes());
+        replica.restart((NodeId(node), 0), &mut batch);
         store.write(batch).unwrap();
         store.synced().await.unwrap();
     }

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
 
 fn command(bytes: &[u8]) -> Entry {
-    Entry { log_id: log_id(3, 300), payload: EntryPayload::Normal(Command(Bytes::copy_from_slice(bytes))) }
+    Entry {
+        log_id: log_id(3, 300),
+        payload: EntryPayload::Normal(Command::Apply(vec![(17, Bytes::copy_from_slice(bytes))])),
+    }
 }
 
 fn membership() -> Membership {
@@ -17,6 +21,10 @@ fn membership() -> Membership {
 fn applied() -> Applied {
     let membership = StoredMembership::new(Some(log_id(1, 2)), membership());
     Applied { last: Some(log_id(7, 1000)), membership }
+}
+
+fn extent() -> Extent {
+    Extent { states: 8, split: Some(log_id(2, 9)), inherited: Some((16, log_id(1, 5))) }
 }
 
 #[test]
@@ -33,12 +41,14 @@ fn golden_bytes() {
         encode_committed(&log_id(2, 128)),
         encode_purged(&log_id(2, 127)),
         encode_left(300),
+        encode_entry(&Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(Command::Split(24)) }),
+        encode_extent(&extent()),
     ];
     assert_eq!(found.map(hex::encode), GOLDEN);
 }
 
-const GOLDEN: [&str; 8] = [
-    "0f0103ac0201036162638daa6e05",
+const GOLDEN: [&str; 10] = [
+    "0f0103ac02010001110361626334fb9be9",
     "0f01010000264b6750",
     "0f0101020202030102030201040109738ef000",
     "1001050201d738a4f9",
@@ -46,6 +56,8 @@ const GOLDEN: [&str; 8] = [
     "1101010280014ec985db",
     "110102027f38d8a568",
     "110103ac02e9d9c773",
+    "0f0101020101182a95d4ac",
+    "110104080102090110010573f2dff2",
 ];
 
 #[test]
@@ -62,6 +74,7 @@ fn every_record_round_trips() {
     }
     assert_eq!(decode_committed(&encode_committed(&log_id(4, 5))).unwrap(), log_id(4, 5));
     assert_eq!(decode_purged(&encode_purged(&log_id(4, 5))).unwrap(), log_id(4, 5));
+    assert_eq!(decode_extent(&encode_extent(&extent())).unwrap(), extent());
     assert_eq!(decode_left(&encode_left(7)).unwrap(), 7);
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use meridian_index::kv::{KvRead, WriteSet};
+use meridian_index::kv::WriteSet;
 use meridian_store::SharedMemory;
 use meridian_wire::raft::StatePart;
 use proptest::prelude::*;
@@ -13,6 +13,21 @@ use crate::storage::copies::{Copies, Taken};
 use crate::storage::types::{StoredMembership, log_id};
 
 const GROUP: GroupId = GroupId(16);
+/// The rows are spread over the states by `commit`.
+const STATES: (GroupId, u32) = (GROUP, 5);
+
+fn commit(store: &Store, rows: &WriteSet) {
+    let mut batch = store.batch();
+    for (key, value) in rows {
+        let state = GROUP.plus([0, 1, 3][usize::from(key[3]) / 86]);
+        batch.extend(state, &WriteSet::from([(key.clone(), value.clone())]));
+    }
+    store.write(batch).unwrap();
+}
+
+fn view_of(store: &Store) -> StatesView {
+    StatesView::new(store, GROUP, STATES.1)
+}
 
 fn open(path: &Path) -> Store {
     Store::open(path, &SharedMemory::new(1 << 20, 8 << 20)).unwrap()
@@ -26,29 +41,28 @@ fn filled(store: &Store) -> WriteSet {
         })
         .chain([(b"large".to_vec(), Some(Bytes::from(vec![9; 3 << 20])))])
         .collect();
-    store.commit(GROUP, &rows).unwrap();
+    commit(store, &rows);
     rows
 }
 
 fn rows(store: &Store) -> WriteSet {
     let mut found = BTreeMap::new();
-    store
-        .view(GROUP)
-        .scan(&[], &[0xff; 9], &mut |key, value| {
-            found.insert(key.to_vec(), Some(Bytes::copy_from_slice(value)));
-            Step::Next
-        })
-        .unwrap();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        assert_eq!(key[1], [0, 1, 3][usize::from(key[5]) / 86], "the row is in another state");
+        found.insert(key[2..].to_vec(), Some(Bytes::copy_from_slice(value)));
+        Step::Next
+    };
+    view_of(store).scan_from(&[], &mut visit).unwrap();
     found
 }
 
 /// Returns the part of a snapshot that starts after the key `after`.
-fn part(view: &GroupView, checkpoint: u64, after: &Bytes, size_target: usize) -> StatePart {
+fn part(view: &StatesView, checkpoint: u64, after: &Bytes, size_target: usize) -> StatePart {
     part_without(view, checkpoint, (after, &Bytes::new()), size_target)
 }
 
 fn part_without(
-    view: &GroupView,
+    view: &StatesView,
     checkpoint: u64,
     (after, digests): (&Bytes, &Bytes),
     size_target: usize,
@@ -72,20 +86,20 @@ fn send(
     size_target: usize,
     parts: usize,
 ) -> (usize, bool) {
-    let (view, mut sent) = (from.view(GROUP), 0);
+    let (view, mut sent) = (view_of(from), 0);
     let mut next = StatePart { checkpoint, crc32c: checksum(&[], &[]), ..StatePart::default() };
     for _ in 0..=parts {
         sent += next.rows.len();
-        match copies.take(to, GROUP, (&next, 1)).unwrap() {
+        match copies.take(to, STATES, (&next, 1)).unwrap() {
             Taken::Part { after, digests } => next = part_without(&view, checkpoint, (&after, &digests), size_target),
-            Taken::Whole(installation) => return (sent, installation.finish(|_| ()).is_ok()),
+            Taken::Whole(installation) => return (sent, installation.finish(STATES.1, |_| ()).is_ok()),
         }
     }
     (sent, false)
 }
 
 fn numbered(numbers: impl Iterator<Item = u32>, value: Option<u8>) -> WriteSet {
-    numbers.map(|number| (number.to_be_bytes().to_vec(), value.map(|value| Bytes::from(vec![value; 88])))).collect()
+    numbers.map(|number| (number.to_be_bytes().to_vec(), value.map(|value| Bytes::from(vec![value; 86])))).collect()
 }
 
 #[test]
@@ -93,10 +107,10 @@ fn another_leader_sends_only_the_rows_that_are_missing_or_have_changed() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to, copies) =
         (open(&directory.path().join("from")), open(&directory.path().join("to")), Copies::default());
-    from.commit(GROUP, &numbered(0..10_000, Some(1))).unwrap();
+    commit(&from, &numbered(0..10_000, Some(1)));
     assert_eq!(send((&from, 1), (&to, &copies), 100_000, 9), (900_000, false));
-    from.commit(GROUP, &numbered((0..10_000).step_by(1000), Some(2))).unwrap();
-    from.commit(GROUP, &numbered((500..10_000).step_by(1000), None)).unwrap();
+    commit(&from, &numbered((0..10_000).step_by(1000), Some(2)));
+    commit(&from, &numbered((500..10_000).step_by(1000), None));
     let (sent, is_whole) = send((&from, 2), (&to, &copies), 100_000, 20);
     assert!(is_whole && sent < 170_000, "{sent} bytes were sent");
     assert!(rows(&to) == rows(&from));
@@ -106,23 +120,23 @@ fn another_leader_sends_only_the_rows_that_are_missing_or_have_changed() {
 fn rows_are_not_kept_if_they_were_lost_or_replaced_after_their_digests() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
-    from.commit(GROUP, &numbered(0..1000, Some(1))).unwrap();
-    let (view, copies) = (from.view(GROUP), Copies::default());
+    commit(&from, &numbered(0..1000, Some(1)));
+    let (view, copies) = (view_of(&from), Copies::default());
     let question = |checkpoint| StatePart { checkpoint, crc32c: checksum(&[], &[]), ..StatePart::default() };
     let mut keeping = StatePart::default();
     for is_lost in [false, true] {
         send((&from, 1), (&to, &copies), 50_000, 1);
-        let Ok(Taken::Part { after: start, digests }) = copies.take(&to, GROUP, (&question(2), 1)) else { panic!() };
+        let Ok(Taken::Part { after: start, digests }) = copies.take(&to, STATES, (&question(2), 1)) else { panic!() };
         keeping = part_without(&view, 2, (&start, &digests), 50_000);
         assert!(!keeping.kept.is_empty());
         match is_lost {
             true => copies.clear(),
             false => _ = send((&from, 3), (&to, &copies), 50_000, 1),
         }
-        assert_eq!(after(copies.take(&to, GROUP, (&keeping, 1))), Bytes::new(), "the part must be ignored");
+        assert_eq!(after(copies.take(&to, STATES, (&keeping, 1))), Bytes::new(), "the part must be ignored");
     }
-    after(copies.take(&to, GROUP, (&question(4), 2)));
-    assert!(matches!(copies.take(&to, GROUP, (&keeping, 1)), Err(SnapshotError::Deposed)));
+    after(copies.take(&to, STATES, (&question(4), 2)));
+    assert!(matches!(copies.take(&to, STATES, (&keeping, 1)), Err(SnapshotError::Deposed)));
 }
 
 #[test]
@@ -135,7 +149,7 @@ fn a_copy_from_several_leaders_equals_the_last_checkpoint() {
             for _ in 0..random.below(4) {
                 let (first, count) = (random.below(900) as u32, 1 << random.below(11));
                 let value = random.chance(600).then(|| random.below(3) as u8);
-                from.commit(GROUP, &numbered(first.saturating_sub(count)..first + count, value)).unwrap();
+                commit(&from, &numbered(first.saturating_sub(count)..first + count, value));
             }
             if send((&from, checkpoint), (&to, &copies), 2000 << random.below(5), random.index(8 * checkpoint as usize))
                 .1
@@ -152,17 +166,17 @@ fn a_snapshot_arrives_complete_with_any_part_size() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     let sent = filled(&from);
-    let view = from.view(GROUP);
+    let view = view_of(&from);
     for size_target in [1, 4096, 1 << 20, usize::MAX] {
-        to.commit(GROUP, &WriteSet::from([(b"stale".to_vec(), Some(Bytes::new()))])).unwrap();
+        commit(&to, &WriteSet::from([(b"stale".to_vec(), Some(Bytes::new()))]));
         let (copies, mut next) = (Copies::default(), Bytes::new());
         let installation = loop {
-            match copies.take(&to, GROUP, (&part(&view, 1, &next, size_target), 1)).unwrap() {
+            match copies.take(&to, STATES, (&part(&view, 1, &next, size_target), 1)).unwrap() {
                 Taken::Part { after, .. } => next = after,
                 Taken::Whole(installation) => break installation,
             }
         };
-        installation.finish(|_| ()).unwrap();
+        installation.finish(STATES.1, |_| ()).unwrap();
         assert!(rows(&to) == sent, "the rows differ with parts of {size_target} bytes");
     }
 }
@@ -172,18 +186,18 @@ fn a_transfer_resumes_at_its_last_key_but_at_the_start_for_another_checkpoint() 
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     filled(&from);
-    let (view, copies) = (from.view(GROUP), Copies::default());
-    let first = after(copies.take(&to, GROUP, (&part(&view, 1, &Bytes::new(), 9000), 1)));
+    let (view, copies) = (view_of(&from), Copies::default());
+    let first = after(copies.take(&to, STATES, (&part(&view, 1, &Bytes::new(), 9000), 1)));
     assert!(!first.is_empty());
     // The sender does not know how much has arrived. The receiver reports its position in reply to an empty part, and
     // also in reply to a part that begins at the wrong key.
     let question = StatePart { checkpoint: 1, crc32c: checksum(&[], &[]), ..StatePart::default() };
-    assert_eq!(after(copies.take(&to, GROUP, (&question, 1))), first);
-    assert_eq!(after(copies.take(&to, GROUP, (&part(&view, 1, &Bytes::from_static(&[9]), 9000), 1))), first);
-    let second = after(copies.take(&to, GROUP, (&part(&view, 1, &first, 9000), 1)));
+    assert_eq!(after(copies.take(&to, STATES, (&question, 1))), first);
+    assert_eq!(after(copies.take(&to, STATES, (&part(&view, 1, &Bytes::from_static(&[9]), 9000), 1))), first);
+    let second = after(copies.take(&to, STATES, (&part(&view, 1, &first, 9000), 1)));
     assert!(second > first);
     assert_eq!(
-        after(copies.take(&to, GROUP, (&part(&view, 2, &second, 9000), 1))),
+        after(copies.take(&to, STATES, (&part(&view, 2, &second, 9000), 1))),
         Bytes::new(),
         "the rows must be compared"
     );
@@ -196,15 +210,15 @@ fn a_truncated_or_corrupt_part_changes_nothing() {
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     filled(&from);
     let copies = Copies::default();
-    let whole = part(&from.view(GROUP), 1, &Bytes::new(), usize::MAX);
+    let whole = part(&view_of(&from), 1, &Bytes::new(), usize::MAX);
     let cut = StatePart { rows: whole.rows.slice(..whole.rows.len() - 1), ..whole.clone() };
-    assert!(matches!(copies.take(&to, GROUP, (&cut, 1)), Err(SnapshotError::Checksum)));
+    assert!(matches!(copies.take(&to, STATES, (&cut, 1)), Err(SnapshotError::Checksum)));
     let cut = StatePart { crc32c: checksum(&cut.rows, &[]), ..cut };
-    assert!(matches!(copies.take(&to, GROUP, (&cut, 1)), Err(SnapshotError::CutShort)));
+    assert!(matches!(copies.take(&to, STATES, (&cut, 1)), Err(SnapshotError::CutShort)));
     let mut flipped = whole.rows.to_vec();
     flipped[7] ^= 0x80;
     let flipped = StatePart { rows: flipped.into(), ..whole };
-    assert!(matches!(copies.take(&to, GROUP, (&flipped, 1)), Err(SnapshotError::Checksum)));
+    assert!(matches!(copies.take(&to, STATES, (&flipped, 1)), Err(SnapshotError::Checksum)));
     assert!(rows(&to).is_empty());
 }
 
@@ -212,26 +226,26 @@ fn a_truncated_or_corrupt_part_changes_nothing() {
 fn an_empty_state_can_be_transferred() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    let empty = part(&store.view(GROUP), 1, &Bytes::new(), 1);
-    assert!(matches!(Copies::default().take(&store, GROUP, (&empty, 1)), Ok(Taken::Whole(_))));
+    let empty = part(&view_of(&store), 1, &Bytes::new(), 1);
+    assert!(matches!(Copies::default().take(&store, STATES, (&empty, 1)), Ok(Taken::Whole(_))));
 }
 
 fn head() -> SnapshotHead {
     let membership = crate::storage::types::Membership::new_with_defaults(vec![[1, 2, 3].into()], []);
     let last_membership = StoredMembership::new(Some(log_id(1, 0)), membership);
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 500)), last_membership };
-    SnapshotHead::new(&Vote::new_committed(3, 1), &meta)
+    SnapshotHead::new(&Vote::new_committed(3, 1), &meta, &Extent { split: Some(log_id(2, 9)), ..Extent::of(8) })
 }
 
 #[test]
 fn the_head_has_golden_bytes_and_round_trips() {
     let bytes = head().encode();
     assert_eq!(hex::encode(&bytes), GOLDEN_HEAD);
-    let (vote, meta) = SnapshotHead::decode(&bytes).unwrap().into_parts();
-    assert_eq!(SnapshotHead::new(&vote, &meta), head());
+    let (vote, meta, extent) = SnapshotHead::decode(&bytes).unwrap().into_parts();
+    assert_eq!(SnapshotHead::new(&vote, &meta, &extent), head());
 }
 
-const GOLDEN_HEAD: &str = "16010301010102f40301010001030102030092cde0f1";
+const GOLDEN_HEAD: &str = "16010301010102f403010100010301020300080102094cc6e075";
 
 proptest! {
     #[test]
