@@ -22,6 +22,7 @@ mod reclaim;
 mod remotes;
 mod renames;
 mod scene;
+mod small_writes;
 mod splits;
 mod tiers;
 mod transitions;
@@ -81,6 +82,7 @@ pub fn all() -> Vec<Scenario> {
         reclaim::all,
         remotes::all,
         renames::all,
+        small_writes::all,
         splits::all,
         tiers::all,
         transitions::all,

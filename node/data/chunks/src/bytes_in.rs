@@ -165,7 +165,7 @@ impl Drop for UncommittedChunks {
 /// search for unused needles (the records of a volume) deletes them later.
 pub struct ProposedChunks {
     store: Arc<ChunkStore>,
-    chunks: Vec<ChunkRef>,
+    pub(crate) chunks: Vec<ChunkRef>,
     open: OpenWrite,
 }
 
@@ -219,9 +219,22 @@ pub(crate) struct NewChunk {
     pub(crate) probed: Option<Vec<u8>>,
 }
 
+/// The bytes of a chunk that are encrypted or stored.
+#[derive(Debug, Clone)]
+pub struct EncodedChunk {
+    pub data: Bytes,
+    /// The length before compression.
+    pub plain_length: u32,
+    pub is_compressed: bool,
+}
+
 impl NewChunk {
-    /// Returns the bytes to encrypt or to store.
-    async fn encode(self, store: &ChunkStore) -> Result<Bytes, ChunkError> {
+    pub(crate) async fn encode(self, store: &ChunkStore) -> Result<EncodedChunk, ChunkError> {
+        let (plain_length, is_compressed) = (self.data.len() as u32, self.compresses);
+        Ok(EncodedChunk { data: self.compress(store).await?, plain_length, is_compressed })
+    }
+
+    async fn compress(self, store: &ChunkStore) -> Result<Bytes, ChunkError> {
         let Self { data, compresses, probed } = self;
         if !compresses {
             return Ok(data);
@@ -292,13 +305,22 @@ impl Names {
 pub(crate) async fn append_chunk(
     store: Arc<ChunkStore>,
     code: ReplicaCode,
-    mut name: Option<Fid>,
+    name: Option<Fid>,
     chunk: NewChunk,
     cipher: Option<(BodyCipher, u32)>,
     _permit: OwnedSemaphorePermit,
 ) -> Result<ChunkRef, ChunkError> {
-    let (plain_length, is_compressed) = (chunk.data.len() as u32, chunk.compresses);
-    let data = chunk.encode(&store).await?;
+    append_encoded(&store, code, name, &chunk.encode(&store).await?, cipher).await
+}
+
+pub(crate) async fn append_encoded(
+    store: &ChunkStore,
+    code: ReplicaCode,
+    mut name: Option<Fid>,
+    chunk: &EncodedChunk,
+    cipher: Option<(BodyCipher, u32)>,
+) -> Result<ChunkRef, ChunkError> {
+    let EncodedChunk { ref data, plain_length, is_compressed } = *chunk;
     for _ in 0..APPEND_ATTEMPTS_MAX {
         let fid = match name.take() {
             Some(name) => name,
@@ -309,7 +331,7 @@ pub(crate) async fn append_chunk(
         };
         let volume = fid.volume;
         let stored = match &cipher {
-            Some((cipher, index)) => cipher.seal(fid, *index, &data, plain_length, is_compressed),
+            Some((cipher, index)) => cipher.seal(fid, *index, data, plain_length, is_compressed),
             None => data.clone(),
         };
         let length = u32::try_from(stored.len()).expect("a chunk is at most CHUNK_SIZE_MAX and its tags");

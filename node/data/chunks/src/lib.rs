@@ -15,11 +15,14 @@ mod foreign;
 mod incoming;
 mod md5_lanes;
 mod memory;
+mod small_bodies;
 mod spool;
 mod store;
 
 pub use body::{ByteStream, StreamError};
-pub use bytes_in::{BodyCipher, BodyStorage, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
+pub use bytes_in::{
+    BodyCipher, BodyStorage, EncodedChunk, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp,
+};
 pub use bytes_out::runs::Runs;
 pub use bytes_out::{ReadLease, Source};
 pub use cache::CacheFigures;
@@ -29,5 +32,6 @@ pub use error::ChunkError;
 pub use foreign::{ForeignChunks, ForeignError};
 pub use incoming::Gathered;
 pub use memory::{SMALL_SIZE_MAX, reserved, trim};
+pub use small_bodies::{HeldBody, SMALL_BODY_SIZE_MAX, SmallWrite};
 pub use spool::Spool;
 pub use store::ChunkStore;

@@ -37,6 +37,8 @@ pub struct ChunkStore {
     pub(crate) spool: Arc<Spool>,
     pub(crate) compressions: Semaphore,
     pub(crate) copies: Semaphore,
+    /// Each `SmallWrite` has a reference.
+    pub(crate) small_writes: Arc<()>,
     pub(crate) cache: Option<ChunkCache>,
 }
 
@@ -62,6 +64,7 @@ impl ChunkStore {
             cache,
             compressions: Semaphore::new(COMPRESSIONS_MAX),
             copies: Semaphore::new(COPIES_MAX),
+            small_writes: Arc::default(),
         })
     }
 

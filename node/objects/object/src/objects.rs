@@ -125,6 +125,7 @@ impl Objects {
             control.clone(),
             remote.clone(),
         );
+        rows.accept_bodies(&chunks);
         let (accounts, kms) = (
             Accounts::new(rows.clone(), keys.clone(), config.account, config.sign_on),
             Kms::new(rows.clone(), config.kms),

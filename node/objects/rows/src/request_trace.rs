@@ -230,6 +230,10 @@ impl RequestTrace {
         self.record(|record| record.written.volumes.extend(chunks.into_iter().map(|chunk| chunk.fid.volume)));
     }
 
+    pub(crate) fn note_volume(&self, volume: VolumeId) {
+        self.record(|record| record.written.volumes.extend([volume]));
+    }
+
     /// Notes that the location of the written bytes is unknown.
     pub fn note_bytes_anywhere(&self) {
         self.record(|record| record.written.everywhere = true);

@@ -3,6 +3,7 @@
 mod file_ids;
 mod locks;
 pub(crate) mod propose;
+mod small_bodies;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,7 +10,7 @@ use meridian_types::{PartitionId, Timestamp};
 use super::Objects;
 
 /// Whether a row refers to the chunks of a proposal. `None` if that is not known.
-fn is_adopted(proposed: &Proposed) -> Option<bool> {
+pub(super) fn is_adopted(proposed: &Proposed) -> Option<bool> {
     match &proposed.outcome {
         Ok(
             Outcome::Object(ObjectOutcome::Stored { .. })

@@ -218,7 +218,7 @@ impl Edits<'_> {
                 true => Condition::Etag(info.etag.clone()),
                 false => Condition::Matches(Wanted::stamped(info.stamp)),
             };
-            let committed = self.objects.commit_object(bucket, &key, body, &condition).await?;
+            let committed = self.objects.commit_object(bucket, &key, (body, None), &condition).await?;
             if let Some(upload) = upload
                 && let Err(error) = self.objects.uploads().abort_upload(&bucket.name, &key, upload).await
             {

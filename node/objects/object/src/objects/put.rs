@@ -1,12 +1,14 @@
 //! PUT of one object. The body is stored as chunks, and then one raft proposal commits the object's row.
 //!
-//! Invariants: nothing is proposed before every byte is durable and every digest matches. The condition of a
+//! A small body may travel to the leader with the proposal, and is stored there.
+//!
+//! Invariants: no raft entry is proposed before every byte is durable and every digest matches. The condition of a
 //! conditional write is evaluated in the partition's `apply`, so the check is atomic with the write.
 
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_chunks::{BodyCipher, ByteStream};
+use meridian_chunks::{BodyCipher, ByteStream, HeldBody, SMALL_BODY_SIZE_MAX, UncommittedChunks};
 use meridian_index::{
     Attributes, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation,
     ObjectOutcome, Outcome, SettingChange, VersionId, query,
@@ -16,6 +18,7 @@ use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
 use super::Objects;
+use super::commit::is_adopted;
 use super::version::shown_version;
 use crate::checksum::BodyFinish;
 use crate::encryption::{NewEncryption, RequestedEncryption};
@@ -58,6 +61,8 @@ pub(super) struct Staged {
     pub(super) key: ObjectKey,
     pub(super) condition: Condition,
     pub(super) body: ObjectBody,
+    /// Set if the bytes are not stored yet, but travel with the proposal.
+    pub(super) held: Option<HeldBody>,
 }
 
 impl Objects {
@@ -92,10 +97,15 @@ impl Objects {
     ) -> Result<PutOutcome, ObjectError> {
         check_attributes(&request.attributes)?;
         let bucket = self.bucket_for_write(&request.bucket, Capability::Write).await?;
-        let Staged { key, condition, body } = self.stage(&bucket, size_max, request, requested).await?;
+        let is_small = request.length.is_some_and(|length| (1..=SMALL_BODY_SIZE_MAX.min(size_max)).contains(&length));
+        let small_write = is_small.then(|| self.parts.chunks.begin_small_write());
+        let sends_body = small_write.as_ref().is_some_and(|write| !write.is_alone())
+            && self.rows.meta().is_led_elsewhere(self.rows.partition(bucket.id, &request.key));
+        let Staged { key, condition, body, held } =
+            self.stage(&bucket, (size_max, sends_body), request, requested).await?;
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
         let encryption = body.attributes.encryption.clone();
-        let committed = self.commit_object(&bucket, &key, body, &condition).await;
+        let committed = self.commit_object(&bucket, &key, (body, held), &condition).await;
         if let Err(ObjectError::PreconditionFailed(_)) = committed {
             // The condition held before the body arrived. Check again, to distinguish a deleted object from a changed
             // one.
@@ -107,10 +117,11 @@ impl Objects {
     }
 
     /// Checks a write and stores its bytes, but proposes no row. The caller must commit or discard the chunks.
+    /// With `sends_body`, an unencrypted body is only received.
     pub(super) async fn stage(
         &self,
         bucket: &BucketRow,
-        size_max: u64,
+        (size_max, sends_body): (u64, bool),
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<Staged, ObjectError> {
@@ -125,22 +136,34 @@ impl Objects {
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
-        let stored = self.store_body(bucket, &mut attributes, request.body, request.length, size_max, cipher).await?;
-        check_md5(request.content_md5, stored.md5)?;
+        let (size, md5, chunks, held) = match request.length.filter(|_| sends_body && cipher.is_none()) {
+            Some(length) => {
+                let storage = self.buckets.storage(bucket, &mut attributes).await?;
+                self.rows.trace().check_copies(storage.code.other_datacenters())?;
+                let held = self.parts.chunks.hold_body(storage, request.body, length).await?;
+                (length, held.md5, None, Some(held))
+            }
+            None => {
+                let stored =
+                    self.store_body(bucket, &mut attributes, request.body, request.length, size_max, cipher).await?;
+                (stored.size, stored.md5, Some(stored.chunks), None)
+            }
+        };
+        check_md5(request.content_md5, md5)?;
         let checksums = request.finish.map_or(Ok(Vec::new()), |finish| finish())?;
-        let (size, etag) = (stored.size, NewEncryption::etag(new.as_ref(), stored.md5));
+        let etag = NewEncryption::etag(new.as_ref(), md5);
         // Other clients may have written while the body was received.
         self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         let body = ObjectBody {
             size,
             etag,
             attributes,
-            chunks: stored.chunks.release(),
+            chunks: chunks.map(UncommittedChunks::release).unwrap_or_default(),
             parts: Vec::new(),
             checksums,
             annotations: None,
         };
-        Ok(Staged { key: request.key, condition: request.condition, body })
+        Ok(Staged { key: request.key, condition: request.condition, body, held })
     }
 
     /// Refuses a new object that the kind of its bucket can't have.
@@ -219,7 +242,7 @@ impl Objects {
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
-        body: ObjectBody,
+        (body, held): (ObjectBody, Option<HeldBody>),
         condition: &Condition,
     ) -> Result<(Stamp, VersionId, bool), ObjectError> {
         let (chunks, partition) =
@@ -228,7 +251,16 @@ impl Objects {
         let (key, mode) = (key.clone(), bucket.settings.version_mode());
         let (draft, seen) =
             self.client_draft(ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }.into())?;
-        stored_version(self.commit(partition, draft, chunks, seen).await?, bucket)
+        let Some(held) = held else {
+            return stored_version(self.commit(partition, draft, chunks, seen).await?, bucket);
+        };
+        let (proposed, appended) = self.rows.propose_with_body(partition, draft, seen, held).await;
+        match appended.zip(is_adopted(&proposed)) {
+            Some((chunks, true)) => chunks.committed(),
+            Some((chunks, false)) => chunks.discard(),
+            None => {}
+        }
+        stored_version(proposed.outcome?, bucket)
     }
 }
 

@@ -132,7 +132,7 @@ impl Renames<'_> {
         let body =
             self.objects.stage_again(from_bucket.id, &row, to, attributes, request.condition.clone()).await?.body;
         let etag = body.etag.clone();
-        let (stamp, ..) = self.objects.commit_object(to_bucket, &request.to, body, &request.condition).await?;
+        let (stamp, ..) = self.objects.commit_object(to_bucket, &request.to, (body, None), &request.condition).await?;
         let (key, condition) = (request.from.clone(), Condition::Etag(row.info.etag));
         let old_name = DeleteItem { key, version: None, condition, bypass_governance: false };
         match self.objects.delete(&from_bucket.name, old_name).await {

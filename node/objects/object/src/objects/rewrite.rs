@@ -96,6 +96,6 @@ impl Objects {
             condition,
             finish: Some(finish),
         };
-        self.stage(bucket, OBJECT_SIZE_MAX, put, encryption).await
+        self.stage(bucket, (OBJECT_SIZE_MAX, false), put, encryption).await
     }
 }

@@ -5,6 +5,7 @@
 //! only if the result of every attempt is known. In that case no attempt has committed unnoticed, and none can still
 //! commit.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use meridian_boxed::boxed;
@@ -19,6 +20,7 @@ use meridian_types::{PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Rows;
+use super::small_bodies::PendingBody;
 use crate::error::{ObjectError, meta_error};
 use crate::refusals::RefusalCode;
 use crate::request_trace::RequestSender;
@@ -47,11 +49,17 @@ impl Rows {
         draft: impl Into<Draft>,
         seen: Timestamp,
     ) -> impl Future<Output = Proposed> {
-        self.propose_draft(partition, draft.into(), seen)
+        self.propose_draft(partition, draft.into(), seen, None)
     }
 
     #[boxed]
-    async fn propose_draft(&self, partition: PartitionId, mut draft: Draft, seen: Timestamp) -> Proposed {
+    pub(super) async fn propose_draft(
+        &self,
+        partition: PartitionId,
+        mut draft: Draft,
+        mut seen: Timestamp,
+        body: Option<&mut PendingBody>,
+    ) -> Proposed {
         let operation = &draft.operation;
         match operation {
             Operation::Object(ObjectOperation::Put { body, .. }) => self.trace.note_chunks(&body.chunks),
@@ -105,11 +113,17 @@ impl Rows {
         draft.trace = span.trace_context();
         let request = entropy::request_id();
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        let mut certain = true;
+        let (mut certain, mut first_above) = (true, seen);
+        if let Some(body) = body {
+            match self.send_or_append(body, (partition, request), (&mut draft, &mut seen), deadline).await {
+                Break(proposed) => return proposed,
+                Continue(in_doubt) => (certain, first_above) = (in_doubt.is_none(), in_doubt.unwrap_or(seen)),
+            }
+        }
         loop {
-            // An attempt that was applied has a stamp above `seen`. The partition refuses the retry if it may have
-            // forgotten such an attempt, because two rows would then have the same chunks.
-            draft.retry_above = (!certain && seen > Timestamp::ZERO).then_some(seen);
+            // An attempt that was applied has a stamp above `first_above`. The partition refuses the retry if it may
+            // have forgotten such an attempt, because two rows would then have the same chunks.
+            draft.retry_above = (!certain && first_above > Timestamp::ZERO).then_some(first_above);
             let attempt = self.node.meta.propose(partition, request, draft.clone(), seen);
             let error = match tokio::time::timeout_at(deadline, attempt).await {
                 Ok(Ok(outcome)) => {
@@ -119,7 +133,7 @@ impl Rows {
                 Ok(Err(error)) => error,
                 Err(_) => MetaError::Unknown { partition },
             };
-            certain &= promises_nothing_happened(&error);
+            certain &= error.is_certain();
             let again = matches!(
                 error,
                 MetaError::Unknown { .. } | MetaError::NotLeader { .. } | MetaError::Unavailable { .. }
@@ -151,7 +165,7 @@ impl Rows {
     /// the token then see at least the state that this response reflects. If the outcome has a stamp, that stamp is
     /// added to the token. Otherwise, for each datacenter's log of the partition, the stamp of the last applied entry
     /// is added.
-    async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
+    pub(super) async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
             Outcome::Object(ObjectOutcome::Stored { stamp, .. } | ObjectOutcome::Deleted { stamp, .. })
             | Outcome::Upload(UploadOutcome::Completed { stamp, .. })
@@ -182,21 +196,5 @@ async fn check_sender(sender: &dyn RequestSender, deadline: Instant) -> Result<(
             code: RefusalCode::AccessDenied,
             message: "the credentials were disabled or deleted during the request".to_owned(),
         }),
-    }
-}
-
-/// Whether this error guarantees that the attempt has not committed anything and never will.
-fn promises_nothing_happened(error: &MetaError) -> bool {
-    match error {
-        MetaError::NotLeader { .. }
-        | MetaError::Unavailable { .. }
-        | MetaError::Busy { .. }
-        | MetaError::Skewed { .. }
-        | MetaError::Clock { .. }
-        | MetaError::TooLarge { .. }
-        | MetaError::NotHere { .. }
-        | MetaError::DiskFailed { .. }
-        | MetaError::NoSuchPartition { .. } => true,
-        MetaError::Unknown { .. } | MetaError::Damaged { .. } | MetaError::Stopped => false,
     }
 }
