@@ -15,7 +15,7 @@ use crate::testbed::Stop;
 pub fn all() -> Vec<Scenario> {
     let splitting =
         |nodes, partitions, rows| shape(1, nodes).partitions(partitions).with("metadata", "split_rows", rows);
-    let short_logs = |entries| splitting(3, 2, 150).with("metadata", "raft_log_entries", entries);
+    let short_logs = |entries| splitting(3, 2, 50).with("metadata", "raft_log_entries", entries);
     vec![
         scenario!(clients_do_not_notice_splits, shape(2, 3).partitions(8).with("metadata", "split_rows", 20)),
         scenario!(splits_on_one_node, splitting(1, 8, 20)),
@@ -91,8 +91,12 @@ async fn split_that_a_node_has_missed(scene: Scene<'_>) -> Result<()> {
     scene.kill("dc-a-3").await?;
     for size in 1..=150 {
         scene.insist("dc-a-1", put(&format!("key/{size}"), size)).await?;
+        // The old log is trimmed only after the split.
+        if size == 55 {
+            wait_for_groups(scene, "dc-a-1", 2).await?;
+        }
     }
-    wait_for_groups(scene, "dc-a-1", 2).await?;
+    pass(12).await;
     scene.start("dc-a-3");
     scene.settle().await?;
     pass(10).await;
