@@ -230,6 +230,23 @@ impl VolumeFile {
     pub(crate) fn memory(&self) -> u64 {
         self.packed.read().as_ref().map_or(0, |packed| packed.places.iter().map(SortedIndex::memory).sum())
     }
+
+    /// Writes to the packed file if `offset` lies in it, and otherwise calls `unpacked`.
+    fn write(
+        &self,
+        pieces: &[IoSlice<'_>],
+        offset: u64,
+        unpacked: impl FnOnce() -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        self.writes.fetch_add(1, Ordering::AcqRel);
+        let packed = self.packed.read();
+        match packed.as_ref().filter(|packed| (VOLUME_HEADER_SIZE..packed.through).contains(&offset)) {
+            None => unpacked(),
+            Some(packed) => {
+                packed.write(&pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<u8>>(), offset)
+            }
+        }
+    }
 }
 
 impl DiskFile for VolumeFile {
@@ -280,25 +297,11 @@ impl DiskFile for VolumeFile {
     }
 
     fn write_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
-        self.writes.fetch_add(1, Ordering::AcqRel);
-        let packed = self.packed.read();
-        match packed.as_ref().filter(|packed| (VOLUME_HEADER_SIZE..packed.through).contains(&offset)) {
-            None => self.file.write_at(pieces, offset),
-            Some(packed) => {
-                packed.write(&pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<u8>>(), offset)
-            }
-        }
+        self.write(pieces, offset, || self.file.write_at(pieces, offset))
     }
 
     fn write_uncached_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
-        self.writes.fetch_add(1, Ordering::AcqRel);
-        let packed = self.packed.read();
-        match packed.as_ref().filter(|packed| (VOLUME_HEADER_SIZE..packed.through).contains(&offset)) {
-            None => self.file.write_uncached_at(pieces, offset),
-            Some(packed) => {
-                packed.write(&pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<u8>>(), offset)
-            }
-        }
+        self.write(pieces, offset, || self.file.write_uncached_at(pieces, offset))
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
