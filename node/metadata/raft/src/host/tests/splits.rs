@@ -1,8 +1,9 @@
 //! Tests a group with two states that splits. Nothing starts the new group unless a test does.
 
 use super::*;
-use crate::StoppedReplica;
+use crate::storage::extent;
 use crate::storage::record::entry_row;
+use crate::{SalvageSources, StoppedReplica, salvage_replica};
 
 const NEW: GroupId = GROUP.plus(1);
 
@@ -101,6 +102,60 @@ async fn a_copy_skips_a_split_only_in_a_replica_that_has_not_acknowledged_it() {
         let end = StoppedReplica::open(&store, NEW).unwrap().unwrap().end().unwrap();
         let expected = if has_entry { (NEW.0, split, true, 2) } else { (GROUP.0, seen, false, 1) };
         assert_eq!((end.group, end.last.1, end.may_vote, journal(&store.view(NEW)).len()), expected);
+        drop(store);
+        cluster.stop().await;
+    }
+}
+
+/// Flips a bit in the middle of the states of a closed store, and marks it as damaged.
+async fn damage_states(path: &Path) {
+    drop(reopened_store(path).await); // turns the write-ahead log into tables
+    let files = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+    let tables = files.filter(|file| file.extension().is_some_and(|ending| ending == "sst"));
+    // The properties at the end of a table name its column family.
+    let is_of_states = |bytes: &[u8]| bytes.windows(9).any(|it| it == b"namestate");
+    let mut tables = tables.map(|file| (std::fs::read(&file).unwrap(), file));
+    let (mut bytes, file) = tables.find(|(bytes, _)| is_of_states(bytes)).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 4;
+    std::fs::write(file, bytes).unwrap();
+    std::fs::write(path.join("damaged"), "").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_salvage_of_a_replica_that_has_missed_a_split_offers_only_intact_rows_to_a_recovery() {
+    for damaged in [GROUP, NEW] {
+        let mut cluster = Cluster::with_two_states().await;
+        let (leader, mut random) = (cluster.group(cluster.leader().await), meridian_env::Random::new(1));
+        for _ in 0..20 {
+            let padding: Bytes = (0..20_000).map(|_| random.below(256) as u8).collect();
+            leader.propose_all(vec![(damaged, padding)]).await.unwrap();
+        }
+        drop(leader);
+        cluster.applied_everywhere().await;
+        let lagging = cluster.follower().await;
+        cluster.stop_node(lagging).await;
+        cluster.split().await;
+        cluster.applied_everywhere().await;
+        let path = cluster.path(lagging);
+        damage_states(&path).await;
+        let sources = SalvageSources {
+            local: local(lagging),
+            channels: cluster.addresses.clone(),
+            nodes: cluster.nodes.keys().copied().map(NodeId).collect(),
+            runtime: tokio::runtime::Handle::current(),
+        };
+        tokio::task::block_in_place(|| {
+            let salvage =
+                meridian_store::Salvage::begin(&path, &SharedMemory::new(1 << 20, 16 << 20)).unwrap().unwrap();
+            assert!(salvage_replica(&salvage, GROUP, &sources).unwrap().is_some(), "no state was damaged");
+            salvage.finish().unwrap();
+        });
+        let store = open_store(&path);
+        let [old, new] = [GROUP, NEW].map(|group| extent::read(&store, group).unwrap().unwrap());
+        assert_eq!((old.states, journal(&store.view(GROUP)).len()), (1, if damaged == GROUP { 21 } else { 1 }));
+        let expected = if damaged == GROUP { (true, 1) } else { (false, 0) };
+        assert_eq!((new.inherited.is_some(), journal(&store.view(NEW)).len()), expected);
         drop(store);
         cluster.stop().await;
     }
