@@ -78,7 +78,7 @@ pub struct Cluster {
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
-    /// A disk has been nearly full since the cluster last settled. Expiries then do not wait for backups.
+    /// A disk has been nearly full since the backups were last up to date. Expiries then do not wait for them.
     pub was_full: Cell<bool>,
     /// Whether a class has had a code across datacenters, or a list of them.
     pub has_partial_copies: Cell<bool>,
@@ -431,7 +431,13 @@ impl Cluster {
         let began = self.now();
         self.eventually("C8", "", async || self.command(Some(node), &wait).await).await?;
         self.settled.borrow_mut().push(began);
-        self.was_full.set(false);
+        if self.was_full.get() {
+            // A backup finds a miss only when it gets to that key.
+            let backups = self.command_json(node, "backup list").await;
+            let is_done =
+                |it: &serde_json::Value| it["lag_ms"].is_u64() && it["backlog_keys"] == 0 && it["missed"] == 0;
+            self.was_full.set(!backups.as_array().is_some_and(|all| all.iter().all(is_done)));
+        }
         self.note("the cluster has settled");
         Ok(())
     }
@@ -447,6 +453,10 @@ impl Cluster {
             self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
         }
         // Otherwise an object that is known to be missed is a violation.
+        let listing = status.as_ref().err().and_then(|text| text.split_once("copied: see `meridian "));
+        if let Some((line, _)) = listing.and_then(|(_, rest)| rest.split_once('`')) {
+            self.note(format!("`{line}`: {:?}", self.command(Some(node), line).await));
+        }
         let lines = status.as_ref().err().into_iter().flat_map(|text| text.lines());
         let is_allowed = |line: &&str| {
             line.contains("objects may have expired") || (self.was_full.get() && line.contains("objects have expired"))
