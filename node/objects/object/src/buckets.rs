@@ -29,7 +29,9 @@ use meridian_index::{
     BucketOperation, BucketOutcome, BucketRange, BucketRow, BucketSettings, DocumentKind, Having, Outcome,
     SettingChange, WriteFreezeAttempt, queries, query,
 };
-use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, require, unexpected};
+use meridian_rows::{
+    Ack, BudgetOf, ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, require, unexpected,
+};
 use meridian_sigv4::ClusterKeys;
 use meridian_types::{BucketId, BucketName, PartitionId, ReplicaCode, Timestamp};
 use parking_lot::Mutex;
@@ -336,10 +338,12 @@ impl Buckets {
         Ok(row)
     }
 
-    /// Tells the request where its writes to this bucket have to arrive.
+    /// Tells the request where its writes to this bucket have to arrive, if it may wait for that.
     fn note_copies(&self, row: &BucketRow) {
-        self.rows.trace().note_copies(self.code_of(row).other_datacenters());
-        self.rows.trace().note_sites(row);
+        if self.rows.trace().ack() == Ack::Remote || BudgetOf::bucket(row).is_some() {
+            self.rows.trace().note_copies(self.code_of(row).other_datacenters());
+            self.rows.trace().note_sites(row);
+        }
     }
 
     fn if_active(&self, row: Option<BucketRow>) -> Option<Arc<BucketRow>> {

@@ -168,13 +168,13 @@ impl Guard {
             return Err(crate::protocol::errors::error_with_status("MisdirectedRequest", status, text));
         }
         let authorized = Authorized(request.operation);
-        let user = self.caller(request.principal)?;
         let Some((bucket, key)) = path else {
-            self.check_bucket_list(request, &user, context).boxed().await?;
+            self.check_bucket_list(request, &self.caller(request.principal)?, context).boxed().await?;
             return Ok(authorized);
         };
         let name = bucket_name(bucket)?;
         if request.operation == Operation::CreateBucket {
+            let user = self.caller(request.principal)?;
             for action in actions_of_creation(request.headers, request.body) {
                 self.check_account(request, &user, action, &format!("arn:aws:s3:::{name}"))?;
             }
@@ -184,12 +184,12 @@ impl Guard {
         // An administrator needs no `Allow`, and can remove a policy even if it can't be read.
         let has_no_deny = row.settings.document(Setting::Policy).is_none()
             && !matches!(request.operation, Operation::CopyObject | Operation::UploadPartCopy);
-        if user.as_ref().is_some_and(|user| user.admin && !has_policies(user))
+        if request.principal.is_some_and(is_admin_without_policies)
             && (has_no_deny || request.operation == Operation::DeleteBucketPolicy)
         {
             return Ok(authorized);
         }
-        self.check_bucket(request, &user, &row, key, context).await.map(|()| authorized)
+        self.check_bucket(request, &self.caller(request.principal)?, &row, key, context).await.map(|()| authorized)
     }
 
     /// Reads the row of the bucket that a request names, and keeps the row in `context`. Does the same for the
@@ -673,6 +673,10 @@ impl Guard {
         }
         Ok(policy)
     }
+}
+
+fn is_admin_without_policies(Principal { identity, session, .. }: &Principal) -> bool {
+    identity.admin && identity.policies.is_empty() && session.as_ref().is_none_or(|session| session.policy.is_none())
 }
 
 fn is_owner_or_admin(caller: Caller<'_>, row: &BucketRow) -> bool {

@@ -348,7 +348,9 @@ impl Responder {
         let (operation, claim) = self.admission.admit_head(&parts, context.target.resource())?;
         let session_read = self.session_read(&parts);
         let chunks = self.authentication.verify(&parts, claim, context).await?.finish(&mut parts)?;
-        decode_spaces(&mut parts.headers);
+        if parts.method == Method::PUT {
+            decode_spaces(&mut parts.headers);
+        }
         let operation = operation.with_headers(&parts.headers);
         let (body, document) = self.admission.admit_body(&parts, operation, body, chunks, context)?;
         context.target.check()?;
