@@ -51,7 +51,8 @@ const APPEND_INLINE_SIZE_MAX: usize = 16 << 10;
 /// A body that is durable and has no row yet.
 pub struct StoredBody {
     pub size: u64,
-    pub md5: [u8; 16],
+    /// `None` without `BodyStorage::needs_md5`.
+    pub md5: Option<[u8; 16]>,
     pub chunks: UncommittedChunks,
 }
 
@@ -208,6 +209,7 @@ pub struct BodyStorage {
     pub code: ReplicaCode,
     /// Whether the body is compressed if its first block shrinks.
     pub compresses: bool,
+    pub needs_md5: bool,
 }
 
 /// The plaintext of a chunk.
@@ -401,11 +403,11 @@ impl ChunkStore {
         }
         // With encryption, each chunk is in memory twice: as plaintext and as ciphertext.
         let copies = if cipher.is_some() { 2 } else { 1 };
-        let mut source = Incoming::new(body, Some(BodyMd5::new()), copies);
+        let mut source = Incoming::new(body, storage.needs_md5.then(BodyMd5::new), copies);
         let mut chunks = UncommittedChunks::new(self, cipher.is_some());
         let mut names = Names::default();
         let mut size = 0u64;
-        let (mut index, BodyStorage { code, mut compresses }) = (0, storage);
+        let (mut index, BodyStorage { code, mut compresses, .. }) = (0, storage);
         loop {
             let left = length.map_or(CHUNK_SIZE_MAX as u64, |length| length - size);
             let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE_MAX).min(CHUNK_SIZE_MAX);

@@ -72,9 +72,12 @@ impl Incoming {
         }
     }
 
-    /// The MD5 of all bytes that were read.
-    pub(crate) async fn finish(self) -> Result<[u8; 16], ChunkError> {
-        self.md5.expect("the body was hashed").finish().await
+    /// The MD5 of all bytes that were read, if it was requested.
+    pub(crate) async fn finish(self) -> Result<Option<[u8; 16]>, ChunkError> {
+        match self.md5 {
+            Some(md5) => md5.finish().await.map(Some),
+            None => Ok(None),
+        }
     }
 
     /// Reads `size` bytes and reserves memory for them. Returns fewer bytes only at the end of the body.

@@ -33,7 +33,8 @@ pub struct HeldBody {
     store: Arc<ChunkStore>,
     pub code: ReplicaCode,
     pub chunk: EncodedChunk,
-    pub md5: [u8; 16],
+    /// `None` without `BodyStorage::needs_md5`.
+    pub md5: Option<[u8; 16]>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -63,7 +64,7 @@ impl ChunkStore {
         length: u64,
     ) -> Result<HeldBody, ChunkError> {
         self.remote.before_append(length as usize).await;
-        let mut source = Incoming::new(body, Some(BodyMd5::new()), 1);
+        let mut source = Incoming::new(body, storage.needs_md5.then(BodyMd5::new), 1);
         let Gathered { bytes: data, permit } = source.gather(&self.memory, &self.spool, length as usize).await?;
         if (data.len() as u64) < length {
             return Err(ChunkError::IncompleteBody { expected: length, received: data.len() as u64 });

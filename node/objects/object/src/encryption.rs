@@ -111,7 +111,9 @@ pub struct NewEncryption {
 impl NewEncryption {
     /// The ETag of an object whose plaintext has this MD5. As in S3, the ETag is the MD5 for unencrypted objects and
     /// SSE-S3. For SSE-KMS and SSE-C, the ETag is derived from the MD5 and the data key, and does not reveal the MD5.
-    pub(crate) fn etag(this: Option<&Self>, md5: [u8; 16]) -> String {
+    /// Without an MD5, it is random.
+    pub(crate) fn etag(this: Option<&Self>, md5: Option<[u8; 16]>) -> String {
+        let Some(md5) = md5 else { return random_etag() };
         match this {
             Some(new) if !matches!(new.encryption.method, EncryptionMethod::Managed { .. }) => {
                 hex::encode(new.key.etag(md5))
@@ -119,6 +121,13 @@ impl NewEncryption {
             _ => hex::encode(md5),
         }
     }
+}
+
+/// The hyphen shows clients that this is no MD5, and the zero that it can't be computed from parts either.
+pub(crate) fn random_etag() -> String {
+    let mut random = [0; 16];
+    entropy::fill(&mut random);
+    format!("{}-0", hex::encode(random))
 }
 
 /// Creates and unseals the data keys of objects.

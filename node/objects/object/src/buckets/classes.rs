@@ -272,7 +272,7 @@ impl Buckets {
         };
         let is_useless =
             is_compressed_already(attributes.content_type.as_deref(), attributes.content_encoding.as_deref());
-        Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless })
+        Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless, needs_md5: true })
     }
 
     /// # Errors

@@ -14,7 +14,6 @@ use futures::TryStreamExt;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, Runs, UncommittedChunks, greatest_stamp};
 use meridian_cipher::DataKey;
-use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Capability, Checksum, ChecksumAlgorithm, ChunkRef, Condition, Edit, EditStep, Encryption,
     EncryptionMethod, KeyPosition, ObjectBody, ObjectOperation, ObjectVersion, Wanted, plan_edit, query,
@@ -30,7 +29,7 @@ use super::put::{PutOutcome, PutRequest, check_attributes, stored_version};
 use super::read_row::ReadRow;
 use super::version::shown_version;
 use crate::checksum::{BodyFinish, computed_checksum, of_parts};
-use crate::encryption::{RequestedEncryption, invalid_request};
+use crate::encryption::{RequestedEncryption, invalid_request, random_etag};
 use crate::quotas::Addition;
 
 /// An append of unknown length is planned as if it had this many bytes.
@@ -194,7 +193,7 @@ impl Edits<'_> {
         });
         self.objects.parts.quotas.check_quota(bucket, &key, Addition::Edit { size: size - counted, shared }).await?;
 
-        let (etag, encryption) = (new_etag(), attributes.encryption.clone());
+        let (etag, encryption) = (random_etag(), attributes.encryption.clone());
         let body = ObjectBody {
             size,
             etag: etag.clone(),
@@ -385,11 +384,4 @@ fn hashed(algorithm: Option<ChecksumAlgorithm>, body: ByteStream) -> (ByteStream
         Some(algorithm) => computed_checksum(algorithm, body),
         None => (body, nothing),
     }
-}
-
-/// The hyphen tells clients that this is no MD5, and the zero that it can't be computed from parts either.
-fn new_etag() -> String {
-    let mut random = [0; 16];
-    entropy::fill(&mut random);
-    format!("{}-0", hex::encode(random))
 }

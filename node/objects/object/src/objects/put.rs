@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_chunks::{BodyCipher, ByteStream, HeldBody, SMALL_BODY_SIZE_MAX, UncommittedChunks};
+use meridian_chunks::{BodyCipher, BodyStorage, ByteStream, HeldBody, SMALL_BODY_SIZE_MAX, UncommittedChunks};
 use meridian_index::{
-    Attributes, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation,
-    ObjectOutcome, Outcome, SettingChange, VersionId, query,
+    Attributes, BucketKind, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody,
+    ObjectOperation, ObjectOutcome, Outcome, SettingChange, VersionId, query,
 };
 use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, require, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
@@ -136,16 +136,17 @@ impl Objects {
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
+        // MD5 would take most of the time of a virtual disk's write. Its objects have checksums of their own.
+        let needs_md5 = request.content_md5.is_some() || bucket.kind() != BucketKind::Vdisk;
+        let storage = BodyStorage { needs_md5, ..self.buckets.storage(bucket, &mut attributes).await? };
         let (size, md5, chunks, held) = match request.length.filter(|_| sends_body && cipher.is_none()) {
             Some(length) => {
-                let storage = self.buckets.storage(bucket, &mut attributes).await?;
                 self.rows.trace().check_copies(storage.code.other_datacenters())?;
                 let held = self.parts.chunks.hold_body(storage, request.body, length).await?;
                 (length, held.md5, None, Some(held))
             }
             None => {
-                let stored =
-                    self.store_body(bucket, &mut attributes, request.body, request.length, size_max, cipher).await?;
+                let stored = self.store_body_in(storage, request.body, request.length, size_max, cipher).await?;
                 (stored.size, stored.md5, Some(stored.chunks), None)
             }
         };
@@ -283,6 +284,6 @@ pub(super) fn check_metadata(metadata: &[(String, String)]) -> Result<(), Object
     if size > USER_METADATA_SIZE_MAX { Err(ObjectError::MetadataTooLarge) } else { Ok(()) }
 }
 
-pub(super) fn check_md5(expected: Option<[u8; 16]>, computed: [u8; 16]) -> Result<(), ObjectError> {
-    if expected.is_some_and(|expected| expected != computed) { Err(ObjectError::BadDigest) } else { Ok(()) }
+pub(super) fn check_md5(expected: Option<[u8; 16]>, computed: Option<[u8; 16]>) -> Result<(), ObjectError> {
+    if expected.is_some() && expected != computed { Err(ObjectError::BadDigest) } else { Ok(()) }
 }
