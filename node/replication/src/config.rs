@@ -60,6 +60,8 @@ impl ReplicationConfig {
 pub struct ReplicationLimits {
     /// How long a source keeps a pull request open while there are no new entries to send.
     pub long_poll: Duration,
+    /// Under load, a source holds its response to a pull for up to this time.
+    pub batch_delay: Duration,
     /// A long poll counts as lost if no response arrives within `long_poll` plus this time.
     pub call_grace: Duration,
     /// Deadline of a call that is not a long poll.
@@ -121,6 +123,7 @@ impl Default for ReplicationLimits {
     fn default() -> Self {
         Self {
             long_poll: Duration::from_secs(10),
+            batch_delay: Duration::from_millis(50),
             call_grace: Duration::from_secs(5),
             call_deadline: Duration::from_secs(5),
             sibling_deadline: Duration::from_secs(1),

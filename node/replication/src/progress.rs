@@ -2,6 +2,7 @@
 
 mod closing;
 mod lags;
+mod pacing;
 mod rates;
 mod sibling_volumes;
 mod stable;
@@ -11,6 +12,7 @@ mod watermarks;
 
 pub(crate) use closing::{Closing, PeriodicClosing};
 pub use lags::Lags;
+pub(crate) use pacing::Pacing;
 pub(crate) use rates::MinuteCount;
 pub(crate) use sibling_volumes::SiblingVolumes;
 pub use stable::Stable;
@@ -31,6 +33,7 @@ use crate::peers::Peers;
 pub struct Progress {
     pub(crate) changes: Arc<VolumeChanges>,
     pub lags: Arc<Lags>,
+    pub(crate) pacing: Arc<Pacing>,
     pub(crate) closing: Arc<Closing>,
     pub(crate) watermarks: Arc<Watermarks>,
     pub stable: Arc<Stable>,
@@ -41,9 +44,10 @@ impl Progress {
     pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>, files: GrowingFiles) -> Self {
         let changes = Arc::new(VolumeChanges::new());
         let lags = Lags::new(local, peers, &changes);
-        let closing = Closing::new(local, peers, &changes, &lags, files);
+        let pacing = Arc::new(Pacing::new(local.config.limits.batch_delay));
+        let closing = Closing::new(local, peers, &changes, &lags, &pacing, files);
         let watermarks = Watermarks::new(local, peers);
         let waits = Waits::new(local, peers, &closing, &watermarks);
-        Self { changes, lags, closing, watermarks, stable: Stable::new(local, peers), waits }
+        Self { changes, lags, pacing, closing, watermarks, stable: Stable::new(local, peers), waits }
     }
 }

@@ -278,6 +278,7 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.sibling(&shown, request.caller.as_ref())?;
         let Replication { local, progress, .. } = &self.served()?.replication;
+        progress.pacing.hurry();
         let at = Timestamp::from_raw(request.timestamp);
         if at > Timestamp::ZERO {
             // Advance this node's clock, so that later stamps are above `at`. This fails if `at` is too far ahead.
@@ -319,7 +320,8 @@ impl ReplicationRpc for ReplicationService {
     async fn fence_bucket(&self, request: Request<WriteFreezeRequest>) -> Result<Response<WriteFreezeReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
-        let Replication { local, .. } = &self.served()?.replication;
+        let Replication { local, progress, .. } = &self.served()?.replication;
+        progress.closing.hurry();
         let bucket = fields::bucket("bucket", &request.bucket)?;
         let attempt = request_id_of("attempt", &request.attempt)?;
         let attempt = WriteFreezeAttempt { datacenter: peer.datacenter, attempt };

@@ -228,6 +228,8 @@ pub struct TimingSection {
     pub session_wait_ms: u64,
     /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
     pub remote_ack_wait_ms: u64,
+    /// Under load, how long writes wait to travel to other datacenters together.
+    pub batch_delay_ms: u64,
     /// For how long a stopping node reports "not ready" while it still serves, so that load balancers stop sending
     /// requests.
     pub stop_notice_ms: u64,
@@ -258,6 +260,7 @@ impl Default for TimingSection {
             unconfirmed_days_max: UNCONFIRMED_DAYS_MAX,
             session_wait_ms: 5_000,
             remote_ack_wait_ms: 10_000,
+            batch_delay_ms: 50,
             stop_notice_ms: 5_000,
             clock_offset_ms: 0,
         }
@@ -572,6 +575,13 @@ impl NodeConfig {
         }
         if file.timing.unconfirmed_days_max == 0 {
             return Err(field("timing.unconfirmed_days_max", "is 0", "set it to at least 1"));
+        }
+        if timing.batch_delay_ms > 1000 {
+            return Err(field(
+                "timing.batch_delay_ms",
+                format!("is {}", timing.batch_delay_ms),
+                "set it to at most 1000",
+            ));
         }
         if file.timing.verify_days == 0 {
             return Err(field("timing.verify_days", "is 0", "set it to at least 1"));

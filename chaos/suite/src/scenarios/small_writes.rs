@@ -1,4 +1,4 @@
-//! Small PUTs that send their bodies to the leader of their partition.
+//! Small PUTs: they send their bodies to the leader of their partition, and travel to other datacenters together.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,6 +16,10 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(concurrent_small_writes_share_a_volume, shape(2, 3).partitions(2)),
         scenario!(small_bodies_are_stored_once_through_faults, short_writes),
+        scenario!(
+            pulls_are_held_only_under_load_and_while_nothing_waits,
+            shape(2, 3).partitions(2).with("timing", "batch_delay_ms", 1000)
+        ),
     ]
 }
 
@@ -81,4 +85,56 @@ async fn small_bodies_are_stored_once_through_faults(scene: Scene<'_>) -> Result
         scene.insist("dc-a-2", request("DELETE", &format!("key/{size}"))).await?;
     }
     scene.until(async || scene.volume_bytes("dc-a", "primary", "live_bytes").await, |bytes| *bytes == 0).await.map(drop)
+}
+
+/// The milliseconds that the slowest of eight calls of `write` takes.
+async fn slowest(scene: Scene<'_>, pause: Duration, write: impl AsyncFn(usize) -> Result<()>) -> Result<u128> {
+    let mut slowest = Duration::ZERO;
+    for size in 1..=8 {
+        tokio::time::sleep(pause).await;
+        let began = scene.now();
+        write(size).await?;
+        slowest = slowest.max(scene.now() - began);
+    }
+    Ok(slowest.as_millis())
+}
+
+/// The delay is a second, so that a held pull is much slower than any other.
+async fn pulls_are_held_only_under_load_and_while_nothing_waits(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    pass(15).await;
+    let arrives = async |folder: &str, size: usize| {
+        let key = format!("{folder}/{size}");
+        scene.put("dc-a-2", &key, size).await?;
+        while scene.send("dc-b-1", request("HEAD", &key)).await.status != 200 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    };
+    let pause = Duration::from_millis(3100);
+    let alone = slowest(scene, pause, async |size| arrives("alone", size).await).await?;
+    let load = async {
+        loop {
+            scene.put("dc-a-1", "load", 100).await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let measure = async {
+        let held = slowest(scene, pause, async |size| arrives("held", size).await).await?;
+        let acknowledged = async |size| {
+            scene.call("dc-a-3", put("acked", size).header("x-meridian-ack", "remote"), 200).await.map(drop)
+        };
+        let acknowledged = slowest(scene, pause, acknowledged).await?;
+        scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+        let forwarded =
+            slowest(scene, pause, async |size| scene.put("dc-b-2", "forwarded", size).await.map(drop)).await?;
+        let times = [alone, acknowledged, forwarded];
+        ensure!(held > 700 && times.iter().all(|ms| *ms < 600), "{held} ms under load, and otherwise {times:?}");
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        result = measure => result,
+        result = load => result,
+    }
 }

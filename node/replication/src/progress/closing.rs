@@ -22,7 +22,7 @@ use meridian_workers::{Next, WorkError, Worker};
 use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::progress::{Lags, VolumeChanges};
+use crate::progress::{Lags, Pacing, VolumeChanges};
 
 /// Advances the closed timestamps.
 pub(crate) struct Closing {
@@ -30,6 +30,7 @@ pub(crate) struct Closing {
     peers: Arc<Peers>,
     changes: Arc<VolumeChanges>,
     lags: Arc<Lags>,
+    pacing: Arc<Pacing>,
     files: GrowingFiles,
     /// A write that waits for remote acknowledgement advances this datacenter's closed timestamp. This field holds the
     /// last timestamp that such a write has set. The lock is held while the timestamp is advanced.
@@ -42,6 +43,7 @@ impl Closing {
         peers: &Arc<Peers>,
         changes: &Arc<VolumeChanges>,
         lags: &Arc<Lags>,
+        pacing: &Arc<Pacing>,
         files: GrowingFiles,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -49,6 +51,7 @@ impl Closing {
             peers: Arc::clone(peers),
             changes: Arc::clone(changes),
             lags: Arc::clone(lags),
+            pacing: Arc::clone(pacing),
             files,
             closed_for_acks: tokio::sync::Mutex::new(Timestamp::ZERO),
         })
@@ -59,6 +62,7 @@ impl Closing {
     /// stamped at or below the timestamp (stamps-only-rise, closed-before-watermark).
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
         let datacenter = self.local.own();
+        self.pacing.hurry();
         let own = self.local.clock.next_waiting().await?;
         // Take the greatest clock reading of all nodes in this datacenter. Another node's clock may be ahead, and "now"
         // must also cover the writes that this other node acknowledged.
@@ -74,6 +78,15 @@ impl Closing {
         Ok(now)
     }
 
+    /// Makes all nodes of this datacenter respond to pulls at once, because a client waits for a write to arrive.
+    pub fn hurry(self: &Arc<Self>) {
+        if self.pacing.needs_hurry() {
+            self.pacing.hurry();
+            let closing = Arc::clone(self);
+            meridian_env::spawn(async move { closing.query_siblings(Timestamp::ZERO).await });
+        }
+    }
+
     /// Closes the volumes of this node.
     pub fn close_own_volumes(&self, at: Timestamp) {
         self.files.close_through(at);
@@ -82,7 +95,7 @@ impl Closing {
     }
 
     /// Requests that all other nodes of this datacenter close their volumes at `at`. If `at` is zero, only reads their
-    /// clocks.
+    /// clocks. Either way, they stop holding pulls.
     async fn query_siblings(&self, at: Timestamp) -> Vec<Timestamp> {
         let requests = self.peers.siblings().iter().map(|sibling| async move {
             let mut client = sibling.client();

@@ -75,6 +75,8 @@ const CONNECTIONS_MAX: usize = 256 + FORWARDED_MAX;
 const FORWARDED_MAX: usize = 2048;
 /// The maximum number of response bytes that are buffered for a connection.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// A range of this size gains nothing by waiting for more bytes.
+const FULL_RANGE_BYTES: usize = 1 << 20;
 /// How long a connection may take to send a request's head.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests in flight may continue at shutdown.
@@ -170,6 +172,7 @@ async fn serve_connections(
                     } else if request.uri().path() == LAYOUTS_PATH {
                         Box::pin(reply_on_layouts(&volumes, request)).await.map(PortBody::Own)
                     } else if request.uri().path().starts_with(FORWARD_PREFIX) {
+                        volumes.hurry_for(request.method());
                         contain_panics(respond_forwarded(&forwarded, slots, request)).await
                     } else {
                         reply(&volumes, &request, stopping).await.map(PortBody::Own)
@@ -198,6 +201,17 @@ struct Volumes {
     delete_counts: Arc<DeleteCounts>,
     /// Knows whether this datacenter accepts writes.
     service: Arc<ReplicationService>,
+}
+
+impl Volumes {
+    /// The sender of a forwarded write waits until it has pulled that write.
+    fn hurry_for(&self, forwarded: &Method) {
+        if let Ok(served) = self.service.served()
+            && !forwarded.is_safe()
+        {
+            served.replication.progress.closing.hurry();
+        }
+    }
 }
 
 type HttpResponse = Response<Full<Bytes>>;
@@ -264,7 +278,11 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
             (reply.freeze(), None)
         }),
         Wanted::Range { volume, generation, offset, length, wait } => {
-            await_bytes(volumes, volume, offset, wait, stopping).await;
+            let until = Instant::now() + wait.min(RANGE_WAIT_MAX);
+            await_bytes(volumes, volume, offset, until, stopping).await;
+            if !wait.is_zero() {
+                pace(volumes, volume, offset, length, until).await;
+            }
             let length = length.min(RANGE_BYTES_MAX);
             let committed = volumes.states.state(volume).map(|state| state.committed);
             volumes.layout.stream(volume, generation, offset, length).await.map(|bytes| (bytes, committed))
@@ -328,16 +346,15 @@ async fn delete(volumes: &Volumes, uri: &Uri) -> HttpResponse {
     }
 }
 
-/// Waits until the volume has bytes at `offset`, until the volume can no longer grow, or until `wait` has passed. The
+/// Waits until the volume has bytes at `offset`, until the volume can no longer grow, or until the time `until`. The
 /// caller has to check which of these happened.
 async fn await_bytes(
     volumes: &Volumes,
     volume: VolumeId,
     offset: u64,
-    wait: Duration,
+    until: Instant,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let until = Instant::now() + wait.min(RANGE_WAIT_MAX);
     let mut changed = volumes.states.changed();
     loop {
         changed.borrow_and_update(); // before the check, so that later changes wake us
@@ -354,6 +371,20 @@ async fn await_bytes(
             }
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
+    }
+}
+
+/// Under load, holds the response to a mirror that is nearly up to date.
+async fn pace(volumes: &Volumes, volume: VolumeId, offset: u64, length: usize, until: Instant) {
+    let size = volumes.states.state(volume).map_or(0, |state| state.committed.saturating_sub(offset));
+    if let Ok(served) = volumes.service.served()
+        && size > 0
+    {
+        let (pacing, is_full) = (&served.replication.progress.pacing, size >= length.min(FULL_RANGE_BYTES) as u64);
+        if !is_full {
+            pacing.hold(until).await;
+        }
+        pacing.count(is_full);
     }
 }
 

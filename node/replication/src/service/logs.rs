@@ -18,7 +18,7 @@ use tonic::Status;
 use super::long_poll::LongPoll;
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::progress::{Lags, Progress};
+use crate::progress::{Lags, Pacing, Progress};
 
 /// The minimum time between two responses to a waiting datacenter. Commits that follow each other quickly then share
 /// one response. If the round trip of a link is longer than this interval, the interval adds no delay.
@@ -31,6 +31,7 @@ pub(super) struct LogServer {
     local: Arc<Local>,
     peers: Arc<Peers>,
     lags: Arc<Lags>,
+    pacing: Arc<Pacing>,
     /// For each other datacenter, when this node last responded to a log pull from that datacenter.
     responded: Mutex<BTreeMap<DatacenterId, Instant>>,
 }
@@ -41,6 +42,7 @@ impl LogServer {
             local: Arc::clone(local),
             peers: Arc::clone(peers),
             lags: Arc::clone(&progress.lags),
+            pacing: Arc::clone(&progress.pacing),
             responded: Mutex::default(),
         }
     }
@@ -63,7 +65,14 @@ impl LogServer {
             }
             advanced.borrow_and_update();
         }
+        self.pacing.hold(poll.deadline()).await;
         batches.extend(collect_batches(self, &request)?);
+        let size: usize = batches.iter().map(|batch| batch.entries_size_bytes as usize).sum();
+        if size > 0 {
+            // Only a batch that reaches the head of its log has a closed timestamp.
+            let is_cut = |batch: &PartitionBatch| batch.entries_size_bytes > 0 && batch.closed == 0;
+            self.pacing.count(size >= size_max(&request) || batches.iter().any(is_cut));
+        }
         self.responded.lock().insert(peer.datacenter, Instant::now());
         Ok(PullLogsReply { batches, source_wall: self.local.clock.wall().raw() })
     }
@@ -127,8 +136,12 @@ fn has_news(logs: &LogServer, request: &PullLogsRequest, seen: &mut BTreeMap<u32
     Ok(false)
 }
 
+fn size_max(request: &PullLogsRequest) -> usize {
+    (request.bytes_max as usize).min(LOG_BATCH_SIZE_MAX)
+}
+
 fn collect_batches(logs: &LogServer, request: &PullLogsRequest) -> Result<Vec<PartitionBatch>, Status> {
-    let mut budget = (request.bytes_max as usize).min(LOG_BATCH_SIZE_MAX);
+    let mut budget = size_max(request);
     let mut batches = Vec::new();
     for cursor in &request.cursors {
         match look(logs, cursor)? {

@@ -33,6 +33,10 @@ impl<'a> LongPoll<'a> {
         }
     }
 
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
     /// Sleeps until `time` or the deadline, so that one response covers several changes.
     pub async fn linger_until(&self, time: Instant) {
         tokio::time::sleep_until(self.deadline.min(time)).await;

@@ -133,6 +133,7 @@ pub fn replication_config(config: &NodeConfig, boot_counter: u64, timings: LinkT
             lag_critical: Duration::from_millis(config.timing.lag_critical_ms),
             session_wait: Duration::from_millis(config.timing.session_wait_ms),
             remote_ack_wait: Duration::from_millis(config.timing.remote_ack_wait_ms),
+            batch_delay: Duration::from_millis(config.timing.batch_delay_ms),
             ..ReplicationLimits::default()
         },
     }
