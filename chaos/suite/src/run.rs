@@ -112,6 +112,11 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     let has_losses = !cluster.losses.borrow().is_empty();
     if has_losses {
         release_history(cluster, &workloads).await?;
+        // The hold of a restore whose job was lost goes only after this time.
+        let verified = cluster.command(Some(&cluster.nodes()[0]), "replication verify --now").await;
+        if verified.is_err_and(|text| text.contains("(only in restore)")) {
+            sleep(Duration::from_millis(2 * meridian_index::RESTORE_START_MS_MAX)).await;
+        }
     }
     for node in cluster.entrances() {
         cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;
