@@ -210,10 +210,7 @@ mod tests {
     use super::*;
     use crate::{VolumeHeader, VolumeSet};
 
-    /// Simulates a bug that punches a hole into a live needle. The tests of this crate read every live needle back;
-    /// this test shows that they would detect such a bug.
-    #[tokio::test]
-    async fn a_hole_in_a_live_needle_is_found_by_reading_it() {
+    fn one_volume() -> (Arc<VolumeSet>, VolumeId) {
         let clock = HybridClock::open_on(
             &*SimulatedFileSystem::new(),
             Path::new("/clock.bound"),
@@ -224,6 +221,37 @@ mod tests {
         let volume = VolumeId::new(1, DatacenterId::new(1).unwrap()).unwrap();
         let code = "100".parse().unwrap();
         set.create(VolumeHeader { volume, generation: FileGeneration(0), epoch: Epoch(1), code }).unwrap();
+        (set, volume)
+    }
+
+    /// The front of the second needle shares the block of the gap's header, so the hole leaves it intact.
+    #[tokio::test]
+    async fn a_short_range_that_begins_with_the_front_of_a_freed_needle_is_a_gap() {
+        let (set, volume) = one_volume();
+        let (fids, mut ends) =
+            ([1, 2, 3].map(|key| Fid { volume, key: NeedleKey(key), cookie: Cookie(7) }), Vec::new());
+        for (fid, size) in fids.iter().zip([100, 300_000, 300_000]) {
+            ends.push(set.append(volume, fid.key, fid.cookie, vec![1; size].into()).await.unwrap().end_offset);
+        }
+        set.seal(volume, Epoch(2)).await.unwrap();
+        for fid in &fids[..2] {
+            set.delete(*fid).await.unwrap();
+        }
+        let mut holes = set.punch_holes(volume).await.unwrap();
+        while holes.step(1 << 20).await.unwrap().is_some() {}
+        for size in [1 << 10, 128 << 10, 1 << 20] {
+            for (offset, gap_end) in [(ends[0], Some(ends[1])), (ends[1], None)] {
+                let bytes = set.read_raw(volume, FileGeneration(0), offset, size).await.unwrap();
+                assert_eq!(gap::decode(holes.volume.identity, offset, &bytes), gap_end, "{size} bytes at {offset}");
+            }
+        }
+    }
+
+    /// Simulates a bug that punches a hole into a live needle. The tests of this crate read every live needle back;
+    /// this test shows that they would detect such a bug.
+    #[tokio::test]
+    async fn a_hole_in_a_live_needle_is_found_by_reading_it() {
+        let (set, volume) = one_volume();
         let fid = Fid { volume, key: NeedleKey(1), cookie: Cookie(7) };
         let end = set.append(volume, fid.key, fid.cookie, Bytes::from(vec![1; 100_000])).await.unwrap().end_offset;
         set.seal(volume, Epoch(2)).await.unwrap();

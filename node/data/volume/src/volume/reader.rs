@@ -117,7 +117,7 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
         && let Some(_unchanged) = volume.locks.raw.try_read()
     {
         let mut buffer = vec![0; size as usize];
-        if volume.data.read_cached_at(&mut buffer, offset)? && starts_whole(&volume, offset, &buffer) {
+        if volume.data.read_cached_at(&mut buffer, offset)? && starts_whole(&volume, offset, &buffer) == Some(true) {
             return Ok(buffer.into());
         }
     }
@@ -129,7 +129,12 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
             let unchanged = volume.locks.raw.read();
             volume.data.append_at(&mut buffer, size as usize, offset)?;
             drop(unchanged);
-            if !starts_whole(&volume, offset, &buffer) {
+            let is_whole = match starts_whole(&volume, offset, &buffer) {
+                Some(is_whole) => is_whole,
+                // A hole may begin behind these bytes, and leave the front of a deleted needle.
+                None => is_live(&volume, offset, &buffer)?,
+            };
+            if !is_whole {
                 // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
                 // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
                 let runs = deleted_runs(&volume)?;
@@ -143,16 +148,26 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
 }
 
 /// Checks `bytes`, which was read at `offset`. Returns false if `bytes` starts with a needle whose space was freed.
-/// Returns true if `bytes` is too short to decide.
-fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
+/// Returns `None` if `bytes` ends before that needle does.
+fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> Option<bool> {
     if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
-        return true;
+        return Some(true);
     }
     if !offset.is_multiple_of(crate::format::needle::ALIGNMENT) {
-        return true; // no needle begins here: the caller continues an earlier range
+        return Some(true); // no needle begins here: the caller continues an earlier range
     }
-    let first = verify(volume.identity, offset, bytes);
-    matches!(first, Ok(_) | Err(NeedleError::Short { .. })) || gap::decode(volume.identity, offset, bytes).is_some()
+    match verify(volume.identity, offset, bytes) {
+        Ok(_) => Some(true),
+        Err(_) if gap::decode(volume.identity, offset, bytes).is_some() => Some(true),
+        Err(NeedleError::Short { .. }) => None,
+        Err(_) => Some(false),
+    }
+}
+
+/// Whether the index has the needle that begins with `bytes` at `offset`. May read the disk.
+fn is_live(volume: &Volume, offset: u64, bytes: &[u8]) -> Result<bool, VolumeError> {
+    let Some(header) = crate::format::needle::claimed(bytes) else { return Ok(false) };
+    Ok(volume.locate(header.key)?.is_some_and(|location| location.offset() == offset))
 }
 
 impl NeedleRead {
