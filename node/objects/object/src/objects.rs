@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use meridian_accounts::Accounts;
-use meridian_chunks::{BodyCipher, BodyStorage, ByteStream, ChunkStore, Spool, StoredBody};
+use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
 use meridian_index::{BucketRow, Capability, Draft, Operation, VdiskPass, VdiskWriter};
@@ -293,18 +293,7 @@ impl Objects {
         size_max: u64,
         cipher: Option<BodyCipher>,
     ) -> Result<StoredBody, ObjectError> {
-        self.store_body_in(self.buckets.storage(bucket, attributes).await?, body, length, size_max, cipher).await
-    }
-
-    async fn store_body_in(
-        &self,
-        storage: BodyStorage,
-        body: ByteStream,
-        length: Option<u64>,
-        size_max: u64,
-        cipher: Option<BodyCipher>,
-    ) -> Result<StoredBody, ObjectError> {
-        let trace = self.rows.trace();
+        let (storage, trace) = (self.buckets.storage(bucket, attributes).await?, self.rows.trace());
         // A body that is too large is refused for that reason.
         if length.is_none_or(|length| length <= size_max) {
             trace.check_copies(storage.code.other_datacenters())?;

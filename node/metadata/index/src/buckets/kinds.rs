@@ -111,6 +111,8 @@ pub struct KindTraits {
     pub expires_objects: bool,
     /// Whether grants to everyone, ACLs and the owners of objects count (`history-is-private`).
     pub has_open_grants: bool,
+    /// Whether every PUT computes an MD5 for its ETag. That would take most of the time of a virtual disk's write.
+    pub has_md5_etags: bool,
 }
 
 /// Where the objects are that a bucket shows under the keys that it has not written.
@@ -140,7 +142,7 @@ impl BucketKind {
             Self::Drive => [N, Y, N, Y],
             Self::Past => [N, N, N, N],
         };
-        KindTraits { has_source, is_cache, expires_objects, has_open_grants }
+        KindTraits { has_source, is_cache, expires_objects, has_open_grants, has_md5_etags: self != Self::Vdisk }
     }
 
     /// What it is called, and what to do about a refusal.

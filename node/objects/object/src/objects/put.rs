@@ -10,8 +10,8 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, BodyStorage, ByteStream, HeldBody, SMALL_BODY_SIZE_MAX, UncommittedChunks};
 use meridian_index::{
-    Attributes, BucketKind, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody,
-    ObjectOperation, ObjectOutcome, Outcome, SettingChange, VersionId, query,
+    Attributes, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation,
+    ObjectOutcome, Outcome, SettingChange, VersionId, query,
 };
 use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, require, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
@@ -136,17 +136,21 @@ impl Objects {
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
-        // MD5 would take most of the time of a virtual disk's write. Its objects have checksums of their own.
-        let needs_md5 = request.content_md5.is_some() || bucket.kind() != BucketKind::Vdisk;
+        let needs_md5 = request.content_md5.is_some() || bucket.kind().traits().has_md5_etags;
         let storage = BodyStorage { needs_md5, ..self.buckets.storage(bucket, &mut attributes).await? };
+        let (trace, chunks) = (self.rows.trace(), &self.parts.chunks);
+        // A body that is too large is refused for that reason.
+        if request.length.is_none_or(|length| length <= size_max) {
+            trace.check_copies(storage.code.other_datacenters())?;
+        }
         let (size, md5, chunks, held) = match request.length.filter(|_| sends_body && cipher.is_none()) {
             Some(length) => {
-                self.rows.trace().check_copies(storage.code.other_datacenters())?;
-                let held = self.parts.chunks.hold_body(storage, request.body, length).await?;
+                let held = chunks.hold_body(storage, request.body, length).await?;
                 (length, held.md5, None, Some(held))
             }
             None => {
-                let stored = self.store_body_in(storage, request.body, request.length, size_max, cipher).await?;
+                let stored =
+                    chunks.store_body(storage, request.body, request.length, size_max, cipher, trace.parent()).await?;
                 (stored.size, stored.md5, Some(stored.chunks), None)
             }
         };
