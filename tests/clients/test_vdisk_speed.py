@@ -26,17 +26,19 @@ FILL = ["--rw=write", "--bs=1M", "--iodepth=8"]
 NODES = int(os.environ.get("NODES", 3))
 # A figure may be worse by this factor than the one that was reached.
 NOISE = 1.5
+# Without these instructions, signing and verifying the bytes take half of the time of a large write.
+HAS_SHA = re.search(r"\b(sha_ni|sha2)\b", Path("/proc/cpuinfo").read_text())
 # The ratios that were reached with one node, and with three.
 RATES = {
-    "random writes/s": (0.59, 0.33),
-    "MiB/s in sequence": (0.31, 0.17),
-    "random reads/s": (0.10, 0.09),
-    "MiB/s read": (0.55, 0.59),
-    "MiB/s written": (0.72, 0.47),
-    "files/s": (0.15, 0.11),
+    "random writes/s": (0.99, 0.48),
+    "MiB/s in sequence": (0.32, 0.24),
+    "random reads/s": (0.20, 0.17),
+    "MiB/s read": (0.55, 0.63),
+    "MiB/s written": (0.72, 0.47) if HAS_SHA else (0.38, 0.34),
+    "files/s": (0.16, 0.12),
 }
-TIMES = {"ms for a write": (1.10, 1.05), "ms of pause": (4.0, 3.1)}
-GROWTH_MIB = 36
+TIMES = {"ms for a write": (1.02, 0.99), "ms of pause": (3.4, 3.0)}
+GROWTH_MIB = 29
 
 
 def check(found):
