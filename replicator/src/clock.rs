@@ -68,6 +68,37 @@ impl ClockConfig {
     }
 }
 
+/// Lets the time of stamps run ahead of the date, after a fast clock has issued stamps that must be passed. The lead
+/// shrinks by a hundredth of the time that goes by, and is gone at `until_unix_ms`. So nodes with the same value agree
+/// as well as their clocks do, and durations stay nearly right.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RunAhead {
+    pub until_unix_ms: u64,
+}
+
+impl RunAhead {
+    const SLOWNESS: u64 = 100;
+
+    /// The least value with which stamps at `date` are above `stamp`, in whole seconds.
+    pub fn passing(stamp: Timestamp, date: Timestamp) -> Self {
+        let until_unix_ms = date.unix_ms() + (stamp.ms_since(date) + 1) * Self::SLOWNESS;
+        Self { until_unix_ms: until_unix_ms.next_multiple_of(1000) }
+    }
+
+    /// The time of stamps at `date`.
+    pub fn time_at(self, date: Timestamp) -> Timestamp {
+        date.plus_ms(self.until_unix_ms.saturating_sub(date.unix_ms()) / Self::SLOWNESS)
+    }
+
+    /// The inverse of `time_at`, within a millisecond.
+    pub fn date_at(self, time: Timestamp) -> Timestamp {
+        match self.until_unix_ms.saturating_sub(time.unix_ms()) / (Self::SLOWNESS - 1) {
+            0 => time,
+            lead_ms => Timestamp::from_unix_ms(time.unix_ms().saturating_sub(lead_ms)),
+        }
+    }
+}
+
 /// Why no stamp was issued, or a remote one was not merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClockError {
@@ -93,6 +124,13 @@ pub enum ClockError {
          node, or raise timing.unconfirmed_days_max if the date is right"
     )]
     Unconfirmed { days: u64 },
+    /// Stamps were issued far ahead of the wall clock. `setting_s` is the `RunAhead` that passes them.
+    #[error(
+        "this datacenter may have stamped up to {until}, which is {wait_s} s ahead, and accepts writes again then; \
+         correct this clock if it is behind. If it is right, set timing.clock_ahead_until_s = {setting_s} at every \
+         node of the cluster and restart them to write now"
+    )]
+    StampedAhead { until: Timestamp, wait_s: u64, setting_s: u64 },
     /// Peers have seen a boot of this node that is later than the last boot recorded on its disk (rollback-detected).
     /// This error is also returned if the node was removed from its datacenter.
     #[error("this node's disk went back in time, or it was removed: nothing is stamped before it is restarted")]

@@ -36,7 +36,7 @@ mod survivors;
 mod watermark;
 
 pub use batch::{Batch, BatchError, CheckedBatch, check_batch};
-pub use clock::{ClockConfig, ClockError, ClockGuard, PEERS_TO_JUDGE_MIN};
+pub use clock::{ClockConfig, ClockError, ClockGuard, PEERS_TO_JUDGE_MIN, RunAhead};
 pub use comparison::{ComparisonPoint, Fingerprint, KeyRange, ROWS_LISTED_MAX, ReplicaPosition};
 pub use conflict::{Precedence, is_concurrent, precedence};
 pub use copy::{CopyEffect, CopyEvent, CopyNeeds, CopyStage, PartitionCopy};

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -74,6 +75,8 @@ pub struct Cluster {
     pub wrong_clock: Mutex<()>,
     /// A fast clock that no majority could contradict may have issued stamps up to this time.
     pub stamped_until: Cell<Option<Instant>>,
+    /// That time, once a node has said that it waits for it.
+    awaited_stamps: Cell<Option<Instant>>,
     /// The skew that Meridian allows, plus all faults of clocks so far.
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
@@ -84,11 +87,11 @@ pub struct Cluster {
     pub has_partial_copies: Cell<bool>,
     /// Whether new nodes have the artificial feature level.
     pub is_upgraded: Cell<bool>,
-    /// Whether a home was taken over, so that two datacenters may have evaluated the conditions of writes.
-    pub has_had_two_homes: Cell<bool>,
+    /// When each takeover of a home began.
+    pub takeovers: RefCell<Vec<Duration>>,
     began: Instant,
-    /// For each `settle`, a time before which all writes have arrived everywhere.
-    settled: RefCell<Vec<Duration>>,
+    /// For each `settle`: the writes before the start of this range had arrived everywhere at its end.
+    settled: RefCell<Vec<Range<Duration>>>,
     /// The nodes that have not left.
     nodes: RefCell<Nodes>,
     /// The names of all nodes that have ever existed.
@@ -125,12 +128,13 @@ impl Cluster {
             losses,
             wrong_clock,
             stamped_until: Cell::new(None),
+            awaited_stamps: Cell::new(None),
             clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
             was_full,
             is_upgraded: Cell::new(false),
             has_partial_copies: Cell::new(false),
-            has_had_two_homes: Cell::new(false),
+            takeovers: RefCell::default(),
             began,
             settled: RefCell::default(),
             nodes,
@@ -366,9 +370,31 @@ impl Cluster {
 
     /// Whether a datacenter was destroyed before or after `time`, and the cluster has not settled in between.
     pub fn is_near_loss(&self, time: Duration) -> bool {
-        let (latest, settled) = (time + self.clock_error.get(), self.settled.borrow());
-        let has_settled = |from: Duration, to: Duration| settled.iter().any(|at| (from..to).contains(at));
-        self.losses.borrow().iter().any(|loss| !has_settled(latest, loss.at) && !has_settled(loss.at, time))
+        let latest = time + self.clock_error.get();
+        self.losses.borrow().iter().any(|loss| !self.has_settled(latest..loss.at) && !self.has_settled(loss.at..time))
+    }
+
+    fn has_settled(&self, within: Range<Duration>) -> bool {
+        self.settled.borrow().iter().any(|it| within.contains(&it.start))
+    }
+
+    /// When every datacenter is known to have had the writes from before `time`.
+    pub fn arrived_at(&self, time: Duration) -> Option<Duration> {
+        self.settled.borrow().iter().find(|it| it.start >= time).map(|it| it.end)
+    }
+
+    /// Whether two homes may have evaluated these writes without knowing of each other: the later one ended after a
+    /// takeover had begun, and neither that takeover nor the other write had arrived everywhere when it began.
+    pub fn spans_takeover(&self, one: &Call, other: &Call) -> bool {
+        let (first, last) = if one.ended <= other.ended { (one, other) } else { (other, one) };
+        let is_unknown = |time, call: &Call| self.arrived_at(time).is_none_or(|arrived| call.began < arrived);
+        let spans = |at: &Duration| *at <= last.ended && is_unknown(*at, last) && !self.has_settled(first.ended..*at);
+        self.takeovers.borrow().iter().any(spans)
+    }
+
+    /// Whether datacenters have left, and some data can have no second one among the others.
+    pub fn is_short_of_datacenters(&self) -> bool {
+        self.has_shrunk.get() && (self.datacenters().len() < 2 || self.has_partial_copies.get())
     }
 
     /// Whether a write was acknowledged, and must not be lost.
@@ -407,18 +433,29 @@ impl Cluster {
     ) -> Result<T> {
         self.journal.count(&format!("check {check}"));
         let (began, mut last) = (Instant::now(), "the first attempt has not ended".to_owned());
-        let waited = || self.stamped_until.get().map_or(began, |until| until.max(began)).elapsed();
+        let waited = || self.awaited_stamps.get().map_or(began, |until| until.max(began)).elapsed();
         while let Ok(outcome) = timeout(EVENTUALLY.saturating_sub(waited()), attempt()).await {
             match outcome {
                 Ok(result) => return Ok(result),
                 Err(reason) => last = reason,
             }
+            self.look_for_awaited_stamps().await;
             if waited() >= EVENTUALLY {
                 break;
             }
             sleep(Duration::from_secs(1) + waited() / 5).await;
         }
         bail!(Violation::new(check, subject, format!("after {} s: {last}", EVENTUALLY.as_secs())))
+    }
+
+    /// The stamps of a fast clock excuse a delay only if a node reports them.
+    async fn look_for_awaited_stamps(&self) {
+        let Some(until) = self.stamped_until.get().filter(|until| *until > Instant::now()) else { return };
+        for node in self.nodes().iter().filter(|_| self.awaited_stamps.get() != Some(until)) {
+            if self.command(Some(node), "ready").await.is_err_and(|reason| reason.contains("stamped up to")) {
+                self.awaited_stamps.set(Some(until));
+            }
+        }
     }
 
     /// Waits until every node reports a healthy cluster (C17), and every write has arrived everywhere (C8).
@@ -430,7 +467,7 @@ impl Cluster {
         let (wait, node) = (format!("replication wait --in {}", all.join(",")), &self.nodes()[0]);
         let began = self.now();
         self.eventually("C8", "", async || self.command(Some(node), &wait).await).await?;
-        self.settled.borrow_mut().push(began);
+        self.settled.borrow_mut().push(began..self.now());
         if self.was_full.get() {
             // A backup finds a miss only when it gets to that key.
             let backups = self.command_json(node, "backup list").await;
@@ -485,7 +522,7 @@ impl Cluster {
         let is_expected = |line: &str| {
             let shortages = ["warning mirrors-missing", "warning loss-budget-exceeded", "Too few datacenters of class"];
             let is_short = shortages.iter().any(|text| line.contains(text));
-            line.starts_with("warning conversion-held") || (is_short && self.has_shrunk.get())
+            line.starts_with("warning conversion-held") || (is_short && self.is_short_of_datacenters())
         };
         status.or_else(|text| {
             let shown: Vec<_> =

@@ -258,7 +258,7 @@ impl<'o> Operator<'o> {
         let (cluster, others) = (self.cluster, self.outside());
         let heir = Rc::clone(pick(&mut self.random, &others));
         self.move_home(&Rc::clone(&self.node)).await?;
-        cluster.has_had_two_homes.set(true);
+        cluster.takeovers.borrow_mut().push(cluster.now());
         let cut = cluster.cut_off(&self.inside())?;
         let line = format!("bucket set {HOME_BUCKET} --home {} --force", heir.datacenter.name);
         // It is refused if the cut has left the last move unfinished, or if another fault gets in the way.
@@ -266,6 +266,7 @@ impl<'o> Operator<'o> {
         cluster.journal.count(if outcome.is_ok() { "home taken over" } else { "takeover refused" });
         sleep(pause).await;
         cluster.heal_links(cut)?;
+        cluster.takeovers.borrow_mut().push(cluster.now());
         self.run(Some(&heir), &line).await
     }
 

@@ -121,7 +121,8 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     for node in cluster.entrances() {
         cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;
         // Without one of its datacenters, a cluster may be too small for its replica code.
-        if !cluster.has_shrunk.get() {
+        let is_too_small = cluster.datacenters().len() as u64 <= cluster.settings.code[0];
+        if !(cluster.is_short_of_datacenters() || (cluster.has_shrunk.get() && is_too_small)) {
             cluster.eventually("C17", "", async || cluster.command(Some(&node), "replication status").await).await?;
         }
     }

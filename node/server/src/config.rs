@@ -51,6 +51,8 @@ const VERIFY_DAYS: u64 = 30;
 const REMOTE_DELETE_MS: u64 = 7 * 24 * 3600 * 1000;
 const PROTECTED_MOVE_MS: u64 = 7 * 24 * 3_600_000;
 const UNCONFIRMED_DAYS_MAX: u64 = 7;
+/// With this value, stamps would reach their last year, 2109. A date in milliseconds is greater.
+const CLOCK_AHEAD_UNTIL_S_MAX: u64 = 250_000_000_000;
 const RECLAIM_RETRY_MS: u64 = 30_000;
 /// The values that `timing.read_grace_ms` and `timing.reclaim_retry_ms` may have.
 const RECLAIM_WAITS_MS: std::ops::RangeInclusive<u64> = 1000..=DAY_SECONDS * 1000;
@@ -223,6 +225,9 @@ pub struct TimingSection {
     /// A node whose clock has skipped this many days refuses writes until another datacenter confirms the date.
     #[serde(skip_serializing_if = "is_default::<UNCONFIRMED_DAYS_MAX>")]
     pub unconfirmed_days_max: u64,
+    /// Stamps run ahead of the clock until this time, in seconds since 1970. It ends the wait after a fast clock.
+    #[serde(skip_serializing_if = "is_default::<0>")]
+    pub clock_ahead_until_s: u64,
     /// How long a request with `x-meridian-after` waits. That header identifies writes that the client has already seen
     /// in another datacenter, and the request waits until they have arrived here.
     pub session_wait_ms: u64,
@@ -258,6 +263,7 @@ impl Default for TimingSection {
             remote_delete_ms: REMOTE_DELETE_MS,
             protected_move_ms: PROTECTED_MOVE_MS,
             unconfirmed_days_max: UNCONFIRMED_DAYS_MAX,
+            clock_ahead_until_s: 0,
             session_wait_ms: 5_000,
             remote_ack_wait_ms: 10_000,
             batch_delay_ms: 50,
@@ -572,6 +578,9 @@ impl NodeConfig {
             if !RECLAIM_WAITS_MS.contains(&ms) {
                 return Err(field(name, format!("is {ms}"), "set it to between 1000 and 86400000"));
             }
+        }
+        if file.timing.clock_ahead_until_s >= CLOCK_AHEAD_UNTIL_S_MAX {
+            return Err(field("timing.clock_ahead_until_s", "is too large", "use the value from `meridian ready`"));
         }
         if file.timing.unconfirmed_days_max == 0 {
             return Err(field("timing.unconfirmed_days_max", "is 0", "set it to at least 1"));

@@ -434,3 +434,16 @@ fn the_confirmed_time_is_the_earlier_of_two_clocks() {
     assert_eq!(guard.confirmed(wall(DAY_MS), 20), wall(120));
     assert_eq!(guard.confirmed(wall(50), 20), wall(50));
 }
+
+#[test]
+fn a_clock_that_runs_ahead_passes_the_stamp_and_returns_to_the_date() {
+    let date = Timestamp::from_unix_ms(1_800_000_000_000);
+    let (stamp, hour) = (date.plus_ms(7_200_000), |hours: u64| date.plus_ms(hours * 3_600_000));
+    let ahead = RunAhead::passing(stamp, date);
+    assert!((1..20).contains(&ahead.time_at(date).ms_since(stamp)));
+    for hours in 0..210 {
+        let (time, back) = (ahead.time_at(hour(hours)), ahead.date_at(ahead.time_at(hour(hours))));
+        assert!(time < ahead.time_at(hour(hours).plus_ms(2)) && back.unix_ms().abs_diff(hour(hours).unix_ms()) <= 1);
+    }
+    assert_eq!([ahead.time_at(hour(201)), RunAhead::default().time_at(date)], [hour(201), date]);
+}

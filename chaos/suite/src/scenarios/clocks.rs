@@ -27,6 +27,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(retention_after_a_start_days_ahead, shape(2, 1), UnconfirmedTimeTrusted),
         scenario!(time_server_a_year_ahead, shape(2, 3), UnconfirmedTimeTrusted),
         scenario!(start_minutes_ahead_during_a_cut, shape(2, 1)),
+        scenario!(writes_after_a_start_hours_ahead, shape(2, 3)),
+        scenario!(writes_after_a_start_of_the_only_node_a_year_ahead, shape(1, 1)),
         scenario!(start_after_a_month, shape(2, 1)),
         scenario!(one_fast_clock_of_three, shape(1, 3).groups(4)),
         scenario!(write_after_a_read_from_a_fast_clock, shape(2, 1), RemoteStampNotMerged, WallClockWins),
@@ -119,6 +121,51 @@ async fn start_minutes_ahead_during_a_cut(scene: Scene<'_>) -> Result<()> {
     scene.put("dc-a", "later", 2).await.map(drop)
 }
 
+/// dc-a starts with a clock that is `ms` ahead, and writes. Then its clock is corrected.
+async fn write_ahead(scene: Scene<'_>, ms: i64) -> Result<()> {
+    scene.kill("dc-a").await?;
+    jump_with_clients(scene, "dc-a", ms);
+    scene.start("dc-a");
+    for size in SIZES {
+        scene.insist("dc-a", put(&format!("ahead/{size}"), size)).await?;
+    }
+    jump_with_clients(scene, "dc-a", -ms);
+    Ok(())
+}
+
+/// Does what the error says. Everything must work then, long before the time of the stamps has come.
+async fn follow_the_advice(scene: Scene<'_>, places: &str) -> Result<()> {
+    const SETTING: &str = "timing.clock_ahead_until_s = ";
+    scene.not_ready("dc-a", SETTING).await?;
+    let refusal = scene.command(Some(&scene.node("dc-a")), "ready").await.err().unwrap_or_default();
+    let value = refusal.split_once(SETTING).and_then(|(_, rest)| rest.split(' ').next()).context("a value")?.parse()?;
+    scene.expect_all("dc-a", "ahead", SIZES).await?;
+    scene.at(places).iter().try_for_each(|node| node.machine.set(("timing", "clock_ahead_until_s", value)))?;
+    scene.restart(places).await?;
+    scene.settle().await?;
+    scene.expect_all(places, "ahead", SIZES).await?;
+    for (place, size) in places.split(',').zip(1..) {
+        scene.put(place, &format!("ahead/{}", SIZES.start), size).await?;
+        scene.settle().await?;
+        scene.expect(places, &format!("ahead/{}", SIZES.start), Some(size)).await?;
+    }
+    Ok(())
+}
+
+async fn writes_after_a_start_hours_ahead(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    write_ahead(scene, DAY_MS / 12).await?;
+    scene.heal_links(cut)?;
+    follow_the_advice(scene, "dc-a,dc-b").await
+}
+
+async fn writes_after_a_start_of_the_only_node_a_year_ahead(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    write_ahead(scene, YEAR_MS).await?;
+    follow_the_advice(scene, "dc-a").await
+}
+
 /// A node can't distinguish a wrong time zone from a long stop. It serves, but lets nothing expire until another
 /// datacenter has the same time.
 async fn expiry_after_a_start_hours_ahead(scene: Scene<'_>) -> Result<()> {
@@ -161,7 +208,7 @@ async fn retention_after_a_start_days_ahead(scene: Scene<'_>) -> Result<()> {
     scene.call("dc-a", retain("GOVERNANCE", 1), 403).await?;
     scene.call("dc-a", request("DELETE", &version), 403).await?;
     restart(-3).await?;
-    scene.not_ready("dc-a", "earlier boot").await?;
+    scene.not_ready("dc-a", "stamped up to").await?;
     scene.expect("dc-a,dc-b", &version, Some(1)).await?;
     scene.jump("dc-b", 3 * DAY_MS);
     restart(3).await?;

@@ -282,7 +282,7 @@ impl Model for Registers {
             for (key, mut events) in keys.into_iter().enumerate() {
                 let (path, is_excused) = (self.path(key), |write: &Call| self.is_excused(cluster, write));
                 if self.is_drive {
-                    loosen_early_reads(&mut events);
+                    loosen_early_reads(cluster, &mut events);
                 }
                 let wrong = unexplained(&events, cluster.clock_error.get(), is_excused);
                 check!(cluster, "C1", &path, wrong.is_none(), "no order of the writes explains {wrong:?}");
@@ -305,15 +305,12 @@ impl Model for Registers {
                 contents.insert(path, format!("{value:?} {}", response.header("etag")));
             }
             for (value, swaps) in self.swaps.borrow().iter() {
-                if self.kind == Workload::HomeRegisters && cluster.has_had_two_homes.get() {
-                    break;
-                }
-                let kept = swaps.iter().filter(|swap| !self.is_excused(cluster, swap));
-                let mut places: Vec<_> = kept
-                    .filter_map(|swap| if self.kind == Workload::HomeRegisters { Some(0) } else { swap.site })
-                    .collect();
-                places.sort_unstable();
-                let is_atomic = places.windows(2).all(|pair| pair[0] != pair[1]);
+                let kept: Vec<_> = swaps.iter().filter(|swap| !self.is_excused(cluster, swap)).collect();
+                let may_both_succeed = |one: &Call, other: &Call| match self.kind {
+                    Workload::HomeRegisters => cluster.spans_takeover(one, other),
+                    _ => one.site.is_none() || one.site != other.site,
+                };
+                let is_atomic = (0..kept.len()).all(|at| kept[..at].iter().all(|one| may_both_succeed(one, kept[at])));
                 check!(cluster, "C1", "", is_atomic, "two conditional writes have replaced {value:?}: {swaps:?}");
             }
             Ok(contents)
@@ -322,8 +319,8 @@ impl Model for Registers {
 }
 
 /// A cloud drive may show the change of another site before replication brings it, and then an earlier one again. So
-/// such a read must follow what has come before it, but binds no later request.
-fn loosen_early_reads(events: &mut [Event]) {
+/// such a read must follow what has come before it, but binds later requests only once the change has arrived.
+fn loosen_early_reads(cluster: &Cluster, events: &mut Vec<Event>) {
     for index in 0..events.len() {
         let Event { access: Access::Read(read), call, .. } = events[index] else { continue };
         let is_source = |event: &&Event| match event.access {
@@ -332,7 +329,10 @@ fn loosen_early_reads(events: &mut [Event]) {
         };
         let begun = events.iter().filter(|event| event.call.began <= call.ended);
         if begun.filter(is_source).any(|source| source.call.site != call.site || call.site.is_none()) {
-            events[index].call.ended += crate::cluster::EVENTUALLY;
+            let binding =
+                cluster.arrived_at(call.ended).map(|ended| Event { call: Call { ended, ..call }, ..events[index] });
+            events[index].call.outcome = Outcome::Unknown;
+            events.extend(binding);
         }
     }
 }

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use meridian_replicator::{ClockConfig, ClockError, ClockGuard};
+use meridian_replicator::{ClockConfig, ClockError, ClockGuard, RunAhead};
 use meridian_types::Timestamp;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, watch};
@@ -32,6 +32,9 @@ const STEP_WAIT_MS: u64 = 4_000;
 /// The longest wait after a restart, as a multiple of the allowed clock skew. If a longer wait would be needed, the
 /// wall clock has gone back, and the request for a stamp fails.
 const RESTART_WAIT_SKEWS_MAX: u64 = 2;
+
+/// If stamps are further ahead of the wall clock than this, nothing waits for it, and the operator is advised.
+const AHEAD_MS_MAX: u64 = 10_000;
 
 /// Issues strictly increasing stamps, also across restarts.
 pub struct HybridClock {
@@ -57,6 +60,8 @@ struct Shared {
     given_up: AtomicBool,
     /// After a jump of the wall clock, requests for stamps wait until this monotonic time. 0 if there was no jump.
     step_wait_until_ms: AtomicU64,
+    /// See `RunAhead`.
+    ahead_until_unix_ms: AtomicU64,
 }
 
 struct State {
@@ -98,6 +103,7 @@ impl HybridClock {
             forbidden: AtomicBool::new(false),
             given_up: AtomicBool::new(is_given_up),
             step_wait_until_ms: AtomicU64::new(0),
+            ahead_until_unix_ms: AtomicU64::new(0),
         });
         let thread = Thread::spawn("clock-bound".to_owned(), Arc::clone(&shared).persist(file));
         let thread = thread.map_err(|error| crate::DiskError::io("start the thread of", path, error))?;
@@ -164,8 +170,7 @@ impl HybridClock {
     /// `Skewed` if the stamp is further ahead of the wall clock than allowed. The clock is then unchanged.
     pub fn observe_remote(&self, remote: Timestamp) -> Result<(), ClockError> {
         let mut state = self.shared.state.lock();
-        let wall = self.shared.clock.wall();
-        state.guard.observe_remote(wall, remote)
+        state.guard.observe_remote(self.wall(), remote)
     }
 
     /// Checks that a remote stamp is not too far ahead of the local wall clock. Does not advance the clock.
@@ -173,7 +178,7 @@ impl HybridClock {
     /// # Errors
     /// `Skewed`.
     pub fn check_remote(&self, remote: Timestamp) -> Result<(), ClockError> {
-        self.shared.state.lock().guard.check_remote(self.shared.clock.wall(), remote)
+        self.shared.state.lock().guard.check_remote(self.wall(), remote)
     }
 
     /// Whether a remote clock is ahead by more than the allowed skew. `offset_ms` is the remote clock minus the local
@@ -203,29 +208,41 @@ impl HybridClock {
         self.shared.state.lock().guard.require_witness(days_max);
     }
 
+    /// Lets `wall` run ahead of `date` until this time (`RunAhead`). Call it before the first stamp.
+    pub fn run_ahead_until(&self, unix_ms: u64) {
+        self.shared.ahead_until_unix_ms.store(unix_ms, Ordering::Relaxed);
+    }
+
     /// Records the time that the clock of a witness has shown (time-needs-a-witness).
     pub fn confirm(&self, theirs: Timestamp) {
-        self.shared.state.lock().guard.confirm(theirs, self.wall(), self.monotonic_ms());
+        self.shared.state.lock().guard.confirm(self.shared.ahead().date_at(theirs), self.date(), self.monotonic_ms());
     }
 
     /// The time by which Meridian decides that data has expired: one that the clock of a witness has reached too. It is
     /// zero until a witness has responded, and while this node's clock can't be trusted.
     pub fn confirmed(&self) -> Timestamp {
-        let (mut state, wall) = (self.shared.state.lock(), self.wall());
-        let trust = self.shared.check_wall(&mut state, wall).and_then(|()| state.guard.check_belief());
-        trust.map_or(Timestamp::ZERO, |()| state.guard.confirmed(wall, self.monotonic_ms()))
+        let (mut state, date) = (self.shared.state.lock(), self.date());
+        let trust = self.shared.check_wall(&mut state, date).and_then(|()| state.guard.check_belief());
+        trust.map_or(Timestamp::ZERO, |()| state.guard.confirmed(date, self.monotonic_ms()))
     }
 
     /// Why this node issues no stamps, if its clock is the reason.
     pub fn refusal(&self) -> Option<ClockError> {
-        let (mut state, wall) = (self.shared.state.lock(), self.wall());
-        let wait = ClockError::RestartWait { until: self.earlier_bound, wait_ms: self.earlier_bound.ms_since(wall) };
-        let distrust = self.shared.check_wall(&mut state, wall).and_then(|()| state.guard.check_belief()).err();
-        distrust.or_else(|| self.retry_after(&wait).is_none().then_some(wait))
+        let (mut state, date) = (self.shared.state.lock(), self.date());
+        let wait_ms = self.earlier_bound.ms_since(self.wall());
+        let wait = ClockError::RestartWait { until: self.earlier_bound, wait_ms };
+        let distrust = self.shared.check_wall(&mut state, date).and_then(|()| state.guard.check_belief()).err();
+        let refusal = distrust.or_else(|| self.shared.stamped_ahead(&state, date));
+        refusal.or_else(|| self.retry_after(&wait).is_none().then_some(wait))
     }
 
-    /// The wall clock.
+    /// The present time, to be compared with stamps. It is `date`, unless `run_ahead_until` was called.
     pub fn wall(&self) -> Timestamp {
+        self.shared.ahead().time_at(self.date())
+    }
+
+    /// The clock of the machine, to be compared with the times of clients.
+    pub fn date(&self) -> Timestamp {
         self.shared.clock.wall()
     }
 
@@ -312,9 +329,15 @@ impl Shared {
             return Err(ClockError::DiskWentBack);
         }
         // Read the wall clock and the monotonic clock under the lock, so that the guard gets the readings in order.
-        let wall = self.clock.wall();
-        self.check_wall(state, wall)?;
-        let stamp = state.guard.next(wall);
+        let date = self.clock.wall();
+        self.check_wall(state, date)?;
+        let wall = self.ahead().time_at(date);
+        let stamp = state.guard.next(wall).map_err(|error| match error {
+            ClockError::WaitForBound { .. } | ClockError::RestartWait { .. } => {
+                self.stamped_ahead(state, date).unwrap_or(error)
+            }
+            _ => error,
+        });
         if state.wanted.is_none() && self.failed.get().is_none() {
             state.wanted = state.guard.bound_wanted(wall);
             if state.wanted.is_some() {
@@ -322,6 +345,18 @@ impl Shared {
             }
         }
         stamp
+    }
+
+    fn ahead(&self) -> RunAhead {
+        RunAhead { until_unix_ms: self.ahead_until_unix_ms.load(Ordering::Relaxed) }
+    }
+
+    fn stamped_ahead(&self, state: &State, date: Timestamp) -> Option<ClockError> {
+        let until = state.guard.last();
+        let wait_ms = until.ms_since(self.ahead().time_at(date));
+        // Another node may have a slightly later stamp, and the value must do for all.
+        let setting_s = RunAhead::passing(until.plus_ms(AHEAD_MS_MAX), date).until_unix_ms / 1000;
+        (wait_ms > AHEAD_MS_MAX).then_some(ClockError::StampedAhead { until, wait_s: wait_ms / 1000, setting_s })
     }
 
     fn check_wall(&self, state: &mut State, wall: Timestamp) -> Result<(), ClockError> {

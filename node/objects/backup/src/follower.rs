@@ -74,7 +74,7 @@ impl Follower {
             let has_keys = self.progress.counts[..BackupState::Skipped as usize].iter().any(|count| *count > 0);
             if has_keys || self.progress.comparison.is_some() || applied != seen || saves_cursors {
                 (seen, saved) = (applied, if saves_cursors { Instant::now() } else { saved });
-                let (now_ms, problem) = (objects.now_unix_ms(), self.outage.reason.clone());
+                let (now_ms, problem) = (objects.rows().wall().unix_ms(), self.outage.reason.clone());
                 let news = BackupNews { now_ms, first_revision, attempts, problem, saves_cursors };
                 let has_stepped = self.step(news).await?;
                 self.begin_attempts().await?;
@@ -102,7 +102,7 @@ impl Follower {
     async fn begin_attempts(&mut self) -> Result<(), WorkError> {
         let limit = if self.outage.reason.is_some() { usize::from(self.outage.is_due()) } else { ATTEMPTS_MAX };
         let (rows, scope) = (self.transfers.objects.rows(), self.transfers.scope.clone());
-        let (view, began_ms) = (rows.local_view(self.partition)?, rows.now_unix_ms());
+        let (view, began_ms) = (rows.local_view(self.partition)?, rows.wall().unix_ms());
         for (key, entry) in spawn_blocking(move || scope.due(&view, began_ms, limit)).await?? {
             if self.attempted.len() < ATTEMPTS_MAX && self.attempted.insert(key.clone()) {
                 let transfers = Arc::clone(&self.transfers);

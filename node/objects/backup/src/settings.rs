@@ -282,7 +282,7 @@ pub async fn verify_backups(objects: &Objects, name: &BucketName) -> Result<(), 
 /// As `add_backup`.
 #[boxed]
 pub async fn acknowledge_misses(objects: &Objects, name: &BucketName) -> Result<(), ObjectError> {
-    let now_ms = objects.rows().now_unix_ms();
+    let now_ms = objects.rows().wall().unix_ms();
     let acknowledge = |document: &mut Document| {
         document.backups.iter_mut().for_each(|it| it.acknowledged_ms = now_ms);
         document.backups.first().map(drop).ok_or_else(|| invalid(format!("{name} has no backup")))

@@ -124,8 +124,9 @@ impl Rows {
         self.node.clock.skew_ms_max()
     }
 
+    /// The date, as clients know it. To compare a time with stamps, use `wall`.
     pub fn now_unix_ms(&self) -> u64 {
-        self.wall().unix_ms()
+        self.node.clock.date().unix_ms()
     }
 
     /// # Errors

@@ -78,6 +78,7 @@ fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
     let guard = ClockConfig { skew_ms_max: config.timing.clock_skew_ms_max };
     let clock = HybridClock::open(&config.data.join("clock.bound"), wall, guard)?;
     clock.require_witness(config.timing.unconfirmed_days_max);
+    clock.run_ahead_until(config.timing.clock_ahead_until_s * 1000);
     // The first check is the reference for later steps. It must precede the comparison with the clocks of peers.
     let _ = clock.refusal();
     Ok(clock)

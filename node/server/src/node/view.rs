@@ -154,7 +154,7 @@ impl NodeView for View {
     }
 
     fn now_unix_ms(&self) -> u64 {
-        self.storage.clock.wall().unix_ms()
+        self.storage.clock.date().unix_ms()
     }
 
     async fn status(&self) -> Status {

@@ -10,7 +10,7 @@ use meridian_admin_api::{
     RestoreVdisk, Vdisk, VdiskQuery, VdiskSnapshot,
 };
 use meridian_object::{BucketRow, BucketState, VdiskBucket};
-use meridian_types::{BucketId, BucketName, Stamp, Timestamp};
+use meridian_types::{BucketId, BucketName, Stamp};
 use meridian_vdisks::Vdisks;
 
 use super::AdminState;
@@ -93,7 +93,7 @@ async fn permitted(
 async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal> {
     let Permit::User { account, .. } = permit else { return Ok(state.objects.accounts().administrator().id.clone()) };
     let name = NEW_BUCKET.parse::<BucketName>().map_err(Refusal::bad_request)?;
-    let now = Stamp::new(Timestamp::from_unix_ms(state.objects.now_unix_ms()), state.objects.datacenter());
+    let now = Stamp::new(state.objects.rows().wall(), state.objects.datacenter());
     let row = BucketRow {
         id: BucketId::derive(&name, 0),
         name,

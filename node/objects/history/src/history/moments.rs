@@ -187,7 +187,7 @@ impl History {
         if holds.windows(holds.closed).next().is_none() {
             check_has_history(bucket)?;
         }
-        if unix_ms > self.rows().now_unix_ms() + LOGS_WAIT.as_millis() as u64 {
+        if unix_ms > self.rows().wall().unix_ms() + LOGS_WAIT.as_millis() as u64 {
             return Err(missing(format!("{} is in the future; times are in UTC", compact_time(unix_ms))));
         }
         let since = self.history_since(bucket, holds);

@@ -103,7 +103,7 @@ impl History {
         let order = |id| (Some(id) != bucket.settings.home, id);
         let rank = self.rows().members().iter().filter(|(id, _)| order(*id) < order(self.rows().datacenter())).count();
         // Not the trusted time, which falls back when a node restarts during a cut.
-        let Some(turn) = holds.due_turn(self.rows().now_unix_ms(), rank as u64 * TAKEOVER_MS) else { return Ok(()) };
+        let Some(turn) = holds.due_turn(self.rows().wall().unix_ms(), rank as u64 * TAKEOVER_MS) else { return Ok(()) };
         let locks = holds.schedule().is_some_and(|(schedule, _)| schedule.locks);
         let kind = HoldKind::Snapshot { name: scheduled_name(turn.began_unix_ms), turn: Some(turn) };
         let taker = self.by_admin(holds.schedule_row().is_some_and(|row| row.is_by_admin));

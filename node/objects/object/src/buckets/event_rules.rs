@@ -217,7 +217,7 @@ impl Buckets {
             let known = text.map(parse).transpose().map_err(invalid)?.unwrap_or_default();
             let mut rules = known.clone();
             revise(&mut rules)?;
-            keep_times(&mut rules, &known, self.rows.now_unix_ms());
+            keep_times(&mut rules, &known, self.rows.wall().unix_ms());
             self.check_rules(&rules, &known, &bucket.owner)?;
             text_of(rules)
         });
