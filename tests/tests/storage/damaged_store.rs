@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, Shape, object_path, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, RowFault, Shape, object_path, spoil_row, wait_until};
 
 const BUCKET: &str = "flipped";
 const OBJECTS: u64 = 120;
@@ -75,6 +75,36 @@ async fn a_node_with_a_damaged_table_copies_the_groups_again_and_can_form_a_majo
     }
     ensure!(s3.list(BUCKET, "").await?.len() as u64 == OBJECTS - 10);
     Ok(())
+}
+
+/// The row's block is intact, so only the write finds the damage.
+async fn overwrite_a_damaged_row(nodes: u16, repair: &str) -> Result<()> {
+    let mut cluster = filled(nodes).await?;
+    let node = cluster.nodes().remove(0);
+    cluster.stop(&node)?;
+    spoil_row(&cluster.node_directory(&node).join("data"), 16, "7", RowFault::Damaged).await?;
+    cluster.spawn(&node)?;
+    cluster.wait_ready().await?;
+    let s3 = cluster.s3(&node);
+    wait_until("the write", DEADLINE, async || s3.put(BUCKET, "7", "7").await.is_ok()).await?;
+    let is_repaired = async || cluster.log(&node).contains("the metadata store is repaired");
+    wait_until("the repair", DEADLINE, is_repaired).await.with_context(|| cluster.log(&node))?;
+    ensure!(cluster.log(&node).contains(repair), "{}", cluster.log(&node));
+    cluster.wait_ready().await?;
+    for key in (0..OBJECTS).map(|number| number.to_string()) {
+        ensure!(cluster.s3(&node).get(BUCKET, &key).await? == Some(Bytes::from(key.clone())), "object {key}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_a_damaged_row_is_copied_again() -> Result<()> {
+    overwrite_a_damaged_row(3, "copied a damaged group from another node").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_replaces_a_damaged_row_of_the_only_node() -> Result<()> {
+    overwrite_a_damaged_row(1, "is dropped").await
 }
 
 /// Waits until the status shows a health check, and after `remedy` until it does not.

@@ -73,7 +73,7 @@ pub fn salvage_replica(
     let extent = decode_extent(&extent).map_err(|error| failed(error.to_string()))?;
     let mut last_damaged = None;
     for state in group.states(extent.states) {
-        if !salvage.copy_state(state)? {
+        if !salvage.copy_state(state, sources.nodes.is_empty())? {
             last_damaged = Some(state);
         }
     }

@@ -21,7 +21,7 @@ mod wal;
 
 pub use engine::SyncHook;
 pub use engine::batch::{Batch, Column};
-pub use engine::damage::is_marked_damaged;
+pub use engine::damage::{DamagedRow, is_marked_damaged};
 pub use error::StoreError;
 pub use group::GroupId;
 pub use memory::SharedMemory;

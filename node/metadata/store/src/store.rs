@@ -274,6 +274,16 @@ impl Store {
         self.inner.engine.damage.found()
     }
 
+    /// Marks the store as damaged, so that the next start replaces this state.
+    pub fn note_damaged_row(&self, state: GroupId, row: &crate::DamagedRow) {
+        self.inner.engine.damage.note_row(state, row);
+    }
+
+    /// Whether `note_damaged_row` was called for this state since the last salvage. Blocks on disk I/O.
+    pub fn has_damaged_row(&self, state: GroupId) -> bool {
+        self.inner.engine.damage.has_rows_of(state)
+    }
+
     /// Reads about `bytes_max` bytes of the rows of all groups, so that RocksDB verifies their checksums. `from` is
     /// empty, or the result of the previous call. Returns `None` after the last row. Blocks on disk I/O.
     ///

@@ -55,6 +55,17 @@ pub enum MachineError {
     Invariant(String),
 }
 
+impl MachineError {
+    /// The escaped key of the row whose bytes are damaged, if that is the error. Also whether the row is the version of
+    /// an object: the other rows stay usable without it.
+    pub fn damaged_row(&self) -> Option<(&str, bool)> {
+        let Self::Index(IndexError::Row { key, source }) = self else { return None };
+        let is_damage =
+            matches!(source, RecordError::Short { .. } | RecordError::Kind { .. } | RecordError::Checksum { .. });
+        is_damage.then(|| (key.as_str(), key.as_bytes().starts_with(crate::keys::OBJECTS)))
+    }
+}
+
 impl Machine for IndexMachine {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
         let command = Command::decode(command).map_err(MachineError::Command)?;

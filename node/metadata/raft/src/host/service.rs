@@ -328,6 +328,10 @@ impl RaftRpc for RaftService {
         let group = GroupId(request.group);
         self.group(group.0)?;
         let states = self.host.owner(group).ok_or_else(|| not_here(group))?.owned.states();
+        // Otherwise two nodes could copy a damaged row from each other for ever.
+        if group.states(states).any(|state| self.host.store().has_damaged_row(state)) {
+            return Err(Status::unavailable("its replica has a damaged row too"));
+        }
         let view = StatesView::new(self.host.store(), group, states);
         let [applied, vote, extent] = [APPLIED_ROW, VOTE_ROW, EXTENT_ROW]
             .map(|row| view.first().log_row(row).map(Option::unwrap_or_default).map_err(stopped));

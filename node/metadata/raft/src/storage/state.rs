@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use meridian_index::Machine;
 use meridian_index::kv::Overlay;
-use meridian_store::{Column, GroupId, LiveView, Store};
+use meridian_store::{Column, DamagedRow, GroupId, LiveView, Store};
 use meridian_types::{NodeId, Planted};
 use openraft::alias::SnapshotOf;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -166,6 +166,9 @@ impl StateMachine {
         let response = machine.apply(overlays.entry(state).or_insert_with(|| Overlay::new(rows)), command);
         response.map(Some).map_err(|error| {
             tracing::error!(group = %self.group, %state, %error, "applying an entry failed; the group stops");
+            if let Some((key, may_be_dropped)) = error.damaged_row() {
+                self.store.note_damaged_row(state, &DamagedRow { key: key.to_owned(), may_be_dropped });
+            }
             io_error(error)
         })
     }

@@ -2,7 +2,8 @@
 //! a write passes through `Damage::note`.
 //!
 //! The first checksum error leaves an empty file, the *damage mark*, in the store's directory. The mark makes the next
-//! start of the node salvage the store (module `salvage`).
+//! start of the node salvage the store (module `salvage`). A row can also fail its own checksum in an intact block, for
+//! example after a fault of memory. The mark then lists such rows, because reading the tables does not find them.
 //!
 //! Invariant: only a finished salvage removes the mark.
 
@@ -11,15 +12,31 @@ use std::sync::OnceLock;
 
 use rocksdb::{ErrorKind, ReadOptions};
 
-use crate::StoreError;
 use crate::engine::Engine;
 use crate::engine::batch::Column;
+use crate::{GroupId, StoreError};
 
 pub(crate) const MARK_NAME: &str = "damaged";
 
 /// Whether a damaged table has been found in the store in the directory `path`, now or before the last stop.
 pub fn is_marked_damaged(path: &Path) -> bool {
     path.join(MARK_NAME).exists()
+}
+
+/// A row that a state machine needs, and that fails its own checksum.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DamagedRow {
+    /// Its key, as `escape_ascii` shows it.
+    pub key: String,
+    /// Whether the state machine can go on without it, if there is no other copy.
+    pub may_be_dropped: bool,
+}
+
+/// The damaged rows of a state that the mark in the directory `path` lists.
+pub(crate) fn damaged_rows(path: &Path, state: GroupId) -> Vec<DamagedRow> {
+    let (text, start) = (std::fs::read_to_string(path.join(MARK_NAME)).unwrap_or_default(), format!("{} ", state.0));
+    let rows = text.lines().filter_map(|line| line.strip_prefix(&start)?.split_once(' '));
+    rows.map(|(flag, key)| DamagedRow { key: key.to_owned(), may_be_dropped: flag == "true" }).collect()
 }
 
 pub(crate) struct Damage {
@@ -42,6 +59,24 @@ impl Damage {
             }
         }
         error
+    }
+
+    pub(crate) fn note_row(&self, state: GroupId, row: &DamagedRow) {
+        let (mut text, line) = (
+            std::fs::read_to_string(&self.mark).unwrap_or_default(),
+            format!("{} {} {}", state.0, row.may_be_dropped, row.key),
+        );
+        if !text.lines().any(|known| known == line) {
+            text = format!("{text}{line}\n");
+            if let Err(error) = std::fs::write(&self.mark, text) {
+                tracing::error!(%error, file = %self.mark.display(), "the store can't be marked as damaged");
+            }
+        }
+        self.found.get_or_init(|| format!("the row {} fails its checksum", row.key));
+    }
+
+    pub(crate) fn has_rows_of(&self, state: GroupId) -> bool {
+        self.mark.parent().is_some_and(|path| !damaged_rows(path, state).is_empty())
     }
 
     pub(crate) fn is_marked(&self) -> bool {

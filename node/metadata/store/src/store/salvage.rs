@@ -19,7 +19,7 @@ use rocksdb::{ColumnFamily, DB, ReadOptions};
 
 use crate::database::{Reader, families};
 use crate::engine::batch::Column;
-use crate::engine::damage::{MARK_NAME, is_marked_damaged};
+use crate::engine::damage::{MARK_NAME, damaged_rows, is_marked_damaged};
 use crate::engine::{Slot, key, prefix_end};
 use crate::options::{self, LOG_COLUMN, STATE_COLUMN};
 use crate::store::check_format_row;
@@ -93,15 +93,26 @@ impl Salvage {
         })
     }
 
-    /// Copies a group's state to the new store. Returns false, and copies nothing, if a part of it is damaged.
+    /// Copies a group's state to the new store. Returns false, and copies nothing, if a part of it is damaged. If it
+    /// `is_only_copy`, damaged rows are left out instead, as far as they may be dropped.
     ///
     /// # Errors
     /// When the new store fails.
-    pub fn copy_state(&self, group: GroupId) -> Result<bool, StoreError> {
+    pub fn copy_state(&self, group: GroupId, is_only_copy: bool) -> Result<bool, StoreError> {
+        let damaged = damaged_rows(&self.unfinished.0, group);
+        if damaged.iter().any(|row| !is_only_copy || !row.may_be_dropped) {
+            return Ok(false);
+        }
         let mut installation = self.new.install(group)?;
         let copied = Slot::read(&self.old, group).and_then(|slot| {
             let prefix = slot.prefix(group);
-            self.scan(STATE_COLUMN, prefix.to_vec(), prefix_end(prefix), &mut |row, value| installation.put(row, value))
+            self.scan(STATE_COLUMN, prefix.to_vec(), prefix_end(prefix), &mut |row, value| {
+                match damaged.iter().find(|it| row.escape_ascii().eq(it.key.bytes())) {
+                    Some(it) => tracing::error!(row = it.key, "a damaged row has no other copy here, and is dropped"),
+                    None => installation.put(row, value)?,
+                }
+                Ok(())
+            })
         });
         match copied {
             Ok(()) => installation.finish(|_| ()).map(|()| true),
@@ -246,8 +257,8 @@ mod tests {
 
     fn filled(path: &Path) -> Salvage {
         let salvage = Salvage::begin(path, &memory()).unwrap().unwrap();
-        assert!(!salvage.copy_state(DAMAGED).unwrap());
-        assert!(salvage.copy_state(INTACT).unwrap());
+        assert!(!salvage.copy_state(DAMAGED, true).unwrap());
+        assert!(salvage.copy_state(INTACT, true).unwrap());
         salvage.copy_log(INTACT, b"a", b"z").unwrap();
         salvage
     }
