@@ -26,6 +26,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_after_lost_bytes, shape(2, 1), LostWritesNotReverted),
         // The log races with the start of the copy. Without a delay it wins in one of the rounds.
         scenario!(rebuild_after_deletes, Settings { distance_ms: 0, ..shape(2, 1) }, LogsPulledBeforeCopy),
+        scenario!(rebuild_whose_only_mirror_is_lost, shape(2, 3)),
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_with_slow_peers, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
@@ -92,6 +93,32 @@ async fn rebuild_until_a_peer_is_forgotten(scene: Scene<'_>) -> Result<()> {
 }
 
 /// The rows of the last writes of dc-a reach dc-b, but their bytes do not. These writes are reverted and listed.
+/// The volumes are registered again, but their bytes can't be copied yet. Then a node with some of them is lost.
+async fn rebuild_whose_only_mirror_is_lost(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    let volumes = scene.json("dc-a", "volume list").await;
+    let mirrors = rows(&volumes).flat_map(|volume| rows(&volume["copies"])).filter(|it| it["datacenter"] == "dc-b");
+    let fullest = mirrors.max_by_key(|it| it["length"].as_u64()).and_then(|it| it["node"].as_str());
+    let lost = fullest.context("a mirror")?;
+    let cut = scene.impair("dc-a", "dc-b", BULK_CUT)?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    pass(90).await;
+    scene.retire(&scene.at(lost)).await?;
+    scene.heal_links(cut)?;
+    pass(90).await;
+    ensure!(rows(&scene.json("dc-a", "dc lost-writes dc-a").await).count() == 0, "its node may still return");
+    scene.run("dc-b", &format!("node remove --lost {lost}")).await?;
+    scene.settle().await?;
+    let listed = scene.json("dc-a", "dc lost-writes dc-a").await;
+    ensure!(rows(&listed).count() > 0, "{listed}");
+    for size in SIZES {
+        let key = format!("before/{size}");
+        scene.expect("dc-a,dc-b", &key, Some(size).filter(|_| row(&listed, "key", &key).is_null())).await?;
+    }
+    scene.put_all("dc-a", "after", SIZES).await
+}
+
 async fn rebuild_after_lost_bytes(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     scene.put("dc-a", "overwritten", 50_000).await?;

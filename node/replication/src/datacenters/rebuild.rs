@@ -13,15 +13,17 @@
 //! that still exists in another datacenter has been recovered, and every datacenter has all fall-backs. Until
 //! then the stable times do not advance (`stable`), so the older versions are not reclaimed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_control::{KeptVolume, RebuildStage, kept_by_all};
 use meridian_index::CopyRow;
-use meridian_types::{Epoch, PartitionId, Planted};
+use meridian_types::{Epoch, PartitionId, Planted, VolumeId};
 use meridian_wire::replication::MirrorsRequest;
 use meridian_workers::Health;
+use tokio::time::Instant;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
@@ -30,6 +32,17 @@ use crate::peers::{Source, request_mirrors};
 
 /// How often the rebuild is checked. The check runs on the leader of the control group.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the rebuild looks whether the missing bytes still exist. It is far longer than a report of files takes.
+const SOURCES_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What the leader of the control group knows about the stage `Copying`.
+#[derive(Default)]
+struct Copying {
+    /// A search of all rows has reverted nothing.
+    is_reverted: bool,
+    /// When `give_up_lost_ends` last looked, and the lengths that were left of volumes then.
+    last_look: Option<(Instant, BTreeMap<VolumeId, u64>)>,
+}
 
 impl Datacenters {
     /// Registers the volumes that the other datacenters mirror.
@@ -44,7 +57,7 @@ impl Datacenters {
             // Once the volumes are sealed, the member's data watermark passes the lost writes. Together with a report
             // from before the loss, that would let the member reclaim the versions that these writes have replaced.
             self.full_copy.count_as_empty_at(&source).await?;
-            self.mirrors_at(&source).await
+            self.mirrors_at(&source, true).await
         }));
         let lists = lists.await.into_iter().collect::<Result<Vec<_>, String>>()?;
         let mut kept = kept_by_all(lists.iter().flatten());
@@ -63,10 +76,11 @@ impl Datacenters {
         self.local.control.repairs().advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())
     }
 
-    /// Asks `source` which mirrors of this datacenter's volumes it stores.
-    async fn mirrors_at(&self, source: &Source) -> Result<Vec<KeptVolume>, String> {
+    /// Asks `source` which mirrors of this datacenter's volumes it stores. With `fence`, it first writes or discards
+    /// the bytes in transit.
+    async fn mirrors_at(&self, source: &Source, fence: bool) -> Result<Vec<KeptVolume>, String> {
         let (client, caller) = (source.client(), self.local.caller());
-        let request = MirrorsRequest { caller, volume: 0, fence: true };
+        let request = MirrorsRequest { caller, volume: 0, fence };
         let deadline = self.local.config.limits.call_deadline;
         let reply = request_mirrors(client, deadline, request).await;
         let name = &source.peer.name;
@@ -84,14 +98,17 @@ impl Datacenters {
 
     /// Drives the rebuild of this datacenter, if there is one; never returns.
     pub(super) async fn drive_rebuild(self: Arc<Self>, health: Health) {
-        let mut is_reverted = false;
+        let mut copying = Copying::default();
         loop {
             tokio::time::sleep(ROUND_INTERVAL).await;
             let done = match self.local.rebuild().filter(|_| self.local.control.is_leader()).map(|record| record.stage)
             {
                 Some(RebuildStage::Volumes) => self.recover_volumes().await,
-                Some(RebuildStage::Copying) => self.finish_rebuild(&mut is_reverted).await,
-                Some(RebuildStage::Complete) | None => Ok(()),
+                Some(RebuildStage::Copying) => self.finish_rebuild(&mut copying).await,
+                Some(RebuildStage::Complete) | None => {
+                    copying = Copying::default(); // another leader may shorten a volume meanwhile
+                    Ok(())
+                }
             };
             self.reporter.note_rebuild(&done);
             health.note(&done);
@@ -99,17 +116,16 @@ impl Datacenters {
     }
 
     /// Reverts the lost writes once all rows are back. Ends the rebuild once all bytes are back too.
-    /// `is_reverted` is set when a search of all rows has reverted nothing.
-    async fn finish_rebuild(&self, is_reverted: &mut bool) -> Result<(), String> {
+    async fn finish_rebuild(&self, copying: &mut Copying) -> Result<(), String> {
         if !self.local.copy_row(PartitionId::CATALOG).as_ref().is_some_and(CopyRow::is_done) {
             return Ok(());
         }
-        if !*is_reverted && !Planted::LostWritesNotReverted.is_enabled() {
+        if !copying.is_reverted && !Planted::LostWritesNotReverted.is_enabled() {
             self.revert_own_writes().await.map_err(|error| format!("can't revert the lost writes yet: {error}"))?;
-            *is_reverted = true;
+            copying.is_reverted = true;
         }
         if self.local.control.registry().volumes().iter().any(|volume| self.reporter.is_missing(volume)) {
-            return Ok(());
+            return self.give_up_lost_ends(copying).await;
         }
         let behind = self.behind_logs(self.local.own()).await.map_err(|error| error.to_string())?;
         if !behind.is_empty() {
@@ -122,6 +138,38 @@ impl Datacenters {
             .await
             .map_err(|error| error.to_string())?;
         tracing::warn!("the rebuild of this datacenter is complete");
+        Ok(())
+    }
+
+    /// Shortens the volumes whose longest mirror was lost before it was copied. Their writes are then reverted too.
+    /// A length counts only if all nodes that could have more respond, and two looks in a row have found it.
+    async fn give_up_lost_ends(&self, copying: &mut Copying) -> Result<(), String> {
+        let (looked, before) = copying.last_look.get_or_insert_with(|| (Instant::now(), BTreeMap::new()));
+        if looked.elapsed() < SOURCES_INTERVAL {
+            return Ok(());
+        }
+        let (control, earlier) = (&self.local.control, std::mem::take(before));
+        *looked = Instant::now();
+        let members = self.peers.sources().all().into_iter().filter(|source| !self.peers.is_given_up(source.id()));
+        let lists = join_all(members.map(|source| async move { self.mirrors_at(&source, false).await })).await;
+        let kept = kept_by_all(lists.into_iter().collect::<Result<Vec<_>, String>>()?.iter().flatten());
+        for volume in
+            control.volumes().iter().filter(|it| self.reporter.is_missing(it) && control.layouts(it.id).is_none())
+        {
+            let mirrored = kept.get(&volume.id).map_or(0, |kept| kept.length);
+            let copied = volume.replicas().filter_map(|node| self.peers.length_at(node, volume.id));
+            let length = copied.fold(mirrored, u64::max);
+            if Some(length) >= volume.sealed_length || !volume.replicas().all(|node| control.is_live(node)) {
+                continue;
+            }
+            if earlier.get(&volume.id) == Some(&length) {
+                tracing::error!(volume = %volume.id, length, "the mirror of a volume was lost before it was copied");
+                copying.is_reverted = false;
+                control.repairs().shorten_volume(volume.id, length).await.map_err(|error| error.to_string())?;
+            } else {
+                before.insert(volume.id, length);
+            }
+        }
         Ok(())
     }
 

@@ -183,6 +183,15 @@ impl Repairs<'_> {
         Ok(())
     }
 
+    /// Gives up the bytes of an adopted volume from `length` on, because no file has them any more.
+    ///
+    /// # Errors
+    /// The errors of any control command.
+    pub async fn shorten_volume(&self, volume: VolumeId, length: u64) -> Result<(), ControlError> {
+        let length = length.max(meridian_volume::VOLUME_HEADER_SIZE);
+        self.control.inner.proposing.commit_repair(Command::ShortenVolume { volume, length }).await.map(drop)
+    }
+
     /// Advances the rebuild to stage `to`; a lower stage changes nothing.
     ///
     /// # Errors

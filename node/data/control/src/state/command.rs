@@ -151,6 +151,9 @@ pub enum Command {
     EndRecovery { incarnation: Incarnation, shared_volumes: std::collections::BTreeSet<VolumeId> },
     /// No other datacenter has a file of these dropped volumes any more, so their records become ranges of ids.
     MergeDropped { volumes: Vec<VolumeId> },
+    /// The mirror that an adopted volume was being copied from is lost. It now ends at `length`, where its longest
+    /// remaining file does.
+    ShortenVolume { volume: VolumeId, length: u64 },
 }
 
 /// The other datacenters of a volume. See `VolumeRecord`.

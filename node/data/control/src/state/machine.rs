@@ -250,6 +250,7 @@ impl ControlMachine {
             Command::BootstrapAgain { incarnation, began } => rebuild::bootstrap_again(view, state, incarnation, began),
             Command::AdoptVolumes { volumes } => rebuild::adopt(view, state, self.datacenter, volumes),
             Command::AdvanceRebuild { incarnation, to } => rebuild::advance(view, state, (incarnation, to)),
+            Command::ShortenVolume { volume, length } => rebuild::shorten(view, state, volume, length),
             Command::Layouts(changes) => layout_rows::change_layouts(view, state, self.datacenter, changes),
             Command::ReportDisks(disks) => {
                 put(view, Row::Disks(disks));

@@ -130,6 +130,25 @@ pub(crate) fn adopt(
     Ok(Response::RepairCommitted)
 }
 
+/// Lowers the length of a sealed volume, while the rebuild is copying.
+pub(crate) fn shorten(
+    view: &mut Overlay<'_>,
+    state: ControlState,
+    volume: VolumeId,
+    length: u64,
+) -> Result<Response, Failure> {
+    match (Row::read(view, REBUILD_KEY)?, Row::read(view, &volume_key(volume))?) {
+        (Some(Row::Rebuild(RebuildRecord { stage: RebuildStage::Copying, .. })), Some(Row::Volume(record)))
+            if record.state == VolumeState::Sealed && record.sealed_length > Some(length) =>
+        {
+            put(view, Row::Volume(VolumeRecord { sealed_length: Some(length), ..record }));
+            put_state(view, state);
+            Ok(Response::RepairCommitted)
+        }
+        _ => Err(Refusal::StalePlan.into()),
+    }
+}
+
 pub(crate) fn advance(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -238,6 +257,14 @@ mod tests {
         let Response::Volume(created) = create(&mut kv) else { panic!("no volume") };
         assert!(created.id.counter() > old.volume.counter() + VOLUMES_SKIPPED);
         assert_eq!(commit(&mut kv, Command::AdoptVolumes { volumes }), Response::Refused(Refusal::StalePlan));
+
+        let shorten = |kv: &mut MemoryKv, volume, length| {
+            commit(kv, Command::ShortenVolume { volume, length }) == Response::RepairCommitted
+        };
+        assert!(!shorten(&mut kv, created.id, 100) && !shorten(&mut kv, old.volume, 5000));
+        assert!(shorten(&mut kv, old.volume, 4000));
+        commit(&mut kv, Command::AdvanceRebuild { incarnation, to: RebuildStage::Complete });
+        assert!(!shorten(&mut kv, old.volume, 3000));
     }
 
     #[test]

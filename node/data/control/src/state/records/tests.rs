@@ -216,6 +216,7 @@ fn commands() -> Vec<Command> {
         },
         Command::EndRecovery { incarnation: Incarnation(3), shared_volumes: [volume_id].into() },
         Command::MergeDropped { volumes: vec![volume_id] },
+        Command::ShortenVolume { volume: volume_id, length: 300 },
     ]
 }
 
@@ -277,7 +278,7 @@ const GOLDEN_ROWS: [&str; 20] = [
     "0e0116030c0d01018304823578d1",
     "0e011783048306655e480f",
 ];
-const GOLDEN_COMMANDS: [&str; 36] = [
+const GOLDEN_COMMANDS: [&str; 37] = [
     "0d01000103612d3102723106683a3930303006683a3930303106683a3930303206683a3930303306683a393030340907\
      070707070707070707070707070707e78b67c0",
     "0d010102010607070707070707070707070707070707017d667b4e",
@@ -317,6 +318,7 @@ const GOLDEN_COMMANDS: [&str; 36] = [
     "0d01210183040201010102a2a2e35e",
     "0d012603018304b91fd293",
     "0d012701830417ac2231",
+    "0d01288304ac028c84be11",
 ];
 
 fn hex(bytes: &[u8]) -> String {
