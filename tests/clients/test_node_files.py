@@ -1,6 +1,8 @@
 """The files that a `node.toml` names: `node check` reads them, and new nodes get them."""
 
+import json
 import shutil
+import subprocess
 
 import pytest
 from nodes import Nodes
@@ -78,3 +80,18 @@ def test_new_nodes_and_datacenters_get_the_files(nodes, monkeypatch):
     for name in ["dc-a-2", "dc-b-1"]:
         assert "are valid" in check(nodes, name)
         assert all((nodes.home(name) / file).exists() for file in FILES)
+
+
+def test_one_command_ends_the_secrets_of_a_removed_node(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 4) as nodes:
+        nodes.start()
+        nodes.cli("node", "remove", "dc-a-4")
+        nodes.kill("dc-a-4")
+        words = [nodes.program, "secrets", "show-admin", "--json", "--config", nodes.home("dc-a-4") / "node.toml"]
+        found = json.loads(subprocess.check_output(words))
+        keys = (found["access_key"], found["secret_key"])
+        assert nodes.admin("GET", "status", keys=keys).ok
+        versions = json.loads(nodes.cli("secrets", "rotate", "all", "--json"))["versions"]
+        assert [nodes.admin("GET", "status", keys=keys, node=f"dc-a-{at}").status_code for at in (1, 2, 3)] == [403] * 3
+        states = sorted((it["kind"], it["state"]) for it in versions if it["kind"] != "admin")
+        assert [state for _, state in states] == ["accepted", "used", "ended", "used"], states

@@ -25,6 +25,12 @@ pub enum SecretsCommand {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum RotateCommand {
+    /// Replace all three shared secrets, for example after a node has left with its disks. The administrator's old keys
+    /// and the old gossip key end at once. The new keys are written to the ready file.
+    All {
+        #[command(flatten)]
+        args: RotateArgs,
+    },
     /// Replace the cluster key, which encrypts tokens, the secret keys of users, and the keys of objects. What was
     /// encrypted before stays readable, and blob ids stay valid.
     ClusterKey {

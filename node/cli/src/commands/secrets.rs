@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use meridian_admin_api::{AdminApi, NodeRef, SecretKind, SecretsListing};
@@ -24,8 +25,7 @@ use crate::output::{Table, remark, show, table};
 pub(super) fn advise_rotation(name: &str) {
     remark(format!(
         "the disks of {name} hold the administrator's keys, the gossip key and the cluster key; unless you erase these \
-         disks, run `meridian secrets rotate admin --overlap 0s`, `meridian secrets rotate gossip --retire` and \
-         `meridian secrets rotate cluster-key` after the removal"
+         disks, run `meridian secrets rotate all` after the removal, and replace the access keys of users"
     ));
 }
 
@@ -50,7 +50,8 @@ fn through<'a>(admin: &'a AdminClient, args: &'a RotateArgs) -> Rotation<'a> {
 }
 
 async fn rotate(connection: &ConnectionArgs, command: &RotateCommand) -> Result<ExitCode> {
-    let (RotateCommand::ClusterKey { args, .. }
+    let (RotateCommand::All { args }
+    | RotateCommand::ClusterKey { args, .. }
     | RotateCommand::Gossip { args, .. }
     | RotateCommand::Certificates { args, .. }
     | RotateCommand::Admin { args, .. }) = command;
@@ -79,21 +80,39 @@ async fn rotate(connection: &ConnectionArgs, command: &RotateCommand) -> Result<
                 rotation.retire(SecretKind::Gossip).await?;
             }
         }
-        RotateCommand::Admin { overlap, .. } => {
-            let (version, keys) = rotation.distribute(SecretKind::Admin).await?;
-            let (access_key, secret_key) = keys.context("the node's response contains no keys")?;
-            keep_admin(connection, &access_key, &secret_key)?;
-            client = with_keys(&client, access_key, secret_key);
-            through(&client, args).switch(SecretKind::Admin, &version, Some(overlap)).await?;
-            if !args.without.is_empty() {
-                remark(format!("the old keys still work at {} until the change arrives", args.without.join(", ")));
-            }
+        RotateCommand::Admin { overlap, .. } => client = rotate_admin(connection, &client, args, overlap).await?,
+        RotateCommand::All { .. } => {
+            // The administrator's keys come first, because they work from outside.
+            client = rotate_admin(connection, &client, args, Duration::ZERO).await?;
+            let rotation = through(&client, args);
+            rotation.rotate(SecretKind::Gossip).await?;
+            rotation.retire(SecretKind::Gossip).await?;
+            rotation.rotate(SecretKind::ClusterKey).await?;
+            remark("back up `data/secrets` of one node");
         }
         RotateCommand::Certificates { ref dir, new_ca, retire, days, .. } => {
             renew(rotation, &directory(connection, dir.clone())?, new_ca, retire, days).await?;
         }
     }
     show(connection, &client.secrets().await?, || "done; `meridian secrets list` shows all versions")
+}
+
+/// Returns a client with the new keys.
+async fn rotate_admin(
+    connection: &ConnectionArgs,
+    client: &AdminClient,
+    args: &RotateArgs,
+    overlap: Duration,
+) -> Result<AdminClient> {
+    let (version, keys) = through(client, args).distribute(SecretKind::Admin).await?;
+    let (access_key, secret_key) = keys.context("the node's response contains no keys")?;
+    keep_admin(connection, &access_key, &secret_key)?;
+    let client = with_keys(client, access_key, secret_key);
+    through(&client, args).switch(SecretKind::Admin, &version, Some(overlap)).await?;
+    if !args.without.is_empty() {
+        remark(format!("the old keys still work at {} until the change arrives", args.without.join(", ")));
+    }
+    Ok(client)
 }
 
 /// Writes the administrator's new keys to the ready file (`ready.json`, from which commands read the cluster's
