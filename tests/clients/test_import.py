@@ -265,6 +265,22 @@ def mc_of(minio, tmp_path):
     return mc
 
 
+def test_a_rule_that_only_minio_knows_costs_no_other_rule(cluster, minio, tmp_path):
+    root, mc, bucket = minio.client(), mc_of(minio, tmp_path), fresh_name()
+    root.create_bucket(Bucket=bucket)
+    mc("version", "enable", f"old/{bucket}")
+    add = ["ilm", "rule", "add", f"old/{bucket}", "--prefix"]
+    mc(*add, "plain/", "--expire-days", 30)
+    mc(*add, "all/", "--expire-days", 7, "--expire-all-object-versions")
+    mc(*add, "refused/", "--noncurrent-expire-days", 1, "--noncurrent-expire-newer", 101)
+    words = ["--from", minio.endpoint, "--access-key", minio.keys[0], "--secret-key", minio.keys[1], "--bucket", bucket]
+    assert "expires only the current version" in cluster.cli("import", "plan", *words)
+    start(cluster, minio, bucket, bucket)
+    rules = client_of(cluster, cluster.admin).get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
+    assert {rule["Filter"]["Prefix"]: rule["Expiration"]["Days"] for rule in rules} == {"plain/": 30, "all/": 7}
+    command(cluster, "cut-over", bucket)
+
+
 def test_an_import_from_minio_keeps_access_keys_and_all_versions(cluster, minio, tmp_path):
     root, plain, versioned, locked = minio.client(), fresh_name(), fresh_name(), fresh_name()
     for name in (plain, versioned):

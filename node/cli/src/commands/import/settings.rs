@@ -42,6 +42,14 @@ const LEFT_OUT: [(&str, &str, &str); 2] = [
     ("notification", "Configuration>", "its notifications: their targets belong to the other store"),
     ("replication", "<Rule>", "its replication to another store"),
 ];
+/// The settings that are lists, with the element of an entry. Without an entry, less expires and less is allowed, so
+/// one that is refused here is left out alone.
+const LISTS: [(&str, &str); 3] = [("lifecycle", "Rule"), ("cors", "CORSRule"), ("tagging", "Tag")];
+/// The elements that MinIO adds to lifecycle rules, and what their absence means.
+const MINIO_ACTIONS: [(&str, &str); 2] = [
+    ("ExpiredObjectAllVersions", "expires only the current version; add a NoncurrentVersionExpiration for the others"),
+    ("DelMarkerExpiration", "keeps the versions of deleted objects; add a NoncurrentVersionExpiration for them"),
+];
 /// MinIO accepts the header `x-amz-acl: public-read` and ignores it. With this setting, Meridian does the same.
 const IGNORE_PUBLIC_ACLS: &str =
     "<PublicAccessBlockConfiguration><IgnorePublicAcls>true</IgnorePublicAcls></PublicAccessBlockConfiguration>";
@@ -75,7 +83,9 @@ impl Settings {
                 Err(error) => return Err(error).context(format!("read the {} of {bucket}", setting.name)),
             };
             let (text, change) = adapted(setting.name, text, traits.is_minio, traits.is_tree_ordered);
-            settings.changes.extend(change.map(|change| format!("{bucket}: {change}")));
+            let (text, changes) = if setting.name == "lifecycle" { plain_lifecycle(&text) } else { (text, Vec::new()) };
+            let changes = change.map(str::to_owned).into_iter().chain(changes);
+            settings.changes.extend(changes.map(|change| format!("{bucket}: {change}")));
             // These name the other bucket or its keys.
             if bucket.contains('=') && !text.is_empty() && ["policy", "lifecycle"].contains(&setting.name) {
                 settings.left_out.push(format!("{bucket}: its {}, because the names differ here", setting.name));
@@ -136,7 +146,24 @@ impl Settings {
                      cluster a {name} that protects them. Then repeat this command"
                 );
             }
-            self.left_out.push(format!("{bucket}: its {name}: {refusal}"));
+            let Some((_, element)) = LISTS.iter().find(|(list, _)| list == name) else {
+                self.left_out.push(format!("{bucket}: its {name}: {refusal}"));
+                continue;
+            };
+            let ((start, entries, end), mut accepted) = (split(text, element), String::new());
+            if entries.is_empty() {
+                self.left_out.push(format!("{bucket}: its {name}: {refusal}"));
+            }
+            for entry in entries {
+                let (path, longer) = (format!("/{bucket}?{name}"), [start, &accepted, entry, end].concat());
+                match s3(client, Method::PUT, &path, &[], longer.into()).await? {
+                    (status, _) if status.is_success() => accepted.push_str(entry),
+                    (_, refusal) => {
+                        let why = xml::text(&refusal, "Message").unwrap_or(refusal);
+                        self.left_out.push(format!("{bucket}: of its {name}, {entry}: {why}"));
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -168,4 +195,65 @@ fn adapted(name: &str, text: String, is_minio: bool, is_seaweedfs: bool) -> (Str
         _ => return (text, None),
     };
     (text, Some(change))
+}
+
+/// The text before the first `element` of a document, all these elements, and the text after the last.
+fn split<'t>(text: &'t str, element: &str) -> (&'t str, Vec<&'t str>, &'t str) {
+    let (open, close) = (format!("<{element}>"), format!("</{element}>"));
+    let (start, mut rest) = text.split_at(text.find(&open).unwrap_or(text.len()));
+    let mut entries = Vec::new();
+    while let Some(from) = rest.find(&open)
+        && let Some(length) = rest[from..].find(&close)
+    {
+        let (entry, behind) = rest[from..].split_at(length + close.len());
+        entries.push(entry);
+        rest = behind;
+    }
+    (start, entries, rest)
+}
+
+fn without(text: &str, element: &str) -> String {
+    let (start, _, end) = split(text, element);
+    [start, end].concat()
+}
+
+/// A lifecycle configuration without MinIO's additions, and what its users should know. Empty if no rule is left.
+fn plain_lifecycle(text: &str) -> (String, Vec<String>) {
+    let text = without(text, "ExpiryUpdatedAt");
+    let ((start, rules, end), mut kept, mut changes) = (split(&text, "Rule"), String::new(), Vec::new());
+    for rule in rules {
+        let (id, mut plain) = (xml::text(rule, "ID").unwrap_or_default(), rule.to_owned());
+        for (element, change) in MINIO_ACTIONS {
+            if xml::text(rule, element).is_some_and(|value| value != "false") {
+                changes.push(format!("its lifecycle rule {id} {change}"));
+            }
+            plain = without(&plain, element);
+        }
+        for class in xml::texts(rule, "StorageClass") {
+            changes.push(format!("its lifecycle rule {id} is imported only if the storage class {class} exists here"));
+        }
+        if plain == rule || ["Expiration>", "Transition>", "Upload>"].iter().any(|action| plain.contains(action)) {
+            kept.push_str(&plain);
+        }
+    }
+    (if kept.is_empty() { kept } else { [start, &kept, end].concat() }, changes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_addition_of_minio_costs_no_other_action() {
+        let rule = |id: &str, actions: &str| format!("<Rule><ID>{id}</ID>{actions}</Rule>");
+        let (days, markers) = ("<Days>7</Days>", "<DelMarkerExpiration><Days>1</Days></DelMarkerExpiration>");
+        let plain = format!("<Expiration>{days}</Expiration>");
+        let all = format!("<Expiration>{days}<ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>");
+        let rules = [rule("a", &all), rule("b", markers), rule("c", &(plain.clone() + markers)), rule("d", &plain)];
+        let (text, changes) =
+            plain_lifecycle(&format!("<L>{}<ExpiryUpdatedAt>0</ExpiryUpdatedAt></L>", rules.concat()));
+        assert_eq!(text, format!("<L>{}</L>", ["a", "c", "d"].map(|id| rule(id, &plain)).concat()));
+        assert_eq!(changes.iter().map(|change| &change[19..20]).collect::<Vec<_>>(), ["a", "b", "c"]);
+        assert_eq!(plain_lifecycle(&format!("<L>{}</L>", rules[1])).0, "");
+    }
 }
