@@ -387,3 +387,31 @@ def test_rclone(cluster, folder, tmp_path):
         done = subprocess.run(["rclone", *map(str, words)], capture_output=True, text=True, timeout=170)
         assert done.returncode == 0, done.stderr
     assert (tmp_path / "out/sub/a b.txt").read_bytes() == b"text" * 3_000_000
+
+
+def test_every_way_to_set_a_date_has_the_same_effect(cluster, s3, folder):
+    date, seconds = "Sat, 03 Feb 2001 04:05:06 GMT", "981173106"
+
+    def patch(path, *values):
+        listed = "".join(f"<{name}>{value}</{name}>" for name, value in values)
+        names = 'xmlns:d="DAV:" xmlns:w="urn:schemas-microsoft-com:"'
+        text = f"<d:propertyupdate {names}><d:set><d:prop>{listed}</d:prop></d:set></d:propertyupdate>"
+        return dav(cluster, "PROPPATCH", path, text)[1]
+
+    def dates(path):
+        tree = ElementTree.fromstring(dav(cluster, "PROPFIND", path, headers={"Depth": "0"})[1])
+        return {it.text for it in tree.iter() if it.tag.endswith(("}getlastmodified", "}Win32LastModifiedTime"))}
+
+    ways = [("w:Win32LastModifiedTime", date), ("d:getlastmodified", date), ("d:lastmodified", seconds), None]
+    for method in ["PUT", "MKCOL"]:
+        for number, way in enumerate(ways):
+            path = f"/dav/{folder}/{method}-{number}"
+            assert dav(cluster, method, path, headers={} if way else {"X-OC-Mtime": seconds})[0] == 201
+            assert not way or b"200 OK" in patch(path, way, ("w:Win32FileAttributes", "00000020"))
+            assert dates(path) == {date}, path
+    path = f"/dav/{folder}/PUT-0"
+    assert s3.head_object(Bucket=folder, Key="PUT-0")["Metadata"]["mtime"] == seconds
+    assert dav(cluster, "PUT", path, b"later", headers={"X-OC-Mtime": "yesterday"})[0] == 400
+    assert dav(cluster, "PUT", path, b"later")[0] == 204
+    assert b"200 OK" not in patch(path, ("d:lastmodified", "yesterday")) + patch(path, ways[0], ("d:getetag", "a"))
+    assert len(dates(path) - {date}) == 1 and date not in dates(path)

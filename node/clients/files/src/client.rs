@@ -34,6 +34,7 @@ use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
 use tokio::time::Instant;
 
 use self::edits::{EDIT_HEADER, Edit};
+use crate::attributes::FileAttributes;
 use crate::error::FileError;
 use crate::media::{kept_header, media_type};
 use crate::text::{form_decoded, percent_decoded, percent_encoded};
@@ -206,6 +207,20 @@ impl Client {
             ))),
             (Err(FileError::NotFound), _) if base.is_some() => Err(FileError::Changed),
             (stored, _) => stored,
+        }
+    }
+
+    /// Checks that a file is missing and may be created, with a PUT whose condition is never true. A store that ignores
+    /// the condition creates an empty file, and its ETag is returned.
+    ///
+    /// # Errors
+    /// `Exists`, and the errors of a PUT.
+    pub async fn check_new(&self, target: (&str, &str), file: &FileAttributes) -> Result<Option<String>, FileError> {
+        let headers = attribute_header(target.1, false).into_iter().chain([condition_header(Some("never"))]).collect();
+        match self.put_with(target.0, target.1, &file.metadata()?, Bytes::new(), None, headers).await.0 {
+            Err(FileError::NotFound) => Ok(None),
+            Err(FileError::Changed) => Err(FileError::Exists),
+            stored => stored.map(Some),
         }
     }
 

@@ -37,7 +37,7 @@ use crate::headers::header_text;
 use crate::locks::Change;
 use crate::session::{Call, OWNER, Session, is_folder, modified_unix_ms};
 use crate::target::Target;
-use crate::{conditions, xml};
+use crate::{conditions, dates, xml};
 
 /// The sizes of the table above, in bytes.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -113,6 +113,7 @@ pub(crate) async fn put(
     let kept = found.as_ref().map(|found| found.attributes.clone()).filter(|kept| kept.kind == FileKind::File);
     let mut attributes = kept.unwrap_or_else(|| FileAttributes::new(FileKind::File, 0o644, OWNER, now_ns));
     attributes.note_write(now_ns);
+    attributes.modified_ns = dates::of_request(parts)?.unwrap_or(now_ns);
     let sent_type = header_text(parts, "content-type")?;
     // Saving a file edits it, so the file keeps its encryption, tags, ACL and headers.
     let describe = |call: Call| match (found.is_some(), sent_type) {
@@ -136,7 +137,7 @@ pub(crate) async fn put(
         _ => failure,
     })?;
     let status = if found.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
-    Ok((status, [(header::ETAG, etag)]).into_response())
+    Ok(dates::confirmed(parts, (status, [(header::ETAG, etag)]).into_response()))
 }
 
 /// Adds the headers that describe a new version of a file.

@@ -9,13 +9,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use meridian_files::{FileAttributes, FileError, FileKind, FileTree};
 
-use crate::conditions;
 use crate::failure::Failure;
 use crate::headers::Depth;
 use crate::locks::Change;
 use crate::properties::Properties;
 use crate::session::{Call, OWNER, Session, Stopped, delete_below, each_key, is_folder};
 use crate::target::Target;
+use crate::{conditions, dates};
 
 pub(crate) async fn make(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
     let exists = || Failure::not_allowed("a file or folder with this name exists");
@@ -26,9 +26,10 @@ pub(crate) async fn make(session: &Session, target: &Target, parts: &Parts) -> R
     session.check_parent(target).await?;
     let checked = conditions::check(session, target, None, parts).await?;
     session.locks.check(target, Change::Name, session.access_key(), &checked.tokens)?;
-    let attributes = FileAttributes::new(FileKind::Directory, 0o755, OWNER, session.client.now_ns());
+    let mut attributes = FileAttributes::new(FileKind::Directory, 0o755, OWNER, session.client.now_ns());
+    attributes.modified_ns = dates::of_request(parts)?.unwrap_or(attributes.modified_ns);
     match session.tree(target).make_directory(target.name(), &attributes).await {
-        Ok(()) => Ok(StatusCode::CREATED.into_response()),
+        Ok(()) => Ok(dates::confirmed(parts, StatusCode::CREATED.into_response())),
         Err(FileError::Exists) => Err(exists()),
         Err(error) => Err(error.into()),
     }

@@ -21,6 +21,7 @@
 
 mod conditions;
 mod content;
+mod dates;
 mod failure;
 mod folders;
 mod headers;

@@ -17,7 +17,6 @@ use futures::{StreamExt, stream};
 use meridian_files::{Entry, Found};
 use meridian_http_api::{http_date, type_of};
 
-use crate::conditions;
 use crate::failure::Failure;
 use crate::headers::Depth;
 use crate::locks::Lock;
@@ -25,6 +24,7 @@ use crate::properties::{Properties, Values};
 use crate::session::{Session, is_folder, modified_unix_ms, plain_folder};
 use crate::target::Target;
 use crate::xml::{self, Name};
+use crate::{conditions, dates};
 
 /// A piece of the response ends with the entry that makes it longer than this, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -166,6 +166,9 @@ impl Listing {
         for (name, value) in protocol_properties(target, found, locks) {
             values.insert(Name(xml::PROTOCOL.to_owned(), name.to_owned()), format!("<D:{name}>{value}</D:{name}>"));
         }
+        let ((namespace, name), modified) = (dates::WINDOWS, http_date(modified_unix_ms(found)));
+        let element = format!("<{name} xmlns=\"{namespace}\">{modified}</{name}>");
+        values.insert(Name(namespace.to_owned(), name.to_owned()), element);
         let (mut present, mut missing) = (String::new(), String::new());
         match &self.wanted {
             Wanted::All => present.extend(values.into_values()),

@@ -17,12 +17,12 @@ use bytes::Bytes;
 use meridian_files::{FileError, FileTree};
 use serde::{Deserialize, Serialize};
 
-use crate::conditions;
 use crate::failure::Failure;
 use crate::locks::Change;
 use crate::session::{Call, Session, delete_below, each_key, is_folder, object_path};
 use crate::target::Target;
 use crate::xml::{self, Name};
+use crate::{conditions, dates};
 
 /// The maximum size of the stored properties of one file, in bytes.
 const SIZE_MAX: usize = 64 << 10;
@@ -51,22 +51,37 @@ pub(crate) struct Properties {
 }
 
 pub(crate) async fn patch(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
-    let changes = changes_of(body)?;
-    let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
+    let mut changes = changes_of(body)?;
+    let mut found = session.find(target).await?.ok_or_else(Failure::not_found)?;
     let checked = conditions::check(session, target, Some(&found), parts).await?;
     session.locks.check(target, Change::Content, session.access_key(), &checked.tokens)?;
     // If the patch includes a property that can't be changed, the whole patch fails (RFC 4918 §9.2).
-    let is_protected = |name: &Name| name.0 == xml::PROTOCOL || target.name().is_empty();
-    let (mut protected, mut others) = (String::new(), String::new());
-    for name in changes.keys() {
-        let list = if is_protected(name) { &mut protected } else { &mut others };
+    let (mut protected, mut others, mut modified_ns) = (String::new(), String::new(), None);
+    for (name, value) in &changes {
+        let time_ns = value.as_deref().filter(|_| dates::is_modified(name)).and_then(dates::of_property);
+        let is_protected = if dates::is_modified(name) { time_ns.is_none() } else { name.0 == xml::PROTOCOL };
+        let list = if is_protected || target.name().is_empty() { &mut protected } else { &mut others };
         list.push_str(&name.tag());
+        modified_ns = time_ns.or(modified_ns);
     }
+    changes.retain(|name, _| !dates::is_modified(name));
     let mut status = StatusCode::FAILED_DEPENDENCY;
     if protected.is_empty() {
         let key = if is_folder(&found) { format!("{}/", target.name()) } else { target.name().to_owned() };
         session.check_write(target.bucket(), &key).await?;
-        status = match Properties::of(session, target).change(target.name(), &changes).await {
+        let storing = async {
+            if !changes.is_empty() {
+                Properties::of(session, target).change(target.name(), &changes).await?;
+            }
+            let Some(modified_ns) = modified_ns else { return Ok(()) };
+            (found.attributes.modified_ns, found.attributes.changed_ns) = (modified_ns, session.client.now_ns());
+            match session.tree(target).set_attributes(target.name(), &found).await {
+                // The patch precedes the write that has replaced or deleted the file.
+                Ok(()) | Err(FileError::Changed | FileError::NotFound) => Ok(()),
+                Err(error) => Err(Failure::from(error)),
+            }
+        };
+        status = match storing.await {
             Ok(()) => StatusCode::OK,
             // Windows sets properties after each upload. It accepts a refused property, but not a refused request.
             Err(failure) if failure.status == StatusCode::FORBIDDEN => failure.status,

@@ -48,7 +48,8 @@ pub fn http_date(unix_ms: u64) -> String {
     httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
-fn unix_ms(text: &str) -> Option<u64> {
+/// The time of an HTTP date.
+pub fn unix_ms(text: &str) -> Option<u64> {
     let time: SystemTime = httpdate::parse_http_date(text).ok()?;
     u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
 }

@@ -9,7 +9,7 @@ mod refusal;
 mod s3_handler;
 
 pub use caller::{Caller, TooMany};
-pub use conditions::{allows_range, http_date, preconditions, range};
+pub use conditions::{allows_range, http_date, preconditions, range, unix_ms};
 pub use media::type_of;
 pub use refusal::refuse;
 pub use s3_handler::{S3Body, S3Handler};
