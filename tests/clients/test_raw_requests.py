@@ -282,3 +282,37 @@ def test_a_client_that_keeps_sending_reads_the_refusal_of_the_rest_port(cluster)
         response = connection.getresponse()
         assert response.status in status and response.read(), path
         connection.close()
+
+
+@pytest.mark.parametrize("spelling", ['"{}', '{}"', "{}"])
+def test_the_quotes_of_an_etag_are_optional_everywhere(s3, bucket, spelling):
+    def etag(response):
+        return spelling.format(response["ETag"].strip('"'))
+
+    target = {"Bucket": bucket, "Key": "k"}
+    stored = etag(s3.put_object(**target, Body=b"x"))
+    s3.get_object(**target, IfMatch=stored)
+    with refused(304):
+        s3.get_object(**target, IfNoneMatch=stored)
+    s3.put_object(**target, Body=b"x", IfMatch=stored)
+    for key in ["one", "other"]:
+        s3.copy_object(Bucket=bucket, Key=key, CopySource=target, CopySourceIfMatch=stored)
+    s3.delete_object(Bucket=bucket, Key="one", IfMatch=stored)
+    assert "Errors" not in s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "other", "ETag": stored}]})
+    target["UploadId"] = s3.create_multipart_upload(**target)["UploadId"]
+    parts = [{"PartNumber": 1, "ETag": etag(s3.upload_part(**target, PartNumber=1, Body=b"y"))}]
+    s3.complete_multipart_upload(**target, MultipartUpload={"Parts": parts}, IfMatch=stored)
+    assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+
+
+def test_metadata_that_only_looks_encoded_is_kept(s3, bucket):
+    odd = {"padding": "=?UTF-8?B?=GGG?=", "kind": "=?UTF-8?X?a?=", "between": "=?UTF-8?Q?a?= and =?UTF-8?Q?b?="}
+    s3.put_object(Bucket=bucket, Key="k", Metadata={**odd, "long": f"=?UTF-8?Q?{'=C3=A9' * 40}?="})
+    assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {**odd, "long": f"=?UTF-8?Q?{'=C3=A9' * 40}?="}
+
+
+def test_the_source_of_a_copy_may_be_a_url_of_this_endpoint(raw, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="a b", Body=b"x")
+    for endpoint, status in [("http://elsewhere.example", 400), (s3.meta.endpoint_url, 200)]:
+        assert raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"{endpoint}/{bucket}/a+b"}).status == status
+    assert body(s3.get_object(Bucket=bucket, Key="copy")) == b"x"

@@ -73,6 +73,19 @@ impl Acks {
         }
     }
 
+    /// Like `ack`, for a request whose sender is not known until its body has arrived, or not at all. Such requests
+    /// leave half of the slots to the others.
+    ///
+    /// # Errors
+    /// Those of `ack`.
+    pub fn ack_for_stranger(&self, value: Option<&[u8]>) -> Result<AckTurn, ObjectError> {
+        let turn = self.ack(value)?;
+        match turn.ack == Ack::Remote && self.remote_waits.available_permits() < REMOTE_WAITS_MAX / 2 {
+            true => Err(ObjectError::Busy("too many writes are waiting for other datacenters")),
+            false => Ok(turn),
+        }
+    }
+
     /// Waits until a request's writes are durable in the other datacenters that have to store them. The request waits
     /// only if the client or the bucket's loss budget requires it. A request that committed no stamped mutation does
     /// not wait. In a multipart upload, the CompleteMultipartUpload request waits for the replication of all parts.

@@ -1,5 +1,6 @@
 //! DeleteObject and DeleteObjects.
 
+use crate::protocol::conditions::unquoted;
 use crate::protocol::version_ids::is_foreign;
 use http::{HeaderMap, StatusCode};
 use meridian_object::BucketSettings;
@@ -35,7 +36,7 @@ impl ObjectGateway {
         }
         let etag = input.if_match.map(|condition| match condition {
             dto::ETagCondition::Any => "*".to_owned(),
-            dto::ETagCondition::ETag(etag) => etag.into_value(),
+            dto::ETagCondition::ETag(etag) => unquoted(&etag),
         });
         let item = DeleteItem {
             key: object_key(&input.key)?,
@@ -149,7 +150,7 @@ fn parse(
     bypass_governance: bool,
     settings: &BucketSettings,
 ) -> (Named, S3Result<DeleteItem>) {
-    let etag = object.e_tag.map(dto::ETag::into_value);
+    let etag = object.e_tag.as_ref().map(unquoted);
     let condition = delete_condition(etag, object.size, object.last_modified_time.as_ref());
     let item = object_key(&object.key).and_then(|key| {
         let version = version_id(object.version_id.as_deref().filter(|version| !version.is_empty()));

@@ -26,7 +26,7 @@ use crate::protocol::checksums::{
     ALGORITHMS, add_headers, is_composite, name, of_part, of_whole_object, promised, texts, type_name, upload_checksum,
     verified, write_elements,
 };
-use crate::protocol::conditions::{ReadConditions, copy_range, write_condition};
+use crate::protocol::conditions::{ReadConditions, copy_range, unquoted, write_condition};
 use crate::protocol::context::{context_of, set_working};
 use crate::protocol::document_xml::skip;
 use crate::protocol::error_details::with_details;
@@ -299,7 +299,7 @@ fn choices(parts: Vec<ListedPart>) -> S3Result<Vec<ChosenPart>> {
         }
         let number = part_number(number)?;
         let checksum = of_part(&part.checksums)?;
-        choices.push(ChosenPart { number, etag: part.etag.ok_or_else(malformed_xml)?.into_value(), checksum });
+        choices.push(ChosenPart { number, etag: unquoted(&part.etag.ok_or_else(malformed_xml)?), checksum });
     }
     Ok(choices)
 }

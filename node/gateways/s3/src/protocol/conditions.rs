@@ -47,6 +47,11 @@ fn listed(etag: &ETag) -> Vec<String> {
     etag.value().split("\",").map(trimmed).collect()
 }
 
+/// An ETag that a client has sent. As in S3, either quote may be missing.
+pub(crate) fn unquoted(etag: &ETag) -> String {
+    etag.value().trim_matches('"').to_owned()
+}
+
 /// The condition of a write.
 ///
 /// # Errors
@@ -59,7 +64,7 @@ pub(crate) fn write_condition(
         (None, None) => Ok(Condition::None),
         (None, Some(ETagCondition::Any)) => Ok(Condition::Absent),
         (Some(ETagCondition::Any), None) => Ok(Condition::Etag("*".to_owned())),
-        (Some(ETagCondition::ETag(etag)), None) => Ok(Condition::Etag(etag.into_value())),
+        (Some(ETagCondition::ETag(etag)), None) => Ok(Condition::Etag(unquoted(&etag))),
         (None, Some(ETagCondition::ETag(_))) | (Some(_), Some(_)) => Err(header_not_implemented("If-None-Match")),
     }
 }

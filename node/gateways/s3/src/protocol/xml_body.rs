@@ -6,7 +6,8 @@
 //! other bodies against the separate limit for unauthenticated requests. A body is passed on only if every digest in
 //! the request is correct.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -18,6 +19,7 @@ use md5::{Digest, Md5};
 use meridian_http_listener::{RequestBody, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_object::Hasher;
 use meridian_sigv4::{PAYLOAD_HEADER, PayloadHash};
+use parking_lot::Mutex;
 use s3s::{S3ErrorCode, S3Result, StdError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -43,17 +45,44 @@ const RESERVED_PART: usize = 8;
 pub(crate) struct XmlBudget {
     units: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
+    /// What is left of the share of each account that has a body in memory.
+    shares: Arc<Mutex<BTreeMap<String, Weak<Semaphore>>>>,
+    share_units: usize,
     body_size_max: usize,
 }
 
 /// Memory reserved for one body; held while its request runs.
-pub(crate) struct XmlPermit(#[allow(dead_code, reason = "held, not read")] OwnedSemaphorePermit);
+pub(crate) struct XmlPermit {
+    _memory: OwnedSemaphorePermit,
+    _share: Option<OwnedSemaphorePermit>,
+}
 
 impl XmlBudget {
     pub fn new(bodies_size_max: usize, body_size_max: usize) -> Self {
         let units = bodies_size_max.max(body_size_max).div_ceil(BUDGET_UNIT_BYTES);
         let reserved = units.div_ceil(RESERVED_PART).max(body_size_max.div_ceil(BUDGET_UNIT_BYTES));
-        Self { units: Arc::new(Semaphore::new(units)), reserved: Arc::new(Semaphore::new(reserved)), body_size_max }
+        let share_units = (units / 2).max(body_size_max.div_ceil(BUDGET_UNIT_BYTES));
+        let (units, reserved) = (Arc::new(Semaphore::new(units)), Arc::new(Semaphore::new(reserved)));
+        Self { units, reserved, shares: Arc::default(), share_units, body_size_max }
+    }
+
+    /// Like `room`, for a body that may arrive slowly. One account gets at most half of the budget.
+    async fn room_of(&self, account: &str, length: u64) -> S3Result<XmlPermit> {
+        let share = {
+            let mut shares = self.shares.lock();
+            shares.retain(|_, share| share.strong_count() > 0);
+            shares.get(account).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let share = Arc::new(Semaphore::new(self.share_units));
+                shares.insert(account.to_owned(), Arc::downgrade(&share));
+                share
+            })
+        };
+        let share = acquire(share, self.units_of(length)?).await?;
+        Ok(XmlPermit { _share: Some(share), ..self.room(length, false).await? })
+    }
+
+    fn units_of(&self, length: u64) -> S3Result<u32> {
+        Ok(u32::try_from(self.checked(length)?.div_ceil(BUDGET_UNIT_BYTES)).expect("a body's limit is far below 4 TiB"))
     }
 
     /// Reserves memory for a body whose announced size is `length` bytes. If the shared budget is exhausted,
@@ -62,16 +91,12 @@ impl XmlBudget {
     /// # Errors
     /// `MaxMessageLengthExceeded`, `SlowDown`.
     pub async fn room(&self, length: u64, is_admin: bool) -> S3Result<XmlPermit> {
-        let units = u32::try_from(self.checked(length)?.div_ceil(BUDGET_UNIT_BYTES));
-        let units = units.expect("a body's limit is far below 4 TiB");
-        if let Ok(permit) = Arc::clone(&self.units).try_acquire_many_owned(units) {
-            return Ok(XmlPermit(permit));
-        }
-        let budget = Arc::clone(if is_admin { &self.reserved } else { &self.units });
-        match tokio::time::timeout(BUDGET_WAIT, budget.acquire_many_owned(units)).await {
-            Ok(permit) => Ok(XmlPermit(permit.expect("the budget is never closed"))),
-            Err(_) => Err(slow_down("Please reduce your request rate: the memory for XML is in use.")),
-        }
+        let units = self.units_of(length)?;
+        let memory = match Arc::clone(&self.units).try_acquire_many_owned(units) {
+            Ok(permit) => permit,
+            Err(_) => acquire(Arc::clone(if is_admin { &self.reserved } else { &self.units }), units).await?,
+        };
+        Ok(XmlPermit { _memory: memory, _share: None })
     }
 
     /// Reads the body of a request that is not authenticated yet. Its bytes count against the memory limit for
@@ -102,6 +127,13 @@ impl XmlBudget {
     }
 }
 
+async fn acquire(budget: Arc<Semaphore>, units: u32) -> S3Result<OwnedSemaphorePermit> {
+    match tokio::time::timeout(BUDGET_WAIT, budget.acquire_many_owned(units)).await {
+        Ok(permit) => Ok(permit.expect("the budget is never closed")),
+        Err(_) => Err(slow_down("Please reduce your request rate: the memory for XML is in use.")),
+    }
+}
+
 /// An XML request body that has not been read yet. It is read only after the request's signature was checked, so that
 /// only authenticated senders use the shared memory budget.
 pub(crate) struct UnreadDocument {
@@ -122,7 +154,10 @@ impl UnreadDocument {
         let Self { length, headers, body, budget } = self;
         match context.principal() {
             Some(principal) => {
-                let room = budget.room(length, principal.is_admin()).await?;
+                let room = match principal.is_admin() {
+                    true => budget.room(length, true).await?,
+                    false => budget.room_of(principal.owner(), length).await?,
+                };
                 Ok((read_document(length, &headers, body).await?, Some(room)))
             }
             None => Ok((budget.read_unauthenticated(length, &headers, body, context).await?, None)),
@@ -237,6 +272,15 @@ mod tests {
 
     fn code(result: S3Result<()>) -> String {
         result.err().map_or("ok".to_owned(), |error| error.code().as_str().to_owned())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_account_leaves_memory_for_the_documents_of_others() {
+        let budget = XmlBudget::new(4 << 10, 1 << 10);
+        let held = [budget.room_of("ann", 1024).await.unwrap(), budget.room_of("ann", 1024).await.unwrap()];
+        assert!(budget.room_of("ann", 1).await.is_err() && budget.room_of("bob", 1024).await.is_ok());
+        drop(held);
+        assert!(budget.room_of("ann", 1024).await.is_ok() && budget.shares.lock().len() == 1);
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! operation than the authorised one, the request is refused.
 
 use crate::protocol::conditions::lenient_etag;
-use base64::Engine as _;
+use crate::protocol::encoded_words;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -107,7 +107,7 @@ impl Codec {
             *response.body_mut() = Body::from(document);
         }
         let metadata = response.headers_mut().iter_mut().filter(|(name, _)| name.as_str().starts_with(METADATA));
-        metadata.for_each(|(_, value)| quoted_printable(value).into_iter().for_each(|quoted| *value = quoted));
+        metadata.for_each(|(_, value)| one_word(value).into_iter().for_each(|word| *value = word));
         // s3s uses one fixed status per operation, but S3 responds with a different status in these two cases.
         if is_head && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -173,7 +173,11 @@ fn headers_for_s3s(headers: &HeaderMap) -> HeaderMap {
     for name in headers.keys().filter(|name| !NOT_FOR_S3S.contains(name)) {
         let values = headers.get_all(name);
         if name.as_str().starts_with(METADATA) {
-            let joined = values.iter().map(header_text).collect::<Vec<_>>().join(",");
+            let mut joined = values.iter().map(header_text).collect::<Vec<_>>().join(",");
+            // s3s refuses invalid words, and drops plain text between words. Such a value is stored as it was sent.
+            if encoded_words::looks_encoded(&joined) {
+                joined = encoded_words::base64_word(&encoded_words::decoded(&joined).unwrap_or(joined));
+            }
             if let Ok(value) = HeaderValue::from_bytes(joined.as_bytes()) {
                 read.insert(name.clone(), value);
                 continue;
@@ -187,19 +191,10 @@ fn headers_for_s3s(headers: &HeaderMap) -> HeaderMap {
     read
 }
 
-/// s3s encodes metadata that is not ASCII in Base64. S3 does so only for binary values (RFC 2047).
-fn quoted_printable(value: &HeaderValue) -> Option<HeaderValue> {
-    let encoded = value.as_bytes().strip_prefix(b"=?UTF-8?B?")?.strip_suffix(b"?=")?;
-    let text = String::from_utf8(base64::engine::general_purpose::STANDARD.decode(encoded).ok()?).ok()?;
-    if text.is_ascii() || text.contains(|letter: char| letter.is_control() || letter == char::REPLACEMENT_CHARACTER) {
-        return None;
-    }
-    let quoted = text.bytes().map(|byte| match byte {
-        b' ' => "_".to_owned(),
-        b'=' | b'?' | b'_' | 128.. => format!("={byte:02X}"),
-        _ => char::from(byte).to_string(),
-    });
-    format!("=?UTF-8?Q?{}?=", quoted.collect::<String>()).try_into().ok()
+/// s3s encodes metadata that is not ASCII in several words of Base64. S3 sends one word.
+fn one_word(value: &HeaderValue) -> Option<HeaderValue> {
+    let text = encoded_words::decoded(value.to_str().ok().filter(|value| value.starts_with("=?UTF-8?B?"))?)?;
+    encoded_words::word(&text).try_into().ok()
 }
 
 /// If s3s can't parse a request, it writes an error response. This function converts that response to an `S3Error`.

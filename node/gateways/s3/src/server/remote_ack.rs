@@ -5,12 +5,13 @@
 //! and the error response contains the ETag and the version id of the write.
 
 use http::header::ETAG;
-use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
+use http::{HeaderName, Method, Response, StatusCode};
 use meridian_object::{ACK_HEADER, AckTurn, Objects, RequestTrace};
 use s3s::{Body, S3Result};
 
 use crate::protocol::context::RequestContext;
 use crate::protocol::object_errors::object_error;
+use crate::server::unauthenticated::is_proven_by_head;
 
 /// Headers that are copied from the successful response to the timeout error.
 const KEPT_HEADERS: [HeaderName; 2] = [ETAG, HeaderName::from_static("x-amz-version-id")];
@@ -20,11 +21,14 @@ const KEPT_HEADERS: [HeaderName; 2] = [ETAG, HeaderName::from_static("x-amz-vers
 ///
 /// # Errors
 /// `InvalidArgument`, `SlowDown`.
-pub(crate) fn requested_ack(objects: Option<&Objects>, method: &Method, headers: &HeaderMap) -> S3Result<AckTurn> {
-    match objects {
-        Some(objects) if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(method) => {
-            let value = headers.get(ACK_HEADER).map(|value| value.as_bytes());
-            objects.acks().ack(value).map_err(|failure| object_error(failure, None))
+pub(crate) fn requested_ack<B>(objects: Option<&Objects>, request: &http::Request<B>) -> S3Result<AckTurn> {
+    match (objects, request.headers().get(ACK_HEADER).map(|value| value.as_bytes())) {
+        (Some(objects), value @ Some(_))
+            if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) =>
+        {
+            let acks = objects.acks();
+            let turn = if is_proven_by_head(request) { acks.ack(value) } else { acks.ack_for_stranger(value) };
+            turn.map_err(|failure| object_error(failure, None))
         }
         _ => Ok(AckTurn::default()),
     }

@@ -9,6 +9,7 @@
 //! has `Connection: close`. The access log has the operation, path and status, but not the query, which can contain a
 //! presigned signature.
 
+use crate::protocol::copy_source::{self, COPY_SOURCE};
 use crate::protocol::document_xml::is_empty_tagging;
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -63,8 +64,6 @@ const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-meridian-token");
 
 /// The position of the request in a distributed trace (W3C).
 const TRACEPARENT_HEADER: HeaderName = HeaderName::from_static("traceparent");
-
-const COPY_SOURCE: &str = "x-amz-copy-source";
 
 /// Responds to requests; shared by all connections.
 pub(crate) struct Responder {
@@ -132,7 +131,7 @@ impl Responder {
         let version = request.version();
         let request_bytes = announced(request.headers());
         let may_send_body = may_send_body(&request);
-        let requested = requested_ack(self.objects(), &method, request.headers());
+        let requested = requested_ack(self.objects(), &request);
         let span = self.begin_span(request.headers(), &method, context);
         let trace = RequestTrace::below(requested.as_ref().map_or(Ack::Local, AckTurn::ack), span.parent());
         let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_positions() } else { trace };
@@ -349,7 +348,7 @@ impl Responder {
         let session_read = self.session_read(&parts);
         let chunks = self.authentication.verify(&parts, claim, context).await?.finish(&mut parts)?;
         if parts.method == Method::PUT {
-            decode_spaces(&mut parts.headers);
+            copy_source::normalize(&mut parts, context.target.bucket().filter(|_| context.target.is_virtual_host));
         }
         let operation = operation.with_headers(&parts.headers);
         let (body, document) = self.admission.admit_body(&parts, operation, body, chunks, context)?;
@@ -522,16 +521,6 @@ fn end_span(span: &Span, context: &RequestContext, status: StatusCode) {
         span.set_number("http.response.status_code", status.as_u16().into());
         if status.is_server_error() {
             span.fail(status);
-        }
-    }
-}
-
-/// In the source of a copy, `+` is a space. Call this before anything reads the header, but after the signature.
-fn decode_spaces(headers: &mut HeaderMap) {
-    if let http::header::Entry::Occupied(mut sources) = headers.entry(COPY_SOURCE) {
-        for source in sources.iter_mut().filter(|source| source.as_bytes().contains(&b'+')) {
-            let pieces: Vec<&[u8]> = source.as_bytes().split(|byte| *byte == b'+').collect();
-            *source = HeaderValue::from_bytes(&pieces.join(&b"%20"[..])).expect("it has only gained plain letters");
         }
     }
 }

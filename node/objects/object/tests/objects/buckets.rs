@@ -199,7 +199,9 @@ async fn writes_waiting_for_remote_acknowledgement_are_bounded() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let turn = || stack.objects.acks().ack(Some(b"remote"));
-    let mut turns: Vec<_> = (0..1024).map(|_| turn().unwrap()).collect();
+    let mut turns: Vec<_> = (0..).map_while(|_| stack.objects.acks().ack_for_stranger(Some(b"remote")).ok()).collect();
+    assert_eq!(turns.len(), 512);
+    turns.extend((0..512).map(|_| turn().unwrap()));
     assert!(matches!(turn(), Err(ObjectError::Busy(_))));
     assert!(
         stack.objects.acks().ack(Some(b"local")).is_ok() && stack.objects.acks().ack(None).is_ok(),

@@ -17,6 +17,7 @@ use s3s::dto::{self, Timestamp, TimestampFormat};
 
 use crate::object::attributes::{AttributeHeaders, check_tags};
 use crate::protocol::document_xml::from_text;
+use crate::protocol::encoded_words;
 use crate::protocol::errors::{error, invalid_argument, malformed_xml};
 use crate::protocol::signature_fields::SCHEME_V2;
 use crate::protocol::wire_values::url_encode;
@@ -82,6 +83,11 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
                 return Err(invalid_argument(name, "is not supported in a form"));
             }
             name if SIGNING.contains(&name) || !name.starts_with("x-amz-") => continue,
+            name if name.starts_with(METADATA)
+                && value.contains(|letter: char| letter.is_control() && letter != '\t') =>
+            {
+                (name, encoded_words::word(value))
+            }
             name => (name, value.clone()),
         };
         let odd = || invalid_argument(name, "is not a valid header value");
