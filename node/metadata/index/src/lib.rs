@@ -147,7 +147,9 @@ pub use scans::needle_owners::{NeedleOwner, needle_owners, needle_owners_with_hi
 pub use scans::object_chunks::{ObjectChunks, object_chunks};
 pub use scans::sealed_keys::{SealedObjects, sealed_objects};
 pub use tables::TableRow;
-pub use tables::classes::{ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name};
+pub use tables::classes::{
+    ClassChanges, ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name,
+};
 pub use tables::datacenters::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt, Joined,
     merge_datacenter,

@@ -196,7 +196,7 @@ fn catalog_operation(
         }
         CatalogOperation::PutClass { name, settings, seen } => {
             let known = ClassRow::named(apply.view, &name)?;
-            write_row(apply, ClassRow { name, settings, updated: stamp }.replacing(known, seen)).map(Outcome::Row)
+            write_row(apply, ClassRow::changed((name, known), seen.as_deref(), settings, stamp)).map(Outcome::Row)
         }
         CatalogOperation::PutRemote { name, change, seen } => {
             let known = RemoteRow::named(apply.view, &name)?;

@@ -1,10 +1,11 @@
 //! The rows of storage classes in the catalog (docs/design/classes.md).
 //!
-//! Invariants: a row is never removed, because volumes refer to it. Of two rows of one class, the later one wins.
+//! Invariants: a row is never removed, because volumes refer to it. Concurrent changes of a class all take effect,
+//! unless they change the same setting. A merge never takes a copy away that a change has added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{ClassId, DatacenterId, LayoutRule, ReplicaCode, Stamp};
+use meridian_types::{ClassId, DatacenterId, LayoutRule, ReplicaCode, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -22,7 +23,20 @@ const NAME_LENGTH_MAX: usize = 32;
 pub struct ClassRow {
     pub name: String,
     pub settings: ClassSettings,
-    pub updated: Stamp,
+    pub changes: ClassChanges,
+}
+
+/// When the parts of a class were set. `None` for a default of the standard class.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassChanges {
+    created: Option<Stamp>,
+    /// When each datacenter was last added or removed.
+    datacenters: BTreeMap<DatacenterId, Stamp>,
+    disk_type: Option<Stamp>,
+    compression: Option<Stamp>,
+    layouts: Option<Stamp>,
+    /// The last change of each datacenter that has made one.
+    last: BTreeMap<DatacenterId, Timestamp>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,12 +79,36 @@ impl ClassSettings {
 }
 
 impl ClassRow {
-    /// Checks that this row may replace `known`, which the caller has seen with the stamp `seen`.
-    pub(crate) fn replacing(self, known: Option<Self>, seen: Option<Stamp>) -> Result<Self, RowRefusal> {
-        if !self.is_valid() {
+    /// The row after a change to `settings`, by a caller that has read the settings `seen`.
+    pub(crate) fn changed(
+        (name, known): (String, Option<Self>),
+        seen: Option<&ClassSettings>,
+        settings: ClassSettings,
+        stamp: Stamp,
+    ) -> Result<Self, RowRefusal> {
+        if !is_class_name(&name) {
             return Err(RowRefusal::Malformed);
         }
-        if known.map(|known| known.updated) == seen { Ok(self) } else { Err(RowRefusal::Changed) }
+        if known.as_ref().map(|known| &known.settings) != seen {
+            return Err(RowRefusal::Changed);
+        }
+        let is_new = known.is_none() && name != STANDARD_CLASS;
+        let (before, mut changes) = known.map(|known| (known.settings, known.changes)).unwrap_or_default();
+        for (changed, differs) in [
+            (&mut changes.created, false),
+            (&mut changes.disk_type, before.disk_type != settings.disk_type),
+            (&mut changes.compression, before.compression != settings.compression),
+            (&mut changes.layouts, before.layouts != settings.layouts),
+        ] {
+            if is_new || differs {
+                *changed = Some(stamp);
+            }
+        }
+        changes
+            .datacenters
+            .extend(before.datacenters.symmetric_difference(&settings.datacenters).map(|id| (*id, stamp)));
+        changes.last.insert(stamp.datacenter, stamp.timestamp);
+        Ok(Self { name, settings, changes })
     }
 
     /// What the volumes of the class are marked with.
@@ -89,11 +127,44 @@ impl Table for ClassRow {
     }
 
     fn updated(&self) -> Stamp {
-        self.updated
+        self.stamps().into_iter().max().expect("a valid row has a change")
+    }
+
+    fn stamps(&self) -> Vec<Stamp> {
+        self.changes.last.iter().map(|(by, at)| Stamp::new(*at, *by)).collect()
+    }
+
+    fn merged(&self, incoming: &Self) -> Self {
+        let later = |stamp: &dyn Fn(&ClassChanges) -> Option<Stamp>| {
+            if stamp(&self.changes) <= stamp(&incoming.changes) { incoming } else { self }
+        };
+        // Two classes that were created with one name may have copies that can't be combined. The later one decides.
+        let mut row = later(&|it| it.created).clone();
+        if self.changes.created == incoming.changes.created {
+            let codes = [self.settings.code, incoming.settings.code].into_iter().flatten();
+            row.settings.code = codes.max_by_key(|code| code.other_datacenters());
+            for id in self.changes.datacenters.keys() {
+                let last = later(&|it| it.datacenters.get(id).copied());
+                row.changes.datacenters.insert(*id, last.changes.datacenters[id]);
+                row.settings.datacenters.remove(id);
+                row.settings.datacenters.extend(last.settings.datacenters.get(id));
+            }
+        }
+        let last = later(&|it| it.disk_type);
+        (row.settings.disk_type, row.changes.disk_type) = (last.settings.disk_type.clone(), last.changes.disk_type);
+        let last = later(&|it| it.compression);
+        (row.settings.compression, row.changes.compression) = (last.settings.compression, last.changes.compression);
+        let last = later(&|it| it.layouts);
+        (row.settings.layouts, row.changes.layouts) = (last.settings.layouts.clone(), last.changes.layouts);
+        row.settings.remotes_since_ms.clone_from(&last.settings.remotes_since_ms);
+        for (by, at) in self.changes.last.iter().chain(&incoming.changes.last) {
+            row.changes.last.entry(*by).and_modify(|known| *known = (*known).max(*at)).or_insert(*at);
+        }
+        row
     }
 
     fn is_valid(&self) -> bool {
-        is_class_name(&self.name)
+        is_class_name(&self.name) && !self.changes.last.is_empty()
     }
 }
 

@@ -19,11 +19,11 @@ pub enum CatalogOperation {
         id: String,
         change: KmsKeyChange,
     },
-    /// Stores a class, unless its row has another stamp than `seen`.
+    /// Stores a class, unless its row has other settings than `seen`.
     PutClass {
         name: String,
         settings: ClassSettings,
-        seen: Option<Stamp>,
+        seen: Option<Box<ClassSettings>>,
     },
     /// Changes a remote, unless its row has another stamp than `seen`.
     PutRemote {

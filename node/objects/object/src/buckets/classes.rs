@@ -103,7 +103,7 @@ impl Buckets {
         if dry_run {
             return Ok(settings);
         }
-        let (name, seen) = (name.to_owned(), known.map(|row| row.updated));
+        let (name, seen) = (name.to_owned(), known.map(|row| Box::new(row.settings.clone())));
         let operation = CatalogOperation::PutClass { name, settings: settings.clone(), seen };
         match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Row(Ok(())) => Ok(settings),
