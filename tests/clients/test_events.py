@@ -27,12 +27,14 @@ def test_events_name_their_request_and_targets_their_accounts(tmp_path):
             notify(other, "other", "hook")
         s3.create_bucket(Bucket="own")
         notify(s3, "own", "hook")
+        s3.put_object(Bucket="own", Key=".meridian/locks/of-a-mount", Body=b"x")
         put = s3.put_object(Bucket="own", Key="Put", Body=b"x")["ResponseMetadata"]["RequestId"]
         s3.copy_object(Bucket="own", Key="Copy", CopySource="own/Put")
         form = s3.generate_presigned_post("own", "Post")
         requests.post(form["url"], data=form["fields"], files={"file": b"x"}).raise_for_status()
         eventually(lambda: len(records) >= 3)
         by_key = {it["s3"]["object"]["key"]: it for it in records}
+        assert set(by_key) == {"Put", "Copy", "Post"}
         for key in ["Put", "Copy", "Post"]:
             record = by_key[key]
             found = record["eventName"], record["userIdentity"], record["requestParameters"]

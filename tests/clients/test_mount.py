@@ -8,6 +8,7 @@ With FULL=1, the tests also compare the speed of a mount with rclone, and measur
 """
 
 import errno
+import fcntl
 import json
 import os
 import select
@@ -24,6 +25,7 @@ from conftest import KEYS, MIB, fresh_name
 from test_tools import run, tool
 
 DEADLINE_S = 60
+CACHED_S = 1.2  # longer than the kernel keeps attributes
 GIB = 1024 * MIB
 
 pytestmark = pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="FUSE is missing")
@@ -503,3 +505,113 @@ def test_inode_numbers_are_the_same_in_every_mount(disk, elsewhere, s3, bucket):
     (disk / "d/from-s3").write_text("c")
     other = elsewhere()
     assert [(other / name).stat().st_ino for name in ("second", "d/from-s3", "d")] == numbers[::-1]
+
+
+def test_a_listing_has_the_inode_numbers_of_its_files(disk, s3, bucket):
+    (disk / "d").mkdir()
+    (disk / "d/original").write_text("a")
+    s3.copy_object(Bucket=bucket, Key="d/z-copy", CopySource=f"{bucket}/d/original")
+    with ThreadPoolExecutor(8) as pool:  # more entries than one reply has room for
+        list(pool.map(lambda number: s3.put_object(Bucket=bucket, Key=f"d/{number:0200}"), range(150)))
+    listed = {entry.name: entry.inode() for entry in os.scandir(disk / "d")}
+    time.sleep(CACHED_S)
+    assert len(set(listed.values())) == 152
+    assert listed == {name: (disk / "d" / name).stat().st_ino for name in listed}
+
+
+def versions(s3, bucket, prefix):
+    listing = s3.list_object_versions(Bucket=bucket, Prefix=prefix)
+    return [entry.get("Size") for entry in listing.get("Versions", []) + listing.get("DeleteMarkers", [])]
+
+
+def test_a_new_file_has_one_version_and_locks_have_none(disk, s3, versioned, tmp_path):
+    (tmp_path / "source").write_text("four")
+    ways = {
+        "opened": "python3 -c 'open(\"opened\", \"w\").write(\"four\")'",
+        "copied": f"cp {tmp_path}/source copied",
+        "printed": "printf four > printed",
+        "redirected": f"cat {tmp_path}/source > redirected",
+        "unpacked": f"tar -C {tmp_path} --transform s/source/unpacked/ -c source | tar -x",
+    }
+    for name, line in ways.items():
+        subprocess.run(["bash", "-ec", line], cwd=disk, check=True)
+        assert versions(s3, versioned, name) == [4], name
+    subprocess.run(["bash", "-ec", ": > empty"], cwd=disk, check=True)
+    assert versions(s3, versioned, "empty") == [0]
+    assert versions(s3, versioned, ".meridian/") == []
+    with open(disk / "opened", "r+") as file:
+        for step in [fcntl.LOCK_EX, fcntl.LOCK_UN] * 3:
+            fcntl.lockf(file, step)
+    (disk / "d").mkdir()
+    (disk / "d/file").write_text("a")
+    (disk / "d").rename(disk / "e")
+    assert len(versions(s3, versioned, ".meridian/")) == 1
+
+
+def test_a_file_that_is_not_stored_yet_exists_in_its_mount(cluster, disk, s3, bucket, tmp_path):
+    with Mount(cluster, bucket, tmp_path / "second", "--datacenter", "dc-a") as second:
+        (disk / "d").mkdir()
+        with open(disk / "d/new", "xb", buffering=0) as file:
+            file.write(b"first")
+            assert versions(s3, bucket, "d/new") == []
+            assert os.listdir(disk / "d") == ["new"] and (disk / "d/new").stat().st_size == 5
+            with pytest.raises(OSError) as refused:
+                (disk / "d").rmdir()
+            assert refused.value.errno == errno.ENOTEMPTY
+            with pytest.raises(FileExistsError):
+                open(second / "d/new", "x").close()
+        assert (second / "d/new").read_bytes() == b"first"
+        (second / "d/new").unlink()
+        open(second / "d/new", "x").close()
+        # Two programs that create a lock file at the same time have the same file.
+        with open(disk / "lock", "w") as one, open(second / "lock", "w") as other:
+            fcntl.lockf(one, fcntl.LOCK_EX)
+            with pytest.raises(BlockingIOError):
+                fcntl.lockf(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        deny(s3, bucket, "s3:PutObject", "/denied")
+        with pytest.raises(PermissionError):
+            os.open(disk / "denied", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        s3.delete_bucket_policy(Bucket=bucket)
+
+
+def test_whatever_is_removed_keeps_its_attributes_while_it_is_open(disk):
+    makers = {"folder": os.mkdir, "pipe": os.mkfifo, "file": Path.touch, "link": lambda path: os.symlink("a", path)}
+    handles = {}
+    for name, make in makers.items():
+        make(disk / name)
+        handles[name] = os.open(disk / name, os.O_PATH | os.O_NOFOLLOW)
+    before = {name: os.fstat(handle).st_mode for name, handle in handles.items()}
+    for name in makers:
+        (os.rmdir if name == "folder" else os.unlink)(disk / name)
+    time.sleep(CACHED_S)
+    try:
+        assert {name: os.fstat(handle).st_mode for name, handle in handles.items()} == before
+        assert {os.fstat(handle).st_nlink for handle in handles.values()} == {0}
+    finally:
+        for handle in handles.values():
+            os.close(handle)
+
+
+def test_every_change_sets_its_times(disk):
+    def while_open(change):
+        def changed(path):
+            with open(path, "r+") as file:
+                change(file.fileno())
+
+        return changed
+
+    writes = [lambda path: open(path, "w").close(), lambda path: os.truncate(path, 0)]
+    writes += [while_open(lambda file: os.ftruncate(file, 0))]
+    others = [lambda it: os.setxattr(it, "user.b", b"1"), lambda it: os.removexattr(it, "user.a")]
+    others += [lambda it: os.chmod(it, 0o600)]
+    changes = {disk / str(at): change for at, change in enumerate([*writes, *others, *map(while_open, others)])}
+    for path in changes:
+        path.touch()
+        os.setxattr(path, "user.a", b"1")
+        os.utime(path, (5, 5))
+    before = {path: path.stat().st_ctime_ns for path in changes}
+    for path, change in changes.items():
+        change(path)
+    time.sleep(CACHED_S)
+    for path, change in changes.items():
+        assert (path.stat().st_ctime_ns > before[path], path.stat().st_mtime > 5) == (True, change in writes), path

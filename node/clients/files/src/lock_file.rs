@@ -106,6 +106,28 @@ impl Locks {
         .await
     }
 
+    /// Reserves the name of a new file until `end_claim`, so that no other mount creates it exclusively.
+    ///
+    /// # Errors
+    /// `Locked` if another mount has reserved it.
+    pub async fn claim(&self, key: &str) -> Result<(), FileError> {
+        self.lock(&claim_name(key), (0, 0), LockRange { start: 0, end: u64::MAX }, LockKind::Exclusive).await
+    }
+
+    /// Deletes the object of a claim. After a failure, the claim expires.
+    pub async fn end_claim(&self, key: &str) {
+        let name = claim_name(key);
+        let _turn = self.turn(&name).await;
+        self.0.files.lock().remove(&name);
+        let ending = async {
+            let is_own = self.read(&name).await?.0.has(&self.0.mount);
+            if is_own { self.0.client.delete(&self.0.bucket, &lock_key(&name)).await } else { Ok(()) }
+        };
+        if let Err(error) = ending.await {
+            tracing::warn!(%error, key, "the name of a new file stays reserved until that expires");
+        }
+    }
+
     /// Moves the locks of a file to its new key. Costs nothing for a file in which this mount has no locks.
     ///
     /// # Errors
@@ -155,9 +177,7 @@ impl Locks {
         key: &str,
         change: impl Fn(&mut LockTable, u64) -> Result<(), FileError>,
     ) -> Result<(), FileError> {
-        let mut hasher = DefaultHasher::new();
-        key.hash(&mut hasher);
-        let _turn = self.0.turns[(hasher.finish() % TURNS as u64) as usize].lock().await;
+        let _turn = self.turn(key).await;
         let (client, name) = (&self.0.client, lock_key(key));
         for _ in 0..ATTEMPTS_MAX {
             let (mut table, etag) = self.read(key).await?;
@@ -191,6 +211,12 @@ impl Locks {
         Err(FileError::Failed("too many mounts change the locks of this file".to_owned()))
     }
 
+    async fn turn(&self, key: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        let mut hasher = DefaultHasher::new();
+        key.hash(&mut hasher);
+        self.0.turns[(hasher.finish() % TURNS as u64) as usize].lock().await
+    }
+
     async fn read(&self, key: &str) -> Result<(LockTable, Option<String>), FileError> {
         match self.0.client.read_whole(&self.0.bucket, &lock_key(key)).await {
             Ok((etag, body)) => Ok((serde_json::from_slice(&body).unwrap_or_default(), Some(etag))),
@@ -206,6 +232,11 @@ impl Locks {
     fn now_unix_ms(&self) -> u64 {
         self.0.client.store_unix_ms()
     }
+}
+
+/// What a claim locks. No file has such a key.
+fn claim_name(key: &str) -> String {
+    format!("{key}\0new")
 }
 
 /// The key of the object that stores the locks of a file. The file's key may already have the maximum length, with no

@@ -20,13 +20,11 @@ use meridian_files::{FileAttributes, FileError, FileKind, LockKind, LockRange, N
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::mounted::{Access, Mounted, NAME_LENGTH_MAX, Node};
+use crate::mounted::{Access, Creation, Mounted, NAME_LENGTH_MAX, Node};
 
 /// How long the kernel may use attributes and names without a new request. Changes made through another mount become
 /// visible after this time, or immediately when the file is opened.
 const CACHED: Duration = Duration::from_secs(1);
-/// The inode number for a directory entry that the kernel has not looked up.
-const UNKNOWN: INodeNo = INodeNo(0xffff_ffff);
 const FIRST: Generation = Generation(0);
 /// The unit of `st_blocks`.
 const BLOCK_SIZE: u64 = 512;
@@ -37,6 +35,10 @@ const NS_PER_S: i128 = 1_000_000_000;
 /// maximum.
 const LOCK_DELAY_MIN: Duration = Duration::from_millis(20);
 const LOCK_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A POSIX shell redirects the descriptors below this number.
+const SHELL_DESCRIPTORS: u32 = 10;
+/// How long `is_redirected` waits for `/proc`, which may itself wait for a process that is in `exec`.
+const DESCRIPTORS_WAIT: Duration = Duration::from_secs(1);
 
 // Linux constants.
 const O_ACCMODE: i32 = 0o3;
@@ -177,13 +179,9 @@ impl FileSystem {
 impl Filesystem for FileSystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         // These capabilities are optional. Without `FUSE_POSIX_LOCKS`, locks apply only on this machine. Without the
-        // other capabilities, the kernel uses simpler requests.
-        for wanted in [
-            InitFlags::FUSE_POSIX_LOCKS,
-            InitFlags::FUSE_DO_READDIRPLUS,
-            InitFlags::FUSE_READDIRPLUS_AUTO,
-            InitFlags::FUSE_PARALLEL_DIROPS,
-        ] {
+        // other capabilities, the kernel uses simpler requests. Every listing looks its entries up (there is no
+        // `FUSE_READDIRPLUS_AUTO`), because only a lookup decides the inode number of a copy.
+        for wanted in [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_DO_READDIRPLUS, InitFlags::FUSE_PARALLEL_DIROPS] {
             if config.add_capabilities(wanted).is_err() {
                 tracing::debug!(?wanted, "the kernel does not offer this capability of FUSE");
             }
@@ -349,12 +347,12 @@ impl Filesystem for FileSystem {
         reply: ReplyCreate,
     ) {
         let (name, owner) = (text!(name, reply), self.owner(request));
-        let (permissions, wanted) = (mode & !TYPE_MASK, (flags & O_EXCL != 0, flags & O_TRUNC != 0));
-        let access = access_of(flags);
+        let has = |flag| flags & flag != 0;
+        let creation = Creation { is_new: has(O_EXCL), is_cut: has(O_TRUNC), is_append: has(O_APPEND) };
         respond!(
             self,
             reply,
-            |mounted| mounted.create(parent.0, &name, permissions, owner, wanted, access),
+            |mounted| mounted.create((parent.0, &name), mode & !TYPE_MASK, owner, creation, access_of(flags)),
             |(node, handle)| {
                 reply.created(&CACHED, &attr_of(&node), FIRST, FileHandle(handle), FopenFlags::empty())
             }
@@ -395,8 +393,13 @@ impl Filesystem for FileSystem {
         respond!(self, reply, |mounted| mounted.write(number.0, offset, &data, is_append), |()| reply.written(size));
     }
 
-    fn flush(&self, _: &Request, number: INodeNo, _: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        respond!(self, reply, |mounted| mounted.flush(number.0, owner.0), |()| reply.ok());
+    fn flush(&self, request: &Request, number: INodeNo, _: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        let process = request.pid();
+        let flush = move |mounted: Arc<Mounted>| async move {
+            let is_unused = mounted.is_blank(number.0) && is_redirected(process, number.0).await;
+            if is_unused { Ok(()) } else { mounted.flush(number.0, owner.0).await }
+        };
+        respond!(self, reply, |mounted| flush(mounted), |()| reply.ok());
     }
 
     fn release(
@@ -428,12 +431,13 @@ impl Filesystem for FileSystem {
     fn readdir(&self, _: &Request, number: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let of = Arc::clone(&self.mounted);
         respond!(self, reply, |mounted| mounted.listing(handle.0, offset == 0), |listing| {
-            let dots = [".", ".."].map(|name| (name, FileType::Directory));
+            let dots = [(".", number.0), ("..", of.parent_of(&listing))];
+            let dots = dots.map(|(name, number)| (name, FileType::Directory, number)).into_iter();
             let named = listing.entries.iter();
-            let named = named.map(|entry| (entry.name.as_str(), kind_of(entry.found.attributes.kind)));
-            for (position, (name, kind)) in dots.into_iter().chain(named).enumerate().skip(offset as usize) {
-                let number = if position == 0 { number } else { of.number_in(&listing, name).map_or(UNKNOWN, INodeNo) };
-                if reply.add(number, position as u64 + 1, kind, name) {
+            let named =
+                named.map(|it| (it.name.as_str(), kind_of(it.found.attributes.kind), of.number_in(&listing, it)));
+            for (position, (name, kind, number)) in dots.chain(named).enumerate().skip(offset as usize) {
+                if reply.add(INodeNo(number), position as u64 + 1, kind, name) {
                     break;
                 }
             }
@@ -453,9 +457,10 @@ impl Filesystem for FileSystem {
         respond!(self, reply, |mounted| mounted.listing(handle.0, offset == 0), |listing| {
             // `.` and `..` get dummy attributes, because the kernel ignores the attributes of these two entries.
             let dot = FileAttributes::of(&[], true, of.tree.owner(), 0);
-            let dot = attr_of(&Node { number: number.0, attributes: dot, size: 0, is_deleted: false });
-            for (position, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
-                if reply.add(number, position as u64 + 1, name, &Duration::ZERO, &dot, FIRST) {
+            let dots = [(".", number.0), ("..", of.parent_of(&listing))];
+            for (position, (name, number)) in dots.into_iter().enumerate().skip(offset as usize) {
+                let dot = attr_of(&Node { number, attributes: dot.clone(), size: 0, is_deleted: false });
+                if reply.add(dot.ino, position as u64 + 1, name, &Duration::ZERO, &dot, FIRST) {
                     return reply.ok();
                 }
             }
@@ -622,6 +627,17 @@ fn has_signal(process: u32) -> bool {
         line.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
     };
     (signals("SigPnd:") | signals("ShdPnd:")) & !signals("SigBlk:") != 0
+}
+
+/// Whether a process still has an inode open as one of the descriptors of a shell. For `> file`, a shell opens the
+/// file, duplicates the descriptor and closes the first one. That `close` must not store an empty version.
+async fn is_redirected(process: u32, number: u64) -> bool {
+    let reading = tokio::task::spawn_blocking(move || {
+        let line = format!("\nino:\t{number}\n");
+        let facts = |descriptor| std::fs::read_to_string(format!("/proc/{process}/fdinfo/{descriptor}"));
+        (0..SHELL_DESCRIPTORS).any(|descriptor| facts(descriptor).is_ok_and(|facts| facts.contains(&line)))
+    });
+    matches!(tokio::time::timeout(DESCRIPTORS_WAIT, reading).await, Ok(Ok(true)))
 }
 
 fn lock_kind(typ: i32) -> LockKind {

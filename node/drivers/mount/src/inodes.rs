@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_files::FileAttributes;
+
 /// The number of the root.
 pub const ROOT: u64 = 1;
 
@@ -16,6 +18,8 @@ struct Node {
     lookups: u64,
     /// The size that the kernel has cached, in bytes.
     size: u64,
+    /// The attributes that were last reported to the kernel, without the object's other metadata.
+    attributes: Option<FileAttributes>,
     /// The last open was refused because the kernel had cached another size. See `Inodes::accepts_size`.
     is_refused: bool,
     /// The value of `Inodes::changes` when this mount last changed the file.
@@ -34,6 +38,7 @@ impl Node {
             path: Some(path),
             lookups: 0,
             size: 0,
+            attributes: None,
             is_refused: false,
             changed: 0,
             entries_ns: None,
@@ -120,6 +125,18 @@ impl Inodes {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.size = size;
         }
+    }
+
+    pub fn note_attributes(&mut self, number: u64, attributes: &FileAttributes) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.attributes = Some(FileAttributes { other: Vec::new(), ..attributes.clone() });
+        }
+    }
+
+    /// The last attributes and the size of an inode that has lost its name.
+    pub fn removed(&self, number: u64) -> Option<(FileAttributes, u64)> {
+        let node = self.nodes.get(&number).filter(|node| node.path.is_none())?;
+        Some((node.attributes.clone()?, node.size))
     }
 
     /// Records that the kernel has written up to the offset `end`. Such a write may increase the kernel's cached size.

@@ -25,11 +25,14 @@ use meridian_files::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::inodes::{Inodes, stable_number};
+use crate::inodes::{Inodes, ROOT, stable_number};
 use crate::renames::{Renames, is_within};
 
+mod creating;
 mod opening;
 
+pub use creating::Creation;
+use creating::Pending;
 pub use opening::Access;
 
 /// The key prefix for files that were deleted while they were open.
@@ -54,6 +57,7 @@ struct OpenFile {
     has_failed_close: bool,
     /// The reserved key, once the file is deleted.
     deleted: Option<String>,
+    pending: Option<Pending>,
 }
 
 /// The attributes of a file that are reported to the kernel.
@@ -130,6 +134,7 @@ impl Mounted {
     fn node(&self, number: u64, mut attributes: FileAttributes, size: u64) -> Node {
         let mut inodes = self.inodes.lock();
         inodes.note_size(number, size);
+        inodes.note_attributes(number, &attributes);
         if let Some(entries_ns) = inodes.entries_ns(number) {
             attributes.note_write(entries_ns);
         }
@@ -206,8 +211,18 @@ impl Mounted {
         if let Some(content) = self.opened(number) {
             return Ok(self.node_of(number, &content));
         }
+        if let Some(node) = self.removed(number) {
+            return Ok(node);
+        }
         let found = self.tree.find(&self.path(number)?).await?;
         Ok(self.node(number, found.attributes, found.size))
+    }
+
+    /// The last attributes of an inode that this mount has removed. A program may still have it open: the kernel opens
+    /// pipes and devices by itself.
+    fn removed(&self, number: u64) -> Option<Node> {
+        let (attributes, size) = self.inodes.lock().removed(number)?;
+        Some(Node { number, attributes, size, is_deleted: true })
     }
 
     /// Changes size and attributes. If the file has uncommitted writes, the new attributes are stored later, when those
@@ -216,8 +231,12 @@ impl Mounted {
         self.change_version(number, size, new).await.inspect_err(|error| self.note_failure(number, error))
     }
 
-    async fn change_version(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
+    async fn change_version(&self, number: u64, size: Option<u64>, mut new: NewAttributes) -> Result<Node, FileError> {
         let (opened, now_ns) = (self.opened(number), self.tree.client().now_ns());
+        if let Some(mut node) = self.removed(number).filter(|_| opened.is_none() && size.is_none()) {
+            new.apply(&mut node.attributes, now_ns);
+            return Ok(self.node(number, node.attributes, node.size));
+        }
         if opened.is_none() && size.is_none() {
             let path = self.path(number)?;
             let mut found = self.tree.find(&path).await?;
@@ -238,6 +257,8 @@ impl Mounted {
         };
         let is_written = opened.is_some() && content.is_dirty().await;
         if let Some(size) = size {
+            // A truncation sets the time even if it changes nothing. The kernel leaves that to the file system.
+            new.modified_ns = new.modified_ns.or((size == content.size()).then_some(now_ns));
             content.truncate(size).await?;
         }
         if !new.is_empty() {
@@ -256,19 +277,24 @@ impl Mounted {
         number: u64,
         change: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> Result<(), FileError>,
     ) -> Result<(), FileError> {
+        let now_ns = self.tree.client().now_ns();
         let Some(content) = self.opened(number) else {
             let path = self.path(number)?;
             let mut found = self.tree.find(&path).await?;
             found.attributes = self.node(number, found.attributes, found.size).attributes;
             change(&mut found.attributes.extended)?;
-            return self.tree.set_attributes(&path, &found).await;
+            found.attributes.changed_ns = now_ns;
+            self.tree.set_attributes(&path, &found).await?;
+            self.inodes.lock().note_change(number);
+            return Ok(());
         };
         let mut attributes = content.attributes();
         change(&mut attributes.extended)?;
+        attributes.changed_ns = now_ns;
         // Fail now if the attributes do not fit into the object's metadata.
         attributes.metadata()?;
         let is_written = content.is_dirty().await;
-        content.change_attributes(|known| known.extended = attributes.extended).await;
+        content.change_attributes(|known| (known.extended, known.changed_ns) = (attributes.extended, now_ns)).await;
         if is_written { Ok(()) } else { content.commit().await.inspect_err(|error| self.note_failure(number, error)) }
     }
 
@@ -278,62 +304,6 @@ impl Mounted {
             return Err(FileError::IsDirectory);
         }
         Ok(FileContent::open(self.content.clone(), self.tree.key(path)?, etag, size, attributes))
-    }
-
-    /// Creates a file and opens it. With `is_new` (`O_EXCL`) the file must not exist. With `is_cut` (`O_TRUNC`) an
-    /// existing file is truncated.
-    pub async fn create(
-        &self,
-        parent: u64,
-        name: &str,
-        permissions: u32,
-        owner: Owner,
-        (is_new, is_cut): (bool, bool),
-        access: Access,
-    ) -> Result<(Node, u64), FileError> {
-        Self::check_new(name)?;
-        let (path, opening) = self.renames.opening(|| self.path_in(parent, name)).await?;
-        let attributes = FileAttributes::new(FileKind::File, permissions, owner, self.tree.client().now_ns());
-        let attributes = self.inherited(parent, attributes);
-        // The object is stored at once, so that other clients see it. If several mounts create the same file
-        // concurrently, only one of them succeeds.
-        match self.tree.make_file(&path, &attributes, Bytes::new()).await {
-            Ok(etag) => {
-                let (config, key) = (self.content.clone(), self.tree.key(&path)?);
-                let content = FileContent::open(config, key, etag.clone(), 0, attributes.clone());
-                // An older file with this name may still be open here, although another mount has deleted it.
-                let older = self.inodes.lock().number(&path);
-                if let Some(older) = older.filter(|older| self.opened(*older).is_some()) {
-                    self.inodes.lock().supersede(older);
-                }
-                let node = self.known(&path, Found { attributes, size: 0, etag });
-                self.inodes.lock().note_change(node.number);
-                self.note_entries(parent);
-                self.add_handle(node.number, Some(Arc::new(content)));
-                drop(opening);
-                let handle = self.new_handle(node.number, access);
-                Ok((node, handle))
-            }
-            Err(FileError::Exists) if !is_new => {
-                drop(opening);
-                let mut number = self.look_up(parent, name).await?.number;
-                let handle = match self.open(number, access).await {
-                    // The inode or its cached size is outdated. Retry as the kernel would.
-                    Err(FileError::Changed) => {
-                        let outdated = number;
-                        number = self.look_up(parent, name).await?.number;
-                        self.forget(outdated, 1);
-                        self.open(number, access).await?
-                    }
-                    opened => opened?,
-                };
-                if is_cut {
-                    self.change(number, Some(0), NewAttributes::default()).await?;
-                }
-                Ok((self.attributes(number).await?, handle))
-            }
-            Err(error) => Err(error),
-        }
     }
 
     /// Creates a file without opening it. `content` may be empty. For a symbolic link, `content` is the link's target.
@@ -431,10 +401,10 @@ impl Mounted {
     pub async fn commit(&self, number: u64) -> Result<(), FileError> {
         let content =
             self.open.lock().get(&number).filter(|file| file.deleted.is_none()).map(|f| Arc::clone(&f.content));
-        match content {
-            Some(content) => content.commit().await,
-            None => Ok(()),
-        }
+        let Some(content) = content else { return Ok(()) };
+        let committed = content.commit().await;
+        self.end_pending(number).await;
+        committed
     }
 
     /// Called when a file descriptor is closed. Commits the file, and releases the locks of `lock_owner`, as POSIX
@@ -481,6 +451,7 @@ impl Mounted {
             Ok(file) => file,
             Err(_) => content.hold().await?,
         };
+        self.end_pending(number).await;
         let (from, to) = (file.key().to_owned(), deleted_key(file.key()));
         let renamed = match self.tree.client().rename(self.tree.bucket(), &from, &to, false).await {
             Ok(()) => {
@@ -527,6 +498,9 @@ impl Mounted {
 
     pub async fn remove_directory(&self, parent: u64, name: &str) -> Result<(), FileError> {
         let path = self.path_in(parent, name)?;
+        if !self.pending_in(&path).is_empty() {
+            return Err(FileError::NotEmpty);
+        }
         self.tree.remove_directory(&path).await?;
         self.inodes.lock().remove(&path);
         self.note_entries(parent);
@@ -542,6 +516,9 @@ impl Mounted {
         }
         Self::check_new(to.1)?;
         let _renaming = self.renames.begin([&old, &new]).await;
+        if !self.pending_in(&new).is_empty() {
+            return Err(FileError::NotEmpty);
+        }
         let concerned: Vec<(u64, String, Arc<FileContent>)> = {
             let (inodes, open) = (self.inodes.lock(), self.open.lock());
             let files = open.iter().filter_map(|(number, file)| Some((*number, inodes.path(*number)?, file)));
@@ -553,6 +530,7 @@ impl Mounted {
         let mut held = Vec::with_capacity(concerned.len());
         for (number, path, content) in &concerned {
             held.push((*number, path, content.hold().await?));
+            self.end_pending(*number).await;
         }
         let replaced = held.iter().find(|(_, path, _)| **path == new && !is_new);
         let mut kept = None;
@@ -622,7 +600,14 @@ impl Mounted {
             return Ok(known);
         }
         let (path, changes) = (self.path(number)?, self.inodes.lock().changes());
-        let entries = self.tree.list(&path).await?;
+        // A file that is stored meanwhile is in one of the two lists.
+        let pending = self.pending_in(&path);
+        let mut entries = self.tree.list(&path).await?;
+        for entry in pending {
+            if let Err(at) = entries.binary_search_by(|known| known.name.cmp(&entry.name)) {
+                entries.insert(at, entry);
+            }
+        }
         let listing = Arc::new(Listing { path, entries, changes });
         if let Some(directory) = self.directories.lock().get_mut(&handle) {
             directory.listing = Some(Arc::clone(&listing));
@@ -650,9 +635,15 @@ impl Mounted {
         }
     }
 
-    /// The inode number of an entry, if the kernel knows it.
-    pub fn number_in(&self, listing: &Listing, name: &str) -> Option<u64> {
-        self.inodes.lock().number(&path_below(&listing.path, name))
+    /// The inode number that an entry has, or will get if it is no copy of a known file.
+    pub fn number_in(&self, listing: &Listing, entry: &Entry) -> u64 {
+        let known = self.inodes.lock().number(&path_below(&listing.path, &entry.name));
+        known.unwrap_or(stable_number(entry.found.attributes.id))
+    }
+
+    /// The inode number of `..` in a listed directory.
+    pub fn parent_of(&self, listing: &Listing) -> u64 {
+        self.inodes.lock().number(listing.path.rsplit_once('/').map_or("", |(parent, _)| parent)).unwrap_or(ROOT)
     }
 
     pub fn release_directory(&self, handle: u64) {

@@ -14,6 +14,7 @@ use meridian_replicator::{CursorVector, LogEntry, OriginCursor, RequestKind, Req
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::buckets::kinds::is_bookkeeping;
 use crate::error::IndexError;
 use crate::ids::VersionId;
 use crate::keys;
@@ -141,7 +142,7 @@ pub fn events_behind(
         entries += 1;
         let entry = entry(row, value)?;
         page.through = entry.cursor();
-        page.events.extend(event_of(entry).filter(wanted));
+        page.events.extend(event_of(entry).filter(|event| !is_bookkeeping(&event.key) && wanted(event)));
         Ok(Step::Next)
     })?;
     Ok(page)

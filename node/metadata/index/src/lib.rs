@@ -61,7 +61,7 @@ pub use backups::{BackupBacklog, progress as backup_progress};
 pub use buckets::forks::operations::ForkOperation;
 pub use buckets::forks::{Fork, ForkState, NameTurn};
 pub use buckets::kinds::Having;
-pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits};
+pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits, is_bookkeeping};
 pub use buckets::merge::{BucketMerge, LostSetting, merge_bucket};
 pub use buckets::operations::{BucketOperation, BucketOutcome};
 pub use buckets::row::BucketHome;

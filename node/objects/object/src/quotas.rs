@@ -466,7 +466,7 @@ impl Quotas {
             let current = self.rows.row(bucket.id, key, query::Which::Current).await?;
             return Ok(Stored { count: u64::from(current.is_some_and(|row| row.body().is_some())), bytes: 0 });
         }
-        if bucket.settings.version_mode() == VersionMode::Versioned {
+        if bucket.settings.version_mode_of(key) == VersionMode::Versioned {
             return Ok(Stored::default());
         }
         let row = self.rows.row(bucket.id, key, query::Which::Version(VersionId::Null)).await?;

@@ -89,6 +89,9 @@ impl FileContent {
                 true => self.commit_at_once(state, changes).await,
                 false => self.commit_parts(state, changes).await,
             };
+            if outcome == Err(FileError::Changed) && state.stored.is_none() && state.size == 0 {
+                return self.join_created(state).await;
+            }
             let (Err(FileError::Changed), Some(appended), true) = (&outcome, &appended, merges < MERGES_MAX) else {
                 return outcome;
             };
@@ -99,6 +102,15 @@ impl FileContent {
             tokio::time::sleep(Duration::from_millis(entropy::below(merges * MERGE_PAUSE_MS))).await;
             may_edit = self.rebase(state, appended.clone()).await?;
         }
+    }
+
+    /// Makes a new, empty file the one that another client has created meanwhile, as if both had opened it together.
+    async fn join_created(&self, state: &mut State) -> Result<String, FileError> {
+        let head = self.config.client.head(&self.config.bucket, &state.key).await?;
+        let FileAttributes { uid, gid, permissions, .. } = state.attributes;
+        let found = Found::file(&state.key, head, Owner { uid, gid, umask: !permissions });
+        (state.size, state.attributes) = (found.size, found.attributes);
+        Ok(found.etag)
     }
 
     /// Takes over the attributes that another client has changed, unless this one has changed them too. Such a change

@@ -104,6 +104,7 @@ impl Mounted {
                     is_locked: false,
                     has_failed_close: false,
                     deleted: None,
+                    pending: None,
                 },
             );
         }

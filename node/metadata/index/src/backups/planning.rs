@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::row::{BackupComparison, BackupEntry, BackupProgress, BackupRemoval, BackupState, BackupStep};
 use crate::backups::{Cause, PAGE_MAX, UNKNOWN_MISSES, entries, progress, size_of, unread};
+use crate::buckets::kinds::is_bookkeeping;
 use crate::error::IndexError;
 use crate::kv::KvRead;
 use crate::objects::derived::position_of;
@@ -73,7 +74,7 @@ impl BackupScope {
     pub fn covers(&self, key: &ObjectKey, row: &ObjectVersion) -> bool {
         // In a cloud drive, the delete of a client is a marker.
         let is_cache = row.remote_copy().is_some() || row.kind == VersionKind::Tombstone;
-        key.as_str().starts_with(&self.prefix) && !(self.is_write_back && is_cache)
+        key.as_str().starts_with(&self.prefix) && !if self.is_write_back { is_cache } else { is_bookkeeping(key) }
     }
 
     fn removal(&self, row: &ObjectVersion, cause: Cause) -> Option<BackupRemoval> {

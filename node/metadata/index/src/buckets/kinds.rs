@@ -3,7 +3,7 @@
 //! Invariant (`kinds-are-a-table`): other code asks this table, and tests for a kind only in that kind's own files. A
 //! new kind, setting or capability does not compile until all its cells are decided.
 
-use meridian_types::{BucketId, BucketName, Stamp};
+use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::forks::{Fork, ForkState};
@@ -22,6 +22,13 @@ pub enum BucketKind {
     Vdisk,
     /// A bucket under the name `BUCKET--at-MOMENT`.
     Past,
+}
+
+/// Whether the file layer keeps a lock or the record of a running rename under this key. Such an object has no
+/// versions, gets no default retention, causes no events, and is not backed up.
+pub fn is_bookkeeping(key: &ObjectKey) -> bool {
+    let name = key.as_str().strip_prefix(".meridian/");
+    name.is_some_and(|name| name.starts_with("locks/") || name.starts_with("renames/"))
 }
 
 const Y: bool = true;
@@ -238,6 +245,14 @@ impl BucketSettings {
             Versioning::Off => VersionMode::Null,
             Versioning::Enabled => VersionMode::Versioned,
             Versioning::Suspended => VersionMode::Suspended,
+        }
+    }
+
+    /// Like `version_mode`, for one key. The bookkeeping of mounts has no versions.
+    pub fn version_mode_of(&self, key: &ObjectKey) -> VersionMode {
+        match self.version_mode() {
+            VersionMode::Versioned if is_bookkeeping(key) => VersionMode::Null,
+            mode => mode,
         }
     }
 

@@ -137,7 +137,7 @@ impl Objects {
 
     /// See `Base::removal_mode`.
     pub(super) async fn removal_mode(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<VersionMode, ObjectError> {
-        let Some(base) = self.base_of(bucket) else { return Ok(bucket.settings.version_mode()) };
+        let Some(base) = self.base_of(bucket) else { return Ok(bucket.settings.version_mode_of(key)) };
         base.removal_mode(self, (bucket, key, None)).await
     }
 

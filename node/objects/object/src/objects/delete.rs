@@ -88,7 +88,7 @@ impl Objects {
         let outcome = self.rows.propose(partition, removal.clone(), Timestamp::ZERO).await.outcome?;
         let is_absent =
             matches!(outcome, Outcome::Object(ObjectOutcome::Deleted { existed: false, marker: false, .. }));
-        let ahead_ms = written.unix_ms().saturating_sub(self.rows.now_unix_ms());
+        let ahead_ms = written.unix_ms().saturating_sub(self.rows.wall().unix_ms());
         let Operation::Object(ObjectOperation::DeleteVersion { condition: Condition::None, .. }) = &removal else {
             return Ok(outcome);
         };
@@ -125,7 +125,7 @@ impl Objects {
             None => None,
         };
         if version.is_none()
-            && bucket.settings.version_mode() != VersionMode::Null
+            && bucket.settings.version_mode_of(&key) != VersionMode::Null
             && !bucket.kind().traits().has_source
         {
             self.parts.quotas.check_quota(bucket, &key, Addition::Marker).await?;

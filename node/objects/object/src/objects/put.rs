@@ -11,7 +11,7 @@ use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, BodyStorage, ByteStream, HeldBody, SMALL_BODY_SIZE_MAX, UncommittedChunks};
 use meridian_index::{
     Attributes, BucketRow, Capability, Checksum, Condition, DocumentKind, Encryption, ObjectBody, ObjectOperation,
-    ObjectOutcome, Outcome, SettingChange, VersionId, query,
+    ObjectOutcome, Outcome, SettingChange, VersionId, is_bookkeeping, query,
 };
 use meridian_rows::{EXPIRY_METADATA, FailedCondition, ObjectError, expires_unix_ms, refusal, require, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
@@ -131,7 +131,9 @@ impl Objects {
         if let Some(size) = request.length {
             self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         }
-        let mut attributes = self.with_lock(bucket, request.attributes, self.rows.wall().unix_ms())?;
+        let has_retention = request.attributes.retention.is_some();
+        let mut attributes = self.with_lock(bucket, request.attributes, self.now_unix_ms())?;
+        attributes.retention.take_if(|_| !has_retention && is_bookkeeping(&request.key));
         let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested).await?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
@@ -253,7 +255,7 @@ impl Objects {
         let (chunks, partition) =
             (self.parts.chunks.uncommitted(body.chunks.clone()), self.rows.partition(bucket.id, key));
         let condition = self.condition(bucket, key, condition.clone()).await?;
-        let (key, mode) = (key.clone(), bucket.settings.version_mode());
+        let (key, mode) = (key.clone(), bucket.settings.version_mode_of(key));
         let (draft, seen) =
             self.client_draft(ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }.into())?;
         let Some(held) = held else {
