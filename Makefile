@@ -10,7 +10,7 @@ SEEDS ?= 100
 MINUTES ?= 20
 SEED ?=
 PART ?= large latency chaos chaos-large chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind \
-    operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark
+    operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark soak
 ARGS ?=
 DIR ?=
 OBJECTS ?= 1000000
@@ -65,7 +65,8 @@ latency: release build ## check latencies and backpressure with strict limits; n
 	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" NODES_MAX=1 bash .ci/nextest.sh --profile latency $(ARGS)
 
 # Every file of tests/clients that has slow tests or a full size runs in `full-size`, unless it is listed here.
-FILES_OF_OTHER_PARTS = test_guest.py test_kubernetes.py test_spark.py test_vdisk_faults.py test_vdisk_speed.py
+FILES_OF_OTHER_PARTS = test_guest.py test_kubernetes.py test_soak.py test_spark.py test_vdisk_faults.py \
+    test_vdisk_speed.py
 full-size: release build ## run the tests that have a full size at that size; needs 20 GB of disk
 	. .ci/env.sh; use_rocksdb_archive
 	bash .ci/install-test.sh
@@ -214,6 +215,13 @@ vdisk-speed: release ## compare virtual disks with qemu-nbd, and NFS with nfs-ga
 	. .ci/env.sh; . .ci/skipped.sh; install_for_tests ganesha.nfsd:nfs-ganesha-vfs
 	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/release/meridian" -rPfEs -k test_vdisk_speed $(ARGS)
 
+soak: MINUTES = 90
+soak: release ## run two sites under load and faults, and plot their memory, files, disks and latency: MINUTES=n [DIR=d]
+	. .ci/env.sh
+	export MINUTES=$(MINUTES) DIR="$(or $(DIR),$$MERIDIAN_CACHE/soak)"
+	echo "the plot will be in $$DIR/soak.svg"
+	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/release/meridian" -rPfEs -k test_soak $(ARGS)
+
 compose-image: build ## build the container image `meridian` from the binary of `make build`
 	. .ci/env.sh
 	bash compose/image.sh "$$CARGO_TARGET_DIR/debug/meridian"
@@ -222,7 +230,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: console docs vdisk-test vdisk-speed test-integrations slow-parts
+.PHONY: console docs soak vdisk-test vdisk-speed test-integrations slow-parts
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

@@ -40,7 +40,7 @@ SUITE = os.environ.get("SUITE", "all")
 INTEGRATION_FILES = {
     f"test_{name}"
     for name in """backup console console_scale console_states console_vdisks csi drive external_kms guest import
-    kubernetes libraries remotes sign_on spark tiers vdisk_attacks vdisk_faults vdisk_speed vdisks""".split()
+    kubernetes libraries remotes sign_on soak spark tiers vdisk_attacks vdisk_faults vdisk_speed vdisks""".split()
 }
 # What the other tests may start: programs that every Debian has, or that `make test` installs.
 BASIC_PROGRAMS = {"aws", "bash", "curl", "du", "grep", "mount", "sh", "umount", "unshare"}
