@@ -139,6 +139,7 @@ impl World {
             body: Some(Box::new(body(size))),
             original: Box::new(Original { modified_ms: Some(SOURCE_MS + size), version_id: None, restored_at: None }),
             condition: Condition::None,
+            upload: None,
         };
         match self.propose(IMPORTING, operation)?.1 {
             Outcome::Object(ObjectOutcome::Stored { .. }) => {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// Identifies all stored and transmitted formats together. A node refuses a data directory, and the requests of a node,
 /// with another number. Until release 0.1.0, raise it with every change of a format. After that, use feature levels.
-pub const FORMAT_NUMBER: u32 = 6;
+pub const FORMAT_NUMBER: u32 = 7;
 
 /// Identifies the set of command and row formats that a release understands. A release also understands all lower
 /// levels.

@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use super::scene::{SIZES, Scene, pass, put};
 use super::{Scenario, scenario, shape};
 use crate::cluster::Node;
+use crate::history::Value;
 use crate::requests::Request;
 use crate::testbed::Stop;
 
@@ -13,6 +14,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(transition_of_imported_versions, shape(2, 1)),
         scenario!(import_through_crashes, shape(1, 3).groups(2)),
         scenario!(import_of_a_forgotten_datacenter, shape(2, 1)),
+        scenario!(import_that_outlasts_the_horizon, shape(1, 1).with("timing", "write_ms_max", 100_000)),
     ]
 }
 
@@ -60,6 +62,36 @@ async fn import_through_crashes(scene: Scene<'_>) -> Result<()> {
     }
     scene.shown("dc-a", "import status old", |status| status["state"] == "following").await?;
     cut_over(scene, "dc-a", &source).await
+}
+
+/// The object takes longer to copy than any write may take, and its first copy is interrupted.
+async fn import_that_outlasts_the_horizon(scene: Scene<'_>) -> Result<()> {
+    const SIZE: usize = 70 << 20;
+    const PIECE: usize = 10 << 20;
+    let source = scene.start_other_store().await?;
+    for request in [Request::s3("PUT", "/bucket"), put("large", SIZE).header("x-amz-server-side-encryption", "AES256")]
+    {
+        request.insist(scene.0, &source).await?;
+    }
+    let (port, keys) = (source.machine.port, crate::cluster::key_options()?);
+    scene.run("dc-a", &format!("import start old --bandwidth 400KiB --from http://127.0.0.1:{port} {keys}")).await?;
+    let uploads = async || {
+        anyhow::Ok(scene.insist("dc-a", Request::s3("GET", "/bucket?uploads")).await?.xml().all("Upload").count())
+    };
+    scene.until(async || uploads().await.ok(), |count| *count == Some(1)).await?;
+    scene.restart("dc-a").await?;
+    pass(180).await;
+    scene.shown("dc-a", "import status old", |status| status["state"] == "following").await?;
+    scene.run("dc-a", "import cut-over old").await?;
+    scene.testbed.stop(&source.machine, Stop::Kill).await?;
+    pass(300).await;
+    ensure!(uploads().await? == 0, "an upload is left");
+    for (number, expected) in Value(SIZE).bytes().chunks(PIECE).enumerate() {
+        let range = format!("bytes={}-{}", number * PIECE, (number + 1) * PIECE - 1);
+        let read = scene.call("dc-a", Request::s3("GET", "/bucket/large").header("range", range), 206).await?;
+        ensure!(read.body == expected, "piece {number} differs");
+    }
+    scene.delete("dc-a", "large").await.map(drop)
 }
 
 async fn import_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {

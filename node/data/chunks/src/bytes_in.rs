@@ -256,12 +256,19 @@ pub struct BodyCipher {
     pub key: Arc<DataKey>,
     /// The part number in a multipart upload; 0 for other objects.
     pub part: u16,
+    /// The number of chunks of the part that precede this body.
+    pub chunks_before: u32,
 }
 
 impl BodyCipher {
+    /// For a body that is a whole part.
+    pub fn new(key: &Arc<DataKey>, part: u16) -> Self {
+        Self { key: Arc::clone(key), part, chunks_before: 0 }
+    }
+
     /// `length` is that of the plaintext.
     fn seal(&self, fid: Fid, index: u32, data: &[u8], length: u32, is_compressed: bool) -> Bytes {
-        let position = ChunkPosition { fid, part: self.part, index };
+        let position = ChunkPosition { fid, part: self.part, index: self.chunks_before + index };
         Bytes::from(match is_compressed {
             true => compression::seal(data, length, &self.key, position),
             false => self.key.chunk(position, length).seal(data),

@@ -123,7 +123,8 @@ pub(crate) async fn copy_inherited(objects: &Objects, bucket: &BucketRow, key: &
         return now.map(drop);
     }
     let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body)), Condition::None);
-    let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
+    let operation =
+        ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition, upload: None };
     let draft =
         Draft::with_pass(operation, bucket.kind().supports(Capability::FencedWrite).then_some(VdiskPass::Inherited));
     match objects.commit(objects.rows().partition(bucket.id, key), draft, chunks, Timestamp::ZERO).await? {

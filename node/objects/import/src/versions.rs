@@ -10,7 +10,7 @@ use meridian_index::{
     VersionKind, VersionMode, imported_position,
 };
 use meridian_object::{
-    CopiedBody, DefaultEncryption, DefaultMethod, NewEncryption, Objects, RequestedEncryption, key_name,
+    CopiedBody, DefaultEncryption, DefaultMethod, ImportUpload, NewEncryption, Objects, RequestedEncryption, key_name,
 };
 use meridian_rows::{ObjectError, RefusalCode, VersionName, refusal, unexpected};
 use meridian_types::{ObjectKey, Timestamp};
@@ -80,12 +80,13 @@ pub async fn import_version(
 ) -> Result<ImportOutcome, ObjectError> {
     let ImportedVersion { key, slot, modified_ms, version_id, body } = version;
     let etag = body.as_ref().map(|body| body.etag.clone());
+    let mut upload = body.as_ref().and_then(|body| ImportUpload::of(objects, bucket, &key, body));
     let (body, chunks) = match body {
         None => (None, Vec::new()),
         Some(body) => {
             let new = imported_encryption(objects, bucket, &key, body.encryption.clone()).await?;
-            let body = objects.store_copy(bucket, new, body).await?;
-            let chunks = body.chunks.clone();
+            let body = objects.store_copy(bucket, new, body, upload.as_mut()).await?;
+            let chunks = if upload.is_some() { Vec::new() } else { body.chunks.clone() };
             (Some(Box::new(body)), chunks)
         }
     };
@@ -109,10 +110,17 @@ pub async fn import_version(
     };
     let original =
         Box::new(Original { modified_ms: Some(modified_ms), version_id: version_id.clone(), restored_at: None });
-    let condition = Condition::None;
-    let operation = ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
+    let (condition, id) = (Condition::None, upload.as_ref().map(ImportUpload::id));
+    let operation =
+        ImportOperation::Put { bucket: bucket.id, key: key.clone(), mode, body, original, condition, upload: id };
     match objects.commit(partition, operation, chunks, Timestamp::ZERO).await? {
-        Outcome::Object(ObjectOutcome::Stored { .. }) => Ok(ImportOutcome::Stored),
+        Outcome::Object(ObjectOutcome::Stored { .. }) => {
+            if let Some(upload) = upload {
+                upload.ended().await;
+            }
+            Ok(ImportOutcome::Stored)
+        }
+        Outcome::Upload(_) => Err(ObjectError::unavailable("a client has aborted or changed the upload of this copy")),
         Outcome::Refused(Refusal::PreconditionFailed) => match free_row(objects, bucket, row).await? {
             Some(_) => Err(ObjectError::unavailable("a concurrent write stored another version at this position")),
             None => Ok(ImportOutcome::Kept),

@@ -52,6 +52,7 @@ pub use objects::read_row::{ReadRow, read_row};
 pub use objects::rename::Renames;
 pub use objects::rename::{RenameOutcome, RenameRequest};
 pub use objects::sealed_texts::SealedTexts;
+pub use objects::upload::ImportUpload;
 pub use objects::upload::Uploads;
 pub use objects::upload::{
     ChosenPart, CompleteOutcome, CompleteRequest, CopyPartRequest, CreateUploadOutcome, CreateUploadRequest,

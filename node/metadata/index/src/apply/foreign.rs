@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, CheckedBatch, Cursor, LogEntry, LogHead, OriginCursor, check_batch};
-use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp};
+use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::derived::{place_derived, place_stranded};
 use crate::apply::machine::MachineError;
@@ -37,7 +37,10 @@ pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<Foreign
     // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
     let is_own = origin == apply.datacenter();
     let cursor = if is_own { head(apply)? } else { partition::cursor(apply.view, origin)? };
-    let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
+    // A node that has run on an old copy of its disk has closed times at which its lost entries are stamped. No other
+    // datacenter has learned of that (unconfirmed-sends-nothing).
+    let applied_through = if is_own { last_stamp(apply, &cursor)? } else { cursor.applied_through };
+    let CheckedBatch { entries, cursor: reached } = match check_batch(&Cursor { applied_through, ..cursor }, batch) {
         Ok(checked) => checked,
         Err(error) if error.is_not_next() => return Ok(ForeignOutcome::Ignored(cursor)),
         Err(error) => return Ok(ForeignOutcome::Rejected { cursor, reason: error.to_string() }),
@@ -67,7 +70,8 @@ pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<Foreign
     }
     if is_own {
         apply.close(reached.applied_through);
-        return Ok(ForeignOutcome::Applied(reached));
+        let applied_through = reached.applied_through.max(cursor.applied_through);
+        return Ok(ForeignOutcome::Applied(Cursor { applied_through, ..reached }));
     }
     apply.state.cursors.advance(origin, OriginCursor::from(reached.position));
     if reached != cursor {
@@ -82,6 +86,12 @@ fn head(apply: &Apply<'_, '_>) -> Result<Cursor, MachineError> {
     Ok(Cursor { position, applied_through: closed })
 }
 
+/// The time of the entry at the head of the local log; zero for an empty log.
+fn last_stamp(apply: &Apply<'_, '_>, head: &Cursor) -> Result<Timestamp, MachineError> {
+    let last = partition::entry_stamp_at(apply.view, apply.datacenter(), head.position.into())?;
+    Ok(last.map_or(Timestamp::ZERO, |stamp| stamp.timestamp))
+}
+
 /// Restores an entry of the local log from another datacenter. This is needed when a raft group was restarted from
 /// its last surviving replica, and that replica never received the entry (`explicit-restart`). If the entry
 /// completed a multipart upload, the upload is ended here too, because the uploaded parts now belong to the object.
@@ -91,7 +101,9 @@ fn take_back(
     hash: EntryHash,
     mutation: &Mutation,
 ) -> Result<(), MachineError> {
-    if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
+    if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. }
+    | Mutation::Imported { bucket, key, kind: VersionKind::Object(body), .. } = mutation
+    {
         uploads::end_completed_uploads(apply, entry.stamp, *bucket, key, body)?;
     }
     apply.state.head = hash;

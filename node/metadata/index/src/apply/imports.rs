@@ -7,11 +7,11 @@
 //! - A removal by the import itself loses against every client write, even against an older write that arrives after
 //!   the removal.
 
-use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp, UploadId};
 
 use crate::apply::machine::MachineError;
 use crate::apply::objects::{self, New, row_meets};
-use crate::apply::{Apply, write_freezes};
+use crate::apply::{Apply, uploads, write_freezes};
 use crate::command::{Outcome, Refusal};
 use crate::ids::VersionId;
 use crate::log::mutations::Mutation;
@@ -20,6 +20,7 @@ use crate::objects::operations::{Condition, ObjectOutcome};
 use crate::objects::row::{ObjectVersion, Original, VersionKind, VersionMode};
 use crate::objects::versions;
 use crate::recovery::lost_versions::replacement;
+use crate::uploads::operations::UploadOutcome;
 
 /// Stores an imported version. The outcome is `PreconditionFailed` if the version already exists, or if a client
 /// has changed its row. The row then stays unchanged.
@@ -30,13 +31,25 @@ pub(super) fn import(
     key: ObjectKey,
     new: New,
     condition: &Condition,
+    upload: Option<UploadId>,
 ) -> Result<Outcome, MachineError> {
     let existing = versions::version_row(apply.view, bucket, &key, new.mode.version_id(stamp))?;
     let is_taken = existing.is_some_and(|existing| !may_replace(&existing, &new));
     if is_taken && !Planted::ImportOverwritesWrites.is_enabled() {
         return Ok(Outcome::Refused(Refusal::PreconditionFailed));
     }
-    objects::put(apply, stamp, bucket, key, new, condition)
+    let Some(upload) = upload else { return objects::put(apply, stamp, bucket, key, new, condition) };
+    let parts = crate::uploads::parts(apply.view, bucket, &key, upload, 0, usize::MAX)?;
+    let kept = parts.iter().flat_map(|(_, part)| &part.chunks);
+    if parts.is_empty() || !new.kind.body().is_some_and(|body| kept.eq(&body.chunks)) {
+        return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
+    }
+    let outcome = objects::put_kept(apply, stamp, bucket, key.clone(), new, condition)?;
+    if matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. })) {
+        uploads::release_parts(apply, bucket, &key, upload, &parts)?;
+        uploads::drop_upload(apply, stamp, bucket, &key, upload, Vec::new())?;
+    }
+    Ok(outcome)
 }
 
 /// Permanently removes a version from a bucket that is being imported, unless the version is locked.

@@ -132,11 +132,23 @@ pub(super) fn put(
     new: New,
     condition: &Condition,
 ) -> Result<Outcome, MachineError> {
-    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
-        return Ok(refusal);
-    }
     if new.kind.body().is_some_and(|body| reclaim::is_behind_horizon(apply, &body.chunks)) {
         return Ok(Outcome::Refused(Refusal::TookTooLong));
+    }
+    put_kept(apply, stamp, bucket, key, new, condition)
+}
+
+/// Like `put`, for chunks that can't have been swept.
+pub(super) fn put_kept(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    new: New,
+    condition: &Condition,
+) -> Result<Outcome, MachineError> {
+    if let Some(refusal) = write_freezes::refusal(apply, bucket)? {
+        return Ok(refusal);
     }
     let before = before(apply, bucket, &key)?;
     if !before.meets(condition) {

@@ -134,9 +134,10 @@ fn import_operation(
     operation: ImportOperation,
 ) -> Result<Outcome, MachineError> {
     match operation {
-        ImportOperation::Put { bucket, key, mode, body, original, condition } => {
+        ImportOperation::Put { bucket, key, mode, body, original, condition, upload } => {
             let kind = body.map_or(VersionKind::DeleteMarker, |body| VersionKind::Object(*body));
-            imports::import(apply, stamp, bucket, key, New { mode, kind, original: Some(original) }, &condition)
+            let new = New { mode, kind, original: Some(original) };
+            imports::import(apply, stamp, bucket, key, new, &condition, upload)
         }
         ImportOperation::Remove { bucket, key, version, condition, bypass_governance } => {
             imports::remove_imported(apply, stamp, bucket, key, version, &condition, bypass_governance)

@@ -173,9 +173,6 @@ pub(super) fn end_completed_uploads(
     key: &ObjectKey,
     body: &ObjectBody,
 ) -> Result<(), MachineError> {
-    if body.parts.is_empty() && !body.shares_chunks() {
-        return Ok(());
-    }
     let chunks: BTreeSet<_> = body.chunks.iter().map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
     let (start, end) = (keys::uploads_from(bucket, key.as_str()), keys::uploads_after(bucket, key));
     let uploads: Vec<UploadRow> =
@@ -187,12 +184,23 @@ pub(super) fn end_completed_uploads(
         if used.is_empty() {
             continue;
         }
-        for (number, part) in used {
-            let row = keys::part(bucket, key, upload, number);
-            apply.part_replaced(bucket, Some(part.size), None)?;
-            apply.view.delete(row);
-        }
+        release_parts(apply, bucket, key, upload, &used)?;
         drop_upload(apply, stamp, bucket, key, upload, left)?;
+    }
+    Ok(())
+}
+
+/// Removes the rows of parts whose chunks now belong to an object.
+pub(super) fn release_parts(
+    apply: &mut Apply<'_, '_>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    upload: UploadId,
+    parts: &[(u16, Part)],
+) -> Result<(), MachineError> {
+    for (number, part) in parts {
+        apply.part_replaced(bucket, Some(part.size), None)?;
+        apply.view.delete(keys::part(bucket, key, upload, *number));
     }
     Ok(())
 }

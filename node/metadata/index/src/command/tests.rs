@@ -104,14 +104,21 @@ fn imports_have_fixed_bytes() {
     };
     assert_eq!(Mutation::decode(&mutation.encode()).unwrap(), mutation);
     assert_eq!(hex::encode(mutation.encode()), "0104b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161010101fb80babbc82e0102696400");
-    let operation =
-        Operation::Import(ImportOperation::Put { bucket, key, mode, body: None, original, condition: Condition::None });
+    let operation = Operation::Import(ImportOperation::Put {
+        bucket,
+        key,
+        mode,
+        body: None,
+        original,
+        condition: Condition::None,
+        upload: None,
+    });
     let command = Command::Local(vec![Proposal::new(request(1), stamp(1, 1), operation)]);
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     assert_eq!(
         hex::encode(command.encode()),
         "0b0100010000000000000000000000000000000101010300b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161010001fb80babbc8\
-         2e010269640000000000000012746a58"
+         2e010269640000000000000000bd8e40a3"
     );
 }
 

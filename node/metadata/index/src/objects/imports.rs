@@ -1,6 +1,6 @@
 //! Operations on the versions of a bucket that is being imported (import-yields).
 
-use meridian_types::{BucketId, ObjectKey, Stamp};
+use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Condition, ObjectBody, Original, VersionId, VersionMode};
@@ -17,6 +17,9 @@ pub enum ImportOperation {
         body: Option<Box<ObjectBody>>,
         original: Box<Original>,
         condition: Condition,
+        /// The upload whose parts are the chunks of `body`, which may then be older than the horizon. It ends with the
+        /// import. If it has other parts, the outcome is `NoSuchUpload`.
+        upload: Option<UploadId>,
     },
     /// Removes a version permanently while its bucket is being imported, and keeps a tombstone so that the import does
     /// not restore it (import-yields).

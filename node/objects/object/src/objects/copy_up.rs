@@ -1,14 +1,16 @@
 //! Stores the bytes of an object of a base, and keeps its ETag and its parts.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
-use futures::StreamExt;
-use meridian_chunks::{BodyCipher, ByteStream};
+use futures::{StreamExt, TryStreamExt};
+use md5::{Digest, Md5};
+use meridian_chunks::{BodyCipher, BodyStorage, ByteStream, UncommittedChunks};
 use meridian_index::{Attributes, BucketRow, Encryption, ObjectBody, PartSize};
 use meridian_rows::ObjectError;
-use meridian_types::limits::OBJECT_SIZE_MAX;
+use meridian_types::limits::{CHUNK_SIZE_MAX, OBJECT_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey};
 use parking_lot::Mutex;
 
@@ -16,6 +18,7 @@ use super::Objects;
 use super::head::ObjectInfo;
 use super::put::check_md5;
 use super::read_row::ReadRow;
+use super::upload::ImportUpload;
 use crate::checksum::BodyFinish;
 use crate::encryption::bucket_default::DefaultMethod;
 use crate::encryption::{NewEncryption, RequestedEncryption, invalid_request};
@@ -92,11 +95,11 @@ impl Objects {
             parts,
             finish: Box::new(move || Ok(checksums)),
         };
-        self.store_copy(bucket, new, body).await
+        self.store_copy(bucket, new, body, None).await
     }
 
     /// Stores the bytes with the encryption `new`, and keeps the ETag and the parts.
-    /// The caller must commit the chunks.
+    /// The caller must commit the chunks. With `upload`, they belong to its parts until then.
     ///
     /// # Errors
     /// Those of `put`; `Refused` for a lock in a bucket without object lock.
@@ -105,8 +108,12 @@ impl Objects {
         bucket: &BucketRow,
         new: Option<NewEncryption>,
         body: CopiedBody,
+        mut upload: Option<&mut ImportUpload>,
     ) -> Result<ObjectBody, ObjectError> {
         let CopiedBody { mut attributes, bytes, size, etag, md5, parts, finish, .. } = body;
+        if size > OBJECT_SIZE_MAX {
+            return Err(ObjectError::EntityTooLarge { size, size_max: OBJECT_SIZE_MAX });
+        }
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
         if bucket.settings.object_lock.is_none() {
             let is_retained = attributes.retention.is_some_and(|it| it.until_unix_ms > self.now_unix_ms());
@@ -123,20 +130,50 @@ impl Objects {
             true => parts.iter().map(|part| (part.number, part.size)).collect(),
             false => vec![(0, size)],
         };
-        let (rest, count) = (Arc::new(Mutex::new((bytes, Bytes::new()))), bodies.len());
-        let mut stored = Vec::with_capacity(count);
-        for (part, length) in bodies {
-            // The last body takes all remaining bytes, so that a transfer that is too long is detected.
-            let bytes = next_bytes(Arc::clone(&rest), if stored.len() + 1 == count { u64::MAX } else { length });
-            let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part });
-            let body = self.store_body(bucket, &mut attributes, bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
-            check_md5(md5, body.md5)?;
-            stored.push(body);
+        let (storage, trace) = (self.buckets.storage(bucket, &mut attributes).await?, self.rows.trace());
+        trace.check_copies(storage.code.other_datacenters())?;
+        let storage = BodyStorage { needs_md5: md5.is_some() && upload.is_none(), ..storage };
+        let hasher = md5.filter(|_| upload.is_some()).map(|_| Arc::new(Mutex::new(Md5::new())));
+        let bytes: ByteStream = match hasher.clone() {
+            Some(hasher) => Box::pin(bytes.inspect_ok(move |piece| hasher.lock().update(piece))),
+            None => bytes,
+        };
+        let step = upload.as_ref().map_or(u64::MAX, |upload| upload.part_bytes());
+        let (rest, mut slices) = (Arc::new(Mutex::new((bytes, Bytes::new()))), slices(&bodies, step).peekable());
+        let (mut chunks, mut loose, mut loose_bytes) = (Vec::new(), Vec::new(), 0);
+        while let Some((part, Range { start, end })) = slices.next() {
+            // The last slice takes all remaining bytes, so that a transfer that is too long is detected.
+            let (is_last, length) = (slices.peek().is_none(), end - start);
+            let bytes = next_bytes(Arc::clone(&rest), if is_last { u64::MAX } else { length });
+            let chunks_before = (start / CHUNK_SIZE_MAX as u64) as u32;
+            let cipher = new.as_ref().map(|new| BodyCipher { chunks_before, ..BodyCipher::new(&new.key, part) });
+            let store = &self.parts.chunks;
+            let body = store.store_body(storage, bytes, Some(length), OBJECT_SIZE_MAX, cipher, trace.parent()).await?;
+            if is_last {
+                check_md5(md5, hasher.as_ref().map(|it| it.lock().finalize_reset().into()).or(body.md5))?;
+            }
+            chunks.extend_from_slice(body.chunks.references());
+            loose.push(body.chunks);
+            loose_bytes += length;
+            if let Some(upload) = upload.as_mut().filter(|_| is_last || loose_bytes >= step) {
+                let part = store.uncommitted(loose.drain(..).flat_map(UncommittedChunks::release).collect());
+                upload.add_part(&attributes, std::mem::take(&mut loose_bytes), part).await?;
+            }
         }
         let checksums = finish()?;
-        let chunks = stored.into_iter().flat_map(|body| body.chunks.release()).collect();
+        loose.into_iter().for_each(|chunks| drop(chunks.release()));
         Ok(ObjectBody { size, etag, attributes, chunks, parts, checksums, annotations: None })
     }
+}
+
+/// Divides numbered bodies of the given lengths into ranges of at most `step` bytes. An empty body has one range.
+fn slices(bodies: &[(u16, u64)], step: u64) -> std::vec::IntoIter<(u16, Range<u64>)> {
+    let ranges = |&(part, length): &(u16, u64)| {
+        (0..length.max(1))
+            .step_by(step as usize)
+            .map(move |start| (part, start..length.min(start.saturating_add(step))))
+    };
+    bodies.iter().flat_map(ranges).collect::<Vec<_>>().into_iter()
 }
 
 /// The next `left` bytes of a stream, or fewer at its end. `rest` holds the stream, and the bytes that were read from

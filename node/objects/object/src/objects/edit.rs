@@ -312,10 +312,8 @@ impl Edits<'_> {
                 EditStep::Write => {
                     let length = (is_exact || range.end < size).then_some(range.end - offset);
                     let size_max = length.unwrap_or_else(|| (info.size + PART_SIZE_MAX).min(OBJECT_SIZE_MAX) - offset);
-                    let (bytes, cipher) = (
-                        patches.stream(store, old, &mut body, range),
-                        key.clone().map(|key| BodyCipher { key, part: 0 }),
-                    );
+                    let (bytes, cipher) =
+                        (patches.stream(store, old, &mut body, range), key.as_ref().map(|key| BodyCipher::new(key, 0)));
                     let stored = self.objects.store_body(bucket, attributes, bytes, length, size_max, cipher).await?;
                     content.size = offset + stored.size;
                     content.chunks.extend_from_slice(stored.chunks.references());

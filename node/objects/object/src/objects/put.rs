@@ -5,8 +5,6 @@
 //! Invariants: no raft entry is proposed before every byte is durable and every digest matches. The condition of a
 //! conditional write is evaluated in the partition's `apply`, so the check is atomic with the write.
 
-use std::sync::Arc;
-
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, BodyStorage, ByteStream, HeldBody, SMALL_BODY_SIZE_MAX, UncommittedChunks};
 use meridian_index::{
@@ -137,7 +135,7 @@ impl Objects {
         let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested).await?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
-        let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
+        let cipher = new.as_ref().map(|new| BodyCipher::new(&new.key, 0));
         let needs_md5 = request.content_md5.is_some() || bucket.kind().traits().has_md5_etags;
         let storage = BodyStorage { needs_md5, ..self.buckets.storage(bucket, &mut attributes).await? };
         let (trace, chunks) = (self.rows.trace(), &self.parts.chunks);

@@ -5,9 +5,9 @@
 //! index state machine of the key's partition serializes UploadPart, Complete and Abort.
 
 mod assembled;
+mod of_import;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream};
@@ -19,6 +19,8 @@ use meridian_index::{
 use meridian_rows::{FailedCondition, ObjectError, RefusalCode, refusal, unexpected};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Stamp, Timestamp, UploadId};
+
+pub use self::of_import::ImportUpload;
 
 use self::assembled::{assembled_checksums, check_algorithm, check_claimed};
 use super::Objects;
@@ -252,7 +254,7 @@ impl Uploads<'_> {
                 (body, Some(computed))
             }
         };
-        let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: number });
+        let cipher = new.as_ref().map(|new| BodyCipher::new(&new.key, number));
         let stored =
             self.objects.store_body(&bucket, &mut row.attributes.clone(), body, length, PART_SIZE_MAX, cipher).await?;
         check_md5(content_md5, stored.md5)?;

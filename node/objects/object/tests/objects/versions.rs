@@ -128,6 +128,7 @@ async fn imported_versions_are_found_by_their_original_id() {
             restored_at: None,
         }),
         condition: Condition::None,
+        upload: None,
     });
     let partition = partition_of(id, &key("k"), PARTITIONS);
     stack.meta.propose(partition, RequestId([9; 16]), operation, Timestamp::ZERO).await.unwrap();

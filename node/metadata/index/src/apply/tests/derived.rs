@@ -136,8 +136,15 @@ fn the_bytes_of_an_expired_version_stay_until_every_datacenter_has_the_expiry() 
 fn a_tag_that_arrives_after_an_expiry_does_not_free_the_bytes_earlier() {
     let original = Box::new(Original { modified_ms: Some(1_500_000_000_000), version_id: None, restored_at: None });
     let (mode, body, condition) = (VersionMode::Null, Some(Box::new(body(1))), Condition::None);
-    let import =
-        Operation::Import(ImportOperation::Put { bucket: BUCKET, key: key("k"), mode, body, original, condition });
+    let import = Operation::Import(ImportOperation::Put {
+        bucket: BUCKET,
+        key: key("k"),
+        mode,
+        body,
+        original,
+        condition,
+        upload: None,
+    });
     for write in [put("k", 1), import] {
         for mode in [VersionMode::Null, VersionMode::Suspended] {
             let (mut a, mut b) = (group(1, 0), group(2, 0));
@@ -176,7 +183,15 @@ fn the_expiry_of_an_imported_version_loses_against_an_older_write() {
         let original = Box::new(Original { modified_ms: Some(1_500_000_000_000), version_id: None, restored_at: None });
         let (body, condition) = (Some(Box::new(body(1))), Condition::None);
         let null = VersionMode::Null;
-        a.propose(ImportOperation::Put { bucket: BUCKET, key: key("k"), mode: null, body, original, condition });
+        a.propose(ImportOperation::Put {
+            bucket: BUCKET,
+            key: key("k"),
+            mode: null,
+            body,
+            original,
+            condition,
+            upload: None,
+        });
         expire(&mut a, mode);
         assert_eq!(shown(&a, "k"), None);
         let marker = a.row("k").filter(|row| row.kind == VersionKind::DeleteMarker);

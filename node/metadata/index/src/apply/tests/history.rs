@@ -59,7 +59,15 @@ fn tag(name: &str, value: u8) -> Operation {
 fn import(name: &str, body: ObjectBody) -> Operation {
     let (body, original) = (Some(Box::new(body)), Box::new(Original { modified_ms: Some(5), ..Original::default() }));
     let (mode, condition) = (VersionMode::Null, Condition::None);
-    Operation::Import(ImportOperation::Put { bucket: BUCKET, key: key(name), mode, body, original, condition })
+    Operation::Import(ImportOperation::Put {
+        bucket: BUCKET,
+        key: key(name),
+        mode,
+        body,
+        original,
+        condition,
+        upload: None,
+    })
 }
 
 fn protection(floor: u64, holds: &[u8]) -> Protection {

@@ -23,6 +23,7 @@ fn import(mode: VersionMode, number: u64, modified_ms: u64) -> Operation {
             restored_at: None,
         }),
         condition: Condition::None,
+        upload: None,
     })
 }
 

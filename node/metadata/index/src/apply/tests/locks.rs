@@ -294,6 +294,7 @@ fn the_proposer_recognises_what_a_retention_forbids() {
             body: Some(body),
             original,
             condition: Condition::None,
+            upload: None,
         })
     };
     stored(&mut group, import(1));

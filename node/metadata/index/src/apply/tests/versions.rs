@@ -101,6 +101,7 @@ fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
                 restored_at: None,
             }),
             condition: Condition::None,
+            upload: None,
         })
     };
     let first = stored(&mut one, import(1, "first", true));
