@@ -485,7 +485,8 @@ impl<'o> Operator<'o> {
                 break;
             }
         }
-        self.run(Some(&node), "volume verify --all").await
+        let line = if self.random.chance(500) { "volume verify --all" } else { "volume discard-damaged --all" };
+        self.run(Some(&node), line).await
     }
 
     /// Both sides of a cut must accept writes (C8).

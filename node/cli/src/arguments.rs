@@ -423,6 +423,11 @@ pub enum VolumeCommand {
     /// Read volumes again now, on all nodes of a datacenter, and repair what is damaged. Exit code 0, or 1 if something
     /// remains damaged.
     Verify(VerifyArgs),
+    /// Verify, and delete the needles that are damaged in every copy, so that replication and reclaim continue.
+    ///
+    /// Their objects stay unreadable until they are written again. Send it to the datacenter that owns the volume. All
+    /// nodes of all datacenters must respond.
+    DiscardDamaged(VerifyArgs),
     /// Show the stored bytes of each class, the erasure codes, and the progress of conversions in all datacenters. Exit
     /// code 0, or 1 if segments are missing or share disks, or a node does not respond.
     Status,

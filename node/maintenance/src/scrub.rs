@@ -4,6 +4,7 @@
 //! Invariants: each node reports what is on its own disks; damage that no copy could repair is listed until it is
 //! repaired or deleted.
 
+mod discard;
 mod mirror_repair;
 mod worker;
 
@@ -65,7 +66,10 @@ impl Scrub {
     #[allow(clippy::result_large_err)] // tonic's own error type
     pub(crate) fn respond(&self, request: VerificationRequest) -> Result<VerificationReply, Status> {
         if request.start {
-            self.state.start((request.volume > 0).then_some(request.volume));
+            self.state.start(VerifyRequest {
+                volume: (request.volume > 0).then_some(request.volume),
+                discard: request.discard,
+            });
         }
         let report = serde_json::to_string(&self.own_verification());
         Ok(VerificationReply { report: report.map_err(|error| Status::internal(error.to_string()))? })
@@ -98,7 +102,7 @@ pub(crate) struct Shared {
 impl VerificationState {
     /// Requests a verification. If an earlier request with the same `volume` has not finished, no second verification
     /// is started.
-    pub fn start(&self, volume: Option<u32>) {
+    pub fn start(&self, VerifyRequest { volume, discard }: VerifyRequest) {
         let mut shared = self.shared.lock();
         shared.runs.retain(|(_, run)| run.volume != volume || !run.ended);
         if !shared.runs.iter().any(|(_, run)| run.volume == volume) {
@@ -106,6 +110,9 @@ impl VerificationState {
                 shared.runs.remove(0);
             }
             shared.runs.push((Instant::now(), VerificationRun { volume, ..VerificationRun::default() }));
+        }
+        for (_, run) in shared.runs.iter_mut().filter(|(_, run)| discard && run.volume == volume) {
+            run.discarded.get_or_insert(0);
         }
         drop(shared);
         self.wake.notify_one();
@@ -235,14 +242,15 @@ impl Scrub {
     }
 
     async fn request_verification(&self, start: Option<VerifyRequest>) -> VerificationListing {
-        if let Some(VerifyRequest { volume }) = start {
-            self.state.start(volume);
+        if let Some(request) = start {
+            self.state.start(request);
         }
         let requests = self.peers.siblings().iter().map(|sibling| async move {
             let request = VerificationRequest {
                 caller: self.local.caller(),
                 start: start.is_some(),
                 volume: start.and_then(|request| request.volume).unwrap_or(0),
+                discard: start.is_some_and(|request| request.discard),
             };
             let name = sibling.name.to_string();
             if !self.local.control.is_live(sibling.node) {
@@ -276,14 +284,15 @@ mod tests {
     fn a_running_verification_is_not_started_again() {
         let state = VerificationState::default();
         let runs = || state.shared.lock().runs.len();
-        state.start(None);
-        state.start(None);
-        state.start(Some(769));
+        state.start(VerifyRequest { volume: None, discard: false });
+        state.start(VerifyRequest { volume: None, discard: false });
+        state.start(VerifyRequest { volume: Some(769), discard: false });
         assert_eq!(runs(), 2);
         state.shared.lock().runs[0].1.ended = true;
-        state.start(None);
+        state.start(VerifyRequest { volume: None, discard: false });
         assert_eq!((runs(), state.shared.lock().runs[1].1.ended), (2, false));
-        (1000..1000 + 2 * RUNS_MAX as u32).for_each(|volume| state.start(Some(volume)));
+        (1000..1000 + 2 * RUNS_MAX as u32)
+            .for_each(|volume| state.start(VerifyRequest { volume: Some(volume), discard: false }));
         assert_eq!(runs(), RUNS_MAX);
     }
 }

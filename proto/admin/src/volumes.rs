@@ -157,6 +157,10 @@ pub struct VerificationRun {
     pub ended: bool,
     /// The first remote segments that are damaged, with some of their objects, or that could not be checked.
     pub remote_problems: Vec<String>,
+    /// How many damaged needles it has deleted. `None` unless that was requested.
+    pub discarded: Option<u64>,
+    /// Why it has left damaged needles that it should delete.
+    pub discard_failure: Option<String>,
 }
 
 /// The volume to verify now. `None`: all volumes.
@@ -165,6 +169,9 @@ pub struct VerificationRun {
 pub struct VerifyRequest {
     #[serde(default)]
     pub volume: Option<u32>,
+    /// Delete the needles of this datacenter's volumes that no copy can repair, if all nodes of the cluster respond.
+    #[serde(default)]
+    pub discard: bool,
 }
 
 /// One volume of the queried datacenter. Field names are part of the API.

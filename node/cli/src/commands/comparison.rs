@@ -47,7 +47,7 @@ pub async fn replication_verify(connection: &ConnectionArgs, args: &CompareArgs)
         }
     };
     if args.bytes {
-        let request = VerifyRequest { volume: None };
+        let request = VerifyRequest::default();
         verification = Some(client.verify_volumes(&request).await?);
     }
     let bar = ProgressBar::new(0);

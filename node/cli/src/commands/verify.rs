@@ -15,10 +15,10 @@ use crate::output::{remark, say, say_json, table};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts a verification of the volumes immediately, and waits for the result. The exit code is 1 if data is still
-/// damaged or missing afterwards.
-pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<ExitCode> {
+/// damaged or missing afterwards. With `discard`, needles that no copy can repair are deleted.
+pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs, discard: bool) -> Result<ExitCode> {
     let client = connection.client_of_first()?;
-    let request = VerifyRequest { volume: args.volume };
+    let request = VerifyRequest { volume: args.volume, discard };
     let mut listing = client.verify_volumes(&request).await?;
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bytes} of {total_bytes} verified, {eta} left {wide_bar}")?);
@@ -44,6 +44,10 @@ pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<Ex
             sum(|run| run.damaged),
             sum(|run| run.repaired),
         ))?;
+        if discard {
+            let count = sum(|run| run.discarded.unwrap_or(0));
+            say(format!("needles discarded: {count}; `meridian replication verify --now` lists their objects"))?;
+        }
         say_damage(&listing)?;
         for problem in runs(&listing, args.volume).flat_map(|run| &run.remote_problems) {
             say(problem)?;
@@ -51,6 +55,9 @@ pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<Ex
     }
     for node in listing.nodes.iter().filter(|node| !node.runs.iter().any(|run| run.volume == args.volume)) {
         remark(format!("error: {} was restarted; run the command again", node.node));
+    }
+    for reason in runs(&listing, args.volume).filter_map(|run| run.discard_failure.as_ref()) {
+        remark(format!("error: nothing was discarded in {reason}"));
     }
     let is_tier_intact = runs(&listing, args.volume).all(|run| run.remote_problems.is_empty());
     if !is_tier_intact {

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use crate::layouts::check_remote;
 use crate::needle_objects::fid_prefix;
 use crate::scrub::Scrub;
+use crate::scrub::discard::discard_damaged;
 use crate::scrub::mirror_repair::repair_mirror;
 
 /// The longest time that the worker sleeps between two checks for work. There is work if the round is due to read more
@@ -409,6 +410,7 @@ impl ScrubWorker {
                 tokio::time::sleep(began.elapsed() * REST_FACTOR_REQUESTED).await;
             }
             done += file.length;
+            self.discard_if_requested(wanted, file.volume).await;
         }
         self.repair_all().await;
         let repaired = self.scrub.state.shared.lock().repaired - repaired;
@@ -419,6 +421,18 @@ impl ScrubWorker {
         }
         tracing::info!(bytes = done, damaged, repaired, "the requested verification has ended");
         self.update(wanted, |run| (run.bytes, run.repaired, run.ended) = (done, repaired, true));
+    }
+
+    async fn discard_if_requested(&self, wanted: Option<u32>, volume: VolumeId) {
+        let mut is_requested = false;
+        self.update(wanted, |run| is_requested = run.discarded.is_some());
+        if is_requested {
+            let outcome = discard_damaged(&self.scrub, &self.replicas, volume).await;
+            self.update(wanted, |run| match outcome {
+                Ok(count) => *run.discarded.get_or_insert(0) += count,
+                Err(reason) => run.discard_failure = Some(format!("volume {volume}: {reason}")),
+            });
+        }
     }
 
     fn update(&self, wanted: Option<u32>, change: impl FnOnce(&mut VerificationRun)) {

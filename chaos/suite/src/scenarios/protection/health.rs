@@ -22,6 +22,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(checks_of_links, shape(3, 1)),
         scenario!(checks_of_mirrors, shape(2, 3)),
         scenario!(checks_of_damage, shape(2, 1)),
+        scenario!(needles_that_are_damaged_everywhere_are_discarded, shape(2, 1)),
         scenario!(checks_of_remotes, coded(1, 1).with("timing", "protected_move_ms", 3_600_000)),
     ]
 }
@@ -146,6 +147,38 @@ async fn checks_of_mirrors(scene: Scene<'_>) -> Result<()> {
     run(scene, "dc add dc-c --nodes 2").await?;
     scene.adopt_new_nodes()?;
     scene.raises("dc-b", &["mirrors-filling"], run(scene, "repair resume")).await
+}
+
+/// One needle is damaged in both copies, and one before its mirror has it. Each of them stops the watermark.
+async fn needles_that_are_damaged_everywhere_are_discarded(scene: Scene<'_>) -> Result<()> {
+    let damage = |place, size| {
+        let is_found = scene.testbed.flip_bit(&scene.node(place).machine, &Value(size).bytes()[..16])?;
+        is_found.then_some(()).ok_or_else(|| anyhow::anyhow!("{place} has no object of {size} bytes"))
+    };
+    scene.begin().await?;
+    scene.put("dc-a", "mirrored", 20_000).await?;
+    scene.settle().await?;
+    let cut = scene.cut_off(&scene.at("dc-a"))?;
+    scene.put("dc-a", "new", 30_000).await?;
+    scene.put("dc-a", "behind", 40_000).await?;
+    [("dc-a", 20_000), ("dc-b", 20_000), ("dc-a", 30_000)].into_iter().try_for_each(|(at, size)| damage(at, size))?;
+    ensure!(
+        scene.command(Some(&scene.node("dc-a")), "volume discard-damaged --all").await.is_err(),
+        "dc-b may have an intact copy"
+    );
+    scene.heal_links(cut)?;
+    ensure!(scene.command(Some(&scene.node("dc-b")), "volume verify --all").await.is_err());
+    for key in ["mirrored", "new"] {
+        scene.delete("dc-a", key).await?;
+    }
+    pass(300).await;
+    ensure!(scene.json("dc-b", "replication parked list").await[0]["source"] == "dc-a", "nothing is parked");
+    scene.run("dc-a", "volume discard-damaged --all").await?;
+    scene.settle().await?;
+    scene.kill("dc-a").await?;
+    scene.expect("dc-b", "behind", Some(40_000)).await?;
+    scene.start("dc-a");
+    Ok(())
 }
 
 async fn checks_of_damage(scene: Scene<'_>) -> Result<()> {
