@@ -133,7 +133,7 @@ pub enum ClockError {
     StampedAhead { until: Timestamp, wait_s: u64, setting_s: u64 },
     /// Peers have seen a boot of this node that is later than the last boot recorded on its disk (rollback-detected).
     /// This error is also returned if the node was removed from its datacenter.
-    #[error("this node's disk went back in time, or it was removed: nothing is stamped before it is restarted")]
+    #[error("this node's disk went back in time, or it was removed; its log says what to do")]
     DiskWentBack,
 }
 

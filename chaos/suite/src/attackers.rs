@@ -1,4 +1,4 @@
-//! A user with stolen keys in the random plans, and the checker of what stops it (C25).
+//! A user with stolen keys in the random plans, and the checker of what stops it (C28).
 
 use anyhow::Result;
 use tokio::time::{Duration, sleep};
@@ -26,7 +26,7 @@ pub async fn attack(cluster: &Cluster, node: &Node, lasts: Duration) -> Result<(
     };
     let window = Request::rest("PUT", format!("/admin/v1/buckets/{name}/history")).body(r#"{"window_ms":7200000}"#);
     let status = send(window, node).await;
-    check!(cluster, "C25", &name, status != 200, "an owner has set a window above the ceiling");
+    check!(cluster, "C28", &name, status != 200, "an owner has set a window above the ceiling");
 
     let write = |number: u32| Request::s3("PUT", format!("/{name}/{number}"));
     let writing = async {
@@ -40,7 +40,7 @@ pub async fn attack(cluster: &Cluster, node: &Node, lasts: Duration) -> Result<(
         if cluster.command(Some(node), &format!("user disable {name}")).await.is_ok() {
             for other in cluster.nodes().iter().filter(|it| it.datacenter.name == node.datacenter.name) {
                 let status = send(write(9), other).await;
-                check!(cluster, "C25", &name, status != 200, "a disabled account has written");
+                check!(cluster, "C28", &name, status != 200, "a disabled account has written");
             }
         }
         Ok(())

@@ -54,6 +54,8 @@ pub struct PeerReports {
     pub remembered: Option<RememberedBoot>,
     /// The latest incarnation of this datacenter's logs that any node of this datacenter has reported to a peer.
     pub incarnation: Incarnation,
+    /// The latest time through which another datacenter has applied a log of this datacenter.
+    pub applied_through: Timestamp,
     /// Another node of this datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
     /// The disk state of each sibling that has responded.
@@ -86,6 +88,7 @@ impl PeerReports {
     /// respond.
     pub fn add_earlier(&mut self, earlier: &PeerReports) {
         self.incarnation = self.incarnation.max(earlier.incarnation);
+        self.applied_through = self.applied_through.max(earlier.applied_through);
         earlier.remembered.into_iter().for_each(|boot| self.remember(boot));
     }
 
@@ -132,7 +135,8 @@ impl PeerReports {
         self.remembering_datacenters += usize::from(replies.iter().any(|reply| !reply.unused_disk));
     }
 
-    fn add(&mut self, reply: &BootReply) {
+    pub(crate) fn add(&mut self, reply: &BootReply) {
+        self.applied_through = self.applied_through.max(Timestamp::from_raw(reply.applied_through));
         self.incarnation = self.incarnation.max(Incarnation(reply.datacenter_incarnation));
         let boot_counter = reply.remembered_boot_counter;
         let incarnation = Incarnation(reply.remembered_incarnation);

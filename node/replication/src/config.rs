@@ -33,6 +33,9 @@ pub struct ReplicationConfig {
     pub cluster_name: String,
     pub datacenter_name: DatacenterName,
     pub boot_counter: u64,
+    /// False if this is the only node of its datacenter, and no other datacenter has responded while it started. Its
+    /// disk may then be an old copy (`unconfirmed-sends-nothing`).
+    pub is_confirmed: bool,
     /// Whether this datacenter was added to a running cluster. If so, its state is `joining` until the catalog has a
     /// row for this datacenter.
     pub joins: bool,

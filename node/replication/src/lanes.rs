@@ -21,6 +21,7 @@ use meridian_volume::GrowingFiles;
 use meridian_workers::Workers;
 use tokio::sync::watch;
 
+use crate::booting::PeerReports;
 use crate::full_copy::FullCopy;
 use crate::lanes::arrival_traces::ArrivalTraces;
 use crate::local::Local;
@@ -38,6 +39,8 @@ pub struct Lanes {
     files: GrowingFiles,
     /// Set when a peer remembers a boot of this node that is later than the last boot recorded on this node's disk.
     went_back: watch::Sender<Option<RememberedBoot>>,
+    /// See `first_report`.
+    first_report: watch::Sender<Option<PeerReports>>,
     arrival_traces: ArrivalTraces,
 }
 
@@ -59,6 +62,7 @@ impl Lanes {
             layout,
             files,
             went_back: watch::Sender::new(None),
+            first_report: watch::Sender::new(None),
             arrival_traces: ArrivalTraces::default(),
         })
     }
@@ -102,6 +106,12 @@ impl Lanes {
         workers.run(format!("relayed deletes of {}", source.peer.name), |health| {
             delete_sets::follow_mirrors(Arc::clone(self), source.id(), health)
         });
+    }
+
+    /// Without `ReplicationConfig::is_confirmed`, waits until another datacenter responds. Returns what it remembers.
+    pub async fn first_report(&self) -> PeerReports {
+        let report = self.first_report.subscribe().wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        report.expect("the sender outlives this call")
     }
 
     /// Waits until a peer reports a boot of this node that is later than the last boot recorded on this node's disk.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use meridian_control::{Control, RebuildRecord, RebuildStage};
 use meridian_env::HybridClock;
@@ -20,6 +21,9 @@ use tokio::sync::watch;
 use crate::config::ReplicationConfig;
 use crate::error::ReplicationError;
 
+/// After a cut, this node usually reaches the other datacenters within this time of their first call.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(2);
+
 /// This node's configuration, partitions, control group, volumes and clock.
 pub struct Local {
     pub config: ReplicationConfig,
@@ -31,6 +35,8 @@ pub struct Local {
     pub(crate) session: RequestId,
     /// Set when the node stops: long polls that this node is serving then return immediately.
     stopping: watch::Sender<bool>,
+    /// `None` until another datacenter has responded.
+    is_disk_current: watch::Sender<Option<bool>>,
 }
 
 impl Local {
@@ -42,7 +48,29 @@ impl Local {
         clock: Arc<HybridClock>,
     ) -> Arc<Self> {
         let (session, stopping) = (meridian_env::entropy::request_id(), watch::Sender::new(false));
-        Arc::new(Self { config, meta, control, volumes, clock, session, stopping })
+        let is_disk_current = watch::Sender::new(config.is_confirmed.then_some(true));
+        Arc::new(Self { config, meta, control, volumes, clock, session, stopping, is_disk_current })
+    }
+
+    /// Records whether this node's disk is no old copy. Only then may other datacenters have its logs and bytes.
+    pub fn set_disk_current(&self, is_current: bool) {
+        self.is_disk_current.send_replace(Some(is_current));
+    }
+
+    /// Waits for `set_disk_current`, for at most `CONFIRMATION_WAIT` (`unconfirmed-sends-nothing`).
+    pub(crate) async fn await_confirmation(&self) -> Result<(), tonic::Status> {
+        // A node that has got siblings is confirmed by them.
+        if *self.is_disk_current.borrow() == Some(true) || self.control.nodes().len() > 1 {
+            return Ok(());
+        }
+        let mut is_current = self.is_disk_current.subscribe();
+        let _ = tokio::time::timeout(CONFIRMATION_WAIT, is_current.wait_for(|it| *it == Some(true))).await.map(drop);
+        let reason = match *self.is_disk_current.borrow() {
+            Some(true) => return Ok(()),
+            Some(false) => "the disk of this node went back in time, and has another history",
+            None => "this node has reached no other datacenter since its start, and sends nothing until it does",
+        };
+        Err(tonic::Status::unavailable(reason))
     }
 
     pub fn node(&self) -> NodeId {

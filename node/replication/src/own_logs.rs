@@ -112,6 +112,7 @@ impl OwnLogs {
             applied_through: head.closed.raw(),
         });
         let request = PullLogsRequest {
+            is_recovery: true,
             caller: self.local.caller(),
             cursors: cursors.collect(),
             bytes_max: LOG_BATCH_SIZE_MAX as u32,

@@ -96,6 +96,8 @@ pub struct BootKnowledge {
     /// Set if this datacenter lost all of its disks and was bootstrapped again (bootstrapped anew). The value is the
     /// new incarnation of its logs.
     pub bootstrapped_again: Option<Incarnation>,
+    /// If the booting node is in another datacenter: the latest time through which one of its logs is applied here.
+    pub applied_through: Timestamp,
 }
 
 /// Looks up what this node knows about a booting node. It works even before this node's control group runs.
@@ -171,6 +173,12 @@ impl ReplicationService {
         Ok(peer)
     }
 
+    /// See `Local::await_confirmation`. A node that is still starting has not appended anything.
+    async fn await_confirmation(&self) -> Result<(), Status> {
+        let Some(served) = self.driver.get() else { return Ok(()) };
+        served.replication.local.await_confirmation().await
+    }
+
     /// Why this node must not acknowledge a client's change; `None` if it may.
     fn write_refusal(&self) -> Option<String> {
         match self.served() {
@@ -243,6 +251,7 @@ impl ReplicationRpc for ReplicationService {
     async fn list_volumes(&self, request: Request<VolumesRequest>) -> Result<Response<VolumesReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
+        self.served()?.replication.local.await_confirmation().await?;
         self.served()?.lists.of_datacenter(peer, request).await.map(Response::new)
     }
 
@@ -466,7 +475,8 @@ impl ReplicationRpc for ReplicationService {
     ) -> Result<Response<CopyPartitionReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
-        let Replication { full_copy, .. } = &self.served()?.replication;
+        let Replication { local, full_copy, .. } = &self.served()?.replication;
+        local.await_confirmation().await?;
         full_copy.copy_part(peer.datacenter, request).await.map(Response::new)
     }
 
@@ -487,8 +497,8 @@ impl ReplicationRpc for ReplicationService {
     async fn boot(&self, request: Request<BootRequest>) -> Result<Response<BootReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
-        let BootKnowledge { remembered, incarnation, disk, map, is_map_committed, bootstrapped_again } =
-            (self.memory)(peer);
+        let known = (self.memory)(peer);
+        let BootKnowledge { remembered, incarnation, disk, map, is_map_committed, bootstrapped_again, .. } = known;
         if request.unused_disk
             && remembered.is_some()
             && let Some(driver) = self.driver.get()
@@ -506,6 +516,7 @@ impl ReplicationRpc for ReplicationService {
             bootstrapped_again,
             committed_map: is_sibling && is_map_committed,
             datacenter_incarnation: incarnation.0,
+            applied_through: known.applied_through.raw(),
         }))
     }
 }

@@ -18,8 +18,8 @@ use meridian_control::{RememberedBoot, Renewal};
 use meridian_replication::PeerReports;
 use meridian_topology::DiskState;
 use meridian_types::{
-    ClusterId, DatacenterId, FORMAT_NUMBER, Incarnation, NodeId, RecordError, RecordKind, decode_front, decode_record,
-    encode_record,
+    ClusterId, DatacenterId, FORMAT_NUMBER, Incarnation, NodeId, RecordError, RecordKind, Timestamp, decode_front,
+    decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +122,9 @@ struct Stored {
     /// volumes are closed for appends. The value is the incarnation of the new logs, a counter that distinguishes them
     /// from the old logs.
     renewal: Option<Incarnation>,
+    /// Set while the only node of a datacenter has reached no other datacenter since it started: the greatest stamp
+    /// that they can have from this disk (`unconfirmed-sends-nothing`).
+    unconfirmed: Option<Timestamp>,
 }
 
 /// A locked data directory. Dropping it releases the lock.
@@ -136,6 +139,7 @@ pub struct Identity {
     /// All disks of the datacenter were lost, and this node is recreating the raft groups. The new groups have not
     /// committed that decision yet.
     bootstraps_again: bool,
+    was_unconfirmed: bool,
     _lock: File,
 }
 
@@ -167,7 +171,7 @@ impl Identity {
         let lock = File::create(&lock_path).map_err(io("create", &lock_path))?;
         lock.try_lock().map_err(|_| IdentityError::InUse { path: directory.to_owned() })?;
 
-        let (boot_counter, renewal, disk) = match std::fs::read(&path) {
+        let (boot_counter, renewal, unconfirmed, disk) = match std::fs::read(&path) {
             Ok(bytes) => {
                 let (_, stored, found): (u32, Stored, Layout) =
                     decode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &bytes)
@@ -188,14 +192,15 @@ impl Identity {
                 // The identity file may survive while the metadata directory is lost. The disk then counts as unused.
                 let has_metadata = directory.join(METADATA).is_dir();
                 let disk = if has_metadata { DiskState::Intact } else { DiskState::Unused };
-                (stored.boot_counter + 1, stored.renewal, disk)
+                (stored.boot_counter + 1, stored.renewal, stored.unconfirmed.filter(|_| has_metadata), disk)
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => (1, None, DiskState::Unused),
+            Err(error) if error.kind() == ErrorKind::NotFound => (1, None, None, DiskState::Unused),
             Err(error) => return Err(io("read", &path)(error)),
         };
         let bootstraps_again = renewal.is_some() && directory.join(BOOTSTRAPS_AGAIN).exists();
-        let stored = Stored { cluster, datacenter, node, boot_counter, renewal };
-        let identity = Self { path, stored, layout, disk, bootstraps_again, _lock: lock };
+        let stored = Stored { cluster, datacenter, node, boot_counter, renewal, unconfirmed };
+        let identity =
+            Self { path, stored, layout, disk, bootstraps_again, was_unconfirmed: unconfirmed.is_some(), _lock: lock };
         if disk == DiskState::Intact {
             identity.write()?;
         }
@@ -248,6 +253,70 @@ impl Identity {
         Ok(self.renewal())
     }
 
+    /// Like `judge`, for the only node that its datacenter has ever had, in a cluster with other datacenters. `bound`
+    /// is above all stamps that this disk has issued. A later stamp elsewhere reveals a copy that was made while the
+    /// node ran, which the boot counter does not.
+    ///
+    /// # Errors
+    /// If the record can't be written.
+    pub fn judge_alone(&mut self, reports: &PeerReports, bound: Timestamp) -> Result<Option<Renewal>, IdentityError> {
+        if self.disk == DiskState::Unused || self.stored.renewal.is_some() {
+            return self.judge(reports, 1);
+        }
+        let has_missed = self.has_missed(reports, self.stored.unconfirmed.unwrap_or(bound));
+        if has_missed && self.stored.unconfirmed.is_some() {
+            return Ok(None); // it may have accepted writes since, and must not send them
+        }
+        if has_missed {
+            self.went_back_as_reported(reports)?;
+        } else if reports.remembering_datacenters == 0 {
+            self.stored.unconfirmed.get_or_insert(bound);
+            return self.write().map(|()| None);
+        }
+        self.confirm_disk().map(|()| self.renewal())
+    }
+
+    /// Whether others remember this boot, a later one, or a stamp above `bound`. They must not have heard of this boot.
+    pub fn has_missed(&self, reports: &PeerReports, bound: Timestamp) -> bool {
+        reports.applied_through > bound || reports.went_back(self.stored.boot_counter, self.disk).is_some()
+    }
+
+    /// Records that this disk has another history than the other datacenters, so that no later boot is confirmed.
+    ///
+    /// # Errors
+    /// If the record can't be written.
+    pub fn diverged(&mut self) -> Result<(), IdentityError> {
+        self.stored.unconfirmed = Some(Timestamp::ZERO);
+        self.write()
+    }
+
+    /// While no other datacenter has confirmed this disk: the greatest stamp that they can have from it.
+    pub fn unconfirmed(&self) -> Option<Timestamp> {
+        self.stored.unconfirmed
+    }
+
+    /// Whether the previous process has ended with an unconfirmed disk.
+    pub fn was_unconfirmed(&self) -> bool {
+        self.was_unconfirmed
+    }
+
+    /// Records that other datacenters may have the stamps of this boot from now on.
+    ///
+    /// # Errors
+    /// If the record can't be written.
+    pub fn confirm_disk(&mut self) -> Result<(), IdentityError> {
+        self.stored.unconfirmed.take().map_or(Ok(()), |_| self.write())
+    }
+
+    /// Like `went_back`, with the latest boot and incarnation in `reports`.
+    ///
+    /// # Errors
+    /// If the record can't be written.
+    pub fn went_back_as_reported(&mut self, reports: &PeerReports) -> Result<(), IdentityError> {
+        let boot = reports.remembered.unwrap_or(RememberedBoot { boot_counter: 0, incarnation: Incarnation(0) });
+        self.went_back(RememberedBoot { incarnation: boot.incarnation.max(reports.incarnation), ..boot })
+    }
+
     fn renewal(&self) -> Option<Renewal> {
         let renewal = if self.bootstraps_again { Renewal::BootstrappedAgain } else { Renewal::WentBack };
         self.stored.renewal.map(renewal)
@@ -295,7 +364,7 @@ impl Identity {
             later writes survive only if they were replicated; its log continues under a new incarnation, and its old \
             volumes accept no more appends");
         self.stored.boot_counter = boot_counter.max(remembered.boot_counter + 1);
-        self.stored.renewal = Some(incarnation);
+        (self.stored.renewal, self.stored.unconfirmed) = (Some(incarnation), None);
         self.write()
     }
 
@@ -438,6 +507,24 @@ mod tests {
         let refused = identity.judge(&reports(10, 3), 3).unwrap_err();
         assert!(matches!(refused, IdentityError::WentBack { remembered: 10, .. }), "{refused}");
         assert_eq!(identity.boot_counter(), 10, "a refused start must not raise the boot counter");
+    }
+
+    #[test]
+    fn a_stamp_that_the_disk_has_not_issued_reveals_an_old_copy() {
+        let at = Timestamp::from_unix_ms;
+        let has = |ms| PeerReports { applied_through: at(ms), remembering_datacenters: 1, ..reports(0, 2) };
+        let start = |dir: &Path, reports: PeerReports, bound_ms| {
+            let mut identity = take(dir, 1, 1).unwrap();
+            (identity.judge_alone(&reports, at(bound_ms)).unwrap(), identity.unconfirmed())
+        };
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(start(dir.path(), has(10), 10), (None, None));
+        // Cut off, the node issues stamps that nobody gets.
+        assert_eq!(start(dir.path(), PeerReports::default(), 20), (None, Some(at(20))));
+        assert_eq!(start(dir.path(), PeerReports::default(), 30), (None, Some(at(20))));
+        assert_eq!(start(dir.path(), has(21), 40), (None, Some(at(20))), "two histories must not be joined");
+        assert_eq!(start(dir.path(), has(20), 40), (None, None));
+        assert_eq!(start(dir.path(), has(51), 50), (Some(Renewal::WentBack(Incarnation(3))), None));
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod group_plans;
 mod joining;
 mod listeners;
 mod map_changes;
+mod old_disk;
 mod preflight;
 mod recovery;
 mod replication;
@@ -122,7 +123,7 @@ impl RunningNode {
         damaged_store::announce(serving, &consensus.gossip, &storage);
         workers::announce(serving, &consensus.gossip);
         let identity = Arc::clone(&parts.identity);
-        let (replication, maintenance) = parts.start(&storage, &consensus, &workers)?;
+        let (replication, maintenance) = parts.start(&storage, &consensus, recovery.clone(), &workers)?;
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
         serving.spawn(group_plans::GroupPlanner::new(&config, &consensus.control, &consensus.meta));
         serving.spawn(group_plans::SplitRequests::new(&config, &consensus.control, &consensus.meta));
@@ -168,7 +169,7 @@ impl RunningNode {
         self.storage.stopped_by_full_disk()
     }
 
-    /// Whether the node must start again, because `meridian repair recover` has asked it to.
+    /// Whether the node must start again, for `meridian repair recover` or because its disk is an old copy.
     pub fn stops_for_recovery(&self) -> bool {
         *self.recovery.borrow()
     }

@@ -210,20 +210,18 @@ async fn a_node_refuses_writes_once_a_peer_reveals_that_its_disk_is_old() -> Res
 
     cluster.stop("dc-a")?;
     cluster.spawn("dc-a")?;
-    cluster.wait_ready().await?;
-    a.put(BUCKET, "renewed", "x").await?;
+    wait_until("dc-a refusing writes after a restart", NOTICE_DEADLINE, is_refused).await?;
     let b = cluster.s3("dc-b");
-    // Partition 1 lost nothing, so its log continues from dc-b's cursor. But the needle of its new object has the same
-    // offset as a needle that dc-a has lost. The mirror in dc-b still contains the lost needle. dc-b must return the
-    // new bytes.
-    let crossed = async || b.get(BUCKET, &alone[1]).await.is_ok_and(|found| found == Some(body("1").into()));
-    wait_until("replication of the intact partition", CONVERGE_DEADLINE, crossed).await?;
     let is_held = async || {
         let screen = ReplicationScreen::of(&cluster, "dc-b").await;
         screen.and_then(|screen| screen.lag("dc-a", "dc-b")).is_ok_and(|lag| lag.reason.contains("another history"))
     };
-    wait_until("the diverged log being held", NOTICE_DEADLINE, is_held).await?;
-    ensure!(b.get(BUCKET, &alone[0]).await?.is_none(), "two histories were mixed");
+    wait_until("the status naming the cause", NOTICE_DEADLINE, is_held).await?;
+    // Partition 1 lost nothing, but the needle of its new object has the offset of a needle that dc-a has lost.
+    for (key, of) in alone.iter().zip(["0", "1"]) {
+        ensure!(b.get(BUCKET, key).await?.is_none(), "two histories were mixed");
+        ensure!(a.get(BUCKET, key).await? == Some(body(of).into()), "{key} can't be copied out of dc-a");
+    }
     ensure!(b.get(BUCKET, &forgotten).await? == Some(body("f").into()), "dc-b has lost the only copy");
     Ok(())
 }

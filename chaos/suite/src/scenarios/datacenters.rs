@@ -42,6 +42,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(blob_changes_that_a_removal_overtakes, shape(2, 3), LeavingChangesBlobs),
         scenario!(forgetting_beside_a_stalled_disk, shape(3, 1), SurvivorReportsEarly),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
+        scenario!(old_disk_of_a_running_node, shape(2, 1)),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
@@ -365,7 +366,38 @@ async fn old_disk_during_a_cut(scene: Scene<'_>) -> Result<()> {
     scene.shown("dc-b", "replication status", |status| mentions(&status["links"], "another history")).await?;
     ensure!(scene.list("dc-b", "").await?.keys().eq(["forgotten"]), "two histories were mixed");
     ensure!(scene.call("dc-a", put("late", 1), 503).await?.text().contains("went back in time"));
-    scene.forget("dc-b", "dc-a").await
+    scene.restart("dc-a").await?;
+    pass(60).await;
+    scene.expect_all("dc-a", "alone", 1..5).await?;
+    ensure!(scene.list("dc-b", "").await?.keys().eq(["forgotten"]), "a restart has mixed two histories");
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("late", 1)).await?;
+    scene.settle().await?;
+    scene.expect("dc-a", "forgotten", Some(1)).await
+}
+
+/// The copy has the boot counter that dc-b remembers, as a snapshot of a running machine does.
+async fn old_disk_of_a_running_node(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    for is_cut in [false, true] {
+        scene.testbed.change_disk(&scene.node("dc-a").machine, DiskChange::Backup)?;
+        pass(5).await;
+        let (lost, later) = (format!("lost-{is_cut}"), format!("later-{is_cut}"));
+        scene.put_all("dc-a", &lost, SIZES).await?;
+        scene.settle().await?;
+        scene.change_disks("dc-a", DiskChange::Restore).await?;
+        let cut = if is_cut { Some(scene.impair("dc-a", "dc-b", Link::CUT)?) } else { None };
+        scene.start("dc-a");
+        pass(30).await;
+        cut.map_or(Ok(()), |cut| scene.heal_links(cut))?;
+        pass(60).await;
+        scene.put_all("dc-a", &later, SIZES).await?;
+        scene.settle().await?;
+        scene.expect_all("dc-a,dc-b", &lost, SIZES).await?;
+        scene.expect_all("dc-a,dc-b", &later, SIZES).await?;
+    }
+    Ok(())
 }
 
 async fn drill_after_a_datacenter_has_left(scene: Scene<'_>) -> Result<()> {

@@ -228,6 +228,9 @@ impl HybridClock {
 
     /// Why this node issues no stamps, if its clock is the reason.
     pub fn refusal(&self) -> Option<ClockError> {
+        if self.shared.forbidden.load(Ordering::Relaxed) {
+            return Some(ClockError::DiskWentBack);
+        }
         let (mut state, date) = (self.shared.state.lock(), self.date());
         let wait_ms = self.earlier_bound.ms_since(self.wall());
         let wait = ClockError::RestartWait { until: self.earlier_bound, wait_ms };
@@ -266,6 +269,11 @@ impl HybridClock {
     /// How far the clocks of two nodes may differ.
     pub fn skew_ms_max(&self) -> u64 {
         self.config.skew_ms_max
+    }
+
+    /// No earlier process on this disk has issued a greater stamp. Zero if none has issued any.
+    pub fn earlier_bound(&self) -> Timestamp {
+        self.earlier_bound
     }
 
     /// Permanently stops issuing stamps in this process, because the node's disk was restored from an older copy
@@ -539,6 +547,7 @@ mod tests {
         hybrid.next_blocking().unwrap();
         hybrid.forbid();
         assert_eq!(hybrid.next(), Err(ClockError::DiskWentBack));
+        assert_eq!(hybrid.refusal(), Some(ClockError::DiskWentBack));
         assert_eq!(hybrid.next_blocking(), Err(ClockError::DiskWentBack));
         assert_eq!(hybrid.next_waiting().await, Err(ClockError::DiskWentBack));
     }

@@ -118,7 +118,7 @@ impl Restart {
         while reason.is_none() {
             tokio::time::sleep(LOOK_INTERVAL).await;
             if nodes.iter().any(RunningNode::stops_for_recovery) {
-                return tracing::warn!("the node starts again for `meridian repair recover`");
+                return tracing::warn!("the node starts again for a recovery");
             }
             if nodes.iter().any(|node| node.needs_repair(self.began.elapsed() >= REPAIR_INTERVAL)) {
                 tracing::error!("the metadata store is damaged; the node starts again to repair it");

@@ -164,6 +164,9 @@ impl FullCopy {
             return Err(Status::failed_precondition(reason));
         }
         self.peers.known_copies().forget(member); // the copies that it reported earlier may be lost
+        if let Some(source) = self.peers.sources().get(member) {
+            source.update(crate::peers::SourceFacts::source_is_empty);
+        }
         if node_only {
             return Ok(());
         }

@@ -259,6 +259,7 @@ impl Copying {
             applied_through: head.closed.raw(),
         };
         let request = PullLogsRequest {
+            is_recovery: false,
             caller: self.full_copy.local.caller(),
             cursors: vec![cursor],
             bytes_max: LOG_BATCH_SIZE_MAX as u32,

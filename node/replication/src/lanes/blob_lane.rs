@@ -451,6 +451,7 @@ fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &ForeignVol
         // The bytes that were here when the request was sent had been committed at the source. So the source has lost
         // bytes (seal-keeps-acknowledged).
         facts.watermark.park(volume.id, volume.header.generation, 0..state.committed);
+        facts.longer.insert(volume.id, volume.header.generation);
         let has = volume.committed;
         let mut reason = format!("the source has {has} bytes and had {had}: it went back in time");
         if volume.dropped {

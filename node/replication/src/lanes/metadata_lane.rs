@@ -30,11 +30,14 @@ use meridian_partitions::MetaError;
 use meridian_replicator::{Batch, Cursor, Effect, Event, HoldReason, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{NodeId, PartitionId, Planted, Timestamp};
-use meridian_wire::replication::{HelloReply, HelloRequest, PartitionBatch, PullLogsReply, PullLogsRequest, Refusal};
+use meridian_wire::replication::{
+    BootRequest, HelloReply, HelloRequest, PartitionBatch, PullLogsReply, PullLogsRequest, Refusal,
+};
 use meridian_wire::{call, fields, is_forgotten};
 use meridian_workers::{Health, Workers};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use crate::booting::PeerReports;
 use crate::lanes::Lanes;
 use crate::peers::{
     ClockOffset, LaneState, RELAY_WAIT, STANDSTILL_MAX, Source, Way, cursor_message, open_batch, request_id_of,
@@ -311,6 +314,7 @@ impl MetadataLane {
         let limits = self.lanes.local.config.limits.clone();
         let wait = if self.is_relay(via) { RELAY_WAIT } else { limits.long_poll };
         let request = PullLogsRequest {
+            is_recovery: false,
             caller: self.lanes.local.caller(),
             cursors: wanted.iter().map(|(partition, cursor)| cursor_message(*partition, cursor)).collect(),
             bytes_max: self.bytes_max as u32,
@@ -527,6 +531,26 @@ impl MetadataLane {
 /// Sends one hello, so that the two nodes exchange boot counters before anything is pulled. If a counter has decreased,
 /// the node's disk was restored from an older copy (rollback-detected).
 async fn greet(lanes: &Lanes, source: &Source) -> Greeting {
+    if !lanes.local.config.is_confirmed && lanes.first_report.borrow().is_none() {
+        // Unlike a hello, this call needs no quorum there.
+        let (link, deadline) = (source.link(), lanes.local.config.limits.call_deadline);
+        let (mut client, request) = (link.client(), BootRequest { caller: lanes.local.caller(), unused_disk: false });
+        let reason = match call(deadline, request, |request| async move { client.boot(request).await }).await {
+            Ok(reply) if reply.unused_disk => Some("its disks are empty".to_owned()),
+            Ok(reply) => {
+                let mut report = PeerReports::default();
+                report.add(&reply);
+                lanes.first_report.send_replace(Some(report));
+                None
+            }
+            Err(status) if is_forgotten(&status) => None, // the hello gets the same response
+            Err(status) => Some(source.reason_of(link.node, &status)),
+        };
+        if let Some(reason) = reason {
+            source.failed(link.node);
+            return Greeting::Silent { reason };
+        }
+    }
     let link = source.link();
     let mut client = link.client();
     let deadline = lanes.local.config.limits.call_deadline;
@@ -581,7 +605,7 @@ async fn check_hello(lanes: &Lanes, source: &Source, reply: &HelloReply) -> Resu
         lanes.went_back.send_replace(Some(RememberedBoot { boot_counter, incarnation }));
         return Err(format!(
             "it has recorded boot counter {} for this node, and this node's counter is {}: this node's disk went back \
-             in time; writes are refused, restart this node",
+             in time; writes are refused",
             reply.remembered_boot_counter, lanes.local.config.boot_counter
         ));
     }

@@ -161,6 +161,8 @@ pub struct SourceFacts {
     /// For each mirror, the start of the range that was parked because its fetch failed. The offset is kept here
     /// because the next fetch may run in another task.
     pub parked_from: BTreeMap<VolumeId, u64>,
+    /// The mirrors that are parked because they are longer than their volumes.
+    pub longer: BTreeMap<VolumeId, FileGeneration>,
     /// The damaged ranges of the mirrors on this node. These ranges are parked.
     pub damaged: BTreeMap<VolumeId, Vec<Range<u64>>>,
     /// How many times mirrors of the source have been moved to this node (`Mirroring::mirror_moves`). The count is
@@ -189,6 +191,14 @@ impl SourceFacts {
         if let Some(from) = self.parked_from.remove(&volume) {
             self.parked.remove(&volume);
             self.watermark.unpark(volume, generation, from..u64::MAX);
+        }
+    }
+
+    /// Unparks the mirrors that were longer than their volumes. A rebuilt datacenter takes them back.
+    pub fn source_is_empty(&mut self) {
+        for (volume, generation) in std::mem::take(&mut self.longer) {
+            self.watermark.unpark(volume, generation, 0..u64::MAX);
+            self.parked.remove(&volume);
         }
     }
 
@@ -551,6 +561,16 @@ mod tests {
             assert!(facts.parked.is_empty() && facts.parked_from.is_empty() && facts.retrying.is_empty());
         }
         assert_eq!((fetched.watermark.parked().count(), sealed.watermark.parked().count()), (0, 0));
+    }
+
+    #[test]
+    fn a_mirror_that_was_longer_than_its_volume_is_unparked_by_a_rebuild() {
+        let (volume, generation) = (VolumeId::from_raw(0x101).unwrap(), FileGeneration::default());
+        let mut facts = SourceFacts { longer: [(volume, generation)].into(), ..SourceFacts::default() };
+        facts.watermark.park(volume, generation, 0..400);
+        facts.parked.insert(volume, "it went back in time".to_owned());
+        facts.source_is_empty();
+        assert_eq!((facts.watermark.parked().count(), facts.parked.len()), (0, 0));
     }
 
     #[test]

@@ -267,6 +267,11 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
     let Some(wanted) = Wanted::parse(request.uri().path(), request.uri().query().unwrap_or("")) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
+    if !matches!(wanted, Wanted::Needle { .. } | Wanted::Prefix { .. })
+        && let Err(status) = volumes.service.await_confirmation().await
+    {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, status.message());
+    }
     let needle = if let Wanted::Needle { fid, .. } | Wanted::Prefix { fid, .. } = wanted { Some(fid) } else { None };
     let is_awaited = |fid: Fid| volumes.service.awaits_replica(fid.volume, volumes.states.has_failed_disk());
     let read = match wanted {

@@ -52,6 +52,9 @@ impl LogServer {
         if request.cursors.len() > CURSORS_MAX {
             return Err(Status::invalid_argument(format!("at most {CURSORS_MAX} cursors in one pull")));
         }
+        if !request.is_recovery {
+            self.local.await_confirmation().await?;
+        }
         self.lags.receive_lag(peer.datacenter, request.durable_through);
         let mut batches = self.fence_own_logs(peer.datacenter, &mut request.cursors).await?;
         let poll = LongPoll::new(&self.local, request.wait_ms);

@@ -54,6 +54,7 @@ fn network(identities: &[Identity], directory: &Path) -> turmoil::Sim<'static> {
                 map: None,
                 is_map_committed: false,
                 bootstrapped_again: None,
+                applied_through: meridian_types::Timestamp::ZERO,
             });
             let service = ReplicationService::new(local(index), members(), Arc::clone(&clock), memory);
             let identity = identity.clone();

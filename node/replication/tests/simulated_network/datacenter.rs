@@ -84,6 +84,7 @@ impl Datacenter {
                     map: None,
                     is_map_committed: false,
                     bootstrapped_again: None,
+                    applied_through: meridian_types::Timestamp::ZERO,
                 }
             })
         };

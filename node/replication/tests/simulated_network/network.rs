@@ -148,6 +148,7 @@ pub fn config(index: usize) -> ReplicationConfig {
         cluster_name: "simulated".to_owned(),
         datacenter_name: NAMES[index].parse().unwrap(),
         boot_counter: 5,
+        is_confirmed: true,
         joins: false,
         peers: (0..NAMES.len()).filter(|other| *other != index).map(peer).collect(),
         siblings: Vec::new(),

@@ -23,7 +23,7 @@ use meridian_env::HybridClock;
 use meridian_replication::{BootKnowledge, BootMemory, PeerReports, query_peers};
 use meridian_store::{GroupId, Store};
 use meridian_topology::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
-use meridian_types::{DatacenterId, Incarnation, NodeId};
+use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp};
 use meridian_wire::tls::Identity as TlsIdentity;
 use meridian_wire::{LinkTimings, Members};
 use parking_lot::Mutex;
@@ -35,6 +35,9 @@ use crate::node::{JOIN_WAIT_MS_MAX, replication_config};
 
 /// The pause between two rounds of requests.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
+
+/// A log can contain stamps that are above its node's bound, because they follow those of other datacenters.
+const SKEWS_TOLERATED: u64 = 2;
 
 /// This text and the next two are advice for the operator when the awaited nodes do not respond.
 const START_ANOTHER: &str = "this node's disk is empty; only another datacenter can determine whether the disk was \
@@ -96,7 +99,7 @@ impl OwnDisk {
 
     /// Returns the function that handles queries from booting nodes. It reports what this node remembers about the
     /// caller. The function reads the control group's rows from disk, so it works before that group runs.
-    pub fn memory(&self) -> BootMemory {
+    pub fn memory(&self, partitions: u16) -> BootMemory {
         let (own, store, is_confirmed) = (self.datacenter, self.store.clone(), Arc::clone(&self.is_confirmed));
         let booting = Arc::clone(&self.booting);
         Arc::new(move |peer| {
@@ -122,7 +125,12 @@ impl OwnDisk {
                 tracing::error!(%error, "read the incarnations of other datacenters");
                 Incarnation(0)
             });
+            let logs =
+                (0..partitions).map(PartitionId).chain([PartitionId::CATALOG]).filter(|_| peer.datacenter != own);
+            let cursor =
+                |id| meridian_index::queries::cursor(&store.live(GroupId::partition(id)), peer.datacenter).ok();
             BootKnowledge {
+                applied_through: logs.filter_map(cursor).map(|it| it.applied_through).max().unwrap_or(Timestamp::ZERO),
                 remembered,
                 incarnation,
                 disk,
@@ -248,8 +256,16 @@ pub async fn confirm(
                 others.map(|(node, _)| *node).collect()
             }
         };
+        // The stamps of former nodes may be later than those of this one.
+        let is_only_node = map.own().is_some_and(|own| own.nodes.len() == 1) && !config.others.is_empty();
         let renewal = match bootstrap {
-            Bootstrap::No => identity.judge(&reports, config.datacenter.nodes.len())?,
+            Bootstrap::No if is_only_node && clock.earlier_bound() > Timestamp::ZERO => {
+                identity.judge_alone(&reports, clock.earlier_bound().plus_ms(SKEWS_TOLERATED * clock.skew_ms_max()))?
+            }
+            Bootstrap::No => {
+                identity.confirm_disk()?;
+                identity.judge(&reports, config.datacenter.nodes.len())?
+            }
             Bootstrap::Again(remembered) if awaited.is_empty() => identity.bootstrap_again(remembered)?,
             Bootstrap::Again(_) | Bootstrap::Awaits(_) => None,
         };

@@ -96,7 +96,12 @@ impl Consensus {
         let links = Arc::new(DatacenterLinks::new(config.member.id, tls.clone(), timings));
         let host = RaftHost::new(host_config(&config, members.clone()), store.clone(), links.clone(), &workers.all);
         let disk = OwnDisk::new(config.datacenter.id, store.clone(), &identity);
-        let service = ReplicationService::new(local_node(&config), members.clone(), Arc::clone(clock), disk.memory());
+        let service = ReplicationService::new(
+            local_node(&config),
+            members.clone(),
+            Arc::clone(clock),
+            disk.memory(config.partitions),
+        );
         let comparison = ComparisonService::new(&service);
         let links_from = (local_node(&config), members.clone(), timings);
         let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
@@ -142,7 +147,8 @@ impl Consensus {
         host.set_takes_leads(clock.refusal().is_none());
         // Read the boot counter only now, because a renewal in `boot::confirm` may have raised it.
         let boot_counter = identity.boot_counter();
-        let replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
+        let mut replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
+        replication.is_confirmed = identity.unconfirmed().is_none();
 
         let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes), &workers.all);
         replicas.use_streams(host.streams());
@@ -189,6 +195,8 @@ impl Consensus {
             let wait = if map.started().len() > 1 { Duration::from_millis(JOIN_WAIT_MS_MAX) } else { RENEWAL_WAIT_MAX };
             let raised = meta.raise_incarnation(incarnation, wait).await;
             raised.context("start a new incarnation of the log")?;
+            // This raises the bound above the lost stamps. Without it, the next start repeats the renewal.
+            let _ = clock.next_waiting().await;
             identity.renewed()?;
         }
         workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));

@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 use crate::config::{Datacenter, Member, NodeConfig};
 use crate::identity::Identity;
 use crate::node::consensus::Consensus;
+use crate::node::old_disk;
+use crate::node::recovery::Signal;
 use crate::node::storage::Storage;
 use crate::node::workers::NodeWorkers;
 
@@ -39,6 +41,7 @@ impl ReplicationParts {
         self,
         storage: &Storage,
         consensus: &Consensus,
+        restart: Signal,
         workers: &NodeWorkers,
     ) -> Result<(Replication, Maintenance)> {
         let Consensus { meta, control, gossip, replicas, .. } = consensus;
@@ -59,19 +62,8 @@ impl ReplicationParts {
         let maintenance =
             Maintenance::start(self.maintenance, &replication, replicas, stored, services, &workers.serving);
         self.service.set(replication.clone());
-        workers.serving.task("record a rollback", mark_rollback(replication.clone(), self.identity));
+        workers.serving.task("detect an old disk", old_disk::watch(replication.clone(), self.identity, restart));
         Ok((replication, maintenance))
-    }
-}
-
-/// After the node has started, a peer may report that the node's disk was restored from an older copy. This task
-/// records the report, so that at its next start the node switches to new volumes and starts new replication logs,
-/// called a new incarnation (rollback-detected).
-async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
-    let remembered = replication.lanes.disk_went_back().await;
-    let marked = meridian_env::spawn_blocking(move || identity.lock().went_back(remembered)).await;
-    if let Ok(Err(error)) = marked {
-        tracing::error!(%error, "could not record that this disk went back in time; the next start will not know");
     }
 }
 
@@ -117,6 +109,7 @@ pub fn replication_config(config: &NodeConfig, boot_counter: u64, timings: LinkT
         cluster_name: config.cluster_name.clone(),
         datacenter_name: config.datacenter.name.clone(),
         boot_counter,
+        is_confirmed: true,
         joins: config.datacenter_joins,
         peers: config.others.iter().map(peer_datacenter).collect(),
         siblings: siblings.map(peer_node).collect(),
