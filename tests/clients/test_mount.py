@@ -527,7 +527,7 @@ def versions(s3, bucket, prefix):
 def test_a_new_file_has_one_version_and_locks_have_none(disk, s3, versioned, tmp_path):
     (tmp_path / "source").write_text("four")
     ways = {
-        "opened": "python3 -c 'open(\"opened\", \"w\").write(\"four\")'",
+        "opened": 'python3 -c \'open("opened", "w").write("four")\'',
         "copied": f"cp {tmp_path}/source copied",
         "printed": "printf four > printed",
         "redirected": f"cat {tmp_path}/source > redirected",

@@ -10,12 +10,15 @@ type Check = fn(&[u8]);
 
 #[test]
 fn fuzz_targets_accept_every_seed() {
-    let checks: [(&str, Check); 5] = [
+    let checks: [(&str, Check); 8] = [
         ("signatures", targets::signatures::check),
         ("chunked", targets::chunked::check),
         ("forms", targets::forms::check),
         ("policies", targets::policies::check),
         ("framing", targets::framing::check),
+        ("nbd", targets::nbd::check),
+        ("nfs", targets::nfs::check),
+        ("tokens", targets::tokens::check),
     ];
     let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds");
     for (target, check) in checks {

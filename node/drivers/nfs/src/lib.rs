@@ -28,4 +28,4 @@ mod wire;
 pub use export::{Export, ExportConfig, ExportMode};
 pub use ipnet::IpNet;
 pub use server::{ServeError, serve};
-pub use service::NOBODY;
+pub use service::{NOBODY, Service};

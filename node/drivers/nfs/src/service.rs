@@ -41,6 +41,7 @@ const ACCEPTED: [u32; 3] = [0, AUTH_NONE, 0];
 const OTHER_RPC_VERSION: [u32; 4] = [1, 0, RPC_VERSION, RPC_VERSION];
 const BAD_CREDENTIALS: [u32; 3] = [1, 1, 1];
 
+/// Responds to the RPC messages for one export. `serve` gets them from TCP connections.
 pub struct Service {
     export: Arc<Export>,
     replies: Mutex<Replies>,
