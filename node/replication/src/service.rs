@@ -209,6 +209,8 @@ impl ReplicationRpc for ReplicationService {
                 peer.datacenter
             )));
         }
+        // The caller records the boot counter in the reply. This node would then take it for that of another history.
+        local.await_confirmation().await?;
         // A boot counter that has decreased is refused. Respond even then: the caller must learn that its disk was
         // restored from an older copy (rollback-detected).
         let record = PeerRecord {

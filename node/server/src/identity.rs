@@ -511,7 +511,7 @@ mod tests {
 
     #[test]
     fn a_stamp_that_the_disk_has_not_issued_reveals_an_old_copy() {
-        let at = Timestamp::from_unix_ms;
+        let at = |ms| Timestamp::ZERO.plus_ms(ms);
         let has = |ms| PeerReports { applied_through: at(ms), remembering_datacenters: 1, ..reports(0, 2) };
         let start = |dir: &Path, reports: PeerReports, bound_ms| {
             let mut identity = take(dir, 1, 1).unwrap();

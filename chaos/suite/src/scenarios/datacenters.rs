@@ -43,6 +43,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(forgetting_beside_a_stalled_disk, shape(3, 1), SurvivorReportsEarly),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(old_disk_of_a_running_node, shape(2, 1)),
+        scenario!(current_disk_beside_a_stopped_peer, shape(2, 1)),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
@@ -396,6 +397,22 @@ async fn old_disk_of_a_running_node(scene: Scene<'_>) -> Result<()> {
         scene.settle().await?;
         scene.expect_all("dc-a,dc-b", &lost, SIZES).await?;
         scene.expect_all("dc-a,dc-b", &later, SIZES).await?;
+    }
+    Ok(())
+}
+
+/// dc-a starts and writes while dc-b is down. Whichever of them calls the other first, dc-a's disk is no old copy.
+async fn current_disk_beside_a_stopped_peer(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    for round in 1..=4 {
+        scene.kill("dc-b").await?;
+        scene.kill("dc-a").await?;
+        scene.start("dc-a");
+        scene.insist("dc-a", put("alone", round)).await?;
+        pass(3 * round as u64).await;
+        scene.start("dc-b");
+        scene.settle().await?;
+        scene.expect("dc-b", "alone", Some(round)).await?;
     }
     Ok(())
 }
