@@ -102,14 +102,16 @@ def test_target_grants_apply_to_log_objects(s3, bob, logged):
         bucket,
         target,
         TargetGrants=[
-            {"Grantee": {"Type": "AmazonCustomerByEmail", "EmailAddress": "bob@example.com"}, "Permission": "READ"}
+            {"Grantee": {"Type": "AmazonCustomerByEmail", "EmailAddress": "bob@example.com"}, "Permission": permission}
+            for permission in ["READ", "READ_ACP"]
         ],
     )
     returned = s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"]["TargetGrants"]
-    assert [(grant["Grantee"]["ID"], grant["Permission"]) for grant in returned] == [("bob", "READ")]
+    assert [(grant["Grantee"]["ID"], grant["Permission"]) for grant in returned] == [("bob", "READ"), ("bob", "READ_ACP")]
     s3.head_bucket(Bucket=bucket)
     keys, _ = lines(s3, target, 1)
     assert b"REST.HEAD.BUCKET" in body(bob.get_object(Bucket=target, Key=keys[0]))
+    assert bob.get_object_acl(Bucket=target, Key=keys[0])["Grants"]
 
 
 def test_logs_are_not_public_where_public_access_is_blocked(s3, anonymous, logged):
@@ -142,7 +144,7 @@ def test_logging_is_turned_off(s3, logged):
 @pytest.mark.parametrize(
     "grant, code",
     [
-        ({"Grantee": {"Type": "CanonicalUser", "ID": "bob"}, "Permission": "READ_ACP"}, "MalformedXML"),
+        ({"Grantee": {"Type": "CanonicalUser", "ID": "bob"}, "Permission": "LIST"}, "MalformedXML"),
         ({"Grantee": {"Type": "CanonicalUser", "ID": "nobody-here"}, "Permission": "READ"}, "InvalidArgument"),
     ],
 )

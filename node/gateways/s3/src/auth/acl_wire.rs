@@ -186,15 +186,13 @@ pub(crate) fn grants(objects: &Objects, acl: &Acl) -> Vec<dto::Grant> {
 /// the logging configuration. Returns `None` if the configuration has no grants.
 ///
 /// # Errors
-/// `MalformedXML` for a permission that S3 does not allow in a logging configuration, and the errors for an invalid
-/// grantee.
+/// `MalformedXML` for an unknown permission, and the errors for an invalid grantee.
 pub(crate) fn log_acl(objects: &Objects, enabled: &dto::LoggingEnabled, owner: &str) -> S3Result<Option<Acl>> {
     let Some(given) = enabled.target_grants.as_ref().filter(|given| !given.is_empty()) else { return Ok(None) };
     let mut grants = Acl::private(owner).grants;
     for grant in given {
-        let permission = grant.permission.as_ref().map(|permission| permission.as_str());
-        let permission = permission.filter(|name| matches!(*name, "FULL_CONTROL" | "READ" | "WRITE"));
-        let permission = permission.and_then(|name| name.parse().ok()).ok_or_else(malformed_xml)?;
+        // The reference of S3 names only three permissions here, but S3 accepts those for ACLs too.
+        let permission = grant.permission.as_ref().and_then(|it| it.as_str().parse().ok()).ok_or_else(malformed_xml)?;
         let grantee = grant.grantee.as_ref().ok_or_else(malformed_xml)?;
         grants.push(Grant { grantee: named(grantee)?.resolve(objects)?, permission });
     }
