@@ -207,7 +207,13 @@ def test_fields_that_the_policy_does_not_allow_are_refused(s3, bucket, form, aft
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
-@pytest.mark.parametrize("name", ["Content-Type", "Cache-Control", "x-amz-meta-a"])
+def test_metadata_with_a_line_break_is_returned_encoded(s3, bucket, form):
+    assert code(form(fields={"x-amz-meta-a": "b\r\nx-amz-meta-c: d"})) == (204, None)
+    for response in [s3.head_object(Bucket=bucket, Key="k"), s3.get_object(Bucket=bucket, Key="k")]:
+        assert response["Metadata"] == {"a": "=?UTF-8?B?Yg0KeC1hbXotbWV0YS1jOiBk?="}
+
+
+@pytest.mark.parametrize("name", ["Content-Type", "Cache-Control", "x-amz-acl"])
 def test_invalid_header_values_are_refused(s3, bucket, form, name):
     assert code(form(fields={name: "two\r\nlines"})) == (400, "InvalidArgument")
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)

@@ -222,7 +222,7 @@ mod tests {
             refused.unwrap_err().code().as_str().to_owned()
         };
         assert_eq!(refusal(&[("tagging", "a=b")]), "MalformedXML");
-        assert_eq!(refusal(&[("x-amz-meta-a", "two\r\nlines")]), "InvalidArgument");
+        assert_eq!(refusal(&[("x-amz-acl", "two\r\nlines")]), "InvalidArgument");
         assert_eq!(refusal(&[("content-type", "two\nlines")]), "InvalidArgument");
         assert_eq!(refusal(&[("x-amz-object-lock-retain-until-date", "soon")]), "InvalidArgument");
         assert_eq!(refusal(&[("x-amz-storage-class", "NO NAME")]), "InvalidStorageClass");
