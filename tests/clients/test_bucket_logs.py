@@ -107,7 +107,10 @@ def test_target_grants_apply_to_log_objects(s3, bob, logged):
         ],
     )
     returned = s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"]["TargetGrants"]
-    assert [(grant["Grantee"]["ID"], grant["Permission"]) for grant in returned] == [("bob", "READ"), ("bob", "READ_ACP")]
+    assert [(grant["Grantee"]["ID"], grant["Permission"]) for grant in returned] == [
+        ("bob", "READ"),
+        ("bob", "READ_ACP"),
+    ]
     s3.head_bucket(Bucket=bucket)
     keys, _ = lines(s3, target, 1)
     assert b"REST.HEAD.BUCKET" in body(bob.get_object(Bucket=target, Key=keys[0]))
