@@ -7,5 +7,6 @@ mod erasure_codes;
 mod full_disk;
 mod many_volumes;
 mod reclaim;
+mod releases;
 mod space;
 mod verification;
