@@ -44,6 +44,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(old_disk_of_a_running_node, shape(2, 1)),
         scenario!(current_disk_beside_a_stopped_peer, shape(2, 1)),
+        scenario!(current_disk_after_a_user_is_disabled, shape(2, 1)),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
@@ -405,16 +406,39 @@ async fn old_disk_of_a_running_node(scene: Scene<'_>) -> Result<()> {
 async fn current_disk_beside_a_stopped_peer(scene: Scene<'_>) -> Result<()> {
     begin_with_objects(scene).await?;
     for round in 1..=4 {
-        scene.kill("dc-b").await?;
-        scene.kill("dc-a").await?;
-        scene.start("dc-a");
-        scene.insist("dc-a", put("alone", round)).await?;
-        pass(3 * round as u64).await;
-        scene.start("dc-b");
-        scene.settle().await?;
-        scene.expect("dc-b", "alone", Some(round)).await?;
+        write_beside_a_stopped_peer(scene, round).await?;
     }
     Ok(())
+}
+
+/// The command closes the partitions of an idle node. dc-b must not get a time that the node has not recorded.
+async fn current_disk_after_a_user_is_disabled(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    for round in 1..=12 {
+        tokio::time::sleep(Duration::from_millis(250 * round as u64)).await;
+        scene.run("dc-a", &format!("user create user-{round}")).await?;
+        let disable = format!("user disable user-{round}");
+        // The last write determines when the idle node takes its stamps.
+        let write = async {
+            pass(2).await;
+            scene.put("dc-a", "last", round).await
+        };
+        futures::try_join!(scene.run("dc-a", &disable), write)?;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        write_beside_a_stopped_peer(scene, round).await?;
+    }
+    Ok(())
+}
+
+async fn write_beside_a_stopped_peer(scene: Scene<'_>, round: usize) -> Result<()> {
+    scene.kill("dc-a").await?;
+    scene.kill("dc-b").await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("alone", round)).await?;
+    pass(round as u64 % 4 * 3).await;
+    scene.start("dc-b");
+    scene.settle().await?;
+    scene.expect("dc-b", "alone", Some(round)).await
 }
 
 async fn drill_after_a_datacenter_has_left(scene: Scene<'_>) -> Result<()> {

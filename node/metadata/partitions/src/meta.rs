@@ -386,7 +386,8 @@ impl Meta {
     }
 
     /// Commits the promise that no later mutation of this partition is stamped at or below `at`; returns the closed
-    /// timestamp, which is at least `at` (stamps-only-rise, closed-before-watermark).
+    /// timestamp, which is at least `at` (stamps-only-rise, closed-before-watermark). `at` must be a stamp that was
+    /// issued, or zero: a time above a node's durable bound would show its disk as an old copy (rollback-detected).
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.

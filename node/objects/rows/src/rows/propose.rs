@@ -158,7 +158,7 @@ impl Rows {
     pub async fn outlast_proposals(&self) -> Result<(), ObjectError> {
         tokio::time::sleep(SENDER_AGE_MAX + PROPOSE_WAIT).await;
         // Their senders have given up by now. What has reached a leader is decided before this commits.
-        self.node.meta.close_all(self.wall()).await.map_err(meta_error)
+        self.node.meta.close_all(Timestamp::ZERO).await.map_err(meta_error)
     }
 
     /// Updates the client's causal token, which records the writes that the client has seen. Later requests that carry
