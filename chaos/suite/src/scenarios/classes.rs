@@ -118,17 +118,22 @@ async fn class_contains_the_home(scene: Scene<'_>) -> Result<()> {
     scene.put("dc-c", "forwarded", SIZE + 1).await.map(drop)
 }
 
-/// The later change undoes the addition of dc-c, which has accepted an object meanwhile.
+/// A later change keeps the addition of dc-c. A later creation leaves dc-c out, which has accepted an object meanwhile.
 async fn class_changed_on_both_sides_of_a_cut(scene: Scene<'_>) -> Result<()> {
     begin_in(scene, "dc-a,dc-b").await?;
     let cut = scene.cut_off(&scene.at("dc-c"))?;
     scene.run("dc-c", "class set EU --datacenters dc-a,dc-b,dc-c").await?;
-    scene.put("dc-c", "during", SIZE + 1).await?;
+    scene.run("dc-c", "class create TWICE --datacenters dc-a,dc-b,dc-c").await?;
+    scene.call("dc-c", put("during", SIZE + 1).header(CLASS, "TWICE"), 200).await?;
     scene.run("dc-a", "class set EU --compression off").await?;
+    scene.run("dc-a", "class create TWICE --datacenters dc-a,dc-b").await?;
     scene.heal_links(cut)?;
     scene.settle().await?;
-    scene.call("dc-c", put("after", SIZE + 2), 400).await?;
+    scene.call("dc-c", put("after", SIZE + 2).header(CLASS, "TWICE"), 400).await?;
+    scene.put("dc-c", "merged", SIZE + 3).await?;
+    scene.settle().await?;
     scene.forget("dc-a", "dc-c").await?;
+    scene.expect("dc-a,dc-b", "merged", Some(SIZE + 3)).await?;
     scene.expect("dc-a,dc-b", "during", Some(SIZE + 1)).await
 }
 
