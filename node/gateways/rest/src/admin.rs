@@ -59,7 +59,7 @@ use meridian_admin_api::{
     WorkerListing,
 };
 use meridian_http_api::{Caller, TooMany, refuse};
-use meridian_http_listener::{ClientSlots, UNAUTHENTICATED_BODY_TIMEOUT};
+use meridian_http_listener::{ClientSlots, Stall, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
 use meridian_object::{BucketRow, Identity, ObjectError, Objects, SessionError};
@@ -318,7 +318,7 @@ async fn unverified(slots: &Arc<ClientSlots>, body: Body) -> Result<Bytes, Box<R
     if !slot.hold(length) {
         return Err(slow_down());
     }
-    let reading = tokio::time::timeout(UNAUTHENTICATED_BODY_TIMEOUT, Limited::new(body, BODY_SIZE_MAX).collect());
+    let reading = Stall::limit(UNAUTHENTICATED_BODY_TIMEOUT, Limited::new(body, BODY_SIZE_MAX).collect());
     let read = tokio::select! {
         biased;
         read = reading => read,
@@ -326,12 +326,12 @@ async fn unverified(slots: &Arc<ClientSlots>, body: Body) -> Result<Bytes, Box<R
     };
     let refused = |status, reason: &str| Err(Box::new(refuse(status, reason)));
     match read {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
+        Some(Ok(body)) => Ok(body.to_bytes()),
+        Some(Err(error)) if error.is::<LengthLimitError>() => {
             refused(StatusCode::PAYLOAD_TOO_LARGE, "an admin request is limited to 64 KiB")
         }
-        Ok(Err(error)) => refused(StatusCode::BAD_REQUEST, &format!("the request body is incomplete: {error}")),
-        Err(_) => refused(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"),
+        Some(Err(error)) => refused(StatusCode::BAD_REQUEST, &format!("the request body is incomplete: {error}")),
+        None => refused(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"),
     }
 }
 

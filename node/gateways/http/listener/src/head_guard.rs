@@ -7,7 +7,6 @@
 //!
 //! Invariants: after a violation, no further byte of the client reaches hyper.
 
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,9 +15,9 @@ use std::time::Duration;
 
 use meridian_http_framing::Framing;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep};
 
 use crate::slots::ClientSlot;
+use crate::stall::Stall;
 
 /// Passed to hyper after a violation. These bytes make hyper refuse the request, because no header name may contain
 /// NUL.
@@ -32,7 +31,7 @@ pub(crate) struct HeadGuard<S> {
     poison: Option<&'static [u8]>,
     /// The timeout for the head of the first request. hyper's own timer covers later requests, but does not run while
     /// hyper detects whether the connection uses HTTP/1 or HTTP/2.
-    first_head: Option<Pin<Box<Sleep>>>,
+    first_head: Option<Stall>,
     write_stall: Stall,
     /// The connection's slot in the pool that limits unauthenticated connections (see `slots`). The bytes of an
     /// incomplete request head count against the pool's byte limit.
@@ -48,7 +47,7 @@ impl<S> HeadGuard<S> {
             stream,
             framing: Framing::new(),
             poison: None,
-            first_head: Some(Box::pin(tokio::time::sleep(first_head_timeout))),
+            first_head: Some(Stall::new(first_head_timeout)),
             write_stall: Stall::new(write_stall_timeout),
         }
     }
@@ -63,7 +62,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadGuard<S> {
         }
         let before = buffer.filled().len();
         if Pin::new(&mut this.stream).poll_read(cx, buffer)?.is_pending() {
-            let late = this.first_head.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+            let late = this.first_head.as_mut().is_some_and(|stall| stall.is_over(cx));
             return if late { Poll::Ready(Err(io::ErrorKind::TimedOut.into())) } else { Poll::Pending };
         }
         if let Err((intact, violation)) = this.framing.feed(&mut buffer.filled_mut()[before..]) {
@@ -121,43 +120,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HeadGuard<S> {
         let this = &mut *self;
         let shut = Pin::new(&mut this.stream).poll_shutdown(cx);
         this.write_stall.watch(cx, shut)
-    }
-}
-
-/// Fails an operation that stays pending longer than its limit.
-pub struct Stall {
-    limit: Duration,
-    timer: Option<Pin<Box<Sleep>>>,
-    pending: bool,
-}
-
-impl Stall {
-    pub fn new(limit: Duration) -> Self {
-        Self { limit, timer: None, pending: false }
-    }
-
-    /// Returns `poll`, or a timeout when the operation has been pending for too long.
-    pub fn watch<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_ready() {
-            self.pending = false;
-            return poll;
-        }
-        if self.is_over(cx) { Poll::Ready(Err(io::ErrorKind::TimedOut.into())) } else { Poll::Pending }
-    }
-
-    /// Whether the time limit has passed. Call this whenever there is no progress: the first call after `reset` starts
-    /// the timer.
-    pub fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
-        let limit = self.limit;
-        let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
-        if !std::mem::replace(&mut self.pending, true) {
-            timer.as_mut().reset(Instant::now() + limit);
-        }
-        timer.as_mut().poll(cx).is_ready()
-    }
-
-    pub fn reset(&mut self) {
-        self.pending = false;
     }
 }
 

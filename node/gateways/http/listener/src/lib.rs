@@ -20,16 +20,17 @@ mod proxies;
 mod requests;
 mod shares;
 mod slots;
+mod stall;
 mod tls;
 
 pub use access::{AccessCounts, AccessLog, redacted};
 pub use connection::Connection;
 pub use counts::{ListenerCounts, TlsCounts};
-pub use head_guard::Stall;
 pub use key_limits::{KeyLimits, KeyPermit, REQUESTS_MAX};
 pub use listener::{Listener, ListenerLimits};
 pub use peer::{Peer, TlsVersion};
 pub use proxies::{AddressSource, TrustedProxies};
 pub use requests::{AccessNote, RequestBody, RequestIds};
 pub use slots::{ClientSlot, ClientSlots, Eviction, UNAUTHENTICATED_BODY_TIMEOUT};
+pub use stall::Stall;
 pub use tls::{ClientTls, IdentityFiles, TlsFileError};

@@ -24,8 +24,8 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
 use crate::access::{AccessLog, AccessRecord};
-use crate::head_guard::Stall;
 use crate::peer::Peer;
+use crate::stall::Stall;
 
 /// A piece of a response that has at least this size must be sent before the next piece is produced.
 const UNSENT_SIZE_MIN: usize = 16 << 10;

@@ -23,7 +23,7 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Response, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use meridian_http_listener::{KeyLimits, UNAUTHENTICATED_BODY_TIMEOUT};
+use meridian_http_listener::{KeyLimits, Stall, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_object::{BodyFinish, Condition, ObjectError, PutRequest, RefusalCode};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_upload_bodies::{FileStream, Form, FormError, PolicyError, PostPolicy};
@@ -95,8 +95,8 @@ impl Forms {
         if !context.hold(UNSIGNED_SIZE_MAX) {
             return Err(slow_down("Please reduce your request rate: too many forms are being read."));
         }
-        let read = tokio::time::timeout(UNAUTHENTICATED_BODY_TIMEOUT, Form::read(body, content_type)).await;
-        let read = read.map_err(|_| fault_error(&BodyFault::Idle))?;
+        let read = Stall::limit(UNAUTHENTICATED_BODY_TIMEOUT, Form::read(body, content_type)).await;
+        let read = read.ok_or_else(|| fault_error(&BodyFault::Idle))?;
         let mut form = read.map_err(|failure| form_error(&failure, context))?;
         let key = key_of(&mut form)?;
         let objects = &gateway.objects;

@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use http::HeaderMap;
 use md5::{Digest, Md5};
-use meridian_http_listener::{RequestBody, UNAUTHENTICATED_BODY_TIMEOUT};
+use meridian_http_listener::{RequestBody, Stall, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_object::Hasher;
 use meridian_sigv4::{PAYLOAD_HEADER, PayloadHash};
 use parking_lot::Mutex;
@@ -117,8 +117,8 @@ impl XmlBudget {
         if !context.hold(self.checked(length)?) {
             return Err(slow_down("Please reduce your request rate: too many unsigned bodies are being read."));
         }
-        let read = tokio::time::timeout(UNAUTHENTICATED_BODY_TIMEOUT, read_document(length, headers, body)).await;
-        read.map_err(|_| fault_error(&BodyFault::Idle))?
+        let read = Stall::limit(UNAUTHENTICATED_BODY_TIMEOUT, read_document(length, headers, body)).await;
+        read.ok_or_else(|| fault_error(&BodyFault::Idle))?
     }
 
     fn checked(&self, length: u64) -> S3Result<usize> {
