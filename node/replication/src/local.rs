@@ -57,6 +57,12 @@ impl Local {
         self.is_disk_current.send_replace(Some(is_current));
     }
 
+    /// Whether `set_disk_current` has been called, with either value. Waits for at most `CONFIRMATION_WAIT`.
+    pub(crate) async fn is_disk_judged(&self) -> bool {
+        let mut is_current = self.is_disk_current.subscribe();
+        tokio::time::timeout(CONFIRMATION_WAIT, is_current.wait_for(Option::is_some)).await.is_ok()
+    }
+
     /// Waits for `set_disk_current`, for at most `CONFIRMATION_WAIT` (`unconfirmed-sends-nothing`).
     pub(crate) async fn await_confirmation(&self) -> Result<(), tonic::Status> {
         // A node that has got siblings is confirmed by them.

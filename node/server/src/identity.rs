@@ -122,9 +122,18 @@ struct Stored {
     /// volumes are closed for appends. The value is the incarnation of the new logs, a counter that distinguishes them
     /// from the old logs.
     renewal: Option<Incarnation>,
-    /// Set while the only node of a datacenter has reached no other datacenter since it started: the greatest stamp
-    /// that they can have from this disk (`unconfirmed-sends-nothing`).
-    unconfirmed: Option<Timestamp>,
+    /// Set while the only node of a datacenter has reached no other datacenter since it started
+    /// (`unconfirmed-sends-nothing`). Later starts keep the value.
+    unconfirmed: Option<Unconfirmed>,
+}
+
+/// What other datacenters can't have heard of, unless this disk is an old copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Unconfirmed {
+    /// The greatest stamp that they can have from this disk.
+    bound: Timestamp,
+    /// The first boot that reached none of them.
+    boot_counter: u64,
 }
 
 /// A locked data directory. Dropping it releases the lock.
@@ -263,22 +272,23 @@ impl Identity {
         if self.disk == DiskState::Unused || self.stored.renewal.is_some() {
             return self.judge(reports, 1);
         }
-        let has_missed = self.has_missed(reports, self.stored.unconfirmed.unwrap_or(bound));
+        let has_missed = self.has_missed(reports, self.unconfirmed().unwrap_or(bound));
         if has_missed && self.stored.unconfirmed.is_some() {
             return Ok(None); // it may have accepted writes since, and must not send them
         }
         if has_missed {
             self.went_back_as_reported(reports)?;
         } else if reports.remembering_datacenters == 0 {
-            self.stored.unconfirmed.get_or_insert(bound);
+            self.stored.unconfirmed.get_or_insert(Unconfirmed { bound, boot_counter: self.stored.boot_counter });
             return self.write().map(|()| None);
         }
         self.confirm_disk().map(|()| self.renewal())
     }
 
-    /// Whether others remember this boot, a later one, or a stamp above `bound`. They must not have heard of this boot.
+    /// Whether others remember a stamp above `bound`, or a boot that this disk has not told them of.
     pub fn has_missed(&self, reports: &PeerReports, bound: Timestamp) -> bool {
-        reports.applied_through > bound || reports.went_back(self.stored.boot_counter, self.disk).is_some()
+        let untold = self.stored.unconfirmed.map_or(self.stored.boot_counter, |since| since.boot_counter);
+        reports.applied_through > bound || reports.went_back(untold, self.disk).is_some()
     }
 
     /// Records that this disk has another history than the other datacenters, so that no later boot is confirmed.
@@ -286,13 +296,13 @@ impl Identity {
     /// # Errors
     /// If the record can't be written.
     pub fn diverged(&mut self) -> Result<(), IdentityError> {
-        self.stored.unconfirmed = Some(Timestamp::ZERO);
+        self.stored.unconfirmed = Some(Unconfirmed { bound: Timestamp::ZERO, boot_counter: 0 });
         self.write()
     }
 
     /// While no other datacenter has confirmed this disk: the greatest stamp that they can have from it.
     pub fn unconfirmed(&self) -> Option<Timestamp> {
-        self.stored.unconfirmed
+        self.stored.unconfirmed.map(|since| since.bound)
     }
 
     /// Whether the previous process has ended with an unconfirmed disk.
@@ -525,6 +535,22 @@ mod tests {
         assert_eq!(start(dir.path(), has(21), 40), (None, Some(at(20))), "two histories must not be joined");
         assert_eq!(start(dir.path(), has(20), 40), (None, None));
         assert_eq!(start(dir.path(), has(51), 50), (Some(Renewal::WentBack(Incarnation(3))), None));
+    }
+
+    #[test]
+    fn starts_during_a_cut_do_not_hide_an_old_copy() {
+        let bound = Timestamp::ZERO.plus_ms(10);
+        for (starts, remembered) in [1, 2, 5].into_iter().flat_map(|starts| [(starts, 1), (starts, 2)]) {
+            let dir = tempfile::tempdir().unwrap();
+            drop(take(dir.path(), 1, 1).unwrap());
+            for _ in 0..starts {
+                take(dir.path(), 1, 1).unwrap().judge_alone(&PeerReports::default(), bound).unwrap();
+            }
+            let mut identity = take(dir.path(), 1, 1).unwrap();
+            let report = PeerReports { remembering_datacenters: 1, ..reports(remembered, 0) };
+            assert_eq!(identity.judge_alone(&report, bound).unwrap(), None);
+            assert_eq!(identity.unconfirmed().is_some(), remembered == 2, "after {starts} starts");
+        }
     }
 
     #[test]

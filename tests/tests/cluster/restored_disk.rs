@@ -200,6 +200,10 @@ async fn a_node_refuses_writes_once_a_peer_reveals_that_its_disk_is_old() -> Res
         let served = async || a.put(BUCKET, key, body(of)).await.is_ok();
         wait_until("dc-a serving alone", SETTLE, served).await?;
     }
+    // This start raises the counter above the value that dc-b remembers.
+    cluster.stop("dc-a")?;
+    cluster.spawn("dc-a")?;
+    wait_until("dc-a serving alone again", SETTLE, async || a.get(BUCKET, "before").await.is_ok()).await?;
     cluster.spawn("dc-b")?;
     let is_refused = async || {
         let response = a.call(Method::PUT, &format!("/{BUCKET}/late"), &[], "x").await;

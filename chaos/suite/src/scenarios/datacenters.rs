@@ -436,6 +436,11 @@ async fn write_beside_a_stopped_peer(scene: Scene<'_>, round: usize) -> Result<(
     scene.start("dc-a");
     scene.insist("dc-a", put("alone", round)).await?;
     pass(round as u64 % 4 * 3).await;
+    if round % 3 == 2 {
+        scene.kill("dc-a").await?;
+        scene.start("dc-a");
+        scene.insist("dc-a", put("alone", round)).await?;
+    }
     scene.start("dc-b");
     scene.settle().await?;
     scene.expect("dc-b", "alone", Some(round)).await

@@ -551,6 +551,11 @@ async fn greet(lanes: &Lanes, source: &Source) -> Greeting {
             return Greeting::Silent { reason };
         }
     }
+    // The source records the boot counter. Unless the verdict is on disk by then, the next start would take that
+    // counter for the one of another history (`unconfirmed-sends-nothing`).
+    if lanes.first_report.borrow().is_some() && !lanes.local.is_disk_judged().await {
+        return Greeting::Silent { reason: "this node has not yet recorded whether its disk is current".to_owned() };
+    }
     let link = source.link();
     let mut client = link.client();
     let deadline = lanes.local.config.limits.call_deadline;

@@ -46,6 +46,8 @@ async fn judge(
         let report = lanes.first_report().await;
         if identity.lock().has_missed(&report, bound) && peers.siblings().is_empty() {
             local.clock.forbid();
+            // The node may stop during the wait, and then reach a datacenter that knows less.
+            record(identity, Identity::diverged).await?;
             local.set_disk_current(false);
             tokio::time::sleep(WRITES_WAIT).await;
             if identity.lock().was_unconfirmed() || own_lengths(local) != lengths || may_have_logged(local, bound) {
@@ -53,7 +55,7 @@ async fn judge(
                     "this node's disk went back in time, and has accepted writes since. It serves reads only. Copy \
                      those objects to another datacenter, and start the node with an empty data directory"
                 );
-                return record(identity, Identity::diverged).await.map(|()| false);
+                return Ok(false);
             }
             return record(identity, move |identity| identity.went_back_as_reported(&report)).await.map(|()| true);
         }
