@@ -33,7 +33,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["scenario", "processes", "without", "shape"])]
     scenarios: bool,
     /// Run each scenario with the bugs that it must catch. Only a run that does not fail is a violation
-    #[arg(long, requires = "scenarios", conflicts_with = "plant")]
+    #[arg(long, requires = "scenarios", conflicts_with_all = ["plant", "scenario"])]
     planted: bool,
     /// Run only this eighth of the scenarios, from 0 to 7
     #[arg(long, requires = "scenarios")]

@@ -2,6 +2,7 @@
 
 mod lost_history;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -24,7 +25,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_without_a_peer, shape(3, 1)),
         scenario!(rebuild_until_a_peer_is_forgotten, shape(3, 1)),
         scenario!(rebuild_after_lost_bytes, shape(2, 1), LostWritesNotReverted),
-        // The log races with the start of the copy. Without a delay it wins in one of the rounds.
+        // The log races with the start of the copy. Without a delay it wins about one round in three.
         scenario!(rebuild_after_deletes, Settings { distance_ms: 0, ..shape(2, 1) }, LogsPulledBeforeCopy),
         scenario!(rebuild_whose_only_mirror_is_lost, shape(2, 3)),
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
@@ -41,7 +42,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(blob_changes_during_a_removal, shape(2, 3), LeavingChangesBlobs),
         scenario!(blob_changes_that_a_removal_overtakes, shape(2, 3), LeavingChangesBlobs),
         scenario!(forgetting_beside_a_stalled_disk, shape(3, 1), SurvivorReportsEarly),
-        scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
+        scenario!(old_disk_during_a_cut, shape(2, 1)),
+        scenario!(old_disks_of_three_nodes_during_a_cut, shape(2, 3).partitions(4), CursorNotCompared),
         scenario!(old_disk_of_a_running_node, shape(2, 1)),
         scenario!(current_disk_beside_a_stopped_peer, shape(2, 1)),
         scenario!(current_disk_after_a_user_is_disabled, shape(2, 1)),
@@ -145,7 +147,7 @@ async fn rebuild_after_lost_bytes(scene: Scene<'_>) -> Result<()> {
 /// The log of dc-b still has the writes that dc-a has deleted, and the tombstones are gone.
 async fn rebuild_after_deletes(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
-    for round in 0..3 {
+    for round in 0..10 {
         let key = format!("deleted/{round}");
         scene.put("dc-b", &key, 50_000).await?;
         scene.settle().await?;
@@ -377,6 +379,40 @@ async fn old_disk_during_a_cut(scene: Scene<'_>) -> Result<()> {
     scene.insist("dc-a", put("late", 1)).await?;
     scene.settle().await?;
     scene.expect("dc-a", "forgotten", Some(1)).await
+}
+
+/// The nodes confirm each other, and start so often that their boot counters reveal nothing. Only the log that has lost
+/// an entry does. The others replicate objects whose needles may have the offsets of lost ones.
+async fn old_disks_of_three_nodes_during_a_cut(scene: Scene<'_>) -> Result<()> {
+    const ALONE: Range<usize> = 9000..9012;
+    scene.begin().await?;
+    scene.change_disks("dc-a", DiskChange::Backup).await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("key", 50_000)).await?;
+    scene.settle().await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    scene.change_disks("dc-a", DiskChange::Restore).await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("key", 1)).await?;
+    scene.put_all("dc-a", "alone", ALONE).await?;
+    scene.restart("dc-a").await?;
+    scene.insist("dc-a", put("key", 2)).await?;
+    scene.heal_links(cut)?;
+    scene.shown("dc-b", "replication status", |status| mentions(&status["links"], "another history")).await?;
+    pass(60).await;
+    scene.expect("dc-b", "key", Some(50_000)).await?;
+    let arrived = scene.list("dc-b", "").await?;
+    for (key, size) in ALONE.map(|size| (format!("alone/{size}"), size)) {
+        scene.expect("dc-b", &key, arrived.contains_key(&key).then_some(size)).await?;
+    }
+    // The steps of docs/troubleshooting.md.
+    scene.expect_all("dc-a", "alone", ALONE).await?;
+    scene.put_all("dc-b", "alone", ALONE).await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    scene.settle().await?;
+    scene.expect_all("dc-a,dc-b", "alone", ALONE).await?;
+    scene.expect("dc-a", "key", Some(50_000)).await
 }
 
 /// The copy has the boot counter that dc-b remembers, as a snapshot of a running machine does.
