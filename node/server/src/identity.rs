@@ -285,10 +285,10 @@ impl Identity {
         self.confirm_disk().map(|()| self.renewal())
     }
 
-    /// Whether others remember a stamp above `bound`, or a boot that this disk has not told them of.
+    /// Whether others remember a stamp above `bound`, or a boot that this disk has not reported to them.
     pub fn has_missed(&self, reports: &PeerReports, bound: Timestamp) -> bool {
-        let untold = self.stored.unconfirmed.map_or(self.stored.boot_counter, |since| since.boot_counter);
-        reports.applied_through > bound || reports.went_back(untold, self.disk).is_some()
+        let unreported = self.stored.unconfirmed.map_or(self.stored.boot_counter, |since| since.boot_counter);
+        reports.applied_through > bound || reports.went_back(unreported, self.disk).is_some()
     }
 
     /// Records that this disk has another history than the other datacenters, so that no later boot is confirmed.
