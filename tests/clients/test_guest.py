@@ -27,10 +27,12 @@ def nodes(tmp_path):
 
 def test_a_guest_sees_no_error_while_a_node_and_the_gateway_are_killed(nodes, tmp_path):
     guest, gateways, port = Guest(tmp_path), [], nodes.spare_port
-    files = {str(path.relative_to(SOURCES)): path.read_bytes() for path in SOURCES.rglob("*") if path.is_file()}
+    # Only the sources: the console's installed libraries would fill the disks.
+    files = {str(path.relative_to(SOURCES)): path.read_bytes() for path in SOURCES.rglob("*.rs")}
     (guest.tree / "sums").write_text("".join(f"{hashlib.md5(it).hexdigest()}  {name}\n" for name, it in files.items()))
     with tarfile.open(guest.tree / "tree.tar", "w") as archive:
-        archive.add(SOURCES, "tree")
+        for name in files:
+            archive.add(SOURCES / name, f"tree/{name}")
     s3 = nodes.client(node="dc-a-2")
     s3.create_bucket(Bucket="shared")
 
