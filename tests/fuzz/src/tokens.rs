@@ -28,8 +28,9 @@ fn check_id<T: FromStr + Display + Debug + PartialEq>(text: &str) {
 fn check_sealed(input: &[u8]) {
     let key = ClusterKey::new([1; 32]);
     let opens = |access_key, token: &[u8]| key.open(Purpose::SessionToken, access_key, token).is_ok();
-    assert!(!opens("ASIA", input), "a token was made up");
     let token = key.seal(Purpose::SessionToken, "ASIA", b"claims", [2; NONCE_LENGTH]);
+    // The fuzzer sees the operands of comparisons, so it learns this token, and sends it as an input.
+    assert_eq!(opens("ASIA", input), input == token, "a token was made up");
     let changed: Vec<u8> = token.iter().zip(input.iter().chain(std::iter::repeat(&0))).map(|(a, b)| a ^ b).collect();
     assert_eq!(opens("ASIA", &changed), changed == token, "a changed token is accepted");
     assert!(!opens("ASIB", &changed), "the token of another key is accepted");
