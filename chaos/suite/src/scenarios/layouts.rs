@@ -609,23 +609,33 @@ async fn coded_mirror_rebuilds_its_owner(scene: Scene<'_>) -> Result<()> {
     expect_stored(scene, "dc-a,dc-b", (6, 0)).await
 }
 
-/// The new holder of the mirror has begun a stub before the segments are given up.
-async fn undecodable_mirror_without_its_stub_is_fetched_again(scene: Scene<'_>) -> Result<()> {
-    begin_as(scene, "2+1,scope=each").await?;
-    expect_stored(scene, "dc-b", (3, 0)).await?;
+/// Destroys the node of dc-b that has the stub, and the segment of another one. The lost node is returned first.
+pub(super) async fn lose_stub_and_segments(scene: Scene<'_>) -> Result<Nodes> {
     let mut nodes = scene.at("dc-b");
     nodes.sort_by_key(|node| !has_stub(scene, node));
-    let (lost, damaged) = (&nodes[0].machine.name, &nodes[1]);
+    let damaged = &nodes[1];
     scene.kill(&damaged.machine.name).await?;
     for path in files(scene, damaged).into_iter().filter(|path| is_segment(path)) {
         scene.simulator().disk(damaged.machine.number).remove(&path)?;
     }
     scene.retire(&nodes[..1]).await?;
     scene.start(&damaged.machine.name);
-    scene.until(async || nodes[1..].iter().any(|node| has_stub(scene, node)), |has_begun| *has_begun).await?;
-    scene.run(&damaged.machine.name, &format!("node replace {lost} dc-b-4")).await?;
+    Ok(nodes)
+}
+
+pub(super) async fn replace_first(scene: Scene<'_>, nodes: &Nodes) -> Result<()> {
+    scene.run(&nodes[2].machine.name, &format!("node replace {} dc-b-4", nodes[0].machine.name)).await?;
     scene.adopt_new_nodes()?;
-    scene.settle().await?;
+    scene.settle().await
+}
+
+/// The new holder of the mirror has begun a stub before the segments are given up.
+async fn undecodable_mirror_without_its_stub_is_fetched_again(scene: Scene<'_>) -> Result<()> {
+    begin_as(scene, "2+1,scope=each").await?;
+    expect_stored(scene, "dc-b", (3, 0)).await?;
+    let nodes = lose_stub_and_segments(scene).await?;
+    scene.until(async || nodes[1..].iter().any(|node| has_stub(scene, node)), |has_begun| *has_begun).await?;
+    replace_first(scene, &nodes).await?;
     expect_stored(scene, "dc-b", (3, 0)).await?;
     scene.kill("dc-a").await?;
     read_all(scene, "dc-b", SIZES).await.map(|()| scene.start("dc-a"))

@@ -31,6 +31,7 @@ pub fn all() -> Vec<Scenario> {
             ProtectedBytesMoveAtOnce
         ),
         scenario!(tier_between_codes, tiered(3, 1)),
+        scenario!(tier_follows_a_code_that_a_mirror_has_lost, tiered(2, 3)),
         scenario!(tier_under_power_cuts, tiered(2, 3)),
         scenario!(tier_that_fails_is_named, tiered(2, 1)),
         scenario!(tier_stores_other_bytes, tiered(1, 1), UploadNotReadBack),
@@ -71,6 +72,18 @@ async fn begin_tiered(scene: Scene<'_>) -> Result<()> {
     begin(scene).await?;
     convert(scene, TIER).await?;
     ensure!(segments(scene).len() == 1 && stored(scene, "dc-a,dc-b,dc-c").1 == 0, "the volume has not moved");
+    Ok(())
+}
+
+/// Returns as soon as the owner has written the volume to the remote, and before the mirror has confirmed that.
+async fn upload(scene: Scene<'_>) -> Result<()> {
+    let deadline = scene.now() + Duration::from_secs(90);
+    scene.run("dc-a", &format!("class set STANDARD --layout {TIER}")).await?;
+    scene.run("dc-a", "volume compact --no-wait").await?;
+    while scene.json("dc-a", "volume status").await["tiers"][0]["volumes"] != 1 {
+        ensure!(scene.now() < deadline, "the volume is not uploaded");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     Ok(())
 }
 
@@ -128,6 +141,20 @@ async fn tier_between_codes(scene: Scene<'_>) -> Result<()> {
     expect_segments(scene, 0).await
 }
 
+/// The mirror needs a stub to confirm the tier, and the segments from which it would take the index are gone.
+async fn tier_follows_a_code_that_a_mirror_has_lost(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    convert(scene, "2+1,scope=each").await?;
+    expect_stored(scene, "dc-b", (3, 0)).await?;
+    upload(scene).await?;
+    let nodes = layouts::lose_stub_and_segments(scene).await?;
+    pass(30).await;
+    layouts::replace_first(scene, &nodes).await?;
+    expect_stored(scene, "dc-a,dc-b", (3, 0)).await?;
+    scene.kill("dc-a").await?;
+    read_all(scene, "dc-b", SIZES).await.map(|()| scene.start("dc-a"))
+}
+
 async fn tier_under_power_cuts(scene: Scene<'_>) -> Result<()> {
     begin(scene).await?;
     let (nodes, mut random) = (scene.nodes(), meridian_env::Random::new(meridian_env::entropy::below(u64::MAX)));
@@ -181,12 +208,7 @@ async fn tier_stores_other_bytes(scene: Scene<'_>) -> Result<()> {
 
 async fn tier_is_damaged_before_the_release(scene: Scene<'_>) -> Result<()> {
     begin(scene).await?;
-    scene.run("dc-a", &format!("class set STANDARD --layout {TIER}")).await?;
-    scene.run("dc-a", "volume compact --no-wait").await?;
-    while scene.json("dc-a", "volume status").await["tiers"][0]["volumes"] != 1 {
-        ensure!(scene.now().as_secs() < 100, "the volume is not uploaded");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    upload(scene).await?;
     let (key, bytes) = segments(scene).pop_first().context("a segment")?;
     // The index, which is at the end, stays intact.
     let damaged = bytes.len() / 8 * 7;

@@ -311,14 +311,24 @@ impl Layouts {
         self.volumes.stubs().release_bytes(placed.layout.volume, list).await.map_err(text)
     }
 
-    /// Gives the local stub the index of the oldest layout. The caller has fetched the deletes. Durable on return.
+    /// Gives the local stub the index of the oldest layout, against which it will check later ones. If that layout is
+    /// lost, the next one serves: its confirmation waits for this stub. The caller has fetched the deletes. Durable on
+    /// return.
     ///
     /// # Errors
     /// Why the index can't be read or stored.
     pub async fn fill_stub(&self, volume: VolumeId) -> Result<(), String> {
         let record = self.record(volume).ok_or("it has no segments")?;
-        let (placed, _) = record.coded().next().ok_or("it has no segments")?;
-        self.volumes.stubs().fill_stub(volume, self.needles_of(placed).await?).await.map_err(text)
+        let mut needles = Err("it has no segments".to_owned());
+        for (placed, coding) in record.coded() {
+            needles = self.needles_of(placed).await;
+            let is_lost = placed.places.iter().filter(|place| !place.is_complete).count() > coding.ratio.parity()
+                || record.objects.damage.iter().any(|damage| damage.id == placed.layout.id);
+            if needles.is_ok() || !is_lost {
+                break;
+            }
+        }
+        self.volumes.stubs().fill_stub(volume, needles?).await.map_err(text)
     }
 
     /// Replaces the local stub by a file with the bytes. They come from the segments, or else from any other copy.
