@@ -166,7 +166,7 @@ def plot(samples):
 
 def set_up(nodes, store):
     # Volumes, waits and caches are small, so that they reach their steady state within minutes.
-    nodes.set("limits", volume_size_mib=8, coded_kib_min=256, object_cache_mib=8)
+    nodes.set("limits", volume_size_mib=8, coded_kib_min=256, object_cache_mib=8, cache_mib=4, write_buffers_mib=4)
     nodes.set("timing", read_grace_ms=10_000, write_ms_max=120_000, remote_delete_ms=60_000, protected_move_ms=0)
     nodes.start()
     store.register(nodes.cli)
