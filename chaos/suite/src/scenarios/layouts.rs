@@ -1,6 +1,7 @@
 //! Erasure codes, inside a datacenter and across datacenters.
 
 mod duplicates;
+pub(super) mod lost_mirrors;
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -13,6 +14,9 @@ use meridian_env::FileSystem;
 use meridian_simulator::{FREE_BYTES, Link};
 
 use self::duplicates::duplicates_outlive_their_original;
+use self::lost_mirrors::{
+    code_across_follows_a_code_that_a_mirror_has_lost, undecodable_mirror_without_its_stub_is_fetched_again,
+};
 use super::scene::{Scene, mentions, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
 use crate::cluster::{Node, Nodes};
@@ -67,6 +71,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(mirror_replaces_lost_stubs_and_segments, coded(2, 3)),
         scenario!(undecodable_mirror_is_no_copy, coded(2, 1), StubsCountAsCopies),
         scenario!(code_across_survives_a_datacenter_and_a_node, coded(3, 3)),
+        scenario!(code_across_follows_a_code_that_a_mirror_has_lost, coded(3, 3)),
         scenario!(code_across_of_a_forgotten_owner, coded(3, 1)),
         scenario!(code_across_of_a_forgotten_holder, coded(3, 1)),
         scenario!(code_across_of_two_forgotten_datacenters, coded(3, 1)),
@@ -607,38 +612,6 @@ async fn coded_mirror_rebuilds_its_owner(scene: Scene<'_>) -> Result<()> {
         scene.expect_all(place, "key", KEPT).await?;
     }
     expect_stored(scene, "dc-a,dc-b", (6, 0)).await
-}
-
-/// Destroys the node of dc-b that has the stub, and the segment of another one. The lost node is returned first.
-pub(super) async fn lose_stub_and_segments(scene: Scene<'_>) -> Result<Nodes> {
-    let mut nodes = scene.at("dc-b");
-    nodes.sort_by_key(|node| !has_stub(scene, node));
-    let damaged = &nodes[1];
-    scene.kill(&damaged.machine.name).await?;
-    for path in files(scene, damaged).into_iter().filter(|path| is_segment(path)) {
-        scene.simulator().disk(damaged.machine.number).remove(&path)?;
-    }
-    scene.retire(&nodes[..1]).await?;
-    scene.start(&damaged.machine.name);
-    Ok(nodes)
-}
-
-pub(super) async fn replace_first(scene: Scene<'_>, nodes: &Nodes) -> Result<()> {
-    scene.run(&nodes[2].machine.name, &format!("node replace {} dc-b-4", nodes[0].machine.name)).await?;
-    scene.adopt_new_nodes()?;
-    scene.settle().await
-}
-
-/// The new holder of the mirror has begun a stub before the segments are given up.
-async fn undecodable_mirror_without_its_stub_is_fetched_again(scene: Scene<'_>) -> Result<()> {
-    begin_as(scene, "2+1,scope=each").await?;
-    expect_stored(scene, "dc-b", (3, 0)).await?;
-    let nodes = lose_stub_and_segments(scene).await?;
-    scene.until(async || nodes[1..].iter().any(|node| has_stub(scene, node)), |has_begun| *has_begun).await?;
-    replace_first(scene, &nodes).await?;
-    expect_stored(scene, "dc-b", (3, 0)).await?;
-    scene.kill("dc-a").await?;
-    read_all(scene, "dc-b", SIZES).await.map(|()| scene.start("dc-a"))
 }
 
 async fn mirror_replaces_lost_stubs_and_segments(scene: Scene<'_>) -> Result<()> {

@@ -170,6 +170,16 @@ impl<'c> Scene<'c> {
         self.eventually("C8", "", attempt).await
     }
 
+    /// Waits for a state that lasts only a moment. Fails after 90 s.
+    pub async fn as_soon_as(self, state: &str, is_reached: impl AsyncFn() -> bool) -> Result<()> {
+        let deadline = self.now() + Duration::from_secs(90);
+        while !is_reached().await {
+            ensure!(self.now() < deadline, "it does not happen that {state}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    }
+
     /// Repeats a command until it prints the wanted JSON.
     pub async fn shown(self, place: &str, line: &str, is_wanted: impl Fn(&Json) -> bool) -> Result<Json> {
         self.note(format!("waiting for `{line}` at {place}"));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
+use super::layouts::lost_mirrors::{lose_stub_and_segments, replace_first, stub_first};
 use super::layouts::{KEPT, SIZES, coded, convert, expect_stored, read_all, rebuild, stored};
 use super::scene::{Scene, mentions, pass, request};
 use super::{Scenario, layouts, scenario};
@@ -32,6 +33,7 @@ pub fn all() -> Vec<Scenario> {
         ),
         scenario!(tier_between_codes, tiered(3, 1)),
         scenario!(tier_follows_a_code_that_a_mirror_has_lost, tiered(2, 3)),
+        scenario!(tier_is_lost_with_a_stub_during_its_compaction, tiered(2, 3)),
         scenario!(tier_under_power_cuts, tiered(2, 3)),
         scenario!(tier_that_fails_is_named, tiered(2, 1)),
         scenario!(tier_stores_other_bytes, tiered(1, 1), UploadNotReadBack),
@@ -77,14 +79,10 @@ async fn begin_tiered(scene: Scene<'_>) -> Result<()> {
 
 /// Returns as soon as the owner has written the volume to the remote, and before the mirror has confirmed that.
 async fn upload(scene: Scene<'_>) -> Result<()> {
-    let deadline = scene.now() + Duration::from_secs(90);
     scene.run("dc-a", &format!("class set STANDARD --layout {TIER}")).await?;
     scene.run("dc-a", "volume compact --no-wait").await?;
-    while scene.json("dc-a", "volume status").await["tiers"][0]["volumes"] != 1 {
-        ensure!(scene.now() < deadline, "the volume is not uploaded");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
+    let is_uploaded = async || scene.json("dc-a", "volume status").await["tiers"][0]["volumes"] == 1;
+    scene.as_soon_as("the volume is uploaded", is_uploaded).await
 }
 
 async fn tier_gets_a_window_only_after_the_wait(scene: Scene<'_>) -> Result<()> {
@@ -147,12 +145,26 @@ async fn tier_follows_a_code_that_a_mirror_has_lost(scene: Scene<'_>) -> Result<
     convert(scene, "2+1,scope=each").await?;
     expect_stored(scene, "dc-b", (3, 0)).await?;
     upload(scene).await?;
-    let nodes = layouts::lose_stub_and_segments(scene).await?;
+    let nodes = lose_stub_and_segments(scene).await?;
     pass(30).await;
-    layouts::replace_first(scene, &nodes).await?;
+    replace_first(scene, &nodes).await?;
     expect_stored(scene, "dc-a,dc-b", (3, 0)).await?;
     scene.kill("dc-a").await?;
     read_all(scene, "dc-b", SIZES).await.map(|()| scene.start("dc-a"))
+}
+
+/// The new stub of the mirror can take its index only from the new upload.
+async fn tier_is_lost_with_a_stub_during_its_compaction(scene: Scene<'_>) -> Result<()> {
+    begin_tiered(scene).await?;
+    let (nodes, old) = (stub_first(scene), segments(scene).pop_first().context("a segment")?.0);
+    delete_all(scene, SIZES.start..KEPT.start + 1).await?;
+    scene.as_soon_as("the volume is uploaded again", async || segments(scene).len() == 2).await?;
+    scene.retire(&nodes[..1]).await?;
+    scene.cloud.remove("cloud", &old);
+    replace_first(scene, &nodes).await?;
+    expect_stored(scene, "dc-a,dc-b", (3, 0)).await?;
+    scene.kill("dc-a").await?;
+    read_all(scene, "dc-b", KEPT.start + 1..KEPT.end).await.map(|()| scene.start("dc-a"))
 }
 
 async fn tier_under_power_cuts(scene: Scene<'_>) -> Result<()> {

@@ -64,13 +64,14 @@ impl Worker for SegmentKeeper {
                 .report_disks(meridian_env::spawn_blocking(move || volumes.segment_files().device_counts()).await?)
                 .await?;
         }
-        let SegmentWork { reports, missing, obsolete } = conversions.segment_work();
+        let SegmentWork { reports, missing, mut obsolete } = conversions.segment_work();
         control.change_layouts(reports).await?;
         conversions.keep_failures(Task::Delete, obsolete.iter().map(|name| name.volume));
         if control.repairs().is_repair_paused() {
             return Ok(Next::After(control.search_pause(INTERVAL)));
         }
-        for name in obsolete.into_iter().filter(|name| conversions.may_try(Task::Delete, name.volume)) {
+        obsolete.retain(|name| conversions.may_try(Task::Delete, name.volume));
+        for name in obsolete {
             conversions.note(Task::Delete, name.volume, conversions.delete_segment(name).await);
         }
         let moved = conversions.next_segment_move().await;
@@ -78,17 +79,22 @@ impl Worker for SegmentKeeper {
             Task::Rebuild,
             missing.iter().map(|(name, _)| name.volume).chain(conversions.stored_volumes()),
         );
-        let next = missing.into_iter().find(|(name, _)| conversions.may_try(Task::Rebuild, name.volume));
-        let Some((SegmentName { volume, layout, index }, length)) = next.or(moved) else {
+        let due = missing.iter().chain(&moved);
+        let Some(volume) = due.clone().map(|(name, _)| name.volume).find(|it| conversions.may_try(Task::Rebuild, *it))
+        else {
             return Ok(Next::After(control.search_pause(INTERVAL)));
         };
-        let outcome =
-            conversions.layouts.rebuild(volume, layout, index, &conversions.begin(Task::Rebuild, volume, length)).await;
-        conversions.note(
-            Task::Rebuild,
-            volume,
-            outcome.inspect(|()| tracing::info!(%volume, index, "a segment is rebuilt")),
-        );
+        // A segment that can't be rebuilt must not hold up the others. They may be of the layout that replaces it.
+        let mut outcome = Ok(());
+        for &(SegmentName { layout, index, .. }, length) in due.filter(|(name, _)| name.volume == volume) {
+            let progress = conversions.begin(Task::Rebuild, volume, length);
+            outcome = conversions.layouts.rebuild(volume, layout, index, &progress).await;
+            if outcome.is_ok() {
+                tracing::info!(%volume, index, "a segment is rebuilt");
+                break;
+            }
+        }
+        conversions.note(Task::Rebuild, volume, outcome);
         Ok(Next::Now)
     }
 }
