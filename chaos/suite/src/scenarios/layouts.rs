@@ -1,7 +1,7 @@
 //! Erasure codes, inside a datacenter and across datacenters.
 
 mod duplicates;
-pub(super) mod lost_mirrors;
+pub(super) mod lost_stubs;
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -14,8 +14,9 @@ use meridian_env::FileSystem;
 use meridian_simulator::{FREE_BYTES, Link};
 
 use self::duplicates::duplicates_outlive_their_original;
-use self::lost_mirrors::{
-    code_across_follows_a_code_that_a_mirror_has_lost, undecodable_mirror_without_its_stub_is_fetched_again,
+use self::lost_stubs::{
+    any_conversion_outlives_a_loss, code_across_follows_a_code_that_a_mirror_has_lost,
+    undecodable_mirror_without_its_stub_is_fetched_again,
 };
 use super::scene::{Scene, mentions, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
@@ -45,6 +46,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(segment_damaged_while_another_is_down, coded(1, 6), UncheckedBlocksDecoded),
         scenario!(segments_damaged_while_written, coded(1, 3), ReleasedUnverified),
         scenario!(conversions_under_power_cuts, coded(2, 3)),
+        scenario!(any_conversion_outlives_a_loss, coded(3, 3)),
         scenario!(deletes_during_conversions, coded(1, 3), StubForgetsDeletes),
         scenario!(weaker_layout_is_held, coded(1, 3), WeakerLayoutAccepted),
         scenario!(layouts_follow_the_age, coded(1, 5)),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
-use super::layouts::lost_mirrors::{lose_stub_and_segments, replace_first, stub_first};
+use super::layouts::lost_stubs::{lose_stub_and_segments, replace_first, stub_first};
 use super::layouts::{KEPT, SIZES, coded, convert, expect_stored, read_all, rebuild, stored};
 use super::scene::{Scene, mentions, pass, request};
 use super::{Scenario, layouts, scenario};
@@ -145,7 +145,7 @@ async fn tier_follows_a_code_that_a_mirror_has_lost(scene: Scene<'_>) -> Result<
     convert(scene, "2+1,scope=each").await?;
     expect_stored(scene, "dc-b", (3, 0)).await?;
     upload(scene).await?;
-    let nodes = lose_stub_and_segments(scene).await?;
+    let nodes = lose_stub_and_segments(scene, "dc-b").await?;
     pass(30).await;
     replace_first(scene, &nodes).await?;
     expect_stored(scene, "dc-a,dc-b", (3, 0)).await?;
@@ -156,7 +156,7 @@ async fn tier_follows_a_code_that_a_mirror_has_lost(scene: Scene<'_>) -> Result<
 /// The new stub of the mirror can take its index only from the new upload.
 async fn tier_is_lost_with_a_stub_during_its_compaction(scene: Scene<'_>) -> Result<()> {
     begin_tiered(scene).await?;
-    let (nodes, old) = (stub_first(scene), segments(scene).pop_first().context("a segment")?.0);
+    let (nodes, old) = (stub_first(scene, "dc-b"), segments(scene).pop_first().context("a segment")?.0);
     delete_all(scene, SIZES.start..KEPT.start + 1).await?;
     scene.as_soon_as("the volume is uploaded again", async || segments(scene).len() == 2).await?;
     scene.retire(&nodes[..1]).await?;
