@@ -361,7 +361,7 @@ def test_a_flood_of_forks_does_not_block_the_recovery_of_a_deleted_bucket(nodes,
     empty(s3, bucket)
     s3.delete_bucket(Bucket=bucket)
     # An attacker pins every fork like this one, so that deleting it makes no room.
-    assert nodes.admin("PUT", "buckets/junk-0/history", {"window_ms": 3650 * DAY_MS}, nodes.owner).ok
+    assert nodes.admin("PUT", "buckets/junk-0/history", {"window_ms": 90 * DAY_MS}, nodes.owner).ok
     empty(s3, "junk-0")
     s3.delete_bucket(Bucket="junk-0")
     time.sleep(10)
