@@ -36,7 +36,7 @@ pub async fn replace_first(scene: Scene<'_>, nodes: &Nodes) -> Result<()> {
     scene.settle().await
 }
 
-/// One node lacks a segment of each layout, and can rebuild only that of the new one.
+/// One node is missing a segment of each layout, and can rebuild only that of the new one.
 pub async fn code_across_follows_a_code_that_a_mirror_has_lost(scene: Scene<'_>) -> Result<()> {
     begin_as(scene, "2+1,scope=each").await?;
     expect_stored(scene, "dc-a,dc-b,dc-c", (9, 0)).await?;
