@@ -123,16 +123,24 @@ impl Replicas {
         cookie: Cookie,
         data: Bytes,
     ) -> Result<Appended, ReplicaError> {
-        let (unknown, began) = (self.inner.known_writes.append(volume), Instant::now());
-        let appended = match self.inner.volumes.role(volume) {
-            Some(ReplicaRole::Sole) => self.inner.volumes.append(volume, key, cookie, data).await?,
-            Some(ReplicaRole::Primary) => self.inner.primary(volume)?.append(key, cookie, data).await?,
+        let (role, began) = (self.inner.volumes.role(volume), Instant::now());
+        let primary = (role == Some(ReplicaRole::Primary)).then(|| self.inner.primary(volume)).transpose()?;
+        let unknown = self.inner.known_writes.append(volume);
+        let outcome = match (role, primary) {
+            (_, Some(primary)) => primary.append(key, cookie, data).await,
+            (Some(ReplicaRole::Sole), _) => {
+                self.inner.volumes.append(volume, key, cookie, data).await.map_err(Into::into)
+            }
             _ => {
                 let placement = self.inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
-                self.inner.append_at(&placement, key, cookie, data).boxed().await?
+                self.inner.append_at(&placement, key, cookie, data).boxed().await
             }
         };
-        unknown.ended();
+        // Every volume ends with one of these refusals, and nothing is written before them.
+        if matches!(outcome, Ok(_) | Err(ReplicaError::Volume(VolumeError::Full(_) | VolumeError::Sealed(_)))) {
+            unknown.ended();
+        }
+        let appended = outcome?;
         self.inner.copy_pace.appended(began);
         self.inner.append_us.fetch_add(began.elapsed().as_micros() as u64, Ordering::Relaxed);
         Ok(appended)

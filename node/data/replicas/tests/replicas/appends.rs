@@ -71,6 +71,24 @@ async fn a_primary_knows_the_outcome_of_its_own_writes_until_it_restarts() {
     assert_eq!(unknown(&cluster), [volume(1)], "outcomes from before a restart must be unknown");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_that_a_full_or_sealed_volume_refuses_has_a_known_outcome() {
+    for nodes in [1, 2] {
+        let mut cluster = Cluster::start(nodes).await;
+        cluster.volume_size_max = 1 << 20;
+        cluster.kill(P).await;
+        cluster.boot(P).await;
+        cluster.create(1).await;
+        let unknown = |cluster: &Cluster| cluster.replicas(P).with_unknown_writes(&[volume(1)]);
+        let full = cluster.append(P, 1, 1, 2 << 20).await.unwrap_err();
+        assert!(matches!(full, ReplicaError::Volume(VolumeError::Full(_))), "{full}");
+        assert_eq!(unknown(&cluster), [], "full, with {nodes} replicas");
+        cluster.seal(P, 1).await.unwrap();
+        cluster.append(P, 1, 2, 100).await.unwrap_err();
+        assert_eq!(unknown(&cluster), [], "sealed, with {nodes} replicas");
+    }
+}
+
 /// After a write, a secondary may need 100 ms to learn that the written blob (needle) is committed. A delete that
 /// arrives earlier must still delete the needle on that secondary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,7 +19,7 @@ use meridian_replicas::{
 use meridian_types::{
     ClusterId, Cookie, DatacenterId, DatacenterName, Epoch, Fid, FileGeneration, NeedleKey, NodeId, NodeName, VolumeId,
 };
-use meridian_volume::{Appended, VolumeSet};
+use meridian_volume::{Appended, VolumeOptions, VolumeSet};
 use meridian_wire::tls::{Identity, server_name};
 use meridian_wire::{LocalNode, Members, Peer};
 use meridian_workers::Workers;
@@ -129,6 +129,8 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     lives: u64,
     acknowledge_max: Duration,
+    /// Applies to the nodes that boot from now on.
+    pub volume_size_max: u64,
     /// Acknowledged needles: volume counter, key, length of the data.
     pub acknowledged: Vec<(u32, u64, usize)>,
 }
@@ -162,6 +164,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             lives: 0,
             acknowledge_max,
+            volume_size_max: VolumeOptions::default().size_max,
             acknowledged: Vec::new(),
         };
         for node in 1..=nodes {
@@ -205,7 +208,8 @@ impl Cluster {
     pub async fn boot(&mut self, node: NodeId) {
         self.lives += 1;
         let disk = FaultFileSystem::new(RealFileSystem::new());
-        let volumes = VolumeSet::open(&self.path(node), disk.clone(), clock()).unwrap();
+        let options = VolumeOptions { size_max: self.volume_size_max };
+        let volumes = VolumeSet::open_with(&self.path(node), disk.clone(), clock(), options).unwrap();
         let local = LocalNode { cluster: CLUSTER, datacenter: datacenter(), node };
         let config = ReplicasConfig { local, boot_counter: self.lives, timings: timings(self.acknowledge_max) };
         let identity = self.identity(&server_name(&node_name(node), &datacenter_name()));
