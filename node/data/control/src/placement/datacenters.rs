@@ -109,6 +109,10 @@ impl KnownDatacenters {
         wanted: usize,
         turn: u32,
     ) -> Vec<DatacenterId> {
+        // The usual case. Each status report asks for every volume.
+        if self.named.is_none() && kept.len() >= wanted && kept.is_sorted_by(|a, b| a < b) {
+            return kept.to_vec();
+        }
         let others = self.members.iter().copied().filter(|id| *id != own);
         let (mut spared, mut others): (Vec<_>, Vec<_>) = others.partition(|id| self.without_copies.contains(id));
         let first = turn as usize % others.len().max(1);
