@@ -131,13 +131,13 @@ impl History {
         accepts_loss: bool,
     ) -> Result<Past, ObjectError> {
         let holds = self.holds_of(bucket.id).await?;
-        let found = match (holds.snapshot(text), parse_time(text)) {
-            (Some(hold), _) => Ok(Past::of(hold)),
-            (None, Some(unix_ms)) => self.past_at(bucket, &holds, unix_ms),
-            (None, None) => {
-                let hint = "see `meridian snapshot list`";
-                Err(missing(format!("{text:?} is no snapshot and no time like 20261231t063700z: {hint}")))
-            }
+        let found = if let Some(hold) = holds.snapshot(text) {
+            Ok(Past::of(hold))
+        } else if let Some(unix_ms) = parse_time(text) {
+            self.past_at(bucket, &holds, unix_ms)
+        } else {
+            let hint = "see `meridian snapshot list`";
+            Err(missing(format!("{text:?} is no snapshot and no time like 20261231t063700z: {hint}")))
         };
         let past = match found {
             Err(ObjectError::Refused { code: RefusalCode::NoSuchBucket, mut message }) if bucket.is_active() => {
