@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
     Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, Shape, command_at, describing_body, plain_get, sever,
@@ -47,7 +46,8 @@ impl Writers {
         for client in 0..CLIENTS {
             let (s3, stop, written) = (cluster.s3(datacenter), Arc::clone(&stop), Arc::<AtomicU64>::clone(&written));
             clients.spawn(async move {
-                let body = Bytes::from(vec![client as u8; size]);
+                // Bytes that compress well would not fill a link.
+                let body = describing_body(BUCKET, client, size);
                 while !stop.load(Ordering::Relaxed) {
                     let number = written.fetch_add(1, Ordering::Relaxed);
                     s3.put(BUCKET, &format!("{size}/{client}/{number}"), body.clone()).await?;
