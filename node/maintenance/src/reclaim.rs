@@ -47,7 +47,7 @@ use tokio::time::Instant;
 
 use crate::reclaim::compaction::Compactions;
 use crate::reclaim::history::Protections;
-use crate::reclaim::pace::{ReclaimPace, Speed};
+use crate::reclaim::pace::{ReclaimPace, Speed, may_wait};
 
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -272,8 +272,14 @@ impl Reclaim {
             let mut collected = Ok(());
             if self.has_completed_renames(partition).await? {
                 // History goes first, because a row whose key has none left needs no retirement.
+                let began = Instant::now();
                 collected = self.collection(partition, queue, protections).await;
-                if self.work_off(partition, queue, protections.default_floor(self)).await? && collected.is_ok() {
+                let is_behind = collected.is_ok() && queue.collected_at < began;
+                let waits = is_behind && may_wait(self.local.volumes.has_room(), queue.caught_up_at.elapsed());
+                if !waits
+                    && self.work_off(partition, queue, protections.default_floor(self)).await?
+                    && collected.is_ok()
+                {
                     collected = self.collection(partition, queue, protections).await;
                 }
             }

@@ -38,6 +38,8 @@ const DELETES_IN_REQUEST: usize = 500;
 /// How long to wait for space to be returned on a busy machine. Space is returned only after two steps: the deletes
 /// must reach every datacenter, and reads in progress must end.
 const RETURNED: Duration = Duration::from_secs(300);
+/// Replaces `RETURNED` in the last wait at the full size, so that slow reclaim does not hide a lost object or a leak.
+const RETURNED_AT_LAST: Duration = Duration::from_secs(1200);
 /// How long to wait for the status to show that a link was cut.
 const HEALED: Duration = Duration::from_secs(90);
 /// At the full size, the space must be returned within this time. The time starts when every datacenter has received
@@ -216,7 +218,8 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
             last = data_size(&linked.cluster, datacenter);
             last <= most
         };
-        let waited = wait_until("the space to be returned", RETURNED, is_small).await;
+        let deadline = if is_full_size { RETURNED_AT_LAST } else { RETURNED };
+        let waited = wait_until("the space to be returned", deadline, is_small).await;
         println!("{datacenter}: {last} bytes of {peak} are left after {:.0?}, {most} are allowed", stable_at.elapsed());
         waited.with_context(|| format!("{datacenter} occupies {last} bytes of {peak}"))?;
     }

@@ -64,6 +64,11 @@ impl ReclaimPace {
     }
 }
 
+/// Whether a queue may wait until the history of its keys is collected. The arguments are those of `Speed::of`.
+pub(crate) fn may_wait(has_room: bool, behind: Duration) -> bool {
+    has_room && behind <= BEHIND_MAX
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speed {
     Full,
@@ -112,5 +117,11 @@ mod tests {
         assert_eq!(Speed::of(false, true, BEHIND_MAX), Speed::Reduced);
         assert_eq!(Speed::of(false, false, Duration::ZERO), Speed::Full);
         assert_eq!(Speed::of(false, true, 2 * BEHIND_MAX), Speed::Full);
+    }
+
+    #[test]
+    fn a_queue_waits_for_history_neither_for_long_nor_on_a_full_disk() {
+        assert!(may_wait(true, BEHIND_MAX));
+        assert!(!may_wait(true, 2 * BEHIND_MAX) && !may_wait(false, Duration::ZERO));
     }
 }
