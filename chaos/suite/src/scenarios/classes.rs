@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use meridian_env::FileSystem;
+use meridian_simulator::Link;
 
 use super::scene::{Scene, mentions, pass, put, request};
 use super::{Scenario, scenario, shape};
@@ -19,6 +20,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(class_stays_in_its_datacenters, shape(3, 1), ClassDatacentersIgnored),
         scenario!(class_survives_a_rebuild_and_a_removal, shape(4, 1).code([1, 0, 0])),
+        scenario!(rebuild_from_a_datacenter_that_joined_later, shape(2, 1)),
         scenario!(class_of_a_forgotten_datacenter, shape(3, 2)),
         scenario!(class_contains_the_home, shape(3, 1)),
         scenario!(class_changed_on_both_sides_of_a_cut, shape(3, 1)),
@@ -96,6 +98,25 @@ async fn class_survives_a_rebuild_and_a_removal(scene: Scene<'_>) -> Result<()> 
     scene.retire(&scene.at("dc-a")).await?;
     scene.expect("dc-b", "later", Some(SIZE)).await?;
     expect_only_in(scene, &["dc-c"]).await
+}
+
+/// Only dc-c has the bytes, and the `node.toml` of dc-a does not name it. With some delays, dc-a connects to dc-c while
+/// it waits for the member list of dc-b.
+async fn rebuild_from_a_datacenter_that_joined_later(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-c --nodes 1").await).await?;
+    scene.adopt_new_nodes()?;
+    begin_in(scene, "dc-a,dc-c").await?;
+    for delay_ms in (0..250).step_by(25) {
+        let slow = scene.impair("dc-a", "dc-b", Link { delay_us: delay_ms * 1000, ..Link::default() })?;
+        scene.change_disks("dc-a", DiskChange::Wipe).await?;
+        scene.start("dc-a");
+        pass(20).await;
+        scene.heal_links(slow)?;
+        scene.expect("dc-a", "key", Some(SIZE)).await?;
+        scene.settle().await?;
+    }
+    expect_only_in(scene, &["dc-a", "dc-c"]).await
 }
 
 /// The last mirror gets a second one only when the class allows it.

@@ -48,12 +48,8 @@ impl Datacenters {
     /// Registers the volumes that the other datacenters mirror.
     async fn recover_volumes(&self) -> Result<(), String> {
         // Query the other datacenters for the member list first, because `node.toml` may be outdated.
-        let sources = self.peers.sources().all();
-        let learned = join_all(sources.iter().map(|source| self.peers.learn_members_from(source))).await;
-        let mut of_members = sources.iter().zip(learned).filter(|(source, _)| !self.peers.is_given_up(source.id()));
-        of_members.try_for_each(|(_, learned)| learned)?;
-        let members = sources.into_iter().filter(|source| !self.peers.is_given_up(source.id()));
-        let lists = join_all(members.map(|source| async move {
+        let members = self.peers.learn_members().await?;
+        let lists = join_all(members.into_iter().map(|source| async move {
             // Once the volumes are sealed, the member's data watermark passes the lost writes. Together with a report
             // from before the loss, that would let the member reclaim the versions that these writes have replaced.
             self.full_copy.count_as_empty_at(&source).await?;
@@ -120,6 +116,7 @@ impl Datacenters {
         if !self.local.copy_row(PartitionId::CATALOG).as_ref().is_some_and(CopyRow::is_done) {
             return Ok(());
         }
+        self.peers.check_members(&self.peers.sources().all())?;
         if !copying.is_reverted && !Planted::LostWritesNotReverted.is_enabled() {
             self.revert_own_writes().await.map_err(|error| format!("can't revert the lost writes yet: {error}"))?;
             copying.is_reverted = true;

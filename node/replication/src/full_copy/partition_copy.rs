@@ -47,6 +47,10 @@ pub(super) async fn copy_partition(full_copy: Arc<FullCopy>, partition: Partitio
     // A datacenter that seems new may in fact have lost its disks, and only the other datacenters can detect that. So
     // treat a new datacenter like one that has lost its disks.
     let is_empty = !row.reason.is_served_meanwhile();
+    // A copy that continues after its rows asks nobody for the members, but needs the end of its log from each.
+    if is_empty && let Err(reason) = full_copy.peers.check_members(&full_copy.peers.sources().all()) {
+        return health.failed(&reason); // `CopyStarter` begins again
+    }
     let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
     let mut copy = PartitionCopy::new(needs, full_copy.copy_sources(preferred));
     let mut copying =

@@ -7,9 +7,10 @@
 //!
 //! Invariants: if any member has declared a datacenter lost or forgotten, this node does not copy from that datacenter
 //! and does not wait for it. No copy begins until this node is connected to every reported member
-//! (silent-member-counts-zero).
+//! (silent-member-counts-zero). A rebuild gives up nothing before it has asked every one of them (`one-adopter`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
 use meridian_index::{DatacenterRow, merge_datacenter, queries};
@@ -37,13 +38,6 @@ impl ReportedMembers {
     fn is_given_up(&self, datacenter: DatacenterId) -> bool {
         self.0.lock().get(&datacenter).is_some_and(|row| !row.state.is_accepted())
     }
-
-    /// The name of a reported member for which `is_connected` returns false.
-    fn unconnected(&self, is_connected: impl Fn(DatacenterId) -> bool) -> Option<String> {
-        let known = self.0.lock();
-        let mut members = known.values().filter(|row| row.state.is_accepted());
-        members.find(|row| !is_connected(row.id)).map(|row| row.name.to_string())
-    }
 }
 
 impl Peers {
@@ -60,9 +54,33 @@ impl Peers {
         let rows = self.rows_at(source).await;
         let rows = rows.map_err(|reason| format!("can't get the member list from {}: {reason}", source.peer.name))?;
         self.reported_members.take(&rows);
-        let is_connected = |id| id == self.local.own() || self.sources.contains(id);
-        match self.reported_members.unconnected(is_connected) {
-            Some(name) => Err(format!("{name} joined the cluster later, and this node is not connected to it yet")),
+        self.check_members(&self.sources.all())
+    }
+
+    /// Reads the lists of members from all members. Returns the other members that were not given up.
+    ///
+    /// # Errors
+    /// One of them does not respond, or a list names a member that was not asked.
+    pub(crate) async fn learn_members(&self) -> Result<Vec<Arc<Source>>, String> {
+        let asked = self.sources.all();
+        let learned = join_all(asked.iter().map(|source| self.learn_members_from(source))).await;
+        let of_members = asked.into_iter().zip(learned).filter(|(source, _)| !self.is_given_up(source.id()));
+        let members: Vec<_> = of_members.map(|(source, done)| done.map(|()| source)).collect::<Result<_, _>>()?;
+        // This node may have connected to a further member meanwhile.
+        self.check_members(&members).map(|()| members)
+    }
+
+    /// Fails if `sources` lacks a member that the local catalog or that of another member names. A node starts with the
+    /// members of `node.toml`, and connects to the others a moment after it has learned of them.
+    pub(crate) fn check_members(&self, sources: &[Arc<Source>]) -> Result<(), String> {
+        let view = self.local.meta.local_view(PartitionId::CATALOG).map_err(|error| error.to_string())?;
+        let rows = queries::datacenters(&view).map_err(|error| error.to_string())?;
+        let is_included = |id| id == self.local.own() || sources.iter().any(|source| source.id() == id);
+        let mut known = rows.into_iter().chain(self.reported_members());
+        match known.find(|row| !is_included(row.id) && !self.is_given_up(row.id)) {
+            Some(row) => {
+                Err(format!("{} joined the cluster later, and this node is not connected to it yet", row.name))
+            }
             None => Ok(()),
         }
     }
@@ -128,7 +146,6 @@ mod tests {
         members.take(&[row(3, DatacenterState::Member, 9), row(4, DatacenterState::Member, 9)]);
         let [c, d] = [3, 4].map(|id| DatacenterId::new(id).unwrap());
         assert!(members.is_given_up(c) && !members.is_given_up(d));
-        assert_eq!(members.unconnected(|_| false).as_deref(), Some("dc-4"));
-        assert_eq!(members.unconnected(|id| id == d), None);
+        assert!(members.0.lock().contains_key(&d));
     }
 }
