@@ -127,7 +127,8 @@ impl HealthLog {
         self.annotated(Present::parse(&self.0.control.health().present).checks)
     }
 
-    /// The checks that another datacenter has recorded, and those of `seen` that it has not recorded yet.
+    /// The checks that another datacenter has recorded, and those of `seen` that it has not recorded yet. They stay
+    /// while its report is stale, because silence is no sign that a fault has ended.
     pub fn reported_by(&self, other: &DatacenterStatus, mut seen: Vec<Check>) -> Vec<Check> {
         let (present, age_ms) = (Present::parse(&other.health), other.report_age_ms.filter(|_| other.stale));
         let mut checks = present.checks.clone();
@@ -137,7 +138,7 @@ impl HealthLog {
             let (name, step) = (&other.name, "see `meridian status` in that datacenter");
             seen.push(CheckKind::NodeDown.of(name, format!("{down} nodes of {name} do not respond"), step));
         }
-        seen.retain(|check| !other.stale && !checks.iter().any(|it| it.is_same(check)));
+        seen.retain(|check| !checks.iter().any(|it| it.is_same(check)));
         checks.extend(seen.into_iter().map(|check| Check { datacenter: other.name.clone(), ..check }));
         checks.into_iter().map(|check| present.annotate(Check { age_ms, ..check }, self.now_ms())).collect()
     }

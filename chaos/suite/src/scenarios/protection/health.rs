@@ -2,11 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use meridian_env::FileSystem;
-use meridian_simulator::FREE_BYTES;
+use meridian_simulator::{FREE_BYTES, Link};
 
 use crate::cloud::Mode;
 use crate::data_disks::DataDisks;
 use crate::history::Value;
+use crate::protection::checks_at;
 use crate::requests::Request;
 use crate::scenarios::layouts::{begin, coded, convert};
 use crate::scenarios::scene::{SIZES, Scene, pass, put};
@@ -21,6 +22,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(check_of_a_disk_that_fills_up, shape(1, 1)),
         scenario!(checks_of_links, shape(3, 1)),
         scenario!(checks_of_mirrors, shape(2, 3)),
+        scenario!(checks_of_a_datacenter_that_falls_silent, shape(1, 1)),
         scenario!(checks_of_damage, shape(2, 1)),
         scenario!(needles_that_are_damaged_everywhere_are_discarded, shape(2, 1)),
         scenario!(checks_of_remotes, coded(1, 1).with("timing", "protected_move_ms", 3_600_000)),
@@ -179,6 +181,25 @@ async fn needles_that_are_damaged_everywhere_are_discarded(scene: Scene<'_>) -> 
     scene.expect("dc-b", "behind", Some(40_000)).await?;
     scene.start("dc-a");
     Ok(())
+}
+
+/// dc-a has not recorded the check yet, and does not count as unreachable at once. All is not well in between.
+async fn checks_of_a_datacenter_that_falls_silent(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "key", SIZES).await?;
+    run(scene, "repair pause").await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-b --nodes 1").await).await?;
+    scene.adopt_new_nodes()?;
+    let shown = async || checks_at(&scene, &scene.node("dc-b")).await;
+    let is_filling = |checks: &[(String, String)]| checks.iter().any(|(id, _)| id == "mirrors-filling");
+    scene.as_soon_as("dc-b shows what it lacks", async || is_filling(&shown().await)).await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    for _ in 0..10 {
+        let checks = shown().await;
+        ensure!(is_filling(&checks), "dc-b shows only {checks:?}");
+    }
+    scene.heal_links(cut)?;
+    run(scene, "repair resume").await
 }
 
 async fn checks_of_damage(scene: Scene<'_>) -> Result<()> {

@@ -232,7 +232,9 @@ impl Facts<'_> {
             let text = format!("the last comparison has left {} differences", row.differences);
             found.push(CheckKind::DatacentersDiffer.of("", text, "run `meridian replication verify --now`"));
         }
-        for link in self.replication.links.iter().filter(|link| link.to == *own && !self.is_unreachable(&link.from)) {
+        // The lags in a stale report only seem to grow.
+        let links = self.replication.links.iter().filter(|link| link.to == *own && !row.stale);
+        for link in links.filter(|link| !self.is_unreachable(&link.from)) {
             let is_recent = link.durable_ms.is_some_and(|ms| ms < RECONNECT_MS);
             let kind = match link.state {
                 _ if link.parked > 0 => CheckKind::ReplicationStopped,
