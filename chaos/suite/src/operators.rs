@@ -229,6 +229,9 @@ impl<'o> Operator<'o> {
             cluster.note(outcome.as_ref().map_or_else(String::clone, |_| format!("`{line}` has succeeded")));
             if let Err(output) = &outcome {
                 transitions::widen_classes(cluster, node, output).await;
+                if has_got_a_layout(cluster, node, output).await {
+                    return Ok(());
+                }
             }
             // After its point of no return, an interrupted `dc remove` names the command that completes it.
             let advice = outcome.as_ref().err().and_then(|error| error.strip_suffix("` takes the last steps"));
@@ -579,4 +582,13 @@ pub async fn safe_datacenters(cluster: &Cluster, node: &Node) -> Vec<Rc<Datacent
     });
     safe.iter().for_each(|datacenter| datacenter.safe_until.update(|until| until.max(response.call.began)));
     safe
+}
+
+/// Whether `error` refuses to create a class again, because another operator has given it a layout since an interrupted
+/// attempt created it.
+async fn has_got_a_layout(cluster: &Cluster, node: Option<&Node>, error: &str) -> bool {
+    let name = error.split_once(" exists; use `meridian class set`").and_then(|(text, _)| text.rsplit(' ').next());
+    let (Some(name), Some(node)) = (name, node) else { return false };
+    let classes = cluster.command_json(node, "class list").await;
+    classes.as_array().into_iter().flatten().any(|class| class["name"] == name && !class["layouts"][0].is_null())
 }
