@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meridian_control::KeptVolume;
+use meridian_index::DatacenterRow;
 use meridian_replicator::{Batch, LogHead};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, DatacenterName, Epoch, FileGeneration, PartitionId, Timestamp};
@@ -23,7 +24,7 @@ use tonic::transport::Channel;
 
 use crate::config::ReplicationConfig;
 use crate::error::{ReplicationError, reason_of};
-use crate::peers::{open_batch, request_mirrors};
+use crate::peers::{open_batch, request_members, request_mirrors};
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -122,6 +123,21 @@ impl OwnLogs {
         };
         let reply = call(CALL_DEADLINE, request, |request| async move { client.pull_logs(request).await }).await;
         reply.map_err(|status| reason_of(&status))
+    }
+
+    /// Queries `datacenter` for the datacenters in its catalog.
+    ///
+    /// # Errors
+    /// The reason why none of its nodes returned the list.
+    pub async fn members(&self, datacenter: DatacenterId) -> Result<Vec<DatacenterRow>, String> {
+        let mut members = Err("it has no nodes".to_owned());
+        for client in self.clients(datacenter) {
+            members = request_members(client.clone(), CALL_DEADLINE, self.local.caller()).await;
+            if members.is_ok() {
+                break;
+            }
+        }
+        members
     }
 
     /// Queries `datacenter` for its mirrors of this datacenter's volumes.

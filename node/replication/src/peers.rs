@@ -31,7 +31,9 @@ pub use bulk_paths::{RANGE_BYTES_MAX, range_path};
 pub(crate) use clocks::ClockCheck;
 pub(crate) use committed_lengths::KnownFiles;
 pub(crate) use file_list::NodeVolume;
-pub(crate) use messages::{cursor_message, open_batch, request_id_of, request_mirrors, request_node_volumes};
+pub(crate) use messages::{
+    cursor_message, open_batch, request_id_of, request_members, request_mirrors, request_node_volumes,
+};
 pub(crate) use relay::{MirrorRelay, RELAY_WAIT, Way};
 pub use reports::REPORT_DEADLINE;
 pub(crate) use reports::{FileRequest, ReportFetch, ReportedFiles, census_of};

@@ -122,7 +122,8 @@ impl MirrorRenewal {
     fn plans(&self) -> Vec<(VolumeRecord, MirrorPlan)> {
         let unmet = |record: &VolumeRecord| {
             let plan = self.local.control.mirroring().mirror_plan(record, self.peers.has_replica(record))?;
-            (!plan.is_met_by(record)).then(|| (record.clone(), plan))
+            let is_due = !plan.is_met_by(record) && !record.mirrors.iter().any(|id| self.peers.is_unknown(*id));
+            is_due.then(|| (record.clone(), plan))
         };
         let mut plans: Vec<_> = self.local.control.registry().volumes().iter().filter_map(unmet).collect();
         plans.sort_by_key(|(record, plan)| (plan.mirrors.len(), record.id));

@@ -48,6 +48,9 @@ impl CommittedLengths for KnownFiles {
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, String> {
         let peers = self.0.upgrade().ok_or("this node is stopping")?;
         let record = peers.local.control.volume(volume).ok_or("it is not registered")?;
+        if let Some(id) = record.mirrors.iter().find(|id| peers.is_unknown(**id)) {
+            return Err(format!("datacenter {id} has a mirror, and this node is not connected to it yet"));
+        }
         let mirrors = mirroring(&peers, &record);
         let lengths = join_all(mirrors.iter().map(|source| mirror_length(&peers, source, volume, true))).await;
         Ok(lengths.into_iter().collect::<Result<Vec<u64>, String>>()?.into_iter().max().unwrap_or(0))

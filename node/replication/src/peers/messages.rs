@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use meridian_index::DatacenterRow;
 use meridian_replicator::{Batch, Cursor};
 use meridian_types::{DatacenterId, PartitionId, RequestId, Timestamp};
+use meridian_wire::common::Caller;
 use meridian_wire::replication::replication_client::ReplicationClient;
 use meridian_wire::replication::{
-    MirrorsReply, MirrorsRequest, NodeVolumesReply, PartitionBatch, PartitionCursor, VolumesRequest,
+    DatacentersRequest, MirrorsReply, MirrorsRequest, NodeVolumesReply, PartitionBatch, PartitionCursor, VolumesRequest,
 };
-use meridian_wire::{call_in_parts, fields, unpack_entries};
+use meridian_wire::{call, call_in_parts, fields, unpack_entries};
 use tonic::Status;
 use tonic::transport::Channel;
+
+use crate::error::reason_of;
 
 /// The entries of a batch that `source` has sent.
 pub(crate) fn open_batch(source: DatacenterId, batch: &PartitionBatch) -> Result<Batch, String> {
@@ -40,6 +44,18 @@ pub(crate) async fn request_mirrors(
     request: MirrorsRequest,
 ) -> Result<MirrorsReply, Status> {
     call_in_parts(deadline, request, |request| async move { client.list_mirrors(request).await }).await
+}
+
+/// The datacenters in the catalog of another datacenter.
+pub(crate) async fn request_members(
+    mut client: ReplicationClient<Channel>,
+    deadline: Duration,
+    caller: Option<Caller>,
+) -> Result<Vec<DatacenterRow>, String> {
+    let request = DatacentersRequest { caller, probed: None };
+    let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
+    let reply = reply.map_err(|status| reason_of(&status))?;
+    reply.rows.iter().map(|row| DatacenterRow::decode(row).map_err(|error| error.to_string())).collect()
 }
 
 pub(crate) async fn request_node_volumes(

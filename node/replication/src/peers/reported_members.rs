@@ -15,12 +15,10 @@ use std::sync::Arc;
 use futures::future::join_all;
 use meridian_index::{DatacenterRow, merge_datacenter, queries};
 use meridian_types::{DatacenterId, PartitionId};
-use meridian_wire::call;
-use meridian_wire::replication::{DatacentersReply, DatacentersRequest};
+use meridian_wire::replication::DatacentersReply;
 use parking_lot::Mutex;
 
-use crate::error::reason_of;
-use crate::peers::{Peers, Source};
+use crate::peers::{Peers, Source, request_members};
 
 /// The merged datacenter rows from all catalogs that this node has read.
 #[derive(Default)]
@@ -85,6 +83,12 @@ impl Peers {
         }
     }
 
+    /// Whether a datacenter has joined without the knowledge of this node. The registry of volumes may name such a one
+    /// after a rebuild or a recovery, until the catalog has caught up. It must not be taken for one that has gone.
+    pub(crate) fn is_unknown(&self, datacenter: DatacenterId) -> bool {
+        datacenter != self.local.own() && !self.sources.contains(datacenter) && !self.is_given_up(datacenter)
+    }
+
     /// Reads the member lists of all members except `silent`, to learn whether `silent` was declared lost or forgotten.
     pub async fn learn_fate_of(&self, silent: DatacenterId) {
         let others = self.sources.all().into_iter().filter(|source| source.id() != silent);
@@ -110,11 +114,7 @@ impl Peers {
 
     /// The rows that another datacenter has.
     pub(crate) async fn rows_at(&self, source: &Source) -> Result<Vec<DatacenterRow>, String> {
-        let (mut client, caller) = (source.client(), self.local.caller());
-        let (request, deadline) = (DatacentersRequest { caller, probed: None }, self.local.config.limits.call_deadline);
-        let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
-        let reply = reply.map_err(|status| reason_of(&status))?;
-        reply.rows.iter().map(|row| DatacenterRow::decode(row).map_err(|error| error.to_string())).collect()
+        request_members(source.client(), self.local.config.limits.call_deadline, self.local.caller()).await
     }
 }
 

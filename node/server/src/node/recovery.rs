@@ -37,7 +37,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use self::other_datacenters::{Elsewhere, Others, TooFarBehind, problem};
+use self::other_datacenters::{Elsewhere, Others, TooFarBehind, problem, unreachable};
 use self::survivor::{GroupName, MESSAGE_SIZE_MAX, NodeState, Origin, Step};
 pub(super) use self::survivor::{Signal, Survivor, is_stopped, serve_stopped};
 use crate::UsageError;
@@ -138,10 +138,13 @@ struct Recovery {
 pub async fn recover(config: &NodeConfig, request: RecoveryRequest<'_>) -> Result<RecoveryReport> {
     let tls = identity(config)?;
     let mut recovery = Recovery::find_survivors(config, &tls, request.lost).await?;
-    let others = recovery.others(&tls, request.without)?;
     let is_resumed = recovery.states.values().any(|state| state.is_stopped);
     if !is_resumed && recovery.groups().all(|group| has_majority(&recovery.replicas(group))) {
         return Ok(RecoveryReport { is_needed: false, ..recovery.report(request.is_trial) });
+    }
+    let (others, silent) = recovery.find_others(&tls, request.without).await?;
+    if let Some((name, reason)) = silent.first_key_value() {
+        return Err(unreachable(name, reason));
     }
     let trial = recovery.plan(&others, request.accepts_empty).await.map_err(with_advice)?;
     if request.is_trial {
@@ -226,7 +229,8 @@ pub(super) async fn take_back_after_restore(survivor: Survivor, incarnation: Inc
     {
         return Ok(()); // the copy is from before the first start had ended
     }
-    let mut others = recovery.others(&tls, &[])?;
+    let (mut others, silent) = recovery.find_others(&tls, &[]).await?;
+    others.asked.retain(|(_, name)| !silent.contains_key(name));
     let responses = join_all(others.asked.iter().map(|(id, _)| patiently(|| others.logs.volumes(*id)))).await;
     let mut responses = responses.into_iter();
     others.asked.retain(|_| responses.next().is_some_and(|response| response.is_ok()));
@@ -318,9 +322,34 @@ impl Recovery {
         Ok(())
     }
 
-    fn others(&self, tls: &TlsIdentity, without: &[String]) -> Result<Others> {
-        let logs = OwnLogs::new(&replication_config(&self.config, 0, LinkTimings::default()), tls)?;
-        Others::new(self.config.datacenter.id, logs, without)
+    /// Follows the lists of members from one datacenter to the next, because the survivors may have missed a join
+    /// (`one-adopter`). Also returns the names of those that do not respond, each with the reason.
+    async fn find_others(
+        &mut self,
+        tls: &TlsIdentity,
+        without: &[String],
+    ) -> Result<(Others, BTreeMap<String, String>)> {
+        let (mut map, mut silent) = (ClusterMap::configured(&self.config), BTreeMap::new());
+        map.learn_datacenters(self.states.values().flat_map(|state| state.datacenters.clone()));
+        loop {
+            let logs = OwnLogs::new(&replication_config(&self.config, 0, LinkTimings::default()), tls)?;
+            let mut asked: Vec<_> = logs.datacenters().map(|(id, name)| (id, name.to_string())).collect();
+            asked.retain(|(_, name)| !without.contains(name) && !silent.contains_key(name));
+            let lists = join_all(asked.iter().map(|(id, _)| patiently(|| logs.members(*id)))).await;
+            for ((_, name), list) in asked.into_iter().zip(lists) {
+                match list {
+                    Ok(rows) => _ = map.learn_datacenters(rows),
+                    Err(reason) => _ = silent.insert(name, reason),
+                }
+            }
+            let mut added = map.datacenters().split_off(1);
+            added.retain(|it| self.config.others.iter().all(|known| known.id != it.id));
+            if added.is_empty() {
+                return Ok((Others::new(self.config.datacenter.id, logs, without)?, silent));
+            }
+            self.config.others.append(&mut added);
+            self.inspect_all().await?;
+        }
     }
 
     fn name(&self, node: NodeId) -> String {

@@ -23,6 +23,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(lost_nodes_are_shown_until_their_objects_are_deleted, shape(1, 4).code([0, 0, 0])),
         scenario!(nodes_are_lost_while_a_mirror_fills, shape(1, 5).code([0, 0, 0])),
         scenario!(restored_node_takes_back_its_writes, shape(2, 1).partitions(2)),
+        scenario!(restored_node_that_has_missed_a_join, shape(2, 1)),
+        scenario!(recovery_from_a_survivor_that_has_missed_a_join, shape(2, 3)),
         scenario!(restored_node_that_is_too_old_is_rebuilt, shape(2, 1)),
     ]
 }
@@ -235,6 +237,54 @@ async fn restored_node_takes_back_its_writes(scene: Scene<'_>) -> Result<()> {
         scene.settle().await?;
     }
     Ok(())
+}
+
+/// Adds dc-c, and writes objects whose only other copy is there.
+async fn join_and_write(scene: Scene<'_>) -> Result<()> {
+    scene.run("dc-b", "dc add dc-c --nodes 3").await?;
+    scene.adopt_new_nodes()?;
+    scene.run("dc-c", "ready").await?;
+    scene.run("dc-a", "class create EU --datacenters dc-a,dc-c").await?;
+    scene.run("dc-a", "bucket set bucket --class EU").await?;
+    for size in SIZES {
+        scene.insist("dc-a", put(&format!("late/{size}"), size).header("x-meridian-ack", "remote")).await?;
+    }
+    pass(5).await;
+    Ok(())
+}
+
+async fn expect_late_objects_everywhere(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    scene.expect_all("dc-a", "late", SIZES).await?;
+    scene.put_all("dc-a", "after", SIZES).await?;
+    scene.settle().await?;
+    scene.expect_all("dc-c", "after", SIZES).await?;
+    scene.kill("dc-c").await?;
+    scene.expect_all("dc-a", "late", SIZES).await?;
+    scene.start("dc-c");
+    Ok(())
+}
+
+async fn restored_node_that_has_missed_a_join(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.change_disks("dc-a", DiskChange::Backup).await?;
+    scene.start("dc-a");
+    join_and_write(scene).await?;
+    scene.change_disks("dc-a", DiskChange::Restore).await?;
+    scene.start("dc-a");
+    expect_late_objects_everywhere(scene).await
+}
+
+async fn recovery_from_a_survivor_that_has_missed_a_join(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.kill("dc-a-3").await?;
+    join_and_write(scene).await?;
+    let lost = scene.at("dc-a-1,dc-a-2");
+    scene.retire(&lost).await?;
+    scene.start("dc-a-3");
+    scene.run("dc-b", &recovery_command(&scene.node("dc-a-3"), &lost)).await?;
+    replace(scene, "dc-a-3", 1..3).await?;
+    expect_late_objects_everywhere(scene).await
 }
 
 /// The node must not serve deleted objects, or accept writes that can never leave it.

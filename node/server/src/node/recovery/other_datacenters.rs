@@ -145,7 +145,7 @@ fn check_continued(logs: &[LongerLog]) -> Result<()> {
     Err(TooFarBehind(gaps.collect::<Vec<_>>().join(", ")).into())
 }
 
-fn unreachable(datacenter: &str, reason: &str) -> anyhow::Error {
+pub(super) fn unreachable(datacenter: &str, reason: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{datacenter} did not report which data of this datacenter it has ({reason}); try again when it can be \
          reached, or use --without {datacenter} to give up the data that only {datacenter} has"
