@@ -688,7 +688,7 @@ def test_the_owner_finds_an_attack_in_the_chart_restores_the_bucket_and_undoes_t
     one.heading(re.compile(r"The restore to \d+t\d+z is done"))
     assert contents() == good
     submit(one, "Undo", "Restore", {"to confirm": bucket})
-    one.heading(re.compile(r"The restore to undo-\w+ is done"))
+    one.heading(re.compile(r"The restore to undo-\w+-\d+ is done"))
     assert contents() == bad
 
     one.page.go_back()

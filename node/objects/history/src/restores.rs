@@ -303,7 +303,9 @@ impl Restores {
         let (mut present, mut undo) = (None, None);
         if !no_snapshot {
             let room = meridian_index::snapshot_name_length_max(&bucket.name);
-            let mut name = format!("undo-{}", compact_time(target.created.timestamp.unix_ms()));
+            // Another datacenter may begin a restore in the same millisecond, and one snapshot would then be renamed.
+            let (time, datacenter) = (target.created.timestamp.unix_ms(), self.objects.rows().datacenter().get());
+            let mut name = format!("undo-{}-{datacenter}", compact_time(time));
             if name.len() > room {
                 name = format!("u{}", hex::encode(target.id.0));
                 name.truncate(room);

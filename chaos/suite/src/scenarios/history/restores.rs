@@ -26,6 +26,7 @@ pub fn all() -> Vec<Scenario> {
             RestoreTakesMovedChunks
         ),
         scenario!(restore_during_a_cut, shape(2, 1), RestoreWinsUnseen),
+        scenario!(restores_at_the_same_time, shape(2, 1)),
         scenario!(restore_whose_node_is_killed, shape(1, 3), RestoreRevertsClients),
     ]
 }
@@ -39,6 +40,21 @@ pub async fn restore_to(scene: Scene<'_>, name: &str) -> Result<Json> {
 async fn await_done(scene: Scene<'_>, place: &str) -> Result<Json> {
     let report = async || scene.send(place, admin("GET", "bucket", "restore")).await.json();
     scene.until(report, |report| report["state"] == "done").await
+}
+
+/// Of two snapshots with one name, the later one is renamed. The printed undo would then name the other one.
+async fn restores_at_the_same_time(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    write(scene, "dc-a", "bucket", OLD).await?;
+    snapshot(scene, "dc-a", "old").await?;
+    for _ in 0..10 {
+        scene.settle().await?;
+        let start = |place| scene.insist(place, restore("bucket", "old", ""));
+        tokio::try_join!(start("dc-a"), start("dc-b"))?;
+        let (a, b) = (await_done(scene, "dc-a").await?, await_done(scene, "dc-b").await?);
+        ensure!(a["undo"] != b["undo"], "both are undone by {}", a["undo"]);
+    }
+    release_all(scene).await
 }
 
 /// The bytes belong to the deleted new names. They stay for the snapshot, and go with it, so the restore must copy.
