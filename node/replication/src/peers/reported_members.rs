@@ -68,7 +68,7 @@ impl Peers {
         self.check_members(&members).map(|()| members)
     }
 
-    /// Fails if `sources` lacks a member that the local catalog or that of another member names. A node starts with the
+    /// Fails if `sources` omits a member that the local catalog or that of another member names. A node starts with the
     /// members of `node.toml`, and connects to the others a moment after it has learned of them.
     pub(crate) fn check_members(&self, sources: &[Arc<Source>]) -> Result<(), String> {
         let view = self.local.meta.local_view(PartitionId::CATALOG).map_err(|error| error.to_string())?;

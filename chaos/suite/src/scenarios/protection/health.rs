@@ -192,7 +192,7 @@ async fn checks_of_a_datacenter_that_falls_silent(scene: Scene<'_>) -> Result<()
     scene.adopt_new_nodes()?;
     let shown = async || checks_at(&scene, &scene.node("dc-b")).await;
     let is_filling = |checks: &[(String, String)]| checks.iter().any(|(id, _)| id == "mirrors-filling");
-    scene.as_soon_as("dc-b shows what it lacks", async || is_filling(&shown().await)).await?;
+    scene.as_soon_as("dc-b shows what is missing", async || is_filling(&shown().await)).await?;
     let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
     for _ in 0..10 {
         let checks = shown().await;
