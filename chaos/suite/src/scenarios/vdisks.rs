@@ -37,6 +37,7 @@ pub fn all() -> Vec<Scenario> {
         limited!(vdisk_host_resumes_after_its_fence, shape(1, 1).partitions(2), FenceIgnored),
         limited!(vdisk_host_crashes_with_a_gap, shape(1, 1), DiskGapReplayed, DiskAckBeforeEarlier),
         limited!(vdisk_writes_under_clock_skew, three_leaders, DiskWriteNotOrdered),
+        limited!(vdisk_is_attached_at_a_fast_clock, shape(1, 3)),
         limited!(vdisk_snapshots_and_clones_after_reclaim, shape(1, 1).partitions(2)),
         limited!(vdisk_failover_in_a_cut, shape(2, 1).partitions(2)),
         limited!(vdisk_failover_with_remote_acks, shape(2, 1).partitions(2)),
@@ -120,6 +121,21 @@ async fn vdisk_host_crashes_with_a_gap(scene: Scene<'_>) -> Result<()> {
         crash_with_gap(scene.0, &disk, &host, &mut random).await?;
     }
     use_disk(scene, &disk, &host, &mut random).await
+}
+
+/// A fence is stamped above its generation. So a generation from a wrong clock would stop all writes until that time.
+async fn vdisk_is_attached_at_a_fast_clock(scene: Scene<'_>) -> Result<()> {
+    const JUMP_MS: i64 = 600_000;
+    let (disk, first, mut random) = begin(scene, false).await?;
+    for place in ["dc-a-1", "dc-a-2", "dc-a-3"] {
+        let request = AttachVdisk { host: first.name.clone(), force: true, ..AttachVdisk::default() };
+        scene.jump(place, JUMP_MS);
+        pass(5).await;
+        host(scene, place).admin.attach(&disk.id, &request).await?; // another node does it
+        scene.jump(place, -JUMP_MS);
+        scene.settle().await?;
+    }
+    use_disk(scene, &disk, &first, &mut random).await
 }
 
 /// A failover shows a disk at a plain time. So each time must have the host's requests up to some point, although one

@@ -262,8 +262,7 @@ impl Proposer {
             Work::Local(waiting) => {
                 let Waiting { request, draft, chunk_stamp_max, size, caller } = *waiting;
                 // A mutation must be stamped above its chunks (closed-before-watermark).
-                self.clock.observe(chunk_stamp_max);
-                match self.stamp(partition, caller.deadline).await {
+                match self.stamp_above(partition, chunk_stamp_max, caller.deadline).await {
                     Ok(timestamp) => {
                         let proposal = Proposal::new(request, Stamp::new(timestamp, self.datacenter), draft);
                         entry.add_proposal(partition, Proposed { proposal, chunk_stamp_max, size, caller });
@@ -358,6 +357,28 @@ impl Proposer {
             other => other,
         };
         stamped.map_err(|error| clock_error(partition, error))
+    }
+
+    /// Like `stamp`, but above `seen`, which comes from another node. If the clock of that node is wrong, `seen` must
+    /// not advance this one: the whole datacenter would refuse writes until that time (stamps-below-durable-bound).
+    async fn stamp_above(
+        &self,
+        partition: PartitionId,
+        seen: Timestamp,
+        deadline: Instant,
+    ) -> Result<Timestamp, MetaError> {
+        let stamp = self.stamp(partition, deadline).await?;
+        if stamp > seen {
+            return Ok(stamp);
+        }
+        // That node may be ahead by the allowed skew, and accepts as much again in a causal token.
+        let ahead_ms = seen.ms_since(stamp);
+        if ahead_ms > 2 * self.clock.skew_ms_max() {
+            let reason = format!("the request has a time that is {ahead_ms} ms ahead of the leader's clock");
+            return Err(MetaError::Clock { partition, reason });
+        }
+        self.clock.observe(seen);
+        self.stamp(partition, deadline).await
     }
 
     /// Responds to all callers that wait for an entry.

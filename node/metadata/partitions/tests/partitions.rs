@@ -123,6 +123,17 @@ async fn chunk_stamps_are_observed_before_the_mutation_is_stamped() {
     stack.stop().await;
 }
 
+#[tokio::test]
+async fn a_request_from_a_wrong_clock_does_not_advance_the_clock_of_the_leader() {
+    let directory = tempfile::tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    let seen = stack.clock.wall().plus_ms(600_000);
+    let refused = stack.meta.propose(PARTITION, entropy::request_id(), put("k"), seen).await;
+    assert!(matches!(refused, Err(MetaError::Clock { .. })), "{refused:?}");
+    assert!(stack.put_stamped("k").await.timestamp < seen);
+    stack.stop().await;
+}
+
 /// A batch of datacenter 2's log with one put, stamped `timestamp`.
 fn remote_batch(timestamp: Timestamp) -> Batch {
     let kind = VersionKind::Object(ObjectBody {

@@ -102,6 +102,14 @@ impl Rows {
         self.node.clock.wall()
     }
 
+    /// A timestamp that later stamps may have to exceed. Unlike `wall`, it never comes from a clock that is distrusted.
+    ///
+    /// # Errors
+    /// `Unavailable` while this node issues no stamps.
+    pub async fn stamp(&self) -> Result<Timestamp, ObjectError> {
+        self.node.clock.next_waiting().await.map_err(|error| ObjectError::unavailable(error.to_string()))
+    }
+
     /// The greatest timestamp that the request's client has seen. A write may be stamped above it.
     ///
     /// # Errors

@@ -211,7 +211,8 @@ impl VdiskBuckets {
         let rows = self.objects.rows();
         let stamps =
             rows.query_all(vec![query::LastStamps { own: rows.datacenter() }; rows.partitions().into()]).await?;
-        Ok(stamps.iter().flatten().map(|stamp| stamp.timestamp).fold(rows.wall(), Timestamp::max).raw().max(above) + 1)
+        let now = rows.stamp().await?; // the fence is stamped above the generation
+        Ok(stamps.iter().flatten().map(|stamp| stamp.timestamp).fold(now, Timestamp::max).raw().max(above) + 1)
     }
 
     /// Makes every partition admit only this writer of this generation. The result is above all writes of the disk.
