@@ -1,5 +1,7 @@
 //! Cloud drives. The bucket shows the bucket `far` of the simulated cloud store.
 
+use std::ops::Range;
+
 use anyhow::{Result, ensure};
 
 use super::scene::{SIZES, Scene, pass, put, request};
@@ -16,6 +18,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(drive_through_an_outage, shape(1, 3).groups(2), UnconfirmedWriteEvicted, UnconfirmedDeleteForgotten),
         scenario!(drive_caches_in_a_cut, shape(2, 1), CacheChangeIsNewWrite),
         scenario!(drive_with_a_failing_remote, shape(1, 1)),
+        scenario!(drive_with_wrong_bytes_in_a_cut, shape(2, 1)),
         scenario!(drive_with_writes_that_the_remote_refuses, shape(1, 1)),
         scenario!(drive_follows_its_remote, shape(2, 1)),
         scenario!(drive_of_a_forgotten_datacenter, shape(2, 1).code([0, 0, 0])),
@@ -120,6 +123,57 @@ async fn drive_with_a_failing_remote(scene: Scene<'_>) -> Result<()> {
     scene.cloud.set(Mode::Up);
     scene.call("dc-a", put("unknown", 1).header("if-none-match", "*"), 412).await?;
     scene.expect_all("dc-a", "old", SIZES).await
+}
+
+/// A datacenter finds writes at the remote whose rows, and so whose checksums of blocks, it does not have yet.
+async fn drive_with_wrong_bytes_in_a_cut(scene: Scene<'_>) -> Result<()> {
+    const OBJECTS: [(&str, usize, bool); 4] = [
+        ("small", 9_000, false),
+        ("small-part", 9_001, true),
+        ("large", 3 << 20, false),
+        ("large-part", 4 << 20, true),
+    ];
+    const RANGE: Range<usize> = 5..(1 << 20) - 5;
+    begin(scene).await?;
+    let cut = scene.cut_off(&scene.at("dc-b"))?;
+    for (key, size, is_multipart) in OBJECTS {
+        match is_multipart {
+            true => put_as_part(scene, key, size).await?,
+            false => drop(scene.put("dc-a", key, size).await?),
+        }
+        scene.until(async || scene.cloud.objects("far").contains_key(key), |is_there| *is_there).await?;
+    }
+    let range_of = |key| request("GET", key).header("range", format!("bytes={}-{}", RANGE.start, RANGE.end - 1));
+    scene.cloud.set(Mode::WrongBytes);
+    for (key, ..) in OBJECTS {
+        for request in [range_of(key), request("GET", key)] {
+            ensure!(!scene.send("dc-b", request).await.call.is_done(), "wrong bytes of {key} were served");
+        }
+    }
+    scene.cloud.set(Mode::Up);
+    for (key, size, _) in OBJECTS {
+        scene.expect("dc-b", key, Some(size)).await?;
+    }
+    let refusal = scene.call("dc-b", range_of("large"), 503).await?.text();
+    ensure!(refusal.contains("read the whole object"), "{refusal}");
+    scene.heal_links(cut)?;
+    written_back(scene, "dc-a").await?;
+    scene.settle().await?;
+    for (key, size, _) in OBJECTS {
+        let expected = Value(size).bytes().slice(RANGE.start..RANGE.end.min(size));
+        ensure!(scene.call("dc-b", range_of(key), 206).await?.body == expected, "a range of {key} is wrong");
+    }
+    Ok(())
+}
+
+/// The ETag of such an object is no MD5 of its bytes.
+async fn put_as_part(scene: Scene<'_>, key: &str, size: usize) -> Result<()> {
+    let begun = scene.call("dc-a", request("POST", &format!("{key}?uploads")).naming(Value(size)), 200).await?;
+    let upload = format!("{key}?uploadId={}", begun.xml().text_of("UploadId"));
+    let part = scene.put("dc-a", &format!("{upload}&partNumber=1"), size).await?;
+    let part = format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag"));
+    let document = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
+    scene.call("dc-a", request("POST", &upload).body(document), 200).await.map(drop)
 }
 
 async fn drive_with_writes_that_the_remote_refuses(scene: Scene<'_>) -> Result<()> {

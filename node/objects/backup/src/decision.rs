@@ -142,7 +142,7 @@ mod tests {
                 let backup =
                     Backup { deletes, overwrites, is_write_back: false, ..Backup::write_back(1, to, old.datacenter) };
                 let none = meridian_index::Attributes::default();
-                let attributes = headers(&none, &Mark::new(writer, same, "", &none), false).0;
+                let attributes = headers(&none, &Mark::new(writer, same, "", &none), None, false).0;
                 let there = There { attributes, size: 0, etag: "other".to_owned(), modified_ms: 0 };
                 decide(&backup, "own", row.as_ref(), removal, Some(&there))
             });

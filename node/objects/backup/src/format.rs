@@ -14,6 +14,8 @@ use meridian_types::{ObjectKey, Stamp};
 const BACKUP_MARK: &str = "meridianbackup";
 const BACKUP_HEADERS: &str = "meridianheaders";
 const TAGS: &str = "x-amz-tagging";
+/// The name of the `Checksum` in `BACKUP_HEADERS`.
+const CHECKSUM: &str = "md5";
 /// Names below this folder belong to the backup itself.
 const RESERVED: &str = ".meridian/";
 /// The folder of the writes that a cloud drive has copied aside.
@@ -68,6 +70,27 @@ impl Mark {
     fn text(&self) -> String {
         let writer = if self.is_of_drive { "-drive" } else { "" };
         format!("1-{}-{}-{}{writer}", self.source, hex::encode(self.stamp.to_bytes()), self.digest)
+    }
+}
+
+/// What a cloud drive stores with a write, so that a datacenter without its row can verify the bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Checksum {
+    /// In bytes. It shows most changes by programs that keep the metadata.
+    pub size: u64,
+    pub md5: [u8; 16],
+}
+
+impl Checksum {
+    pub fn of(remote: &object_store::Attributes) -> Option<Self> {
+        let packed = remote.get(&Attribute::Metadata(BACKUP_HEADERS.into()))?;
+        let (_, text) = form_urlencoded::parse(packed.as_bytes()).find(|(name, _)| name == CHECKSUM)?;
+        let (size, md5) = text.split_once('-')?;
+        Some(Self { size: size.parse().ok()?, md5: hex::decode(md5).ok()?.try_into().ok()? })
+    }
+
+    fn text(&self) -> String {
+        format!("{}-{}", self.size, hex::encode(self.md5))
     }
 }
 
@@ -148,7 +171,12 @@ pub fn lost_name(name: &str, mark: &Mark) -> String {
 
 /// The headers of an upload. Those that `object_store` or the store can't carry are packed into one metadata value.
 /// So are the tags, because some stores drop them without a word.
-pub fn headers(of: &Attributes, mark: &Mark, is_azure: bool) -> (object_store::Attributes, TagSet) {
+pub fn headers(
+    of: &Attributes,
+    mark: &Mark,
+    checksum: Option<Checksum>,
+    is_azure: bool,
+) -> (object_store::Attributes, TagSet) {
     let (mut sent, mut packed) = (object_store::Attributes::new(), Vec::new());
     let mut add = |name: &str, attribute: Option<Attribute>, value: Option<&String>| match (attribute, value) {
         (Some(attribute), Some(value)) if encode_words(value) == *value => {
@@ -162,6 +190,7 @@ pub fn headers(of: &Attributes, mark: &Mark, is_azure: bool) -> (object_store::A
     add("content-disposition", Some(Attribute::ContentDisposition), of.content_disposition.as_ref());
     add("content-encoding", Some(Attribute::ContentEncoding), of.content_encoding.as_ref());
     add("content-language", Some(Attribute::ContentLanguage), of.content_language.as_ref());
+    add(CHECKSUM, None, checksum.map(|it| it.text()).as_ref());
     add("expires", None, of.expires.as_ref());
     add("x-amz-website-redirect-location", None, of.website_redirect.as_ref());
     add(TAGS, None, Some(&encoded(&of.tags)).filter(|tags| !tags.is_empty()));
@@ -304,10 +333,22 @@ mod tests {
         let attributes = Attributes { user_metadata, content_type: Some("ä".into()), ..Attributes::default() };
         let mark = Mark::new("s", Stamp::new(Timestamp::from_raw(2), DatacenterId::new(1).unwrap()), "e", &attributes);
         assert!(mark.text().starts_with("1-s-000000000000000201-"));
-        let (sent, _) = headers(&attributes, &mark, true);
+        let (sent, _) = headers(&attributes, &mark, None, true);
         assert_eq!((Mark::of(&sent), sent.len()), (Some(mark), 2));
         let packed = sent.get(&Attribute::Metadata(BACKUP_HEADERS.into())).unwrap().to_string();
         assert_eq!(packed, "content-type=%C3%A4&x-amz-meta-meridianbackup=x&x-amz-meta-a+b=1&x-amz-meta-a-b=%0A");
+    }
+
+    #[test]
+    fn a_checksum_is_no_metadata_of_the_object() {
+        let user_metadata = vec![(CHECKSUM.to_owned(), "1-00".to_owned())];
+        let attributes = Attributes { user_metadata, content_type: Some("a/b".into()), ..Attributes::default() };
+        let mark = Mark::new("s", Stamp::new(Timestamp::from_raw(2), DatacenterId::new(1).unwrap()), "e", &attributes);
+        let checksum = Checksum { size: 9, md5: [0xab; 16] };
+        let (sent, _) = headers(&attributes, &mark, Some(checksum), false);
+        let packed = sent.get(&Attribute::Metadata(BACKUP_HEADERS.into())).unwrap().to_string();
+        assert_eq!(packed, "md5=9-abababababababababababababababab");
+        assert_eq!((Checksum::of(&sent), attributes_of(&sent)), (Some(checksum), attributes));
     }
 
     #[test]

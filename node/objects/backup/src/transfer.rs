@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Backup;
-use crate::format::{Mark, escaped_name, headers, lost_name, part_sizes, source_of};
+use crate::format::{Checksum, Mark, escaped_name, headers, lost_name, part_sizes, source_of};
 use bytes::Bytes;
 use futures::StreamExt;
+use md5::{Digest, Md5};
 use meridian_index::{BackupEntry, BackupScope, BackupState, BucketRow, ObjectVersion, query};
 use meridian_object::{ByteStream, GetOutcome, GetRequest, ListRequest, ObjectError, Objects, Preconditions};
 use meridian_remote::ErrorResponse;
 use meridian_remote::object_store::path::Path;
 use meridian_remote::object_store::{self, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, TagSet};
-use meridian_types::{ObjectKey, Planted};
+use meridian_types::{ObjectKey, Planted, Stamp};
 use tokio::sync::Semaphore;
 
 use crate::decision::{Decision, decide, reason_to_skip};
@@ -202,6 +203,28 @@ impl Transfers {
         }
     }
 
+    /// The current object. `None` if it has expired, or the log has a later change of it.
+    async fn download(&self, key: &ObjectKey) -> Result<Option<GetOutcome>, Failure> {
+        let (bucket, key, preconditions) = (self.bucket.name.clone(), key.clone(), Preconditions::default());
+        let request = GetRequest { bucket, key, version: None, range: None, part_number: None, preconditions };
+        match self.objects.get_described(&self.bucket, request, None, |_| Some(())).await {
+            Ok(found) => Ok(found.map(|(found, ())| found)),
+            Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The stamp and the checksum of the current object. It is read for this alone, because an upload in parts sends
+    /// its metadata before its bytes.
+    async fn checksum(&self, key: &ObjectKey) -> Result<Option<(Stamp, Checksum)>, Failure> {
+        let Some(GetOutcome { info, mut body, .. }) = self.download(key).await? else { return Ok(None) };
+        let mut md5 = Md5::new();
+        while let Some(piece) = body.next().await {
+            md5.update(&piece.map_err(unreadable)?);
+        }
+        Ok(Some((info.stamp, Checksum { size: info.size, md5: md5.finalize().into() })))
+    }
+
     /// Uploads the current object, which may be newer than `row`.
     async fn upload(
         &self,
@@ -219,15 +242,11 @@ impl Transfers {
         // Reserved before the download begins, which would hold the memory of clients while it waits.
         let reserved = kib(expected.size, &expected.parts);
         let _memory = self.memory.acquire_many(reserved).await;
-        let (bucket, key, preconditions) = (self.bucket.name.clone(), key.clone(), Preconditions::default());
-        let request = GetRequest { bucket, key, version: None, range: None, part_number: None, preconditions };
-        let GetOutcome { mut info, body, .. } =
-            match self.objects.get_described(&self.bucket, request, None, |_| Some(())).await {
-                Ok(Some((found, ()))) => found,
-                // It has expired, or the log has a later change of it.
-                Ok(None) | Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => return Ok(()),
-                Err(error) => return Err(error.into()),
-            };
+        let summed = if self.backup.is_write_back { self.checksum(key).await? } else { None };
+        let Some(GetOutcome { mut info, body, .. }) = self.download(key).await? else { return Ok(()) };
+        if self.backup.is_write_back && summed.is_none_or(|(stamp, _)| stamp != info.stamp) {
+            return Ok(()); // the log has a later change of it
+        }
         let more = self.memory.try_acquire_many(kib(info.size, &info.parts).saturating_sub(reserved));
         let _more = more.map_err(|_| Failure::Other("it has grown while it waited".to_owned()))?;
         if info.stamp < row.stamp {
@@ -242,7 +261,7 @@ impl Transfers {
         let position = if info.stamp == row.stamp { row.order() } else { info.stamp };
         let mut mark = Mark::new(&source_of(&self.bucket), position, &info.etag, &info.attributes);
         mark.is_of_drive = self.backup.is_write_back;
-        let (attributes, tags) = headers(&info.attributes, &mark, remote.is_azure());
+        let (attributes, tags) = headers(&info.attributes, &mark, summed.map(|(_, sum)| sum), remote.is_azure());
         let tags = if extras == Extras::All { tags } else { TagSet::default() };
         let (sizes, mut reader) = (part_sizes(info.size, &info.parts), Reader { body, rest: Bytes::new() });
         if sizes.is_empty() {
@@ -269,6 +288,10 @@ fn first_below(bucket: &BucketRow, key: &str) -> ListRequest {
     ListRequest { bucket: bucket.name.clone(), prefix: format!("{key}/"), delimiter: None, after: None, limit: 1 }
 }
 
+fn unreadable(error: impl std::fmt::Display) -> Failure {
+    Failure::Other(format!("it can't be read here: {error}"))
+}
+
 fn refuses_metadata(error: &object_store::Error) -> bool {
     // Each store has codes of its own.
     let ErrorResponse { status, code } = ErrorResponse::of(error);
@@ -288,7 +311,7 @@ impl Reader {
             if self.rest.is_empty() {
                 self.rest = Bytes::new();
                 let next = self.body.next().await.ok_or_else(|| Failure::Other("its bytes end early".to_owned()))?;
-                self.rest = next.map_err(|error| Failure::Other(format!("it can't be read here: {error}")))?;
+                self.rest = next.map_err(unreadable)?;
             }
             part.extend_from_slice(&self.rest.split_to(self.rest.len().min(size - part.len())));
         }

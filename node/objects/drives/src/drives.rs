@@ -186,7 +186,8 @@ impl Drives {
             return Err(ObjectError::NoSuchVersion { key: key.clone(), version: version.clone() });
         }
         let (store, found_at) = (self.drive_store(bucket)?, Instant::now());
-        let (row, is_recorded) = match self.drive_state(&store, bucket, key, true).await? {
+        let (state, stable) = self.drive_state(&store, bucket, key, true).await?;
+        let (row, is_recorded) = match state {
             State::Recorded(row) => (row.map(|row| *row), true),
             State::Unrecorded(found) => (found.map(|found| found.into_row()), false),
         };
@@ -197,7 +198,7 @@ impl Drives {
         row.lease = Some(self.objects.lease_of(bucket.id, &row, found_at));
         let (drives, info) =
             (Self { objects: self.objects.traced(&RequestTrace::default()), ..self.clone() }, row.info.clone());
-        let bytes = DriveBytes { drives, bucket: bucket.clone(), store, row, copy, is_recorded };
+        let bytes = DriveBytes { drives, bucket: bucket.clone(), store, row, copy, is_recorded, stable };
         Ok(ReadRow { info, chunks: Vec::new(), first_fids: Vec::new(), lease: None, there: Some(Arc::new(bytes)) })
     }
 
@@ -205,21 +206,22 @@ impl Drives {
     #[boxed]
     pub(crate) async fn update_drive_row(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
         let store = self.drive_store(bucket)?;
-        match self.drive_state(&store, bucket, key, false).await? {
+        match self.drive_state(&store, bucket, key, false).await?.0 {
             State::Recorded(_) => Ok(()),
             State::Unrecorded(_) => Err(store.failure("has a change of this key that can't be recorded yet")),
         }
     }
 
+    /// Also returns the stable time at which the row was read.
     async fn drive_state(
         &self,
         store: &DriveStore,
         bucket: &BucketRow,
         key: &ObjectKey,
         may_be_stale: bool,
-    ) -> Result<State, ObjectError> {
+    ) -> Result<(State, Timestamp), ObjectError> {
         let (partition, name) = (self.objects.rows().partition(bucket.id, key), (bucket.id, key.clone()));
-        let mut last = None;
+        let mut last = (None, Timestamp::ZERO);
         for _ in 0..ATTEMPTS_MAX {
             let read = query::Row { bucket: bucket.id, key: key.clone(), which: Which::Version(VersionId::Null) };
             let (row, stable) = self.objects.rows().query_noted(partition, (read, query::StableMeta {})).await?;
@@ -232,7 +234,7 @@ impl Drives {
                 row.as_ref().and_then(|row| row.body()).is_some_and(|it| !it.chunks.is_empty() || it.size == 0);
             let row = row.map(Box::new);
             if is_current {
-                return Ok(State::Recorded(row));
+                return Ok((State::Recorded(row), stable));
             }
             let finding = store.find(key, copy.as_ref());
             let found = match copy.as_ref().filter(|_| is_cached && may_be_stale) {
@@ -240,24 +242,24 @@ impl Drives {
                 Some(copy) => {
                     let Ok(Ok(found)) = tokio::time::timeout(CACHED_WAIT, finding).await else {
                         self.state.trust(name, &copy.etag);
-                        return Ok(State::Recorded(row));
+                        return Ok((State::Recorded(row), stable));
                     };
                     found
                 }
             };
             found.iter().for_each(|found| self.state.trust(name.clone(), &found.body.etag));
             if found.as_ref().map_or(copy.is_none(), |found| row.as_ref().is_some_and(|row| found.is_in(row))) {
-                return Ok(State::Recorded(row));
+                return Ok((State::Recorded(row), stable));
             }
             let step = found.as_ref().map_or(DriveStep::Forget, |Found { body, modified_ms, .. }| {
                 DriveStep::Discover { body: Box::new(body.clone()), modified_ms: *modified_ms, stable }
             });
-            last = found.map(Box::new);
+            last = (found.map(Box::new), stable);
             if self.drive_step(bucket, key, read, step).await.is_err() {
                 break;
             }
         }
-        Ok(State::Unrecorded(last))
+        Ok((State::Unrecorded(last.0), last.1))
     }
 
     /// Returns false if the row no longer has the stamp `read`, or if the step is not allowed yet.

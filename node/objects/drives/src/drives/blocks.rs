@@ -25,7 +25,31 @@ pub(crate) struct Check {
     pub(crate) range: Range<u64>,
     /// The checksums of all blocks of the object, or none.
     pub(crate) sums: Vec<u32>,
-    pub(crate) md5: Option<[u8; 16]>,
+    pub(crate) md5: Option<KnownMd5>,
+}
+
+/// The MD5 of a whole object, and where the remote has it.
+#[derive(Clone, Copy)]
+pub(crate) enum KnownMd5 {
+    InEtag([u8; 16]),
+    InMetadata([u8; 16]),
+}
+
+impl KnownMd5 {
+    /// What is wrong with the remote, if its bytes have the MD5 `found`.
+    fn fault(self, found: [u8; 16]) -> Option<&'static str> {
+        match self {
+            Self::InEtag(md5) if md5 != found => Some(
+                "has an ETag that does not match the bytes; if it encrypts with a KMS, run `meridian bucket set BUCKET \
+                 --opaque-etags true`",
+            ),
+            Self::InMetadata(md5) if md5 != found => Some(
+                "returns other bytes than were written; if another program has changed the object, remove its metadata \
+                 `meridianheaders` there",
+            ),
+            _ => None,
+        }
+    }
 }
 
 /// The checksums of the blocks that have passed. Empty beyond `SUMMED_BYTES_MAX`.
@@ -83,11 +107,10 @@ impl Reader {
         }
         if let Some(md5) = md5 {
             self.md5.update(&block);
-            if range.is_empty() && self.md5.finalize_reset()[..] != md5[..] {
-                return Err(wrong(
-                    "has an ETag that does not match the bytes; if it encrypts with a KMS, run `meridian bucket set \
-                     BUCKET --opaque-etags true`",
-                ));
+            if range.is_empty()
+                && let Some(fault) = md5.fault(self.md5.finalize_reset().into())
+            {
+                return Err(wrong(fault));
             }
         }
         Ok(block.freeze())
@@ -113,7 +136,7 @@ mod tests {
     async fn wrong_blocks_and_the_end_of_a_wrong_object_are_held_back() {
         let (block, size) = (BLOCK_BYTES as usize, 2 * BLOCK_BYTES + 9);
         let mut bytes = [vec![1; block], vec![2; block], b"123456789".to_vec()].concat();
-        let md5 = Some(Md5::digest(&bytes).into());
+        let md5 = Some(KnownMd5::InEtag(Md5::digest(&bytes).into()));
         let check = |range, sums: &[u32], md5| Check { remote: "r".to_owned(), range, sums: sums.to_vec(), md5 };
         let (passed, is_ok, sums) = pass(check(0..size, &[], md5), &bytes, 0..size).await;
         assert!(is_ok && passed == bytes && sums[2] == 0xe306_9283);

@@ -3,7 +3,7 @@
 //! Invariant: a download continues from the remote if its object is evicted, or if the cached bytes can't be reached.
 
 use super::Drives;
-use super::blocks::{BLOCK_BYTES, Check, SUMMED_BYTES_MAX, Sums};
+use super::blocks::{BLOCK_BYTES, Check, KnownMd5, SUMMED_BYTES_MAX, Sums};
 use super::store::DriveStore;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use futures::future::Shared;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use meridian_backup::format::{Checksum, Mark, source_of};
 use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::query::Which;
 use meridian_index::{BucketRow, DriveStep, ObjectVersion, Operation, PartSize, RemoteCopy};
@@ -40,6 +41,8 @@ pub(crate) struct DriveBytes {
     pub(crate) copy: Option<RemoteCopy>,
     /// Whether `row` is stored.
     pub(crate) is_recorded: bool,
+    /// The stable time when `row` was read. Later writes of other datacenters may be missing here.
+    pub(crate) stable: Timestamp,
 }
 
 #[async_trait]
@@ -111,12 +114,26 @@ impl DriveBytes {
     async fn read_there(&self, copy: &RemoteCopy, wanted: Range<u64>) -> Result<(ByteStream, Sums), String> {
         let (key, size) = (&self.row.info.key, self.row.info.size);
         let range = wanted.start / BLOCK_BYTES * BLOCK_BYTES..wanted.end.next_multiple_of(BLOCK_BYTES).min(size);
-        let source = self.store.read(key, &copy.etag, range.clone()).await.map_err(|error| {
+        let (source, headers) = self.store.read(key, &copy.etag, range.clone()).await.map_err(|error| {
             // The object may have changed, which the client's retry must notice.
             self.drives.state.trusted.remove(&(self.bucket.id, key.clone()));
             if let ObjectError::Unavailable { reason, .. } = error { reason } else { error.to_string() }
         })?;
-        let md5 = self.store.md5_in(&copy.etag).filter(|_| copy.sums.is_empty() && range == (0..size));
+        let is_whole = range == (0..size);
+        let is_in_transit = |mark: Mark| mark.source == source_of(&self.bucket) && mark.stamp.timestamp > self.stable;
+        if !is_whole
+            && copy.sums.is_empty()
+            && copy.written_ms.is_none()
+            && Mark::of(&headers).is_some_and(is_in_transit)
+        {
+            let remote = &self.store.drive.remote;
+            return Err(format!(
+                "the remote {remote} has a write whose checksums have not reached this datacenter: retry later, read \
+                 the whole object, or use another region"
+            ));
+        }
+        let written = Checksum::of(&headers).filter(|it| it.size == size).map(|it| KnownMd5::InMetadata(it.md5));
+        let md5 = self.store.md5_in(&copy.etag).or(written).filter(|_| copy.sums.is_empty() && is_whole);
         let check = Check { remote: self.store.drive.remote.clone(), range, sums: copy.sums.clone(), md5 };
         let (mut blocks, sums) = check.apply(source, wanted);
         let first = blocks.try_next().await.map_err(|(StreamError::Storage(it) | StreamError::Client(it))| it)?;

@@ -23,6 +23,8 @@ use meridian_rows::ObjectError;
 use meridian_types::ObjectKey;
 use meridian_types::limits::{LIST_PAGE_MAX, OBJECT_SIZE_MAX};
 
+use super::blocks::KnownMd5;
+
 /// How long the remote may take to begin a response.
 const RESPONSE_WAIT: Duration = Duration::from_secs(8);
 /// A store may refuse a key with more bytes, and then has no such object.
@@ -164,8 +166,13 @@ impl DriveStore {
         }
     }
 
-    /// A range of the object with this ETag. The bytes are not verified.
-    pub(crate) async fn read(&self, key: &ObjectKey, etag: &str, range: Range<u64>) -> Result<ByteStream, ObjectError> {
+    /// A range of the object with this ETag, and the object's headers. The bytes are not verified.
+    pub(crate) async fn read(
+        &self,
+        key: &ObjectKey,
+        etag: &str,
+        range: Range<u64>,
+    ) -> Result<(ByteStream, object_store::Attributes), ObjectError> {
         let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
         let result = self.get(key.as_str(), options).await?;
         let is_same =
@@ -173,12 +180,13 @@ impl DriveStore {
         let result = result.filter(is_same).ok_or_else(|| self.failure("no longer has this version of the object"))?;
         let remote = self.drive.remote.clone();
         let failed = move |error| StreamError::Storage(RemoteError::new(&remote, &error).to_string());
-        Ok(Box::pin(result.into_stream().map_err(failed)))
+        let headers = result.attributes.clone();
+        Ok((Box::pin(result.into_stream().map_err(failed)), headers))
     }
 
     /// The MD5 that an ETag of the remote stands for.
-    pub(crate) fn md5_in(&self, etag: &str) -> Option<[u8; 16]> {
-        hex::decode(etag).ok().filter(|_| !self.drive.opaque_etags)?.try_into().ok()
+    pub(crate) fn md5_in(&self, etag: &str) -> Option<KnownMd5> {
+        hex::decode(etag).ok().filter(|_| !self.drive.opaque_etags)?.try_into().ok().map(KnownMd5::InEtag)
     }
 
     async fn page(&self, prefix: &str, options: PaginatedListOptions) -> Result<PaginatedListResult, ObjectError> {
