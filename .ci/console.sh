@@ -1,22 +1,18 @@
 #!/usr/bin/env bash
-# Bundles the web console into node/gateways/console/dist, which the program embeds. It installs Node.js and the
-# libraries of the lock file if they are missing. With the argument `checks`, it also installs the tools of the checks.
+# Installs Node.js and npm if they are missing; node/build.rs bundles the web console with them. With the argument
+# `checks`, it also installs the console's libraries and the tools of its checks, beside its sources.
 set -euo pipefail
 . .ci/packages.sh
 
 if ! command -v node >/dev/null || ! command -v npm >/dev/null; then
-    echo "Installing nodejs npm ..."
     install_packages nodejs npm || {
         echo "error: the console needs Node.js 18 or newer, and npm. Install them, then try again." >&2
         exit 2
     }
 fi
+[ "${1:-}" = checks ] || exit 0
 cd node/gateways/console
-# The file names what is installed: the checksum of the lock file, and whether the tools are included.
-record=node_modules/.installed
-wanted="$(cksum <package-lock.json) ${1:-}"
-if ! grep -qsF "$wanted" "$record"; then
-    npm ci --loglevel=error --no-progress "$([ "${1:-}" = checks ] && echo --include=dev || echo --omit=dev)" >/dev/null
-    echo "$wanted" >"$record"
+if ! cmp -s package-lock.json node_modules/.installed; then
+    npm ci --loglevel=error --no-progress --include=dev >/dev/null
+    cp package-lock.json node_modules/.installed
 fi
-node bundle.js

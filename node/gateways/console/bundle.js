@@ -1,8 +1,8 @@
-// Bundles the console into dist/, which the program embeds (node/build.rs). Types are not checked here, because they
-// come from the program's OpenAPI document. A file that has not changed is left alone, so that cargo links nothing.
+// Bundles the console into dist/. node/build.rs runs this in a copy of the sources, and embeds the result. Types are
+// not checked here, because they come from the program's OpenAPI document.
 
 import { build } from "esbuild";
-import { existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
 import { gzipSync } from "node:zlib";
 
@@ -36,9 +36,6 @@ for (const name of ["index.html", "icon.svg"]) files.set(name, readFileSync(`src
 files.set("licences.txt", Buffer.from(licences().join("")));
 for (const name of ["app.js", "style.css"]) files.set(`${name}.gz`, gzipSync(files.get(name), { level: 9 }));
 
-mkdirSync("dist", { recursive: true });
-for (const name of readdirSync("dist")) if (!files.has(name)) rmSync(`dist/${name}`);
-for (const [name, content] of files) {
-  const path = `dist/${name}`;
-  if (!existsSync(path) || !content.equals(readFileSync(path))) writeFileSync(path, content);
-}
+rmSync("dist", { recursive: true, force: true });
+mkdirSync("dist");
+for (const [name, content] of files) writeFileSync(`dist/${name}`, content);

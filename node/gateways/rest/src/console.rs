@@ -63,8 +63,9 @@ pub fn install_console(files: ConsoleFiles) {
 
 const PAGE: &str = "index.html";
 const WITHOUT_FILES: &str = "<!doctype html><html lang=en><title>Meridian</title><h1>This program has no console</h1>\
-    <p>It was built without the console's files. Run <code>make console</code>, which needs Node.js and npm, and \
-    build it again. <code>make dev</code>, <code>make build</code> and <code>make release</code> do both.</html>";
+    <p>Node.js or npm was missing when it was built, or npm could not download the console's libraries. Install \
+    Node.js 18 or newer and npm, and repeat <code>cargo install</code> or <code>cargo build</code>. S3, REST and \
+    the commands work without the console.</html>";
 const MEDIA_TYPES: [(&str, &str); 6] = [
     (".html", "text/html; charset=utf-8"),
     (".css", "text/css; charset=utf-8"),
@@ -82,6 +83,14 @@ pub struct PublicAddresses {
     pub s3_port: u16,
     pub website_port: Option<u16>,
     pub website_domain: Option<String>,
+}
+
+impl PublicAddresses {
+    /// The host of `s3_url`, unless that URL has another port than the node, and so belongs to a proxy.
+    pub(crate) fn own_host(&self) -> Option<String> {
+        let url: Uri = self.s3_url.as_ref()?.parse().ok()?;
+        url.host().filter(|_| url.port_u16() == Some(self.s3_port)).map(str::to_owned)
+    }
 }
 
 #[derive(Clone)]
