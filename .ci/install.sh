@@ -13,7 +13,6 @@ is_recent() { [ "$(printf '%s\n' "$rust_version" "$1" | sort -V | head -1)" = "$
 has_rust() { command -v cargo >/dev/null && is_recent "$(rustc --version 2>/dev/null | cut -d' ' -f2)"; }
 candidate() { LC_ALL=C apt-cache policy "$1" | sed -n 's/^ *Candidate: \([0-9]\)/\1/p'; }
 install() {
-    echo "Installing $* ..."
     install_packages "$@" ||
         fail "could not install $*. Install a C++ compiler, libclang and Rust $rust_version or newer, then try again."
 }

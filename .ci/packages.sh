@@ -5,11 +5,17 @@ as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; elif [ -t 0 ]; then sudo "$@"; else sudo -n "$@"; fi
 }
 
-# Installs the packages that the arguments name. If apt fails, this prints the end of its output and returns 1. Without
-# arguments, it only updates the lists of packages.
+# Says what the next command does with the rights of root: announce WHAT.
+announce() {
+    if [ "$(id -u)" = 0 ]; then echo "$1 ..."; else echo "$1, with sudo ..."; fi >&2
+}
+
+# Installs the packages that the arguments name, after it has said so. If apt fails, this prints the end of its output
+# and returns 1. Without arguments, it only updates the lists of packages.
 install_packages() {
     local log status=0
     local apt=(as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300)
+    if [ $# = 0 ]; then announce "Updating apt's lists of packages"; else announce "Installing $* from apt"; fi
     log=$(mktemp)
     # `apt-get update` fails while another one runs, so the scripts of a clone lock this folder.
     {
@@ -28,7 +34,7 @@ add_security_suite() {
     archive_of() { apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' "Codename: $1" | sed -n 1p; }
     mirror=$(archive_of bookworm)
     [ -n "$mirror" ] && [ -z "$(archive_of bookworm-security)" ] && [ ! -e "$list" ] || return 1
-    echo "Adding Debian's security updates to the sources of apt, in $list ..."
+    announce "Adding Debian's security updates to the sources of apt, in $list"
     as_root sh -c 'echo "deb $0 bookworm-security main" >"$1"' "${mirror%/}-security" "$list" || return 1
     install_packages || { as_root rm -f "$list"; return 1; }
 }

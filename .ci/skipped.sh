@@ -32,7 +32,6 @@ install_for_tests() {
             missing+=("${pair#*:}")
     done
     [ ${#missing[@]} -gt 0 ] || return 0
-    echo "Installing for the tests: ${missing[*]}"
     . .ci/packages.sh
     install_packages "${missing[@]}" ||
         echo "warning: could not install ${missing[*]}; the tests that need it are skipped" >&2
