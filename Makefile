@@ -1,5 +1,6 @@
 # `make dev` runs a cluster of three datacenters in one process, `make test` runs the tests.
-# Both install missing packages on Debian and Ubuntu. Builds are in a cache folder outside the clone (.ci/env.sh).
+# Both install missing packages on Debian and Ubuntu, and name them before they call sudo. Builds are in a cache folder
+# outside the clone (.ci/env.sh).
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .ONESHELL:
@@ -10,7 +11,7 @@ SEEDS ?= 100
 MINUTES ?= 20
 SEED ?=
 PART ?= large latency chaos chaos-large chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind \
-    operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark soak
+    operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark soak upgrade plain-cargo
 ARGS ?=
 DIR ?=
 OBJECTS ?= 1000000
@@ -22,7 +23,7 @@ install: ## install missing build dependencies
 	bash .ci/install.sh
 	. .ci/env.sh; discard_builds_of_other_clones
 
-console: ## bundle the web console, which the program embeds
+console: ## install Node.js and npm, with which cargo bundles the web console
 	bash .ci/console.sh
 
 build: install console ## build the program and the simulation, in the profile of dev, test and chaos
@@ -66,7 +67,7 @@ latency: release build ## check latencies and backpressure with strict limits; n
 
 # Every file of tests/clients that has slow tests or a full size runs in `full-size`, unless it is listed here.
 FILES_OF_OTHER_PARTS = test_guest.py test_kubernetes.py test_soak.py test_spark.py test_vdisk_faults.py \
-    test_vdisk_speed.py
+    test_vdisk_speed.py test_upgrade.py
 full-size: release build ## run the tests that have a full size at that size; needs 20 GB of disk
 	. .ci/env.sh; use_rocksdb_archive
 	bash .ci/install-test.sh
@@ -81,6 +82,13 @@ full-size: release build ## run the tests that have a full size at that size; ne
 spark: build ## write and read tables with Spark and Hadoop's S3A
 	. .ci/env.sh; . .ci/skipped.sh; install_for_tests java:default-jre-headless
 	FULL=1 JOBS=1 bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" -k test_spark
+
+upgrade: build ## upgrade two sites from release 0.1.0 node by node under writers, and roll one node back
+	. .ci/env.sh
+	bash .ci/upgrade.sh "$$CARGO_TARGET_DIR/debug/meridian" $(ARGS)
+
+plain-cargo: install console ## check `cargo test` and `cargo install` in a fresh clone of the last commit, without root
+	bash .ci/plain-cargo.sh $(ARGS)
 
 advisories: install ## check the dependencies against the database of security advisories
 	. .ci/env.sh
@@ -103,6 +111,10 @@ reference: build ## generate docs/reference/commands.md from the help texts of t
 	. .ci/env.sh
 	python3 tests/clients/command_reference.py "$$CARGO_TARGET_DIR/debug/meridian"
 
+schema: install ## record the schema of the stored and sent types in docs/formats/schema
+	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
+	MERIDIAN_RECORD_SCHEMA=1 cargo test --locked -q --workspace --test schema
+
 docs: ## build the documentation site, with search, into DIR or the cache folder; needs mdbook or micromamba
 	. .ci/env.sh
 	export PATH="$$PATH:$$MERIDIAN_CACHE/stores/mdbook/bin"
@@ -117,18 +129,27 @@ test-clients: build ## run tests of tests/clients: ARGS='-k NAME'; SUITE=basic i
 	. .ci/env.sh
 	bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" $(ARGS)
 
-check: install ## check format, clippy warnings, licences and style rules
+check: lint check-rust check-types ## run the following three, as before each commit
+
+lint: ## run ruff, mypy, ShellCheck and ESLint, and check the format of the console; compiles nothing
+	bash .ci/lint.sh
+	npm run --silent --prefix node/gateways/console check-format
+
+check-rust: install console ## check the format of Rust, clippy warnings, licences and style rules
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	bash .ci/install.sh lints
 	cargo fmt --all --check
-	bash .ci/console.sh checks
-	npm run --silent --prefix node/gateways/console check-format
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	# The program of `make dev`, which has no operator.
 	cargo clippy --locked --workspace --bin meridian --no-default-features -- -D warnings
 	bash .ci/deny.sh
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	cargo test --locked -q --workspace --test tidy
+
+check-types: install console ## check the console's sources with tsc, against the OpenAPI document of the program
+	bash .ci/build.sh --bin meridian
+	. .ci/env.sh
+	bash .ci/console-types.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
 bench: release ## run `meridian bench` against a new cluster; writes bench.md and bench.json in the cache folder
 	. .ci/env.sh
@@ -230,7 +251,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: console docs soak vdisk-test vdisk-speed test-integrations slow-parts
+.PHONY: console docs soak vdisk-test vdisk-speed test-integrations slow-parts lint check-rust check-types upgrade schema plain-cargo
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

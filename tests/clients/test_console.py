@@ -732,14 +732,6 @@ def test_windows_snapshots_and_forks_are_made_with_buttons_and_show_their_space(
     assert s3.head_object(Bucket=f"copy-{bucket}", Key="report")["ContentLength"] == 2048
 
 
-def test_the_sources_have_the_types_of_the_openapi_document(cluster, tmp_path):
-    document = tmp_path / "openapi.json"
-    urllib.request.urlretrieve(cluster.datacenters["dc-a"]["rest"] + "/openapi.json", document)
-    words, env = ["npm", "run", "--silent", "check-types"], {**os.environ, "OPENAPI": str(document)}
-    done = subprocess.run(words, cwd=SOURCES, env=env, capture_output=True, text=True, timeout=600)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 def test_rows_sort_and_have_actions_and_any_key_is_listed(console, s3, bucket):
     for key, size in [("a b+c.txt", 3), ("big.png", 2000), ("odd\x01key", 10)]:
         s3.put_object(Bucket=bucket, Key=key, Body=b"x" * size)
