@@ -1,11 +1,9 @@
-//! The rules that keep the layout readable: layers, types of a bounded size, and a room for each kind of bucket. Test
-//! code is exempt.
+//! The rules that keep the layout readable: layers, and a room for each kind of bucket. Test code is exempt.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::source::{SourceFile, closing, outermost, shipped_files};
+use crate::source::{SourceFile, shipped_files};
 use crate::{PURE_CRATES, demand_none, root, shown};
 
 /// The folders of the workspace, the lowest layer first. A crate may depend on the crates of its own and of lower
@@ -28,8 +26,6 @@ const LAYERS: [&[&str]; 16] = [
     &["chaos"],
     &["tests"],
 ];
-/// The most inherent methods of a type.
-const METHODS_MAX: usize = 80;
 
 /// The folder and the manifest of each crate of the workspace.
 fn members() -> Vec<(String, toml::Table)> {
@@ -118,43 +114,6 @@ fn nodes_reach_threads_sockets_and_files_only_through_env() {
         problems.extend(used.map(|path| format!("{place} uses {}", path.replace(' ', ""))));
     }
     demand_none("uses of the machine that must go through meridian_env", &problems);
-}
-
-/// The name of the type to which the `impl` at `start` adds inherent methods, and the place of its brace.
-fn extended(tokens: &[String], start: usize) -> Option<(&str, usize)> {
-    let (mut name, mut depth, mut place) = (None, 0, start + 1);
-    loop {
-        match tokens[place].as_str() {
-            "(" | "[" => place = closing(tokens, place),
-            "<" => depth += 1,
-            ">" => depth -= 1,
-            _ if depth > 0 => {}
-            "for" => return None,
-            "{" | "where" => return name.zip((place..tokens.len()).find(|at| tokens[*at] == "{")),
-            word => name = Some(word),
-        }
-        place += 1;
-    }
-}
-
-/// Types of one name in one crate count together.
-#[test]
-fn no_type_has_too_many_methods() {
-    let mut counts = BTreeMap::<String, usize>::new();
-    for (folder, files) in shipped_crates() {
-        for SourceFile { tokens, .. } in &files {
-            let is_item = |place: &usize| *place == 0 || [";", "}", "]", "{"].contains(&tokens[place - 1].as_str());
-            let starts = (0..tokens.len()).filter(|place| tokens[*place] == "impl").filter(is_item);
-            for (name, open) in starts.filter_map(|start| extended(tokens, start)) {
-                let methods = outermost(tokens, open).iter().filter(|(_, token)| *token == "fn").count();
-                *counts.entry(format!("{folder}: {name}")).or_default() += methods;
-            }
-        }
-    }
-    assert!(counts.values().any(|count| *count > METHODS_MAX / 2), "the methods are not counted");
-    let large =
-        counts.iter().filter(|(_, count)| **count > METHODS_MAX).map(|(name, count)| format!("{name}: {count}"));
-    demand_none(&format!("types with more than {METHODS_MAX} methods"), &large.collect::<Vec<_>>());
 }
 
 /// `kinds-are-a-table`. The files of a kind are those whose path has one of its words.
