@@ -19,7 +19,7 @@ install_tool cargo-fuzz 0.13.1 || skip_test fuzz "cargo-fuzz can't be installed"
 export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/fuzz"
 triple=$(rustc -vV | sed -n 's/^host: //p')
 # Sanitizers need a nightly compiler. Panics, failed checks, hangs and excessive memory are found without them.
-"$MERIDIAN_CACHE/tools/bin/cargo-fuzz" build --fuzz-dir tests/fuzz --sanitizer none --target "$triple"
+"$MERIDIAN_CACHE/tools/bin/cargo-fuzz" build --fuzz-dir tests/fuzz/.programs --sanitizer none --target "$triple"
 [ -z "$only_build" ] || exit 0
 
 fuzz() {
