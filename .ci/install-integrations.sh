@@ -28,14 +28,34 @@ install_from_conda() { # FOLDER PACKAGE
     [ -n "$conda" ] && "$conda" create -y -q -p "$stores/$1" --override-channels -c conda-forge "$2" >/dev/null ||
         { not_installed+=("$2"); return 1; }
 }
-# Debian does not package these. Its `mc` is Midnight Commander, so the tests look into $stores first.
-for pair in terraform vault minio:minio-server mc:minio-client weed:seaweedfs garage mdbook; do
+# Debian lacks these, or its package would start a service.
+# Its `mc` is Midnight Commander, so the tests look into $stores first.
+for pair in terraform vault minio:minio-server mc:minio-client weed:seaweedfs garage mdbook caddy traefik; do
     name=${pair%:*}
     [ -x "$stores/$name/bin/$name" ] || { [ "$name" != mc ] && command -v "$name" >/dev/null; } ||
         install_from_conda "$name" "${pair#*:}"
     export PATH="$PATH:$stores/$name/bin"
 done
 [ "${FULL:-}" != 1 ] || [ -d "$stores/terraform-aws" ] || install_from_conda terraform-aws terraform-provider-aws
+
+# Debian's packages of these proxies would start a service. So each is unpacked, with the libraries that this machine
+# lacks, and a script starts it from there.
+unpack_server() { # NAME
+    local folder="$stores/$1" packages package libraries
+    packages=$(apt-get install --simulate --no-install-recommends "$1" | awk '$1 == "Inst" { print $2 }')
+    rm -rf "$folder" && mkdir -p "$folder/bin" || return 1
+    (cd "$folder" && xargs apt-get download <<<"$packages") || return 1
+    for package in "$folder"/*.deb; do dpkg-deb -x "$package" "$folder" && rm "$package" || return 1; done
+    [ -x "$folder/usr/sbin/$1" ] || return 1
+    libraries="$folder/usr/lib/$(uname -m)-linux-gnu:$folder/lib/$(uname -m)-linux-gnu"
+    printf '#!/bin/sh\nLD_LIBRARY_PATH="%s" exec "%s" "$@"\n' "$libraries" "$folder/usr/sbin/$1" >"$folder/bin/$1"
+    chmod +x "$folder/bin/$1"
+}
+for name in haproxy nginx; do
+    export PATH="$PATH:$stores/$name/bin"
+    command -v "$name" >/dev/null || unpack_server "$name" >/dev/null 2>&1 ||
+        echo "warning: could not unpack Debian's $name; the tests of its recipe are skipped" >&2
+done
 
 export OIDC_MODULES="$stores/oidc-provider-8.8.1"
 if [ ! -d "$OIDC_MODULES/node_modules/oidc-provider" ] &&
