@@ -1,7 +1,7 @@
 """HAProxy, nginx, Caddy and Traefik, each with the recipe of docs/proxies.md.
 
-Only the addresses and the paths of a recipe are replaced. What is added to it keeps the proxy on loopback and inside its
-directory, and stops it from contacting any other host.
+Only the addresses and the paths of a recipe are replaced. What is added to it keeps the proxy on loopback and inside
+its directory, and stops it from contacting any other host.
 """
 
 import os

@@ -13,12 +13,11 @@ import ssl
 from urllib.parse import urlsplit
 
 import boto3
+import proxies
 import pytest
 import requests
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
-
-import proxies
 from conftest import MIB, body, fresh_name, with_headers
 from nodes import Nodes, eventually
 from services import certificate
