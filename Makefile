@@ -143,6 +143,10 @@ check-rust: install console ## check the format of Rust, clippy warnings, licenc
 	# The program of `make dev`, which has no operator.
 	cargo clippy --locked --workspace --bin meridian --no-default-features -- -D warnings
 	bash .ci/deny.sh
+	# These workspaces have lock files of their own. The same command without --locked updates them.
+	for folder in tests/fuzz tests/kernel-benches; do
+	    cargo update --quiet --workspace --locked --manifest-path "$$folder/Cargo.toml"
+	done
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	cargo test --locked -q --workspace --test tidy
 
