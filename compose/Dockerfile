@@ -36,7 +36,7 @@ FROM ${BUILDER_BASE} AS builder
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev npm && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-RUN bash .ci/console.sh
+ENV MERIDIAN_CONSOLE_REQUIRED=1
 # For `meridian --version`: --build-arg MERIDIAN_COMMIT=$(git rev-parse --short=12 HEAD)
 ARG MERIDIAN_COMMIT
 RUN cargo build --locked --profile dist --bin meridian && strip -o /meridian target/dist/meridian

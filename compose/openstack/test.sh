@@ -6,12 +6,13 @@ MERIDIAN_BIN=$(realpath "${1:?usage: test.sh BINARY}")
 shift
 cd "$(dirname "$0")"
 . ../../.ci/skipped.sh
+. ../../.ci/packages.sh
 sudo=""
 [ "$(id -u)" = 0 ] || sudo="sudo -n"
+announce "Running the tests of the Cinder driver as root"
 $sudo true && [ -e /dev/fuse ] && [ -e /dev/loop-control ] || skip_test openstack "it needs root, FUSE and loop devices"
 if ! hash ssh nbdfuse fusermount3 2>/dev/null || [ ! -x /usr/sbin/sshd ]; then
-    $sudo apt-get update -qq &&
-        $sudo apt-get install -y -qq --no-install-recommends openssh-client openssh-server libnbd-bin fuse3 ||
+    install_packages openssh-client openssh-server libnbd-bin fuse3 ||
         skip_test openstack "OpenSSH and nbdfuse can't be installed"
 fi
 venv="$MERIDIAN_CACHE/openstack"
