@@ -1,7 +1,7 @@
 """Virtual disks against qemu-nbd, and NFS against nfs-ganesha, in turns. Nothing else may run; `-rP` shows the figures.
 
 The cluster has NODES nodes, by default three. The data is incompressible, and eight times as large as the memory limit.
-The tests guard the figures of docs/virtual-disks.md and docs/nfs.md, which also name the targets.
+The tests guard the figures of docs/virtual-disks.md and docs/nfs.md.
 """
 
 import contextlib

@@ -1,6 +1,5 @@
 //! Sends each kind of invalid input to the client ports of a real process, and checks that the process responds with
-//! the right S3 error or refuses authentication. The table in docs/reference/s3.md lists the test for each input.
-//! Random input is tested in fuzz.rs.
+//! the right S3 error or refuses authentication. Random input is tested in fuzz.rs.
 
 use std::time::Duration;
 
