@@ -2,12 +2,12 @@
 
 import json
 import os
-import time
 
 import pytest
 import requests
 from conftest import body, fresh_name, refused
 from nodes import Nodes, eventually
+from reclaim import wait_for_reclaim
 
 FILES = {"a/1": b"one", "a/2": b"two", "b/1": b"three", "c": b"four"}
 
@@ -173,5 +173,5 @@ def test_a_download_of_the_past_outlasts_the_read_grace(nodes, s3, bucket):
     past = snapshot(nodes, bucket)
     s3.delete_object(Bucket=bucket, Key="large")
     download = s3.get_object(Bucket=past, Key="large")
-    time.sleep(3)
+    wait_for_reclaim(nodes)
     assert body(download) == data

@@ -9,6 +9,7 @@ import requests
 from botocore.exceptions import ClientError
 from conftest import MIB, body, fresh_name, refused, with_headers
 from nodes import Nodes, eventually
+from reclaim import wait_for_reclaim
 from test_forks import anonymous_status, empty, fork, holds, policy, snapshot
 from test_restore import CUSTOMER, contents, each, restore, start
 
@@ -329,7 +330,7 @@ def mix(nodes, seed):
         for it in listed.get("Versions", []) + listed.get("DeleteMarkers", []):
             s3.delete_object(Bucket=root, Key=it["Key"], VersionId=it["VersionId"])
         s3.delete_bucket(Bucket=root)
-        time.sleep(10 * len(places))
+        wait_for_reclaim(nodes)
         for (name, at), model in past.items():
             made = name == root and admin("POST", f"{root}/fork", {"name": f"{root}-{at}", "at": at})["name"]
             live[made or f"{name}--at-{at}"] = model
@@ -364,7 +365,7 @@ def test_a_flood_of_forks_does_not_block_the_recovery_of_a_deleted_bucket(nodes,
     assert nodes.admin("PUT", "buckets/junk-0/history", {"window_ms": 90 * DAY_MS}, nodes.owner).ok
     empty(s3, "junk-0")
     s3.delete_bucket(Bucket="junk-0")
-    time.sleep(10)
+    wait_for_reclaim(nodes)
     assert read(s3, fork(nodes, bucket, "--at", "then")) == b"secret"
 
 
