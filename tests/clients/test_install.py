@@ -1,6 +1,7 @@
 """`make` says what it will do with sudo before it calls sudo (.ci/packages.sh)."""
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -27,3 +28,10 @@ def test_packages_are_named_before_sudo_runs(tmp_path, line, announcement):
     with output.open("a") as file:
         subprocess.run(["bash", "-c", line], cwd=ROOT, env=env, stdout=file, stderr=file, check=True)
     assert output.read_text().splitlines()[:2] == [f"{announcement} ...", "sudo was called"]
+
+
+def test_no_other_script_installs_with_sudo():
+    scripts = [ROOT / "Makefile", *ROOT.glob(".ci/**/*.sh"), *ROOT.glob("compose/**/*.sh")]
+    lines = [(path.name, line) for path in scripts for line in path.read_text().splitlines()]
+    installing = {name for name, line in lines if re.search(r"^[^#]*\b(sudo|as_root)\b.*\bapt(-get)? ", line)}
+    assert installing == {"packages.sh"}, "use install_packages, which names the packages first"
