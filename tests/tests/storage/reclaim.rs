@@ -43,8 +43,9 @@ const RETURNED_AT_LAST: Duration = Duration::from_secs(1200);
 /// How long to wait for the status to show that a link was cut.
 const HEALED: Duration = Duration::from_secs(90);
 /// At the full size, the space must be returned within this time. The time starts when every datacenter has received
-/// the last delete. Slow cores need 159 s, and the rest is a margin for noise.
-const RETURNED_AT_FULL_SIZE: Duration = Duration::from_secs(200);
+/// the last delete. Two cores need 255 s, more than half of it to collect the history of a million keys. The margin
+/// lets the last rows miss one compaction of the metadata, which may come only once a minute.
+const RETURNED_AT_FULL_SIZE: Duration = Duration::from_secs(320);
 /// Tolerance for comparing the durations of two listings on a busy machine. Each listing is repeated, and its shortest
 /// duration is used. A listing that had to skip 20,000 tombstones would take ten times as long, so the test still
 /// detects it.
@@ -259,10 +260,12 @@ async fn listings_stay_fast_after_many_deletes_and_logs_are_trimmed() -> Result<
         Cluster::start(ClusterOptions { datacenters: 2, partitions: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
+    // Reclaim must be at work when dc-b stops. Otherwise the tombstones would stay even with dc-b.
+    s3.put(BUCKET, "first", "x").await?;
+    s3.delete(BUCKET, "first").await?;
     cluster.wait_replicated("dc-b", &[])?;
-    // Wait until reclaim has run once. From then on, tombstones are stored in a separate key range, which listings do
-    // not scan.
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    let has_run = async || metric(&cluster, "dc-a", "meridian_reclaimed_total").await.is_ok_and(|rows| rows > 0.0);
+    wait_until("reclaim to run", RETURNED, has_run).await?;
     cluster.stop("dc-b")?;
     s3.put(BUCKET, "queue/zz-last", "x").await?;
     s3.put(BUCKET, "quiet/zz-last", "x").await?;
