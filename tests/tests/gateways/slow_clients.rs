@@ -26,8 +26,10 @@ const WRITE_RATE: usize = 40_000;
 const WEBDAV_AMONG: usize = 400;
 /// No additional request headers.
 const PLAIN: &[(&str, &str)] = &[];
-/// The memory limit of the node, in bytes.
-const MEMORY_MAX: u64 = 500_000_000;
+/// The memory that docs/sizing.md tells operators to plan for a node and for each slow client, in bytes. The ordinary
+/// load grows with the speed of the machine, so on fast cores it fills the node's caches and buffers completely.
+const NODE_MEMORY: u64 = 300_000_000;
+const SLOW_CLIENT_MEMORY: u64 = 120_000;
 
 struct Size {
     readers: usize,
@@ -193,7 +195,8 @@ async fn slow_clients_do_not_affect_others() -> Result<()> {
         beside.push(with.percentile(0.99));
     }
     let most = memory(pid, "VmHWM")?;
-    ensure!(most < MEMORY_MAX, "the node took {} MB", most / 1_000_000);
+    let planned = NODE_MEMORY + (size.readers + size.writers) as u64 * SLOW_CLIENT_MEMORY;
+    ensure!(most < planned, "the node took {} MB, and may take {} MB", most / 1_000_000, planned / 1_000_000);
     let (alone, beside) = (median(alone), median(beside));
     println!("median p99: {alone:?} without them, {beside:?} with them; {} MB at most", most / 1_000_000);
     ensure!(beside <= alone.mul_f64(1.5) + Duration::from_millis(5), "p99 {beside:?}, without them {alone:?}");
