@@ -24,6 +24,7 @@ pub(crate) mod subresources;
 pub(crate) mod target;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod trailers;
 pub(crate) mod version_ids;
 pub(crate) mod wire_values;
 pub(crate) mod xml;

@@ -3,6 +3,7 @@
 //! Invariants: the number of connections is bounded, and no task is left when `serve` returns. The listener
 //! (`meridian-http-listener`) guarantees both.
 
+mod addressing;
 mod admission;
 mod codec;
 pub(crate) mod config;

@@ -125,7 +125,8 @@ impl ChunkFrames {
             let (name, value) = line.split_once(':').ok_or(ChunkedError::Framing)?;
             trailers.push((name.to_ascii_lowercase(), value.trim_matches([' ', '\t']).to_owned()));
         }
-        let signature = trailers.iter().position(|(name, _)| name == TRAILER_SIGNATURE);
+        // In an unsigned body nothing verifies a signature, so it is returned like any other trailer.
+        let signature = trailers.iter().position(|(name, _)| name == TRAILER_SIGNATURE && self.signed.is_some());
         let signature = signature.map(|position| trailers.remove(position).1);
         trailers.sort();
         // Verify the signature even if it is the only trailer. If a line break was altered, the other trailers may have

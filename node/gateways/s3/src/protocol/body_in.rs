@@ -20,6 +20,7 @@ use s3s::StdError;
 use s3s::stream::{ByteStream, RemainingLength};
 
 use crate::protocol::context::{BodyFault, RequestContext};
+use crate::protocol::trailers::{DeclaredTrailers, check_http_trailers};
 
 /// The body of one request. `B` is hyper's body type.
 pub(crate) struct InboundBody<B> {
@@ -37,7 +38,7 @@ pub(crate) enum BodyForm {
     Plain,
     /// The bytes are passed on unchanged. At the end of the body, their hash is compared with the expected hash.
     Hashed(PayloadHasher, PayloadHash),
-    Chunked(Box<ChunkFrames>),
+    Chunked(Box<ChunkFrames>, DeclaredTrailers),
 }
 
 impl BodyForm {
@@ -64,8 +65,10 @@ impl<B> InboundBody<B> {
                 true => Ok(()),
                 false => Err(BodyFault::PayloadHash),
             },
-            BodyForm::Chunked(frames) => {
-                self.context.body.set_trailers(frames.finish()?);
+            BodyForm::Chunked(frames, declared) => {
+                let trailers = frames.finish()?;
+                declared.check(&trailers).map_err(BodyFault::Trailer)?;
+                self.context.body.set_trailers(trailers);
                 Ok(())
             }
         }
@@ -103,8 +106,10 @@ where
             };
             this.idle.reset();
             let bytes = match frame {
-                // HTTP trailer frames are ignored, because S3 does not use them.
-                Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+                Some(Ok(frame)) => match frame.trailers_ref().map_or(Ok(()), check_http_trailers) {
+                    Ok(()) => frame.into_data().unwrap_or_default(),
+                    Err(fault) => return this.fail(BodyFault::Trailer(fault)),
+                },
                 Some(Err(error)) => return this.fail(BodyFault::Disconnected(error.to_string())),
                 None => {
                     this.ended = true;
@@ -125,7 +130,7 @@ where
                     hasher.update(&bytes);
                     this.ready.push_back(bytes);
                 }
-                BodyForm::Chunked(frames) => {
+                BodyForm::Chunked(frames, _) => {
                     if let Err(error) = frames.feed(bytes, &mut this.ready) {
                         return this.fail(error.into());
                     }
@@ -144,7 +149,7 @@ where
         match self.form {
             BodyForm::Plain | BodyForm::Hashed(..) => self.body.size_hint().into(),
             // The size hint includes the `aws-chunked` framing, so it is not the length of the content.
-            BodyForm::Chunked(_) => RemainingLength::unknown(),
+            BodyForm::Chunked(..) => RemainingLength::unknown(),
         }
     }
 }
@@ -174,7 +179,7 @@ mod tests {
     #[tokio::test]
     async fn a_body_without_its_terminal_chunk_is_incomplete() {
         let context = context();
-        let frames = BodyForm::Chunked(Box::new(ChunkFrames::new(None)));
+        let frames = BodyForm::Chunked(Box::new(ChunkFrames::new(None)), DeclaredTrailers::default());
         let body = Full::new(Bytes::from_static(b"5\r\nhello\r\n"));
         let mut body = InboundBody::new(body, IDLE_MAX, frames, Arc::clone(&context));
         let mut last = None;

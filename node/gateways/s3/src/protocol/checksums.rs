@@ -27,6 +27,7 @@ use s3s::{S3Result, StdError};
 use crate::protocol::body_in::BrokenBody;
 use crate::protocol::context::{BodyFault, RequestContext};
 use crate::protocol::errors::{invalid_request, invalid_value};
+use crate::protocol::trailers::DeclaredTrailers;
 use crate::protocol::xml::Xml;
 
 pub(crate) const ALGORITHMS: [ChecksumAlgorithm; 10] = [
@@ -53,7 +54,6 @@ pub(crate) const ALGORITHM_DEFAULT: ChecksumAlgorithm = ChecksumAlgorithm::Crc64
 /// The header that names the checksum algorithm of the client's SDK.
 pub(crate) const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
 const SDK_ALGORITHM_NAME: HeaderName = HeaderName::from_static(SDK_ALGORITHM);
-const TRAILER: HeaderName = HeaderName::from_static("x-amz-trailer");
 
 /// S3's name of an algorithm, such as `CRC32`.
 pub(crate) fn name(algorithm: ChecksumAlgorithm) -> &'static str {
@@ -258,16 +258,17 @@ pub(crate) fn promised(headers: &HeaderMap) -> S3Result<Option<Promised>> {
         let algorithm = ALGORITHMS.into_iter().find(|algorithm| header(*algorithm) == name);
         let unknown = || invalid_request("The algorithm type you specified in x-amz-checksum- header is invalid.");
         let algorithm = algorithm.ok_or_else(unknown)?;
+        if headers.get_all(name).iter().any(|other| other != value) {
+            return Err(invalid_request(SEVERAL));
+        }
         let value = value.to_str().ok().and_then(|text| decode(algorithm, text));
         let value = value.ok_or_else(|| invalid_request(bad_value(algorithm)))?;
         found.push(Promised { algorithm, value: Some(value) });
     }
-    for names in headers.get_all(TRAILER) {
-        for trailer in names.to_str().unwrap_or("?").split(',').map(str::trim).filter(|name| !name.is_empty()) {
-            let algorithm = ALGORITHMS.into_iter().find(|algorithm| trailer.eq_ignore_ascii_case(header(*algorithm)));
-            let unknown = || invalid_request("The value specified in the x-amz-trailer header is not supported.");
-            found.push(Promised { algorithm: algorithm.ok_or_else(unknown)?, value: None });
-        }
+    for trailer in DeclaredTrailers::of(headers).names() {
+        let algorithm = ALGORITHMS.into_iter().find(|algorithm| trailer == header(*algorithm));
+        let unknown = || invalid_request("The value specified in the x-amz-trailer header is not supported.");
+        found.push(Promised { algorithm: algorithm.ok_or_else(unknown)?, value: None });
     }
     if found.len() > 1 {
         return Err(invalid_request(SEVERAL));

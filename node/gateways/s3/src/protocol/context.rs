@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use crate::protocol::logged_head::{LoggedDeletion, LoggedHead};
 use crate::protocol::principal::Principal;
 use crate::protocol::target::Target;
+use crate::protocol::trailers::TrailerFault;
 
 /// Why a request's body could not be read to its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +34,7 @@ pub(crate) enum BodyFault {
     Incomplete,
     /// The `aws-chunked` frames or trailers can't be parsed.
     Framing,
+    Trailer(TrailerFault),
     /// More bytes than announced.
     TooLong,
     PayloadHash,

@@ -195,6 +195,9 @@ pub(crate) fn fault_error(fault: &BodyFault) -> S3Error {
             "You did not provide the number of bytes specified by the Content-Length HTTP header.",
         ),
         BodyFault::Framing => invalid_request("The aws-chunked body is malformed."),
+        BodyFault::Trailer(fault) => {
+            error_with_status("MalformedTrailerError", StatusCode::BAD_REQUEST, fault.to_string())
+        }
         BodyFault::PayloadHash => error_with_status(
             "XAmzContentSHA256Mismatch",
             StatusCode::BAD_REQUEST,

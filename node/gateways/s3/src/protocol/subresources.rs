@@ -1,4 +1,5 @@
-//! S3's sub-resources, which are query parameters that change the meaning of a request, and Meridian's own headers.
+//! S3's sub-resources, which are query parameters that change the meaning of a request, and the headers of Meridian and
+//! MinIO.
 //!
 //! The library s3s ignores a sub-resource that it does not know. Without the checks in this module,
 //! `PUT /bucket/key?annotation` would replace the object, and `GET /bucket?brand-new` would return a listing.
@@ -7,19 +8,22 @@
 
 use http::{HeaderMap, Uri};
 use meridian_sigv4::{OWN_HEADERS, SUBRESOURCES};
-use s3s::S3Result;
+use s3s::{S3ErrorCode, S3Result};
 
-use crate::protocol::errors::{header_not_implemented, invalid_argument, method_not_allowed, not_implemented};
+use crate::protocol::error_details::with_details;
+use crate::protocol::errors::{error, header_not_implemented, invalid_argument, method_not_allowed, not_implemented};
 use crate::protocol::operation::{Operation, parameters};
 
 /// Sub-resources that Meridian does not support.
-const NOT_OFFERED: [&str; 6] = [
+const NOT_OFFERED: [&str; 8] = [
     "abac",
     "annotation",
+    "lambdaArn",
     "metadataAnnotationTable",
     "metadataConfiguration",
     "metadataInventoryTable",
     "metadataJournalTable",
+    "replication-metrics",
 ];
 /// The parameters that select no operation. Clients send them also without a value.
 const ORDINARY: [&str; 20] = [
@@ -61,6 +65,10 @@ const OWN_REQUEST_HEADERS: [&str; 12] = [
     "replication",
     "usage",
 ];
+/// The beginning of the headers and form fields that only MinIO obeys.
+pub(crate) const MINIO_HEADERS: &str = "x-minio-";
+/// With this header, MinIO stores the files of an archive instead of the archive.
+const UNPACK_HEADER: &str = "x-amz-meta-snowball-auto-extract";
 const NAMESPACE_HEADER: &str = "x-amz-bucket-namespace";
 
 /// Whether a query names a sub-resource.
@@ -114,6 +122,30 @@ pub(crate) fn check_headers(headers: &HeaderMap) -> S3Result<()> {
         .iter()
         .find(|(name, value)| is_unknown(name.as_str()) || (*name == NAMESPACE_HEADER && *value != "global"));
     unknown.map_or(Ok(()), |(name, _)| Err(header_not_implemented(name.as_str())))
+}
+
+/// Refuses the headers with which MinIO would store, delete or return something else than S3 does.
+///
+/// # Errors
+/// `NotImplemented`.
+pub(crate) fn check_minio_headers(operation: Operation, headers: &HeaderMap) -> S3Result<()> {
+    for (name, _) in headers.iter().filter(|(_, value)| *value != "false") {
+        let advice = match (name.as_str(), operation) {
+            // If the force is needed, these fail with the error that says why.
+            ("x-minio-force-delete", Operation::DeleteBucket) | ("x-minio-force-create", Operation::CreateBucket) => {
+                continue;
+            }
+            ("x-minio-force-delete", _) => "List the objects and their versions, and delete each one.",
+            (UNPACK_HEADER, Operation::PutObject) | ("x-minio-extract", _) => "Unpack the archive at the client.",
+            (name, _) if name.starts_with(MINIO_HEADERS) => {
+                "Leave it out. To keep the dates and versions of MinIO's objects, use `meridian import`."
+            }
+            _ => continue,
+        };
+        let text = format!("MinIO's header {name} is not implemented here. {advice}");
+        return Err(with_details(error(S3ErrorCode::NotImplemented, text), [("Header", name.as_str())]));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

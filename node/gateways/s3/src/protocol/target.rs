@@ -37,22 +37,33 @@ impl Domains {
         Self(domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect())
     }
 
-    /// The bucket in `host`, in its original case.
+    /// The bucket in `host`, in its original case. A domain names no bucket, even if it lies below another domain.
     pub fn bucket<'a>(&self, host: &'a str) -> Option<&'a str> {
         if self.0.is_empty() {
             return None;
         }
-        let name = match host.rsplit_once(':') {
-            Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-            _ => host,
-        };
-        self.0.iter().find_map(|domain| {
-            let at = name.len().checked_sub(domain.len() + 1)?;
-            let (bucket, rest) = (name.get(..at)?, name.get(at..)?);
-            let matches = rest.starts_with('.') && rest[1..].eq_ignore_ascii_case(domain);
-            (matches && !bucket.is_empty()).then_some(bucket)
-        })
+        let name = without_port(host);
+        self.0.iter().find_map(|domain| below(name, domain)).filter(|_| !self.contains(name))
     }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.iter().any(|domain| domain.eq_ignore_ascii_case(name))
+    }
+}
+
+/// The part of a host name that precedes `.domain`.
+pub(crate) fn below<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+    let (first, rest) = name.split_at_checked(name.len().checked_sub(domain.len() + 1)?)?;
+    (rest.strip_prefix('.')?.eq_ignore_ascii_case(domain) && !first.is_empty()).then_some(first)
+}
+
+/// The name in a `Host` header, without the port and without the final dot of an absolute name.
+pub(crate) fn without_port(host: &str) -> &str {
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
+    name.strip_suffix('.').unwrap_or(name)
 }
 
 impl Target {

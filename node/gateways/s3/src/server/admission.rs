@@ -33,7 +33,8 @@ use crate::protocol::errors::{
 };
 use crate::protocol::operation::{Operation, Resource, parameters};
 use crate::protocol::signature_fields::{SCHEME_V2, scheme_of};
-use crate::protocol::subresources::{check_headers, check_query, refuse_unknown};
+use crate::protocol::subresources::{check_headers, check_minio_headers, check_query, refuse_unknown};
+use crate::protocol::trailers::DeclaredTrailers;
 use crate::protocol::xml_body::{UnreadDocument, XmlBudget, XmlPermit, check_digests, check_payload_hash};
 use crate::server::config::GatewayLimits;
 
@@ -97,6 +98,7 @@ impl Admission {
     ) -> S3Result<(Body, Option<UnreadDocument>)> {
         check_query(operation, parts.uri.query().unwrap_or_default())?;
         check_headers(&parts.headers)?;
+        check_minio_headers(operation, &parts.headers)?;
         refuse_copy_source(parts, operation)?;
         if let Some(id) = parts.headers.get("x-meridian-if-file") {
             context.trace().note_file(String::from_utf8_lossy(id.as_bytes()).into_owned());
@@ -216,6 +218,7 @@ impl Admission {
     pub fn admit_form<B>(&self, parts: &Parts, body: B, context: &Arc<RequestContext>) -> S3Result<InboundBody<B>> {
         self.check_size_and_path(parts)?;
         check_headers(&parts.headers)?;
+        check_minio_headers(Operation::PostObject, &parts.headers)?;
         if context.target.resource() == Resource::Object {
             Operation::of(&parts.method, Resource::Object, parts.uri.query().unwrap_or_default())?;
         }
@@ -272,7 +275,7 @@ fn form_of(parts: &Parts, chunks: Option<ChunkVerifier>) -> S3Result<BodyForm> {
         // that can start such a chain.
         (_, None) => return Err(header_not_implemented(PAYLOAD_HEADER)),
     };
-    Ok(BodyForm::Chunked(Box::new(frames)))
+    Ok(BodyForm::Chunked(Box::new(frames), DeclaredTrailers::of(&parts.headers)))
 }
 
 /// Whether a body uses the `aws-chunked` encoding, with or without chunk signatures.

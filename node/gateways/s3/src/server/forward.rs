@@ -37,6 +37,7 @@ use s3s::{Body, S3Result, StdError};
 
 use crate::protocol::context::RequestContext;
 use crate::protocol::errors::unavailable;
+use crate::server::addressing::note_style;
 
 const UPLOAD_ID: &str = "uploadId";
 /// `Retry-After` while the other datacenter can't be reached.
@@ -173,9 +174,10 @@ pub(crate) async fn forwarded(
     forward: &Arc<dyn Forward>,
     to: DatacenterId,
     why: Why,
-    request: Request<ForwardBody>,
+    mut request: Request<ForwardBody>,
     context: &RequestContext,
 ) -> S3Result<Response<Body>> {
+    note_style(request.headers_mut(), &context.target);
     let is_write = ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
     let response = forward.forward(to, request, context.client).await.map_err(|error| {
         let text = match error {

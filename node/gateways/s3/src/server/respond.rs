@@ -46,6 +46,7 @@ use crate::protocol::errors::{internal_error, invalid_value, slow_down};
 use crate::protocol::operation::{Operation, query_value};
 use crate::protocol::target::{Domains, Target};
 use crate::protocol::version_ids::is_foreign;
+use crate::server::addressing::check_style;
 use crate::server::admission::Admission;
 use crate::server::codec::Codec;
 use crate::server::forward::{Forward, Forwarded, Why, bodiless, forwarded, names_upload, streaming, upload_elsewhere};
@@ -282,6 +283,10 @@ impl Responder {
             return health;
         }
         super::minio::refuse_administration(&request)?;
+        if let Some(objects) = self.objects() {
+            let is_forwarded = request.extensions().get::<Forwarded>().is_some();
+            check_style(&request, is_forwarded, &context.target, &self.domains, objects)?;
+        }
         if let (&Method::OPTIONS, Some(objects)) = (request.method(), self.objects()) {
             context.set_operation("OptionsObject");
             return preflight(&objects.traced(&context.trace()), context.target.bucket(), request.headers())

@@ -20,6 +20,7 @@ use crate::protocol::document_xml::from_text;
 use crate::protocol::encoded_words;
 use crate::protocol::errors::{error, invalid_argument, malformed_xml};
 use crate::protocol::signature_fields::SCHEME_V2;
+use crate::protocol::subresources::MINIO_HEADERS;
 use crate::protocol::wire_values::url_encode;
 
 const METADATA: &str = "x-amz-meta-";
@@ -79,7 +80,7 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
             "tagging" => ("x-amz-tagging", tagging_text(&tags_of(value)?)),
             // S3 defines no such form field. Tags come from the field `tagging`.
             "x-amz-tagging" => continue,
-            name if ONLY_FOR_PUT.iter().any(|start| name.starts_with(start)) => {
+            name if ONLY_FOR_PUT.iter().chain(&[MINIO_HEADERS]).any(|start| name.starts_with(start)) => {
                 return Err(invalid_argument(name, "is not supported in a form"));
             }
             name if SIGNING.contains(&name) || !name.starts_with("x-amz-") => continue,

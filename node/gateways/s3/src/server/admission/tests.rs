@@ -228,7 +228,7 @@ fn the_form_of_a_body_is_determined_by_its_headers() {
     let hash = PayloadHash::of(b"").to_string();
     assert!(matches!(form(&hash, None), Ok(BodyForm::Hashed(..))));
     assert!(matches!(form("UNSIGNED-PAYLOAD", None), Ok(BodyForm::Plain)));
-    assert!(matches!(form("STREAMING-UNSIGNED-PAYLOAD-TRAILER", Some("5")), Ok(BodyForm::Chunked(_))));
+    assert!(matches!(form("STREAMING-UNSIGNED-PAYLOAD-TRAILER", Some("5")), Ok(BodyForm::Chunked(..))));
     let status = |form: S3Result<BodyForm>| form.err().and_then(|refused| refused.status_code()).unwrap().as_u16();
     assert_eq!(status(form("STREAMING-UNSIGNED-PAYLOAD-TRAILER", None)), 411);
     assert_eq!(status(form("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", Some("5"))), 501, "the request has no signature");
