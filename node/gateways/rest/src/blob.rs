@@ -13,6 +13,7 @@ mod picture;
 mod read;
 mod responses;
 mod status;
+mod understood;
 mod upload;
 mod write;
 
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use axum::handler::Handler;
 use axum::http::Method;
+use meridian_blobs::BlobNode;
 use meridian_object::Objects;
 use meridian_sigv4::Verifier;
 use serde_json::Value;
@@ -33,8 +35,8 @@ pub use assign::Assigned;
 pub use authority::BlobAuth;
 pub(crate) use authority::{Authority, NotAllowed};
 pub(crate) use frequent::FrequentCall;
-pub(crate) use responses::{argument, indentable, json_response, refuse};
-pub(crate) use upload::{Refused as UploadRefused, Upload, with_upload};
+pub(crate) use responses::{argument, arguments, indentable, json_response, refuse, refuse_unknown};
+pub(crate) use upload::{Refused as UploadRefused, Upload, is_form, with_upload};
 pub(crate) use write::ttl;
 
 /// The state that the handlers share.
@@ -49,6 +51,8 @@ pub(crate) struct BlobState {
     /// The URL scheme of this port: `http` or `https`. Redirects to other nodes use it too, because all nodes are
     /// configured alike.
     pub(crate) scheme: &'static str,
+    /// The host at which clients reach this node's own ports, if it is known.
+    public_host: Option<Arc<str>>,
     pictures: Pictures,
 }
 
@@ -60,11 +64,21 @@ impl BlobState {
         view: Arc<dyn NodeView>,
         auth: BlobAuth,
         secure: bool,
+        public_host: Option<Arc<str>>,
     ) -> Self {
         // Clients can protect an unsigned body with Content-MD5.
         let verifier = Arc::new(Verifier::new(SIGV4_SERVICE).allow_unsigned_payload());
         let scheme = if secure { "https" } else { "http" };
-        Self { objects, blobs, keys, view, verifier, auth, scheme, pictures: Pictures::default() }
+        Self { objects, blobs, keys, view, verifier, auth, scheme, public_host, pictures: Pictures::default() }
+    }
+
+    /// The address of a node's REST port for clients. In a datacenter of several nodes, the public host may be that of
+    /// a load balancer for S3 alone, so each node is named by its own address.
+    fn public_address(&self, node: &BlobNode) -> String {
+        match (&self.public_host, node.rest.rsplit_once(':')) {
+            (Some(host), Some((_, port))) if self.blobs.blob_nodes().len() == 1 => format!("{host}:{port}"),
+            _ => node.rest.clone(),
+        }
     }
 }
 

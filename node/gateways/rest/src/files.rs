@@ -22,6 +22,7 @@
 //! Invariants: a request without a valid signature has no effect; a body is committed only if it matches the hash that
 //! the signature covers.
 
+mod directories;
 mod listing;
 mod moving;
 mod path;
@@ -30,23 +31,26 @@ mod read;
 mod responses;
 mod session;
 mod tagging;
+mod understood;
 mod write;
 
 use std::collections::BTreeMap;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use meridian_object::ObjectError;
 
-use crate::blob::{Authority, BlobState, NotAllowed, argument, indentable, refuse, with_upload};
+use crate::blob::{Authority, BlobState, NotAllowed, argument, indentable, refuse, refuse_unknown, with_upload};
 use crate::openapi::{ANY, BAD_REQUEST, Content, Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 use crate::operations::FileOperation;
+use directories::Transfer;
 use listing::Page;
-use path::FilePath;
+use path::{FileName, FilePath};
 use responses::Written;
+use understood::check_file_request;
 
 /// The parameters that name the source of a move and of a copy.
 const MOVE_FROM: &str = "mv.from";
@@ -83,7 +87,7 @@ pub(crate) fn routes() -> Routes<BlobState> {
         .query::<String>("tagging", "The body is JSON, and holds the tags")
         .response::<Written>(201, JSON, "The files are stored")
         .status(204, "The tags are set")
-        .errors(&[(405, "The path names no bucket"), (409, "The file was changed meanwhile")])
+        .errors(&[(405, "The path names no bucket"), (409, "The file was changed, or is a directory")])
         .errors(&[(412, "A condition does not hold"), (413, "Too large"), (415, "The body is of another type")]);
     let delete = of_path("deleteFile", "Delete a file, a directory, or the tags of a file")
         .query::<String>("recursive", "true: all that is in the directory")
@@ -141,36 +145,84 @@ async fn execute(
     authority: Authority,
 ) -> Result<Response, ObjectError> {
     let uri = &parts.uri;
-    let operation = operation_of(parts, &path);
-    let source = match operation {
-        Some(FileOperation::Move) => Some(source_of(uri, MOVE_FROM)?),
-        Some(FileOperation::Copy) => Some(source_of(uri, COPY_FROM)?),
-        _ => None,
-    };
-    if let Some(operation) = operation {
-        Box::pin(permissions::check(&state, parts, operation, [Some(&path), source.as_ref()])).await?;
+    let not_allowed = || Ok(refuse(uri, StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method"));
+    let Some(operation) = operation_of(parts, &path) else { return not_allowed() };
+    if let Err(unknown) = check_file_request(operation, matches!(path, FilePath::Directory(_)), parts) {
+        return Ok(refuse_unknown(uri, &unknown));
     }
-    if let Some(from) = source {
-        return moving::transfer(&state.objects, from, path, operation == Some(FileOperation::Move), uri).await;
+    if matches!(operation, FileOperation::Move | FileOperation::Copy) {
+        return Box::pin(transfer(&state, parts, operation, path, body)).await;
     }
+    Box::pin(permissions::check(&state, parts, operation, [Some(&path), None])).await?;
     match (operation, path) {
-        (Some(FileOperation::ListBuckets), _) => listing::buckets(&state.objects, uri).await,
-        (Some(FileOperation::List), FilePath::Directory(directory)) => {
-            listing::list(&state.objects, &directory, uri).await
-        }
-        (Some(FileOperation::Read), FilePath::File(file)) => read::read(&state.objects, file, parts).await,
-        (Some(FileOperation::Write), path) => write::write(&state.objects, path, parts, body, authority).await,
-        (Some(FileOperation::Delete), FilePath::File(file)) => moving::delete_file(&state.objects, file, uri).await,
-        (Some(FileOperation::Delete), FilePath::Directory(directory)) => {
+        (FileOperation::ListBuckets, _) => listing::buckets(&state.objects, uri).await,
+        (FileOperation::List, FilePath::Directory(directory)) => listing::list(&state.objects, &directory, uri).await,
+        (FileOperation::Read, FilePath::File(file)) => read_or_list(&state, parts, file).await,
+        (FileOperation::Write, path) => write::write(&state.objects, path, parts, body, authority).await,
+        (FileOperation::Delete, FilePath::File(file)) => Box::pin(delete_named(&state, parts, file)).await,
+        (FileOperation::Delete, FilePath::Directory(directory)) => {
             moving::delete_directory(&state.objects, &directory, uri).await
         }
-        (Some(FileOperation::GetTags), FilePath::File(file)) => tagging::get(&state.objects, &file, uri).await,
-        (Some(FileOperation::PutTags), FilePath::File(file)) => {
+        (FileOperation::GetTags, FilePath::File(file)) => tagging::get(&state.objects, &file, uri).await,
+        (FileOperation::PutTags, FilePath::File(file)) => {
             tagging::put(&state.objects, &file, parts, body, authority).await
         }
-        (Some(FileOperation::DeleteTags), FilePath::File(file)) => tagging::clear(&state.objects, &file).await,
-        _ => Ok(refuse(uri, StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")),
+        (FileOperation::DeleteTags, FilePath::File(file)) => tagging::clear(&state.objects, &file).await,
+        _ => not_allowed(),
     }
+}
+
+/// Reads a file, or else lists the directory of that name.
+async fn read_or_list(state: &BlobState, parts: &Parts, file: FileName) -> Result<Response, ObjectError> {
+    let missing = match read::read(&state.objects, file.clone(), parts).await {
+        Err(error) if moving::is_missing(&error) => error,
+        outcome => return outcome,
+    };
+    let directory = directories::named_like(&state.objects, &file).await?.ok_or(missing)?;
+    let path = FilePath::Directory(directory.clone());
+    Box::pin(permissions::check(state, parts, FileOperation::List, [Some(&path), None])).await?;
+    listing::list(&state.objects, &directory, &parts.uri).await
+}
+
+/// Deletes a file, or else the directory of that name. A recursive request deletes both.
+async fn delete_named(state: &BlobState, parts: &Parts, file: FileName) -> Result<Response, ObjectError> {
+    let is_recursive = moving::is_recursive(&parts.uri);
+    let directory = match is_recursive {
+        true => directories::named_like(&state.objects, &file).await?,
+        false => directories::instead_of(&state.objects, &file).await?,
+    };
+    if let Some(directory) = directory {
+        let path = FilePath::Directory(directory.clone());
+        permissions::check(state, parts, FileOperation::Delete, [Some(&path), None]).await?;
+        let response = moving::delete_directory(&state.objects, &directory, &parts.uri).await?;
+        if !is_recursive {
+            return Ok(response);
+        }
+    }
+    moving::delete_file(&state.objects, file).await
+}
+
+/// Copies or moves to the path `to`.
+async fn transfer(
+    state: &BlobState,
+    parts: &Parts,
+    operation: FileOperation,
+    to: FilePath,
+    body: Body,
+) -> Result<Response, ObjectError> {
+    let is_move = operation == FileOperation::Move;
+    let parameter = if is_move { MOVE_FROM } else { COPY_FROM };
+    if body.size_hint().lower() > 0 {
+        return Err(responses::invalid(parameter, "the body would not be stored: send it in a request of its own"));
+    }
+    let from = source_of(&parts.uri, parameter)?;
+    permissions::check(state, parts, operation, [Some(&to), Some(&from)]).await?;
+    let is_named_as_file = matches!(from, FilePath::File(_));
+    let Transfer { from, to } = Transfer { from, to }.resolved(&state.objects).await?;
+    if is_named_as_file && matches!(from, FilePath::Directory(_)) {
+        permissions::check(state, parts, operation, [Some(&to), Some(&from)]).await?;
+    }
+    moving::transfer(&state.objects, from, to, is_move, &parts.uri).await
 }
 
 fn source_of(uri: &axum::http::Uri, name: &'static str) -> Result<FilePath, ObjectError> {

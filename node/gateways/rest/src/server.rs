@@ -170,6 +170,7 @@ impl Gateway {
             view,
             config.blob_auth,
             config.tls.is_some(),
+            config.addresses.own_host().map(Arc::from),
         );
         Self { router: router(config, &blobs, admin_state), blobs, metrics: Arc::clone(&config.metrics) }
     }

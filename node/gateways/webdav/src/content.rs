@@ -122,12 +122,16 @@ pub(crate) async fn put(
     };
     let call = |method: Method| Call::new(method, target.bucket(), target.name());
     let commit = |call: Call| if checked.is_conditional { call.replacing(found.as_ref()) } else { call };
+    let digest = header_text(parts, "content-md5")?;
     let whole = commit(describe(call(Method::PUT))?);
+    let whole = digest.into_iter().fold(whole, |call, digest| call.header("content-md5", digest));
 
     let stored = if let Some(content) = upload.small(length).await? {
         session.call(&whole, content).await.map(|response| etag_of(response.headers()))
     } else if let Some(length) = length.filter(|length| *length <= STREAMED_PART_BYTES) {
         upload.stream(&whole, length, true).await
+    } else if digest.is_some() {
+        Err(Failure::bad_request("Content-MD5 can't be verified for a file that is stored in parts: leave it out"))
     } else {
         let begin = describe(call(Method::POST).query("uploads"))?;
         upload.in_parts(&begin, commit(call(Method::POST)), length, buffers).await
@@ -191,7 +195,9 @@ impl Upload<'_> {
                 self.body = Body::empty(); // a body must not be polled after its end
                 break;
             };
-            self.rest = frame.map_err(|_| wrong_length())?.into_data().unwrap_or_default();
+            let frame = frame.map_err(|_| wrong_length())?;
+            frame.trailers_ref().map_or(Ok(()), meridian_http_api::check_trailers)?;
+            self.rest = frame.into_data().unwrap_or_default();
         }
         Ok(self.rest.split_to(self.rest.len().min(usize::try_from(max).unwrap_or(usize::MAX))))
     }

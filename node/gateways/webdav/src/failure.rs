@@ -8,7 +8,7 @@ use std::fmt::{Display, Write};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use meridian_files::FileError;
-use meridian_http_api::refuse;
+use meridian_http_api::{NotUnderstood, refuse};
 
 use crate::method::METHODS;
 use crate::xml;
@@ -19,6 +19,12 @@ pub(crate) struct Failure {
     pub message: String,
     /// The S3 gateway has responded with `SlowDown`, so the request had no effect.
     pub is_slow_down: bool,
+}
+
+impl From<NotUnderstood> for Failure {
+    fn from(unknown: NotUnderstood) -> Self {
+        Self::new(unknown.status(), unknown)
+    }
 }
 
 impl Failure {

@@ -1,8 +1,27 @@
 //! The request headers that several methods read.
 
 use axum::http::request::Parts;
+use meridian_http_api::Understood;
 
 use crate::failure::Failure;
+use crate::method::DavMethod;
+
+/// Refuses a change with a parameter or a header that would be ignored (`unknown-is-refused`).
+pub(crate) fn check_understood(method: DavMethod, parts: &Parts) -> Result<(), Failure> {
+    let headers: &[&str] = match method {
+        DavMethod::Options | DavMethod::Get | DavMethod::Head | DavMethod::Propfind => return Ok(()),
+        // `put` refuses a range itself.
+        DavMethod::Put => &["if-*", "content-md5", "content-range"],
+        _ => &["if-*"],
+    };
+    let pairs = parts.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let given: Vec<_> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    // The path names the file, so a name in this header changes nothing.
+    let mut sent = parts.headers.clone();
+    sent.remove("content-disposition");
+    Understood { parameters: &[], headers }.check(&given, &sent).map_err(Failure::from)
+}
 
 /// The value of a header, if it is present.
 ///

@@ -22,6 +22,7 @@ use meridian_workers::contain_panics;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
+use crate::headers::check_understood;
 use crate::locks::Locks;
 use crate::method::{DavMethod, METHODS};
 use crate::session::Session;
@@ -107,6 +108,7 @@ async fn run(
 ) -> Result<Response, Failure> {
     let method = DavMethod::of(parts.method.as_str()).ok_or_else(|| Failure::not_allowed("unknown method"))?;
     let target = Target::of(parts.uri.path())?;
+    check_understood(method, &parts)?;
     // Only a PUT may have a body of any size.
     let (content, document) = match method {
         DavMethod::Put => (body, Bytes::new()),

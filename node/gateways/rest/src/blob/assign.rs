@@ -17,7 +17,8 @@ use serde_json::json;
 use utoipa::ToSchema;
 
 use super::BlobState;
-use super::responses::{indentable, json_response, refuse, refuse_blob};
+use super::responses::{arguments, indentable, json_response, refuse, refuse_blob, refuse_unknown};
+use super::understood::{ASSIGN, GROW};
 use super::write::ttl_ms;
 use crate::openapi::{BAD_REQUEST, Description, JSON, NOT_FOUND, UNAVAILABLE};
 
@@ -32,7 +33,7 @@ struct Arguments(Vec<(String, String)>);
 impl Arguments {
     async fn take(parts: &Parts, body: Body) -> Result<Self, Box<Response>> {
         let refused = |status, reason: &str| Err(Box::new(refuse(&parts.uri, status, reason)));
-        let mut pairs = parse(parts.uri.query().unwrap_or("").as_bytes());
+        let mut pairs = arguments(&parts.uri);
         if parts.method == Method::POST {
             let Ok(form) = Limited::new(body, FORM_SIZE_MAX).collect().await else {
                 return refused(StatusCode::PAYLOAD_TOO_LARGE, "form arguments are limited to 8 KiB");
@@ -44,7 +45,7 @@ impl Arguments {
                 let reason = "arguments come in the query or as application/x-www-form-urlencoded";
                 return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason);
             }
-            pairs.extend(parse(&form));
+            pairs.extend(form_urlencoded::parse(&form).into_owned());
         }
         Ok(Self(pairs))
     }
@@ -106,7 +107,6 @@ pub(super) fn assign_description() -> Description {
     with_arguments("assign", "Assign fids")
         .authorized()
         .query::<u64>("count", "How many fids in a row, at most 32768")
-        .query::<String>("collection", "Accepted, and ignored")
         .query::<String>("replication", "A replica code such as 110")
         .query::<String>("ttl", "How long the blobs live, such as 3m, 4h, 5d, 6w, 7M, 8y")
         .query::<String>("dataCenter", "The name of this datacenter")
@@ -133,10 +133,6 @@ pub(super) fn grow_description() -> Description {
         .errors(&[(406, "What is missing for the code"), UNAVAILABLE])
 }
 
-fn parse(text: &[u8]) -> Vec<(String, String)> {
-    form_urlencoded::parse(text).into_owned().collect()
-}
-
 pub(crate) async fn assign(State(state): State<BlobState>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     if let Err(error) = state.may_assign(&parts).await {
@@ -146,6 +142,9 @@ pub(crate) async fn assign(State(state): State<BlobState>, request: Request) -> 
         Ok(arguments) => arguments,
         Err(refusal) => return *refusal,
     };
+    if let Err(unknown) = ASSIGN.check(&arguments.0, &parts.headers) {
+        return refuse_unknown(&parts.uri, &unknown);
+    }
     match assigned(&state, &arguments, &parts.uri).await {
         Ok(response) => response,
         Err(error) => refuse_blob(&parts.uri, &error),
@@ -168,8 +167,8 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
     let grant = state.blobs.assign_blobs(count, code, ttl_ms).await?;
     let response = Assigned {
         fid: grant.first.to_string(),
-        url: node.rest.clone(),
-        public_url: node.rest,
+        public_url: state.public_address(&node),
+        url: node.rest,
         count: grant.count,
         auth: grant.token,
     };
@@ -239,7 +238,7 @@ pub(crate) async fn lookup(State(state): State<BlobState>, request: Request) -> 
             let nodes = state.blobs.blob_nodes();
             let held = nodes.iter().filter(|node| holders.contains(&node.id));
             let locations =
-                held.map(|node| Location { public_url: node.rest.clone(), url: node.rest.clone() }).collect();
+                held.map(|node| Location { public_url: state.public_address(node), url: node.rest.clone() }).collect();
             json_response(&parts.uri, StatusCode::OK, &Locations { locations, volume_id: volume.to_owned() })
         }
     }
@@ -254,6 +253,9 @@ pub(crate) async fn grow(State(state): State<BlobState>, request: Request) -> Re
         Ok(arguments) => arguments,
         Err(refusal) => return *refusal,
     };
+    if let Err(unknown) = GROW.check(&arguments.0, &parts.headers) {
+        return refuse_unknown(&parts.uri, &unknown);
+    }
     let grown = async {
         let code = arguments.parsed("replication", "a code such as 000 or 110")?;
         let _: Option<u32> = arguments.parsed("count", "a number")?;

@@ -11,11 +11,11 @@
 //! the body must have that hash.
 
 use axum::http::request::Parts;
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use meridian_blobs::{BlobAddress, BlobError};
 use meridian_http_api::{Caller, TooMany};
-use meridian_sigv4::{Claim, PayloadClaim, PayloadHash, VerifyError};
+use meridian_sigv4::{Claim, PAYLOAD_HEADER, PayloadClaim, PayloadHash, VerifyError};
 
 use super::BlobState;
 use super::responses::{argument, refuse};
@@ -121,6 +121,11 @@ impl BlobState {
         });
         Ok((Authority { sha256 }, claim.access_key().to_owned()))
     }
+}
+
+/// The hash in `x-amz-content-sha256`, for a write whose signature is not needed, and therefore not read.
+pub(super) fn announced_sha256(headers: &HeaderMap) -> Option<[u8; 32]> {
+    hex::decode(headers.get(PAYLOAD_HEADER)?).ok()?.try_into().ok()
 }
 
 fn token(parts: &Parts) -> Option<String> {

@@ -10,13 +10,14 @@ use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use meridian_blobs::{BlobBody, BlobError, BlobInfo, OpenBlob};
-use meridian_http_api::{http_date, preconditions, range, type_of};
+use meridian_http_api::{check_read, http_date, preconditions, range, type_of};
 use meridian_object::ObjectError;
 
 use super::BlobState;
 use super::address::NamedBlob;
 use super::picture::{PictureError, Wanted};
-use super::responses::{argument, refuse, refuse_blob};
+use super::responses::{argument, arguments, refuse, refuse_blob, refuse_unknown};
+use super::understood::NOT_IN_READ_OF_BLOB;
 use super::write::no_such_path;
 use crate::openapi::{ANY, BAD_REQUEST, Content, Description};
 
@@ -44,6 +45,9 @@ pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Re
     let (parts, _) = request.into_parts();
     let uri = &parts.uri;
     let Some(blob) = NamedBlob::parse(uri.path()) else { return no_such_path(uri) };
+    if let Err(unknown) = check_read(&arguments(uri), NOT_IN_READ_OF_BLOB) {
+        return refuse_unknown(uri, &unknown);
+    }
     let opened = match state.blobs.open_blob(blob.address).await {
         Ok(opened) => opened,
         Err(error) => return refuse_blob(uri, &error),

@@ -5,6 +5,7 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use meridian_admin_api::ErrorBody;
 use meridian_blobs::BlobError;
+use meridian_http_api::NotUnderstood;
 use serde::Serialize;
 
 use crate::openapi::Description;
@@ -16,6 +17,11 @@ const RETRY_AFTER_S: u16 = 2;
 pub(crate) fn argument(uri: &Uri, name: &str) -> Option<String> {
     let pairs = form_urlencoded::parse(uri.query()?.as_bytes());
     pairs.filter(|(found, _)| found == name).last().map(|(_, value)| value.into_owned())
+}
+
+/// The names and values of all query parameters.
+pub(crate) fn arguments(uri: &Uri) -> Vec<(String, String)> {
+    form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect()
 }
 
 /// Describes the parameter that `json_response` reads.
@@ -42,6 +48,10 @@ pub(crate) fn json_response(uri: &Uri, status: StatusCode, value: &impl Serializ
 
 pub(crate) fn refuse(uri: &Uri, status: StatusCode, message: &str) -> Response {
     json_response(uri, status, &ErrorBody { error: message.to_owned() })
+}
+
+pub(crate) fn refuse_unknown(uri: &Uri, unknown: &NotUnderstood) -> Response {
+    refuse(uri, unknown.status(), &unknown.to_string())
 }
 
 pub(super) fn refuse_blob(uri: &Uri, error: &BlobError) -> Response {

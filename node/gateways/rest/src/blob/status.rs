@@ -44,8 +44,9 @@ pub(crate) async fn directory(State(state): State<BlobState>, request: Request) 
                     let volumes = held(node);
                     let free = VOLUMES_MAX - volumes;
                     json!({
-                        "Id": node.name, "Url": node.rest, "PublicUrl": node.rest, "Volumes": volumes,
-                        "Free": free, "Max": VOLUMES_MAX, "Live": node.live, "Draining": node.draining,
+                        "Id": node.name, "Url": node.rest, "PublicUrl": state.public_address(node),
+                        "Volumes": volumes, "Free": free, "Max": VOLUMES_MAX, "Live": node.live,
+                        "Draining": node.draining,
                     })
                 })
                 .collect();

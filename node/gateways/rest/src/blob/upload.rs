@@ -3,8 +3,8 @@
 //! Invariants: a form is streamed, and at most `FORM_BUFFERED_MAX` of it is buffered; if a form is truncated, the body
 //! stream ends with an error.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -12,9 +12,13 @@ use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use http_body_util::BodyStream;
+use meridian_http_api::{NotUnderstood, check_trailers};
 use meridian_object::{ByteStream, StreamError};
+use parking_lot::Mutex;
 use utoipa::ToSchema;
 
+use super::understood::FILE_IN_FORM;
 use crate::openapi::{ANY, Content, Description};
 
 /// Maximum size of a form, not counting its file, in bytes.
@@ -22,6 +26,7 @@ const FORM_OVERHEAD_MAX: u64 = 64 << 10;
 /// Maximum number of bytes of a form that were received and not passed on as its file. It is several times the size of
 /// the pieces in which a body arrives.
 const FORM_BUFFERED_MAX: usize = 2 << 20;
+const FORM: &str = "multipart/form-data";
 /// Media types that clients send by default. They are treated as if no media type was sent.
 const NO_TYPES: [&str; 2] = ["application/octet-stream", "application/x-www-form-urlencoded"];
 
@@ -34,7 +39,11 @@ pub(crate) struct Upload {
     pub(crate) content_md5: Option<[u8; 16]>,
     /// Whether the request body is a form. If so, a signed payload hash covers the whole form, not only the file.
     pub(crate) is_form: bool,
+    pub(crate) refused_trailer: RefusedTrailer,
 }
+
+/// Why the body has ended with an error, if a trailer was the cause. The store reports only that the body broke off.
+pub(crate) type RefusedTrailer = Arc<OnceLock<NotUnderstood>>;
 
 /// Why a body is refused, with the status of the response.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +52,12 @@ pub(crate) struct Refused(pub(crate) StatusCode, pub(crate) String);
 
 fn refused(status: StatusCode, reason: impl Into<String>) -> Refused {
     Refused(status, reason.into())
+}
+
+impl From<NotUnderstood> for Refused {
+    fn from(unknown: NotUnderstood) -> Self {
+        Self(unknown.status(), unknown.to_string())
+    }
 }
 
 /// A form, of which the first file is stored.
@@ -70,15 +85,25 @@ impl Upload {
         let length = length(headers)?;
         let content_md5 = content_md5(headers)?;
         let content_type = text(headers, header::CONTENT_TYPE)?.unwrap_or_default();
-        let stream = body.into_data_stream().map_err(|error| StreamError::Client(error.to_string()));
-        let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-        if essence == "multipart/form-data" {
+        let refused_trailer = RefusedTrailer::default();
+        let stream = data_of(body, Arc::clone(&refused_trailer));
+        let essence = essence(content_type);
+        // A raw file keeps its encoding, but nothing decodes a form or the frames of S3's streams.
+        let is_undecoded = |encoding: &str| {
+            let encoding = encoding.to_ascii_lowercase();
+            encoding.contains("aws-chunked") || (essence == FORM && encoding != "identity")
+        };
+        if text(headers, header::CONTENT_ENCODING)?.is_some_and(is_undecoded) {
+            return Err(NotUnderstood::Header(header::CONTENT_ENCODING).into());
+        }
+        if essence == FORM {
             if length.is_some_and(|length| length > size_max + FORM_OVERHEAD_MAX) {
                 return Err(too_large(size_max));
             }
             let boundary = multer::parse_boundary(content_type)
                 .map_err(|error| refused(StatusCode::BAD_REQUEST, format!("the form has no boundary: {error}")))?;
-            return Self::of_form(stream.boxed(), boundary, url_name, length, content_md5).await;
+            let upload = Self::of_form(stream, boundary, url_name, length, content_md5).await?;
+            return Ok(Self { refused_trailer, ..upload });
         }
         if essence.starts_with("multipart/") {
             let reason = format!("{essence} is not supported: send multipart/form-data, or the bytes themselves");
@@ -90,11 +115,12 @@ impl Upload {
         Ok(Self {
             name: url_name.unwrap_or_default().to_owned(),
             content_type: known_type(content_type),
-            body: stream.boxed(),
+            body: stream,
             length,
             size_max: None,
             content_md5,
             is_form: false,
+            refused_trailer,
         })
     }
 
@@ -119,7 +145,12 @@ impl Upload {
             }
             Ok(piece)
         });
-        let mut form = multer::Multipart::new(limited, boundary);
+        let shared = Arc::new(Mutex::new(limited.fuse().boxed()));
+        let reader = || {
+            let shared = Arc::clone(&shared);
+            futures::stream::poll_fn(move |context| shared.lock().poll_next_unpin(context))
+        };
+        let mut form = multer::Multipart::new(reader(), boundary);
         let broken =
             |error: multer::Error| refused(StatusCode::BAD_REQUEST, format!("the form can't be read: {error}"));
         let field = loop {
@@ -130,13 +161,61 @@ impl Upload {
                 break field;
             }
         };
+        let content_md5 = check_part(field.headers(), content_md5)?;
         let name = field.file_name().filter(|name| !name.is_empty()).or(url_name).unwrap_or_default().to_owned();
         let content_type = known_type(field.content_type().map_or("", |media_type| media_type.as_ref()));
         // If the form's boundary is missing after the file, the stream ends with an error.
         let body = field.map_err(|error| StreamError::Client(error.to_string())).inspect_ok(move |piece| {
             buffered.fetch_sub(piece.len(), Ordering::Relaxed);
         });
-        Ok(Self { name, content_type, body: body.boxed(), length: None, size_max: length, content_md5, is_form: true })
+        // The parser stops at the end of the file. Trailers may follow a body that has no length, so that is read on.
+        let rest = futures::stream::iter(length.is_none().then(reader)).flatten();
+        let body = body.chain(rest.try_filter(|_| std::future::ready(false)));
+        Ok(Self {
+            name,
+            content_type,
+            body: body.boxed(),
+            length: None,
+            size_max: length,
+            content_md5,
+            is_form: true,
+            refused_trailer: RefusedTrailer::default(),
+        })
+    }
+}
+
+pub(crate) fn is_form(headers: &HeaderMap) -> bool {
+    text(headers, header::CONTENT_TYPE).ok().flatten().is_some_and(|content_type| essence(content_type) == FORM)
+}
+
+/// A media type without its parameters.
+fn essence(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// The bytes of a body. The stream ends with an error at a trailer that would be ignored.
+fn data_of(body: Body, refused_trailer: RefusedTrailer) -> ByteStream {
+    let frames = BodyStream::new(body).map_err(|error| StreamError::Client(error.to_string()));
+    let pieces = frames.try_filter_map(move |frame| {
+        let checked = frame.trailers_ref().map_or(Ok(()), check_trailers);
+        let checked =
+            checked.map_err(|unknown| StreamError::Client(refused_trailer.get_or_init(|| unknown).to_string()));
+        std::future::ready(checked.map(|()| frame.into_data().ok()))
+    });
+    pieces.boxed()
+}
+
+/// Checks the headers of a form's file. Returns the digest of the file, from these headers or from the request's.
+fn check_part(headers: &HeaderMap, of_request: Option<[u8; 16]>) -> Result<Option<[u8; 16]>, Refused> {
+    // The parser has read this one, and a file name need not be ASCII.
+    let mut headers = headers.clone();
+    headers.remove(header::CONTENT_DISPOSITION);
+    FILE_IN_FORM.check(&[], &headers)?;
+    match (content_md5(&headers)?, of_request) {
+        (Some(own), Some(other)) if own != other => {
+            Err(refused(StatusCode::BAD_REQUEST, "the request and its file have different Content-MD5: send one"))
+        }
+        (own, other) => Ok(own.or(other)),
     }
 }
 

@@ -1,16 +1,17 @@
 //! Writing and deleting one blob.
 
 use axum::extract::{Request, State};
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use meridian_blobs::{BLOB_SIZE_MAX, PutBlob};
-use meridian_object::ACK_HEADER;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::BlobState;
 use super::address::NamedBlob;
-use super::responses::{argument, json_response, refuse, refuse_blob};
+use super::authority::announced_sha256;
+use super::responses::{argument, arguments, json_response, refuse, refuse_blob, refuse_unknown};
+use super::understood::{DELETE_BLOB, WRITE_BLOB};
 use super::upload::{Refused, Upload, with_upload};
 use crate::openapi::{BAD_REQUEST, Description, JSON};
 
@@ -45,6 +46,7 @@ pub(super) fn delete_description() -> Description {
         .authorized()
         .query::<String>("jwt", "The token, where no header can be sent")
         .response::<Deleted>(202, JSON, "The blob is deleted")
+        .errors(&[BAD_REQUEST])
 }
 
 pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> Response {
@@ -55,24 +57,18 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
         Ok(authority) => authority,
         Err(error) => return error.response(uri),
     };
-    if parts.headers.get(ACK_HEADER).is_some_and(|value| value != "local") {
-        let reason = "a blob write can't wait for other datacenters: store the data as an object instead";
-        return refuse(uri, StatusCode::BAD_REQUEST, reason);
+    if let Err(unknown) = WRITE_BLOB.check(&arguments(uri), &parts.headers) {
+        return refuse_unknown(uri, &unknown);
     }
     let (modified_unix_ms, ttl_ms) = match (modified(uri), ttl(uri)) {
         (Ok(modified), Ok(ttl_ms)) => (modified, ttl_ms),
         (Err(reason), _) | (_, Err(reason)) => return refuse(uri, StatusCode::BAD_REQUEST, &reason),
     };
-    let encoding = parts.headers.get(header::CONTENT_ENCODING);
-    if encoding.is_some_and(|encoding| encoding.as_bytes() != b"identity") {
-        let reason = "Content-Encoding is not supported: send the bytes unencoded";
-        return refuse(uri, StatusCode::UNSUPPORTED_MEDIA_TYPE, reason);
-    }
     let upload = match Upload::take(&parts, body, blob.file_name(), BLOB_SIZE_MAX as u64).await {
         Ok(upload) => upload,
         Err(Refused(status, reason)) => return refuse(uri, status, &reason),
     };
-    let Upload { name, content_type, body, length, size_max, content_md5, is_form } = upload;
+    let Upload { name, content_type, body, length, size_max, content_md5, is_form, refused_trailer } = upload;
     if is_form && authority.sha256.is_some() {
         let reason = "send a form as UNSIGNED-PAYLOAD, or with a token: the hash of a form can't be verified";
         return refuse(uri, StatusCode::BAD_REQUEST, reason);
@@ -87,14 +83,17 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
         length,
         size_max,
         content_md5,
-        sha256: authority.sha256,
+        sha256: authority.sha256.or_else(|| announced_sha256(&parts.headers).filter(|_| !is_form)),
     };
     match state.blobs.put_blob(put).await {
         Ok(stored) => {
             let response = Stored { name: &name, size: stored.size, etag: &stored.etag };
             json_response(uri, StatusCode::CREATED, &response)
         }
-        Err(error) => refuse_blob(uri, &error),
+        Err(error) => match refused_trailer.get() {
+            Some(unknown) => refuse_unknown(uri, unknown),
+            None => refuse_blob(uri, &error),
+        },
     }
 }
 
@@ -104,6 +103,9 @@ pub(crate) async fn delete(State(state): State<BlobState>, request: Request) -> 
     let Some(blob) = NamedBlob::parse(uri.path()) else { return no_such_path(uri) };
     if let Err(error) = state.may_write(&parts, blob.address).await {
         return error.response(uri);
+    }
+    if let Err(unknown) = DELETE_BLOB.check(&arguments(uri), &parts.headers) {
+        return refuse_unknown(uri, &unknown);
     }
     match state.blobs.delete_blob(blob.address).await {
         Ok(size) => json_response(uri, StatusCode::ACCEPTED, &Deleted { size }),

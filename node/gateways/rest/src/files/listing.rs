@@ -60,10 +60,14 @@ pub(super) async fn buckets(objects: &Objects, uri: &Uri) -> Result<Response, Ob
     let mut names: Vec<String> = rows.iter().map(|bucket| bucket.name.to_string()).collect();
     let more = names.len() > limit;
     names.truncate(limit);
+    let last_file_name = names.last().cloned().unwrap_or_default();
+    if let Some(pattern) = argument(uri, "namePattern").filter(|pattern| !pattern.is_empty()) {
+        names.retain(|name| matches(&pattern, name));
+    }
     let page = Page {
         path: "/buckets/".to_owned(),
         limit,
-        last_file_name: names.last().cloned().unwrap_or_default(),
+        last_file_name,
         should_display_load_more: more,
         entries: names.into_iter().map(|name| directory_entry(format!("/buckets/{name}/"))).collect(),
     };

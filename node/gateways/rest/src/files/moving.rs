@@ -96,7 +96,7 @@ async fn transfer_file(
     })
 }
 
-fn read_of(file: &FileName) -> GetRequest {
+pub(super) fn read_of(file: &FileName) -> GetRequest {
     let (bucket, key, preconditions) = (file.bucket.clone(), file.key.clone(), Preconditions::default());
     GetRequest { bucket, key, version: None, range: None, part_number: None, preconditions }
 }
@@ -113,7 +113,7 @@ fn names(key: ObjectKey, from: &Directory, to: &Directory) -> Result<(FileName, 
     Ok((FileName { bucket: from.bucket.clone(), key }, target))
 }
 
-fn is_missing(error: &ObjectError) -> bool {
+pub(super) fn is_missing(error: &ObjectError) -> bool {
     matches!(error, ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. })
 }
 
@@ -230,10 +230,7 @@ async fn return_files(
     Ok(())
 }
 
-pub(super) async fn delete_file(objects: &Objects, file: FileName, uri: &Uri) -> Result<Response, ObjectError> {
-    if is_recursive(uri) {
-        delete_below(objects, &file.bucket, &format!("{}/", file.key)).await?;
-    }
+pub(super) async fn delete_file(objects: &Objects, file: FileName) -> Result<Response, ObjectError> {
     objects.delete(&file.bucket, delete_item(file.key, Condition::None)).await?;
     Ok(no_content())
 }
@@ -289,8 +286,8 @@ fn delete_item(key: ObjectKey, condition: Condition) -> DeleteItem {
     DeleteItem { key, version: None, condition, bypass_governance: false }
 }
 
-fn is_recursive(uri: &Uri) -> bool {
-    argument(uri, "recursive").is_some_and(|value| value == "true")
+pub(super) fn is_recursive(uri: &Uri) -> bool {
+    argument(uri, "recursive").is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
 fn no_content() -> Response {

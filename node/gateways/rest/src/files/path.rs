@@ -62,6 +62,11 @@ impl FilePath {
 }
 
 impl FileName {
+    /// The directory with the same name.
+    pub(super) fn as_directory(&self) -> Directory {
+        Directory { bucket: self.bucket.clone(), prefix: format!("{}/", self.key) }
+    }
+
     /// The last segment of the key.
     pub(super) fn name(&self) -> &str {
         let key = self.key.as_str();

@@ -20,6 +20,7 @@ use meridian_sigv4::{PayloadHash, PayloadHasher};
 use meridian_types::limits::PART_SIZE_MAX;
 use parking_lot::Mutex;
 
+use super::directories::refuse_beside;
 use super::path::{Directory, FileName, FilePath};
 use super::responses::{Written, invalid, refused};
 use crate::blob::{Authority, Upload, UploadRefused, argument, json_response, ttl};
@@ -50,6 +51,7 @@ pub(super) async fn write(
         ));
     }
     let file = match path {
+        FilePath::File(file) if upload.is_form => refuse_beside(objects, &file).await.map(|()| file)?,
         FilePath::File(file) => file,
         FilePath::Directory(directory) if upload.is_form => {
             directory.file(&upload.name).map_err(|reason| invalid("file name", reason))?
@@ -71,6 +73,9 @@ pub(super) async fn write(
         finish,
     };
     let current = match argument(&parts.uri, "op").as_deref() {
+        None if parts.headers.contains_key(header::IF_UNMODIFIED_SINCE) => {
+            return Err(invalid("If-Unmodified-Since", "only an append obeys it: use If-Match"));
+        }
         None => None,
         Some("append") => prepare_append(objects, file, &mut put, preconditions(&parts.headers)).await?,
         Some(other) => return Err(invalid("op", format!("{other:?} is unknown; the only operation is append"))),
@@ -87,6 +92,9 @@ pub(super) async fn write(
             objects.edits().edit(EditRequest { put, read: current.attributes_to_keep(), change }).await
         }
     };
+    if let (Err(_), Some(unknown)) = (&stored, upload.refused_trailer.get()) {
+        return Err(invalid("body", unknown.to_string()));
+    }
     let stored = stored.map_err(|error| match error {
         ObjectError::PreconditionFailed(_) if is_append => {
             refused(RefusalCode::Conflict, "the file was changed meanwhile: append again")
@@ -112,7 +120,7 @@ async fn make_directory(
         attributes: Attributes::default(),
         body: upload.body,
         length: Some(0), // a body with bytes is refused
-        content_md5: None,
+        content_md5: upload.content_md5,
         condition: Condition::None,
         finish: None,
     };
@@ -150,6 +158,10 @@ async fn prepare_append(
         }
         Err(error) => return Err(error),
     };
+    let encoding = put.attributes.content_encoding.as_ref().filter(|encoding| *encoding != "identity");
+    if encoding.is_some() && encoding != current.attributes.content_encoding.as_ref() {
+        return Err(invalid("Content-Encoding", "the file has another one, and keeps it: append bytes in that form"));
+    }
     (put.attributes, put.condition) = (current.attributes_to_keep(), Condition::Etag(current.etag.clone()));
     Ok(Some(current))
 }
