@@ -1,6 +1,7 @@
 //! The commands that run nodes in this process: `meridian server`, `meridian node` and `meridian dev`.
 
 mod dev;
+mod minio_environment;
 mod restart;
 mod server;
 
