@@ -180,6 +180,11 @@ chaos: build ## run whole clusters in the simulation: SEEDS=n or SEED=k; ARGS=--
 	. .ci/env.sh
 	"$$CARGO_TARGET_DIR/debug/meridian-chaos" $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --shrink-seconds 300) $(ARGS)
 
+chaos-long: install console ## like chaos, with an optimised build of its own, for hundreds of seeds: SEEDS=n
+	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
+	cargo build --locked --profile chaos --workspace --bin meridian-chaos
+	"$$CARGO_TARGET_DIR/chaos/meridian-chaos" $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --shrink-seconds 300) $(ARGS)
+
 chaos-large: build ## run the simulation with datacenters in which a node follows only its neighbours
 	. .ci/env.sh
 	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --shape 2x11 --seeds 3
@@ -259,4 +264,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers bench-scale spark
+    compose-test chaos-long chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers bench-scale spark

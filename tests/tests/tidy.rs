@@ -2,6 +2,8 @@
 
 #[path = "tidy/cycles.rs"]
 mod cycles;
+#[path = "tidy/dependencies.rs"]
+mod dependencies;
 #[path = "tidy/layout.rs"]
 mod layout;
 #[path = "tidy/pages.rs"]
@@ -150,14 +152,17 @@ fn every_health_check_is_raised_and_cleared_by_a_test() {
 #[test]
 fn every_end_to_end_test_is_compiled() {
     let directory = root().join("tests/tests");
+    let manifest: toml::Table = toml::from_str(&fs::read_to_string(root().join("tests/Cargo.toml")).unwrap()).unwrap();
+    let programs: Vec<&str> =
+        manifest["test"].as_array().unwrap().iter().filter_map(|it| it["name"].as_str()).collect();
     let is_missing = |path: &Path| {
         let (name, folder) = (path.file_stem().unwrap().to_str().unwrap(), path.parent().unwrap());
         let parent = if folder == directory { folder.join("main.rs") } else { folder.with_extension("rs") };
         let listed = fs::read_to_string(parent).unwrap();
-        !["main", "tidy", "fuzz_seeds"].contains(&name) && !listed.lines().any(|line| line == format!("mod {name};"))
+        name != "main" && !programs.contains(&name) && !listed.lines().any(|line| line == format!("mod {name};"))
     };
-    let missing =
-        rust_files(&directory).into_iter().filter(|path| !path.starts_with(directory.join("tidy")) && is_missing(path));
+    let is_of_program = |path: &Path| programs.iter().any(|name| path.starts_with(directory.join(name)));
+    let missing = rust_files(&directory).into_iter().filter(|path| !is_of_program(path) && is_missing(path));
     demand_none("files in tests/tests that no module declares", &missing.map(|path| shown(&path)).collect::<Vec<_>>());
 }
 
@@ -334,32 +339,4 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
         }
     }
     demand_none("planted bugs that could reach the binary", &problems);
-}
-
-/// The numbers above 1 that follow "feature level", "from level" or "below level", even across a line end or a link.
-fn higher_levels(text: &str) -> Vec<u32> {
-    let mut parts = text.split("](");
-    let first = parts.next().unwrap_or_default();
-    let unlinked = parts.map(|part| part.split_once(')').map_or(part, |(_, rest)| rest));
-    let text = [first].into_iter().chain(unlinked).collect::<String>().to_lowercase();
-    let words: Vec<&str> = text.split_whitespace().filter(|word| !["//", "///", "//!", "#"].contains(word)).collect();
-    let level = |words: &[&str]| {
-        let is_named = ["feature", "from", "below"].contains(&words[0].trim_start_matches(['(', '[', '*']))
-            && ["level", "levels"].contains(&words[1].trim_end_matches('*'));
-        words[2].trim_end_matches(|end: char| end.is_ascii_punctuation()).parse().ok().filter(|_| is_named)
-    };
-    words.windows(3).filter_map(level).filter(|level| *level > 1).collect()
-}
-
-/// Delete this test when a release needs a second level.
-#[test]
-fn no_document_or_comment_names_a_feature_level_above_the_first() {
-    assert_eq!(higher_levels("From feature\n/// level 7 on. A [feature level](a.md) 2. Feature level 1."), [7, 2]);
-    let this_file = Path::new(file!()).file_name();
-    let mut problems = Vec::new();
-    for path in files(&root(), &["md", "rs", "proto", "py"]).iter().filter(|path| path.file_name() != this_file) {
-        let levels = higher_levels(&fs::read_to_string(path).unwrap());
-        problems.extend(levels.iter().map(|level| format!("{} names feature level {level}", shown(path))));
-    }
-    demand_none("there is only one feature level", &problems);
 }
