@@ -21,8 +21,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CursorVector, OriginCursor};
 
-const LOG_ENTRY_VERSION: u8 = 1;
-
 /// The request that has caused a mutation, for its event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requester {
@@ -66,13 +64,13 @@ pub struct LogEntry {
 
 impl LogEntry {
     pub fn encode(&self) -> Vec<u8> {
-        encode_record(RecordKind::LogEntry, LOG_ENTRY_VERSION, self)
+        encode_record(RecordKind::LogEntry, self)
     }
 
     /// # Errors
     /// The bytes are not a valid entry. The error names the check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::LogEntry, LOG_ENTRY_VERSION, bytes)
+        decode_record(RecordKind::LogEntry, bytes)
     }
 
     /// Whether an encoded entry has a trace context, without decoding it.
@@ -220,7 +218,7 @@ mod tests {
 
         #[test]
         fn records_with_arbitrary_bodies_are_decoded_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            let framed = encode_record(RecordKind::LogEntry, LOG_ENTRY_VERSION, &bytes);
+            let framed = encode_record(RecordKind::LogEntry, &bytes);
             let _ = (LogEntry::decode(&framed), LogEntry::decode(&bytes)); // any result is fine, a panic is not
         }
     }

@@ -340,3 +340,18 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
     }
     demand_none("planted bugs that could reach the binary", &problems);
 }
+
+/// Elsewhere, an addition to a type would be written or read without its feature level.
+#[test]
+fn only_the_encoding_module_calls_postcard() {
+    // The store of the simulation never outlives its process.
+    const CALLERS: [&str; 2] = ["proto/types/src/encoding.rs", "node/metadata/store/src/database/in_memory.rs"];
+    let calls = |path: &PathBuf| {
+        let source = fs::read_to_string(path).unwrap();
+        source.split("#[cfg(test)]\nmod tests {").next().is_some_and(|shipped| shipped.contains("postcard::"))
+    };
+    let callers = rust_files(&root()).into_iter().filter(calls).map(|path| shown(&path));
+    let is_test = |path: &str| path.ends_with("tests.rs") || path.contains("tests/");
+    let problems: Vec<String> = callers.filter(|path| !is_test(path) && !CALLERS.contains(&path.as_str())).collect();
+    demand_none("files that must use meridian_types::encoding instead of postcard", &problems);
+}

@@ -20,6 +20,7 @@ use meridian_control::LayoutChange;
 use meridian_index::DatacenterState;
 use meridian_replicas::{PeerClient, PeerError, Refusal};
 use meridian_topology::{Tolerance, rule_at};
+use meridian_types::encoding::{decode_message, encode_message, take_message};
 use meridian_types::{Coding, DatacenterId, Layout, LayoutId, LayoutRecord, NodeId, ReplicaCode, Timestamp, VolumeId};
 use meridian_wire::replication::ListCursor;
 use parking_lot::Mutex;
@@ -85,7 +86,7 @@ fn failed(reason: impl ToString) -> Refusal {
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("our types serialise into memory").into()
+    encode_message(value).into()
 }
 
 impl SharedLayouts {
@@ -138,12 +139,12 @@ impl SharedLayouts {
     ) -> Result<T, String> {
         let bytes =
             self.post(to, &[encode(request)], (RESPONSE_SIZE_MAX, deadline)).await.map_err(|it| it.to_string())?;
-        postcard::from_bytes(&bytes).map_err(|error| error.to_string())
+        decode_message(&bytes).map_err(|error| error.to_string())
     }
 
     /// Responds to a request.
     pub(crate) async fn serve(&self, body: Bytes) -> Result<Bytes, Refusal> {
-        let (request, rest) = postcard::take_from_bytes(&body).map_err(|error| Refusal::Call(error.to_string()))?;
+        let (request, rest) = take_message(&body).map_err(|error| Refusal::Call(error.to_string()))?;
         let control = &self.local.control;
         match request {
             Request::Segment => Ok(self.layouts.serve_datacenter(body.slice_ref(rest)).await?),
@@ -248,7 +249,7 @@ impl SharedLayouts {
         let ask = async |bulk: &PeerClient| {
             let body = [encode(&Request::Status { is_of_node: true })];
             let bytes = bulk.post(LAYOUTS_PATH, &body, RESPONSE_SIZE_MAX, STATUS_DEADLINE / 2).await;
-            postcard::from_bytes(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?
+            decode_message(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?
         };
         let siblings = self.peers.siblings().iter().map(|sibling| async move {
             let is_live = self.local.control.is_live(sibling.node);

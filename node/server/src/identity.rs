@@ -29,8 +29,6 @@ pub const METADATA: &str = "meta";
 /// groups. The file is written at that moment. It is deleted when the new groups have committed that decision.
 const BOOTSTRAPS_AGAIN: &str = "bootstrap-again";
 
-const IDENTITY_VERSION: u8 = 1;
-
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("node.data: {step} {}: {}", path.display(), with_advice(source))]
@@ -182,9 +180,8 @@ impl Identity {
 
         let (boot_counter, renewal, unconfirmed, disk) = match std::fs::read(&path) {
             Ok(bytes) => {
-                let (_, stored, found): (u32, Stored, Layout) =
-                    decode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &bytes)
-                        .map_err(|source| IdentityError::Damaged { path: path.clone(), source })?;
+                let (_, stored, found): (u32, Stored, Layout) = decode_record(RecordKind::NodeIdentity, &bytes)
+                    .map_err(|source| IdentityError::Damaged { path: path.clone(), source })?;
                 if (stored.cluster, stored.datacenter, stored.node) != (cluster, datacenter, node) {
                     let show =
                         |c: ClusterId, d: DatacenterId, n: NodeId| format!("node {n} of datacenter {d} of cluster {c}");
@@ -406,8 +403,7 @@ impl Identity {
     }
 
     fn write(&self) -> Result<(), IdentityError> {
-        let bytes =
-            encode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &(FORMAT_NUMBER, &self.stored, &self.layout));
+        let bytes = encode_record(RecordKind::NodeIdentity, &(FORMAT_NUMBER, &self.stored, &self.layout));
         self.written("write", &self.path, crate::private_files::write_atomically(&self.path, &bytes))
     }
 
@@ -422,7 +418,7 @@ impl Identity {
 
 /// Whether an identity file is intact, but does not begin with this build's `FORMAT_NUMBER`.
 fn is_of_another_build(bytes: &[u8]) -> bool {
-    match decode_front::<u32>(RecordKind::NodeIdentity, IDENTITY_VERSION, bytes) {
+    match decode_front::<u32>(RecordKind::NodeIdentity, bytes) {
         Ok(number) => number != FORMAT_NUMBER,
         Err(error) => matches!(error, RecordError::Version { .. } | RecordError::Body { .. }),
     }
@@ -478,8 +474,8 @@ mod tests {
     fn a_directory_of_another_build_is_refused_and_stays_as_it_is() {
         let first = tempfile::tempdir().unwrap();
         let Identity { stored, layout, .. } = take(first.path(), 1, 1).unwrap();
-        let numbered = |number| encode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &(number, &stored, &layout));
-        let unnumbered = encode_record(RecordKind::NodeIdentity, 2, &(&stored, &layout));
+        let numbered = |number| encode_record(RecordKind::NodeIdentity, &(number, &stored, &layout));
+        let unnumbered = encode_record(RecordKind::NodeIdentity, &(&stored, &layout));
         for bytes in [numbered(FORMAT_NUMBER - 1), numbered(FORMAT_NUMBER + 1), unnumbered] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("identity"), &bytes).unwrap();

@@ -41,6 +41,9 @@ pub struct BucketInfo {
     /// The bucket's loss budget. `None` if the bucket has none; its writes are then never delayed to limit the loss.
     #[serde(default)]
     pub max_loss: Option<LossBudgetInfo>,
+    /// Only in tests of upgrades: the time of the last change at the artificial feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_only_changed_unix_ms: Option<u64>,
 }
 
 /// The loss budget of a bucket. If a datacenter is destroyed, only the writes that it accepted within the last

@@ -12,7 +12,6 @@
 
 use crate::{DatacenterId, Planted, RecordError, RecordKind, Stamp, Timestamp, decode_record, encode_record};
 
-const VERSION: u8 = 1;
 /// The maximum number of datacenters in a cluster.
 const ORIGINS_MAX: usize = 254;
 /// A longer text is refused before it is decoded. The limit allows 12 bytes per datacenter and 8 bytes for the record's
@@ -75,7 +74,7 @@ impl CausalToken {
     }
 
     pub fn to_text(&self) -> String {
-        let record = encode_record(RecordKind::CausalToken, VERSION, &self.0);
+        let record = encode_record(RecordKind::CausalToken, &self.0);
         hex::encode(record)
     }
 
@@ -86,7 +85,7 @@ impl CausalToken {
             return Err(CausalTokenError::TooLong);
         }
         let bytes = hex::decode(text).map_err(|_| CausalTokenError::Text)?;
-        let origins: Vec<(DatacenterId, Timestamp)> = decode_record(RecordKind::CausalToken, VERSION, &bytes)?;
+        let origins: Vec<(DatacenterId, Timestamp)> = decode_record(RecordKind::CausalToken, &bytes)?;
         let in_order = origins.windows(2).all(|pair| pair[0].0 < pair[1].0);
         if !in_order || origins.iter().any(|(_, through)| *through == Timestamp::ZERO) {
             return Err(CausalTokenError::Order);
@@ -130,7 +129,7 @@ mod tests {
         assert!(matches!(CausalToken::from_text(""), Err(CausalTokenError::Record(_))));
         let (one, two) = (DatacenterId::new(1).unwrap(), DatacenterId::new(2).unwrap());
         for body in [vec![(two, Timestamp::MAX), (one, Timestamp::MAX)], vec![(one, Timestamp::ZERO)]] {
-            let text = hex::encode(encode_record(RecordKind::CausalToken, VERSION, &body));
+            let text = hex::encode(encode_record(RecordKind::CausalToken, &body));
             assert_eq!(CausalToken::from_text(&text), Err(CausalTokenError::Order));
         }
         let all: Vec<(u8, u64)> = (1..=254).map(|origin| (origin, u64::MAX)).collect();

@@ -6,6 +6,7 @@
 
 mod causal_token;
 mod code;
+pub mod encoding;
 mod feature_level;
 mod fid;
 mod human_format;
@@ -22,7 +23,7 @@ mod trace_context;
 
 pub use causal_token::{CausalToken, CausalTokenError};
 pub use code::{ClassId, ParseCodeError, ReplicaCode};
-pub use feature_level::{FORMAT_NUMBER, FeatureLevel};
+pub use feature_level::{FORMAT_NUMBER, FeatureLevel, NotInForce};
 pub use fid::{Fid, ParseFidError};
 pub use human_format::{short_bytes, short_count, short_duration};
 pub use ids::{

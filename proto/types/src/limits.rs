@@ -29,6 +29,10 @@ pub const USER_METADATA_SIZE_MAX: usize = 2048;
 pub const LIST_PAGE_MAX: usize = 1000;
 /// Largest encoded mutation that a raft group accepts.
 pub const MUTATION_SIZE_MAX: usize = 3 << 20;
+/// Largest entry of a replication log, and largest row. A row of the catalog is logged whole, and is the merge of what
+/// several datacenters have accepted (accepted-fits-everywhere). The first release let each of the 26 documents of a
+/// bucket have `MUTATION_SIZE_MAX`, and its logs must arrive too.
+pub const LOG_ENTRY_SIZE_MAX: usize = 96 << 20;
 /// Maximum size, before compression, of the log entries in one batch that a datacenter pulls from another.
 pub const LOG_BATCH_SIZE_MAX: usize = 2 << 20;
 /// Maximum number of entries in one pulled batch of one partition.

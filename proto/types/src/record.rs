@@ -1,7 +1,7 @@
 //! The common framing of all small durable records, such as rows, log entries and configuration files of a node.
 //!
 //! ```text
-//! kind u8 | version u8 | postcard body | crc32c u32 LE over all before it
+//! kind u8 | feature level u8 | postcard body | crc32c u32 LE over all before it
 //! ```
 //!
 //! The checksum is last, so that a record is framed in one pass. The kind is first: if a record is read from the wrong
@@ -10,6 +10,9 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use crate::FeatureLevel;
+use crate::encoding::{DecodeError, append_versioned, decode_versioned, take_versioned};
 
 /// The type of a record. Never reuse a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,8 +92,8 @@ pub enum RecordError {
     Short { length: usize },
     #[error("expected a record of kind {expected:?}, found kind {found}")]
     Kind { expected: RecordKind, found: u8 },
-    #[error("record of kind {kind:?} has version {found}, newest known {known}")]
-    Version { kind: RecordKind, found: u8, known: u8 },
+    #[error("record of kind {kind:?} has feature level {found}, and this node understands level {known}")]
+    Version { kind: RecordKind, found: u8, known: FeatureLevel },
     #[error("record of kind {kind:?} fails its checksum")]
     Checksum { kind: RecordKind },
     #[error("record of kind {kind:?} does not decode: {reason}")]
@@ -106,41 +109,43 @@ fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// Frames `body` as a record of `kind`, `version`.
-pub fn encode_record<T: Serialize>(kind: RecordKind, version: u8, body: &T) -> Vec<u8> {
+/// Frames `body` as a record of `kind`, at the lowest feature level that can hold it.
+pub fn encode_record<T: Serialize>(kind: RecordKind, body: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(USUAL_LENGTH);
-    bytes.extend([kind as u8, version]);
-    let mut bytes = postcard::to_extend(body, bytes).expect("our types serialise into memory");
+    bytes.push(kind as u8);
+    let mut bytes = append_versioned(bytes, body);
     let crc = checksum(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// Checks and decodes a record; versions above `version` are refused.
+/// Checks a record, and decodes it at the level at which it was written.
 ///
 /// # Errors
 /// The error names the check that failed. No part of an invalid record is returned.
-pub fn decode_record<T: DeserializeOwned>(kind: RecordKind, version: u8, bytes: &[u8]) -> Result<T, RecordError> {
-    let (body, rest) = postcard::take_from_bytes(open_record(kind, version, bytes)?)
-        .map_err(|error| RecordError::Body { kind, reason: error.to_string() })?;
-    if !rest.is_empty() {
-        return Err(RecordError::Body { kind, reason: format!("{} bytes too many", rest.len()) });
-    }
-    Ok(body)
+pub fn decode_record<T: DeserializeOwned>(kind: RecordKind, bytes: &[u8]) -> Result<T, RecordError> {
+    decode_versioned(open_record(kind, bytes)?).map_err(|error| undecodable(kind, &error))
 }
 
-/// Decodes only the first fields of a record. `T` declares exactly these fields, and may borrow from `bytes`.
+/// Decodes only the first fields of a record. `T` declares exactly these fields, with their marks of later levels, and
+/// may borrow from `bytes`.
 ///
 /// # Errors
 /// As `decode_record`: the whole record is checked.
-pub fn decode_front<'r, T: Deserialize<'r>>(kind: RecordKind, version: u8, bytes: &'r [u8]) -> Result<T, RecordError> {
-    let (front, _) = postcard::take_from_bytes(open_record(kind, version, bytes)?)
-        .map_err(|error| RecordError::Body { kind, reason: error.to_string() })?;
+pub fn decode_front<'r, T: Deserialize<'r>>(kind: RecordKind, bytes: &'r [u8]) -> Result<T, RecordError> {
+    let (front, _) = take_versioned(open_record(kind, bytes)?).map_err(|error| undecodable(kind, &error))?;
     Ok(front)
 }
 
-/// The body of a record that is intact and of a known version.
-fn open_record(kind: RecordKind, version: u8, bytes: &[u8]) -> Result<&[u8], RecordError> {
+fn undecodable(kind: RecordKind, error: &DecodeError) -> RecordError {
+    match *error {
+        DecodeError::Level { found } => RecordError::Version { kind, found, known: FeatureLevel::NEWEST },
+        _ => RecordError::Body { kind, reason: error.to_string() },
+    }
+}
+
+/// The level and the body of a record that is intact.
+fn open_record(kind: RecordKind, bytes: &[u8]) -> Result<&[u8], RecordError> {
     if bytes.len() < HEADER_LENGTH + CHECKSUM_LENGTH {
         return Err(RecordError::Short { length: bytes.len() });
     }
@@ -151,53 +156,48 @@ fn open_record(kind: RecordKind, version: u8, bytes: &[u8]) -> Result<&[u8], Rec
     if checksum(content) != u32::from_le_bytes(crc.try_into().expect("four bytes")) {
         return Err(RecordError::Checksum { kind });
     }
-    if content[1] == 0 || content[1] > version {
-        return Err(RecordError::Version { kind, found: content[1], known: version });
-    }
-    Ok(&content[HEADER_LENGTH..])
+    Ok(&content[1..])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::encoding::AtLevel;
     use proptest::prelude::*;
 
     #[test]
     fn golden_bytes() {
-        let bytes = encode_record(RecordKind::Cursor, 1, &(7u32, "abc"));
+        let bytes = encode_record(RecordKind::Cursor, &(7u32, "abc"));
         assert_eq!(hex::encode(&bytes), "030107036162639c6f7070");
-        assert_eq!(decode_record::<(u32, String)>(RecordKind::Cursor, 1, &bytes).unwrap(), (7, "abc".to_owned()));
+        assert_eq!(decode_record::<(u32, String)>(RecordKind::Cursor, &bytes).unwrap(), (7, "abc".to_owned()));
     }
 
     #[test]
     fn the_first_fields_are_decoded_only_if_the_whole_record_is_intact() {
-        let mut bytes = encode_record(RecordKind::Cursor, 1, &(7u32, "abc", 9u8));
-        assert_eq!(decode_front::<(u32, &str)>(RecordKind::Cursor, 1, &bytes).unwrap(), (7, "abc"));
-        assert!(matches!(decode_record::<(u32, String)>(RecordKind::Cursor, 1, &bytes), Err(RecordError::Body { .. })));
+        let mut bytes = encode_record(RecordKind::Cursor, &(7u32, "abc", 9u8));
+        assert_eq!(decode_front::<(u32, &str)>(RecordKind::Cursor, &bytes).unwrap(), (7, "abc"));
+        assert!(matches!(decode_record::<(u32, String)>(RecordKind::Cursor, &bytes), Err(RecordError::Body { .. })));
         // Corrupt a byte that `decode_front` does not decode. The checksum must still catch it.
         bytes[7] ^= 1;
-        assert!(matches!(
-            decode_front::<(u32, &str)>(RecordKind::Cursor, 1, &bytes),
-            Err(RecordError::Checksum { .. })
-        ));
+        assert!(matches!(decode_front::<(u32, &str)>(RecordKind::Cursor, &bytes), Err(RecordError::Checksum { .. })));
     }
 
     #[test]
     fn wrong_kinds_and_newer_versions_are_rejected() {
-        let bytes = encode_record(RecordKind::Cursor, 2, &1u32);
-        assert!(matches!(decode_record::<u32>(RecordKind::ObjectRow, 2, &bytes), Err(RecordError::Kind { .. })));
-        assert!(matches!(decode_record::<u32>(RecordKind::Cursor, 1, &bytes), Err(RecordError::Version { .. })));
+        let bytes = encode_record(RecordKind::Cursor, &(AtLevel(FeatureLevel(FeatureLevel::NEWEST.0 + 1)), 1u32));
+        assert!(matches!(decode_record::<u32>(RecordKind::ObjectRow, &bytes), Err(RecordError::Kind { .. })));
+        assert!(matches!(decode_record::<u32>(RecordKind::Cursor, &bytes), Err(RecordError::Version { .. })));
     }
 
     proptest! {
         #[test]
         fn corrupt_and_truncated_records_are_rejected(body: Vec<u8>, flip: prop::sample::Index) {
-            let bytes = encode_record(RecordKind::ObjectRow, 1, &body);
+            let bytes = encode_record(RecordKind::ObjectRow, &body);
             let bit = flip.index(bytes.len() * 8);
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(decode_record::<Vec<u8>>(RecordKind::ObjectRow, 1, &flipped).is_err());
-            prop_assert!(decode_record::<Vec<u8>>(RecordKind::ObjectRow, 1, &bytes[..bit / 8]).is_err());
+            prop_assert!(decode_record::<Vec<u8>>(RecordKind::ObjectRow, &flipped).is_err());
+            prop_assert!(decode_record::<Vec<u8>>(RecordKind::ObjectRow, &bytes[..bit / 8]).is_err());
         }
     }
 }

@@ -28,7 +28,6 @@ use crate::{DiskError, DiskFile, FileSystem};
 const SLOT_SIZE: usize = 4096;
 const SLOTS: u64 = 2;
 const GIVEN_UP_OFFSET: u64 = SLOTS * SLOT_SIZE as u64;
-const VERSION: u8 = 1;
 
 /// Why the bound could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -109,11 +108,11 @@ impl BoundFile {
 }
 
 fn bound_slot(counter: u64, bound: Timestamp) -> Vec<u8> {
-    slot_of(&encode_record(RecordKind::ClockBound, VERSION, &(counter, bound)))
+    slot_of(&encode_record(RecordKind::ClockBound, &(counter, bound)))
 }
 
 fn given_up_slot() -> Vec<u8> {
-    slot_of(&encode_record(RecordKind::ClockBound, VERSION, &true))
+    slot_of(&encode_record(RecordKind::ClockBound, &true))
 }
 
 fn slot_of(record: &[u8]) -> Vec<u8> {
@@ -124,7 +123,7 @@ fn slot_of(record: &[u8]) -> Vec<u8> {
 }
 
 fn decode_bound(slot: &[u8]) -> Result<(u64, Timestamp), String> {
-    decode_record(RecordKind::ClockBound, VERSION, record_in(slot)?).map_err(|error| error.to_string())
+    decode_record(RecordKind::ClockBound, record_in(slot)?).map_err(|error| error.to_string())
 }
 
 fn record_in(slot: &[u8]) -> Result<&[u8], &'static str> {

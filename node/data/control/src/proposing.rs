@@ -23,6 +23,7 @@ use meridian_raft::{
     decode_forwarded, encode_forwarded,
 };
 use meridian_store::GroupId;
+use meridian_types::encoding::measure;
 use meridian_types::{FeatureLevel, NodeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -126,7 +127,11 @@ impl Proposing {
     /// returned as `Ok(Response::Refused)`, and the caller must handle it.
     #[boxed]
     pub(crate) async fn propose(&self, command: Command) -> Result<Response, ControlError> {
-        let (bytes, until) = (command.encode_at(self.registry().feature_level), Instant::now() + self.wait);
+        let in_force = self.registry().feature_level;
+        let is_in_force = measure(&command).level.require(in_force);
+        is_in_force.map_err(|refusal| ControlError::Unavailable { reason: refusal.to_string() })?;
+        let bytes = command.encode_at(in_force);
+        let until = Instant::now() + self.wait;
         let mut is_unknown = false;
         loop {
             // failed-sync-is-final: the group has stopped here, and waiting does not help.

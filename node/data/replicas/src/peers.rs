@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_streams::{BODY_SIZE_MAX, Method, PeerStreams};
+use meridian_types::encoding::append_message;
 use meridian_types::{Epoch, FileGeneration, NodeId, VolumeId};
 use meridian_wire::tls::Identity;
 use meridian_wire::{Dialer, LocalNode};
@@ -212,7 +213,7 @@ impl Peers {
             _ => return None,
         };
         let streams = self.streams.get().filter(|_| size <= STREAMED_SIZE_MAX)?;
-        let mut message = postcard::to_extend(call, Vec::with_capacity(128)).expect("a call serialises into memory");
+        let mut message = append_message(Vec::with_capacity(128), call);
         body.iter().for_each(|piece| message.extend_from_slice(piece));
         let (node, response) = (call.to, streams.call(call.to, Method::Volume, message.into(), deadline).await?);
         Some(response.map_err(|status| match (status.code(), serde_json::from_str(status.message())) {

@@ -13,6 +13,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use meridian_streams::{Handler, PeerStreams};
+use meridian_types::encoding::take_message;
 use meridian_types::{Fid, NodeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, ReplicaRole, VolumeError, VolumeLayout, VolumeStatus, encode_deletes};
 use rustls::client::verify_server_name;
@@ -70,8 +71,7 @@ impl Replicas {
     }
 
     async fn reply_on_stream(&self, from: NodeId, message: Bytes) -> Result<Bytes, Refusal> {
-        let (call, data) =
-            postcard::take_from_bytes::<Call>(&message).map_err(|error| Refusal::Call(error.to_string()))?;
+        let (call, data) = take_message::<Call>(&message).map_err(|error| Refusal::Call(error.to_string()))?;
         self.inner.check_caller(&call, call.from == from)?;
         self.inner.perform(call, CallBody::Received(message.slice_ref(data)), self).await
     }

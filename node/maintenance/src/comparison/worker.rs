@@ -46,8 +46,6 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// The maximum number of failures that are listed for a comparison that an operator has requested.
 const FAILURES_LISTED_MAX: usize = 20;
 
-const CYCLE_VERSION: u8 = 1;
-
 /// Settings of the worker.
 #[derive(Debug, Clone)]
 pub struct CompareConfig {
@@ -87,11 +85,11 @@ impl Cycle {
             Subject::Mirror(volume) => (1, volume.get()),
         });
         let stored: StoredCycle = (self.began_ms, after, self.last);
-        encode_record(RecordKind::ComparisonCycle, CYCLE_VERSION, &stored)
+        encode_record(RecordKind::ComparisonCycle, &stored)
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let (began_ms, after, last): StoredCycle = decode_record(RecordKind::ComparisonCycle, CYCLE_VERSION, bytes)?;
+        let (began_ms, after, last): StoredCycle = decode_record(RecordKind::ComparisonCycle, bytes)?;
         let after = after.and_then(|(kind, number)| match kind {
             0 => u16::try_from(number).ok().map(|number| Subject::Partition(PartitionId(number))),
             _ => VolumeId::from_raw(number).ok().map(Subject::Mirror),

@@ -49,8 +49,6 @@ const RANGES_LOGGED_MAX: usize = 100;
 const REMOTE_PROBLEMS_MAX: usize = 20;
 const REMOTE_NEEDLES_MAX: usize = 20;
 
-const ROUND_VERSION: u8 = 1;
-
 /// Settings of the worker.
 #[derive(Debug, Clone)]
 pub struct VerifyConfig {
@@ -67,11 +65,11 @@ type StoredRound = (u64, Option<(u32, u64)>, Option<(u64, u64)>);
 fn encode_round(round: &VerifyRound) -> Vec<u8> {
     let position = round.position.map(|(volume, offset)| (volume.get(), offset));
     let stored: StoredRound = (round.began_ms, position, round.last);
-    encode_record(RecordKind::VerifyRound, ROUND_VERSION, &stored)
+    encode_record(RecordKind::VerifyRound, &stored)
 }
 
 fn decode_round(bytes: &[u8]) -> Result<VerifyRound, RecordError> {
-    let (began_ms, position, last): StoredRound = decode_record(RecordKind::VerifyRound, ROUND_VERSION, bytes)?;
+    let (began_ms, position, last): StoredRound = decode_record(RecordKind::VerifyRound, bytes)?;
     let position = position.and_then(|(volume, offset)| Some((VolumeId::from_raw(volume).ok()?, offset)));
     Ok(VerifyRound { began_ms, position, last })
 }

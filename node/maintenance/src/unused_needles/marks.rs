@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 
 use meridian_types::{RecordError, RecordKind, VolumeId, decode_record, encode_record};
 
-const VERSION: u8 = 1;
-
 /// How far a volume was searched, or needs no search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -73,13 +71,13 @@ impl Marks {
 
     pub fn encode(&self) -> Vec<u8> {
         let stored: Vec<_> = self.marks.iter().map(|(id, it)| (id.get(), it.through, it.expires_unix_ms)).collect();
-        encode_record(RecordKind::SweepMarks, VERSION, &stored)
+        encode_record(RecordKind::SweepMarks, &stored)
     }
 
     /// Adds the stored marks, before any search. None goes beyond the length that its volume had at the start, because
     /// the volume's disk may be older than the marks.
     pub fn restore(&mut self, bytes: &[u8]) -> Result<(), RecordError> {
-        let stored: Vec<(u32, u64, u64)> = decode_record(RecordKind::SweepMarks, VERSION, bytes)?;
+        let stored: Vec<(u32, u64, u64)> = decode_record(RecordKind::SweepMarks, bytes)?;
         for (volume, through, expires_unix_ms) in stored {
             if let Some((&volume, &end)) = VolumeId::from_raw(volume).ok().and_then(|id| self.doubts.get_key_value(&id))
             {

@@ -38,7 +38,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_replicator::{LogEntry, OriginCursor};
-use meridian_types::{BucketId, DatacenterId, Incarnation, Stamp, Timestamp, TraceContext};
+use meridian_types::encoding::AtLevel;
+use meridian_types::limits::LOG_ENTRY_SIZE_MAX;
+use meridian_types::{BucketId, DatacenterId, FeatureLevel, Incarnation, Stamp, Timestamp, TraceContext};
 
 use crate::apply::machine::MachineError;
 use crate::command::{Command, Response};
@@ -55,6 +57,7 @@ pub use write_freezes::ATTEMPTS_MAX;
 pub(crate) fn apply(
     machine: &IndexMachine,
     view: &mut Overlay<'_>,
+    level: AtLevel,
     command: Command,
 ) -> Result<Response, MachineError> {
     let before = partition::state(view)?;
@@ -62,7 +65,7 @@ pub(crate) fn apply(
     let mut apply = Apply {
         machine,
         view,
-        state: before.clone(),
+        state: PartitionState { level: before.level.max(level), ..before.clone() },
         usage: BTreeMap::new(),
         horizon,
         trace: None,
@@ -160,6 +163,12 @@ impl Apply<'_, '_> {
         self.machine.datacenter
     }
 
+    /// The feature level in force. Whatever an older release would do differently must depend on it, because all
+    /// replicas, and a replay of the raft log after an upgrade, must have the same result.
+    fn level(&self) -> FeatureLevel {
+        self.state.level.0
+    }
+
     /// Ensures that no later mutation of this datacenter is stamped at or below `at` (stamps-only-rise). This bound is
     /// the closed timestamp, and is committed through raft like any other change.
     fn close(&mut self, at: Timestamp) -> Timestamp {
@@ -194,6 +203,7 @@ impl Apply<'_, '_> {
             requester: self.requester.clone(),
         };
         let encoded = entry.encode();
+        debug_assert!(encoded.len() <= LOG_ENTRY_SIZE_MAX, "accepted-fits-everywhere");
         let hash = self.state.head.chain(&encoded);
         let mut row = Vec::with_capacity(LOG_HASH_LENGTH + encoded.len());
         row.extend_from_slice(&hash.0);

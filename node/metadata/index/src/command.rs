@@ -2,8 +2,8 @@
 //! terms of this file, such as stamp, cursor, incarnation, needle and chunk. A *member* is a datacenter of the cluster.
 //!
 //! An encoded command is the payload of a raft entry, so it is stored on disk. Commands and responses are both encoded
-//! as records with a format version. A change to the object index is a [`Mutation`], which the replication log carries
-//! to the other datacenters.
+//! as records. A command also carries the feature level that was in force when it was proposed. A change to the object
+//! index is a [`Mutation`], which the replication log carries to the other datacenters.
 //!
 //! Invariants: a proposal contains everything that `apply` needs (entry-never-skipped); applying the same command to
 //! the same state always has the same effect.
@@ -14,7 +14,10 @@ mod proposals;
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
-use meridian_types::{BucketId, DatacenterId, Incarnation, RecordError, Timestamp, encode_record};
+use meridian_types::encoding::AtLevel;
+use meridian_types::{
+    BucketId, DatacenterId, FeatureLevel, Incarnation, RecordError, RecordKind, Timestamp, decode_record, encode_record,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::comparison::compared_rows::Correction;
@@ -108,25 +111,34 @@ pub enum Command {
 /// A batch of another datacenter's log, as pulled.
 pub type ForeignBatch = Batch;
 
-row!(Command, Command, 1);
-row!(Response, Response, 1);
-row!(Outcome, RememberedRequest, 1);
+row!(Response, Response);
+row!(Outcome, RememberedRequest);
 
 impl Command {
+    /// The encoding that leaves the feature level of the partition as it is.
     pub fn encode(&self) -> Bytes {
-        self.to_record().into()
+        self.encode_at(FeatureLevel::FIRST)
+    }
+
+    /// The encoding for a cluster in which this feature level is in force.
+    pub fn encode_at(&self, in_force: FeatureLevel) -> Bytes {
+        encode_record(RecordKind::Command, &(AtLevel(in_force), self)).into()
     }
 
     /// The bytes of `Command::Local` with these proposals.
-    pub fn encode_local(proposals: &[&Proposal]) -> Bytes {
+    pub fn encode_local(proposals: &[&Proposal], in_force: FeatureLevel) -> Bytes {
         // A variant is encoded as its position, followed by its content.
-        encode_record(<Self as Row>::KIND, <Self as Row>::VERSION, &(0u32, proposals)).into()
+        encode_record(RecordKind::Command, &(AtLevel(in_force), 0u32, proposals)).into()
     }
 
     /// # Errors
     /// `RecordError` when the bytes are damaged or have a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        Self::from_record(bytes)
+        Ok(Self::decode_with_level(bytes)?.1)
+    }
+
+    pub(crate) fn decode_with_level(bytes: &[u8]) -> Result<(AtLevel, Self), RecordError> {
+        decode_record(RecordKind::Command, bytes)
     }
 }
 

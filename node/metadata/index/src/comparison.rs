@@ -59,8 +59,6 @@ const SUPERSEDED_MAX: usize = 65_536;
 /// repaired, or if a change to its row was in transit.
 const KEYS_AGAIN_MAX: usize = 256;
 
-const CORRECTIONS_VERSION: u8 = 1;
-
 /// A request to the other datacenter. `position` states how far the sender has applied the log of each datacenter.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ComparisonRequest {
@@ -93,8 +91,8 @@ pub(crate) enum Found {
     Past(Option<PastRows>),
 }
 
-row!(ComparisonRequest, ComparisonRequest, 1);
-row!(ComparisonReply, ComparisonReply, 1);
+row!(ComparisonRequest, ComparisonRequest);
+row!(ComparisonReply, ComparisonReply);
 
 impl ComparisonRequest {
     pub fn encode(&self) -> Bytes {
@@ -122,13 +120,13 @@ impl ComparisonReply {
 
 /// Encodes corrections for the datacenter whose rows are wrong.
 pub fn encode_corrections(corrections: &[Correction]) -> Bytes {
-    encode_record(RecordKind::Corrections, CORRECTIONS_VERSION, &corrections).into()
+    encode_record(RecordKind::Corrections, &corrections).into()
 }
 
 /// # Errors
 /// `RecordError` when the bytes are damaged or have a newer version.
 pub fn decode_corrections(bytes: &[u8]) -> Result<Vec<Correction>, RecordError> {
-    decode_record(RecordKind::Corrections, CORRECTIONS_VERSION, bytes)
+    decode_record(RecordKind::Corrections, bytes)
 }
 
 /// A row that differs between the two datacenters. The cause is not a change in transit, because both datacenters have

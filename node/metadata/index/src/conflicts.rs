@@ -106,7 +106,7 @@ impl ConflictRow {
     }
 }
 
-row!(ConflictRow, ConflictRow, 1);
+row!(ConflictRow, ConflictRow);
 
 /// The kind of write that lost. The row of that write is kept in the reclaim queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

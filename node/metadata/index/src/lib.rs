@@ -103,7 +103,7 @@ pub use ids::HoldId;
 pub use ids::imported_position;
 pub use ids::{VersionId, VersionIdError};
 pub use log::backlog::{Unarrived, unarrived};
-pub use log::mutations::{Mutation, MutationError};
+pub use log::mutations::Mutation;
 pub use moment::{Moment, Protection};
 pub use objects::attributes::RemoteCopy;
 pub use objects::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};

@@ -5,6 +5,7 @@ pub(crate) mod copy;
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, CursorVector, LogEntry, LogHead, OriginCursor, StableTimes};
+use meridian_types::encoding::AtLevel;
 use meridian_types::{DatacenterId, EntryHash, Incarnation, LogPosition, PartitionId, Sequence, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -23,11 +24,13 @@ pub struct StableRow {
     pub released: CursorVector,
 }
 
-row!(StableRow, StableRow, 1);
+row!(StableRow, StableRow);
 
 /// A partition's own state: one row, rewritten by each apply that changes anything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
+    /// The highest feature level that a command has carried.
+    pub level: AtLevel,
     /// The greatest timestamp that this partition has applied, whether from a local mutation, from a mutation of
     /// another datacenter, or from an advance of `closed`. A new local mutation must be stamped above it
     /// (stamps-only-rise).
@@ -71,6 +74,7 @@ impl Default for PartitionState {
     /// The state of a partition that has applied nothing.
     fn default() -> Self {
         Self {
+            level: AtLevel::default(),
             greatest: Timestamp::ZERO,
             closed: Timestamp::ZERO,
             incarnation: Incarnation(0),
@@ -90,7 +94,7 @@ impl Default for PartitionState {
     }
 }
 
-row!(PartitionState, PartitionState, 1);
+row!(PartitionState, PartitionState);
 
 /// Returns the partition's horizon. New rows may refer only to needles that are stamped after this time
 /// (horizon-before-sweep).
@@ -294,7 +298,7 @@ pub fn whole_through(view: &dyn KvRead, applied: &LogPosition, watermark: Timest
     Ok(Sequence(whole))
 }
 
-row!(Cursor, Cursor, 1);
+row!(Cursor, Cursor);
 
 /// The state machine of one partition of the object index in one datacenter. If `partition` is `PartitionId::CATALOG`,
 /// it is the state machine of the catalog.

@@ -3,9 +3,9 @@
 //! A tuple or a vector of queries is a query too. All its parts read the same state of the partition.
 //!
 //! A request is a version byte and a sequence of steps. A step is the number of a query and its fields, or `COUNT` and
-//! the length of a vector. A reply is a `Result<(), QueryError>`, followed by the result of each step. All values are
-//! encoded with postcard, which writes a tuple as its parts and a vector as its length and its elements. So the replica
-//! needs to know only the single queries. Nothing here is stored.
+//! the length of a vector. A reply is a `Result<(), QueryError>`, followed by the result of each step. So the replica
+//! needs to know only the single queries. Each of these values is a message of `meridian_types::encoding`, with its own
+//! feature level. Nothing here is stored.
 
 mod kinds;
 mod protected;
@@ -13,6 +13,7 @@ mod protected;
 mod tests;
 
 use bytes::Bytes;
+use meridian_types::encoding::{append_message, encode_message, take_message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -53,6 +54,14 @@ pub trait Query: Send + Sync + 'static {
 
     /// Appends the steps of this query to a request.
     fn append_to(&self, request: Vec<u8>) -> Vec<u8>;
+
+    /// Decodes the results of its steps, and returns the rest of the reply.
+    ///
+    /// # Errors
+    /// They can't be decoded.
+    fn take_reply(reply: &[u8]) -> Result<(Self::Reply, &[u8]), QueryError> {
+        taken(reply)
+    }
 }
 
 /// How much a query may read. It decides on which thread the query runs, and how long its reply is awaited.
@@ -80,6 +89,12 @@ impl<A: Query, B: Query> Query for (A, B) {
     fn append_to(&self, request: Vec<u8>) -> Vec<u8> {
         self.1.append_to(self.0.append_to(request))
     }
+
+    fn take_reply(reply: &[u8]) -> Result<(Self::Reply, &[u8]), QueryError> {
+        let (first, reply) = A::take_reply(reply)?;
+        let (second, reply) = B::take_reply(reply)?;
+        Ok(((first, second), reply))
+    }
 }
 
 impl<Q: Query> Query for Vec<Q> {
@@ -95,7 +110,18 @@ impl<Q: Query> Query for Vec<Q> {
     }
 
     fn append_to(&self, request: Vec<u8>) -> Vec<u8> {
-        self.iter().fold(appended(request, &(COUNT, self.len())), |request, query| query.append_to(request))
+        self.iter().fold(append_step(request, COUNT, &self.len()), |request, query| query.append_to(request))
+    }
+
+    fn take_reply(reply: &[u8]) -> Result<(Self::Reply, &[u8]), QueryError> {
+        let (count, mut reply) = taken::<usize>(reply)?;
+        let mut results = Vec::new();
+        for _ in 0..count {
+            let (result, rest) = Q::take_reply(reply)?;
+            results.push(result);
+            reply = rest;
+        }
+        Ok((results, reply))
     }
 }
 
@@ -129,7 +155,7 @@ pub fn encode(query: &impl Query) -> Bytes {
 pub fn decode_reply<Q: Query>(reply: &[u8]) -> Result<Q::Reply, QueryError> {
     let (outcome, reply): (Result<(), QueryError>, _) = taken(reply)?;
     outcome?;
-    Ok(taken(reply)?.0)
+    Ok(Q::take_reply(reply)?.0)
 }
 
 /// Runs an encoded query, and returns the encoded reply.
@@ -137,16 +163,16 @@ pub(crate) fn respond(kv: &dyn KvRead, request: &[u8]) -> Bytes {
     let unknown = || QueryError::Unreadable("the query has an unknown version".to_owned());
     let reply = || {
         let mut steps = request.strip_prefix(&[VERSION]).ok_or_else(unknown)?;
-        let mut reply = appended(Vec::new(), &Ok::<(), QueryError>(()));
+        let mut reply = encode_message(&Ok::<(), QueryError>(()));
         while let Some((&number, fields)) = steps.split_first() {
             (steps, reply) = match number {
-                COUNT => taken::<usize>(fields).map(|(count, steps)| (steps, appended(reply, &count)))?,
+                COUNT => taken::<usize>(fields).map(|(count, steps)| (steps, append_message(reply, &count)))?,
                 _ => kinds::run_step(kv, number, fields, reply)?,
             };
         }
         Ok(reply)
     };
-    reply().unwrap_or_else(|error: QueryError| appended(Vec::new(), &Err::<(), QueryError>(error))).into()
+    reply().unwrap_or_else(|error: QueryError| encode_message(&Err::<(), QueryError>(error))).into()
 }
 
 /// Runs the query at the start of `fields`. Returns the remaining steps, and the extended reply.
@@ -156,14 +182,15 @@ fn run_as<'r, Q: Query + DeserializeOwned>(
     reply: Vec<u8>,
 ) -> Result<(&'r [u8], Vec<u8>), QueryError> {
     let (query, steps) = taken::<Q>(fields)?;
-    Ok((steps, appended(reply, &query.run(kv)?)))
+    Ok((steps, append_message(reply, &query.run(kv)?)))
 }
 
-fn appended(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, bytes).expect("our types serialise into memory")
+fn append_step(mut request: Vec<u8>, number: u8, fields: &impl Serialize) -> Vec<u8> {
+    request.push(number);
+    append_message(request, fields)
 }
 
 fn taken<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), QueryError> {
-    postcard::take_from_bytes(bytes)
+    take_message(bytes)
         .map_err(|error| QueryError::Unreadable(format!("a query or its reply does not decode: {error}")))
 }

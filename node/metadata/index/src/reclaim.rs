@@ -338,4 +338,4 @@ pub enum ReclaimRow {
     },
 }
 
-row!(ReclaimRow, ReclaimRow, 1);
+row!(ReclaimRow, ReclaimRow);

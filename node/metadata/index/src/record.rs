@@ -1,4 +1,4 @@
-//! How a row is stored and read. Each row is one record of `meridian_types::encode_record`, with its own version
+//! How a row is stored and read. Each row is one record of `meridian_types::encode_record`
 //! (docs/formats/object-rows.md).
 //!
 //! Invariant: a damaged row is an error, never treated as missing.
@@ -10,25 +10,23 @@ use serde::de::DeserializeOwned;
 use crate::error::IndexError;
 use crate::kv::{KvRead, Step};
 
-/// A value with its own record kind and version.
+/// A value with its own record kind.
 pub(crate) trait Row: Serialize + DeserializeOwned {
     const KIND: RecordKind;
-    const VERSION: u8;
 
     fn to_record(&self) -> Vec<u8> {
-        encode_record(Self::KIND, Self::VERSION, self)
+        encode_record(Self::KIND, self)
     }
 
     fn from_record(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(Self::KIND, Self::VERSION, bytes)
+        decode_record(Self::KIND, bytes)
     }
 }
 
 macro_rules! row {
-    ($type:ty, $kind:ident, $version:literal) => {
+    ($type:ty, $kind:ident) => {
         impl crate::record::Row for $type {
             const KIND: meridian_types::RecordKind = meridian_types::RecordKind::$kind;
-            const VERSION: u8 = $version;
         }
     };
 }

@@ -3,8 +3,8 @@
 
 use meridian_replicator::{Batch, Cursor, CursorVector, LogHead, OriginCursor};
 use meridian_types::{
-    BucketId, Cookie, DatacenterId, Fid, Incarnation, NeedleKey, ObjectKey, PartitionId, RequestId, Sequence, Stamp,
-    Timestamp, UploadId, VolumeId, limits,
+    BucketId, Cookie, DatacenterId, FeatureLevel, Fid, Incarnation, NeedleKey, ObjectKey, PartitionId, RequestId,
+    Sequence, Stamp, Timestamp, UploadId, VolumeId, limits,
 };
 
 use crate::kv::{MemoryKv, Overlay};
@@ -157,6 +157,8 @@ pub(crate) fn home(at: u64, by: u8, datacenter: Option<u8>) -> BucketHome {
 pub(crate) struct Group {
     pub(crate) machine: IndexMachine,
     pub(crate) kv: MemoryKv,
+    /// The level at which its commands are proposed.
+    pub(crate) level: FeatureLevel,
     requests: u64,
 }
 
@@ -171,12 +173,12 @@ impl Group {
 
     pub(crate) fn of(datacenter: u8, partition: PartitionId) -> Self {
         let machine = IndexMachine { datacenter: dc(datacenter), partition };
-        Self { machine, kv: MemoryKv::new(), requests: 0 }
+        Self { machine, kv: MemoryKv::new(), level: FeatureLevel::NEWEST, requests: 0 }
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Response {
         let mut view = Overlay::new(&self.kv);
-        let response = self.machine.apply(&mut view, &command.encode()).unwrap();
+        let response = self.machine.apply(&mut view, &command.encode_at(self.level)).unwrap();
         let writes = view.into_writes();
         self.kv.apply(writes);
         Response::decode(&response).unwrap()

@@ -27,7 +27,7 @@ pub struct Part {
     pub checksums: Vec<Checksum>,
 }
 
-row!(Part, PartRow, 1);
+row!(Part, PartRow);
 
 /// A multipart upload in progress. It exists only in the datacenter that is named in the upload id, and is not
 /// replicated (upload-has-one-datacenter).
@@ -41,7 +41,7 @@ pub struct UploadRow {
     pub checksum: Option<UploadChecksum>,
 }
 
-row!(UploadRow, UploadRow, 1);
+row!(UploadRow, UploadRow);
 
 /// The checksum parameters of CreateMultipartUpload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

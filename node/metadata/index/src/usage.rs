@@ -129,7 +129,7 @@ pub struct UsageRow {
     pub(crate) activity: Activity,
 }
 
-row!(UsageRow, UsageRow, 1);
+row!(UsageRow, UsageRow);
 
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.

@@ -1,6 +1,7 @@
 //! Errors that a partition returns to its callers. The variant determines whether and how the caller may retry.
 
-use meridian_types::{NodeId, PartitionId};
+use meridian_types::encoding::VariantSince;
+use meridian_types::{NodeId, NotInForce, PartitionId};
 use serde::{Deserialize, Serialize};
 
 /// Why a partition did not perform a request.
@@ -48,6 +49,9 @@ pub enum MetaError {
              repair the disk and restart the node, or use another node"
     )]
     DiskFailed { partition: PartitionId, reason: String },
+    /// The request uses a feature that some node does not understand yet.
+    #[error("{0}")]
+    NotInForce(#[serde(serialize_with = "VariantSince::<2>::serialize")] NotInForce),
 }
 
 impl MetaError {
@@ -62,6 +66,7 @@ impl MetaError {
             | Self::TooLarge { .. }
             | Self::NotHere { .. }
             | Self::DiskFailed { .. }
+            | Self::NotInForce(_)
             | Self::NoSuchPartition { .. } => true,
             Self::Unknown { .. } | Self::Damaged { .. } | Self::Stopped => false,
         }

@@ -15,6 +15,7 @@ mod bodies;
 mod closing;
 mod copying;
 mod error;
+mod level;
 mod meta;
 mod proposer;
 mod reading;

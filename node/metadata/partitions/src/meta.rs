@@ -29,13 +29,16 @@ use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHo
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
-use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp, VolumeId};
+use meridian_types::{
+    BucketId, DatacenterId, FeatureLevel, Incarnation, NodeId, PartitionId, RequestId, Timestamp, VolumeId,
+};
 use meridian_workers::{StopOnDrop, Workers};
 use tokio::sync::{Notify, watch};
 
 use crate::MetaError;
 use crate::bodies::{BodyStore, SentBody};
 use crate::closing::Closing;
+use crate::level::LevelInForce;
 use crate::proposer::EntryCommand;
 use crate::reading::Reading;
 use crate::replicas::{Follower, GroupLoad, Plan, Slots, Starter};
@@ -109,6 +112,7 @@ struct Inner {
     partitions: u16,
     wait: Duration,
     bodies: Bodies,
+    level: LevelInForce,
     plan: watch::Sender<Option<Arc<Plan>>>,
     advanced: Arc<watch::Sender<u64>>,
     activity: Arc<Notify>,
@@ -139,6 +143,7 @@ impl Meta {
             advanced: Arc::new(watch::Sender::new(0)),
             split: Arc::new(Notify::new()),
             bodies: Bodies::default(),
+            level: LevelInForce::default(),
             workers: workers.clone(),
             wait: Duration::from_millis(config.propose_wait_ms_max),
         };
@@ -155,6 +160,7 @@ impl Meta {
         let (plan, changes) = watch::channel(None);
         let (advanced, activity) = (starter.advanced.clone(), starter.activity.clone());
         let (wait, bodies) = (starter.wait, starter.bodies.clone());
+        let level = starter.level.clone();
         let follower = Follower::open(starter, slots.clone(), first, changes).await?;
         workers.spawn(closing);
         workers.run_to_end("replicas of partitions", |health| follower.run(health));
@@ -166,6 +172,7 @@ impl Meta {
             partitions,
             wait,
             bodies,
+            level,
             plan,
             advanced,
             activity,
@@ -174,7 +181,9 @@ impl Meta {
             requests,
             classes: Default::default(),
         };
-        Ok(Meta { inner: Arc::new(inner) })
+        let meta = Meta { inner: Arc::new(inner) };
+        meta.raise_feature_level(FeatureLevel::FIRST);
+        Ok(meta)
     }
 
     /// Makes the groups follow the committed plan: this node starts the replicas that it should have, changes the
@@ -711,6 +720,18 @@ impl Meta {
     #[boxed]
     pub async fn shutdown(&self) {
         self.inner.workers.shutdown().await;
+    }
+
+    /// The feature level that rows, commands and log entries may use.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.inner.level.get()
+    }
+
+    /// Raises the level to `understood`, which every datacenter must have committed, or to the level of the catalog if
+    /// that is higher.
+    pub fn raise_feature_level(&self, understood: FeatureLevel) {
+        let stored = self.local_view(PartitionId::CATALOG).ok().and_then(|view| queries::state(&view).ok());
+        self.inner.level.raise(stored.map_or(understood, |state| state.level.0.max(understood)));
     }
 
     pub(crate) fn slot(&self, partition: PartitionId) -> Result<Arc<Slot>, MetaError> {

@@ -33,7 +33,7 @@ use meridian_index::{Command, Draft, Outcome, PartitionState, Proposal, Refusal,
 use meridian_raft::{AppliedResponse, Group, Leadership, ProposeError};
 use meridian_replicator::{Batch, LogEntry};
 use meridian_store::GroupId;
-use meridian_types::{BucketId, DatacenterId, PartitionId, RequestId, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, FeatureLevel, PartitionId, RequestId, Stamp, Timestamp};
 use meridian_workers::Workers;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::yield_now;
@@ -42,6 +42,7 @@ use tokio::time::Instant;
 use self::pauses::{PAUSE_MAX, Pause, Pauses, lapse};
 use crate::MetaError;
 use crate::bodies::{SettleNeedle, has_created_row};
+use crate::level::LevelInForce;
 
 /// The maximum number of proposals and other commands in one raft entry.
 const WORK_IN_ENTRY_MAX: usize = 256;
@@ -127,9 +128,9 @@ impl Entry {
         }
     }
 
-    fn commands(&self) -> Vec<(GroupId, Bytes)> {
+    fn commands(&self, level: FeatureLevel) -> Vec<(GroupId, Bytes)> {
         let encode = |part: &Part| match part {
-            Part::Local(all) => Command::encode_local(&all.iter().map(|it| &it.proposal).collect::<Vec<_>>()),
+            Part::Local(all) => Command::encode_local(&all.iter().map(|it| &it.proposal).collect::<Vec<_>>(), level),
             Part::Command { encoded, .. } => encoded.clone(),
         };
         self.parts.iter().map(|(partition, part)| (GroupId::partition(*partition), encode(part))).collect()
@@ -165,6 +166,7 @@ pub(crate) struct Proposer {
     /// The partitions whose state could not be read then. A command for one of them would stop the whole group.
     damaged: BTreeMap<PartitionId, MetaError>,
     pauses: Pauses,
+    level: LevelInForce,
 }
 
 impl Proposer {
@@ -175,6 +177,7 @@ impl Proposer {
         queue: mpsc::Receiver<Queued>,
         activity: Arc<Notify>,
         workers: Workers,
+        level: LevelInForce,
     ) -> Self {
         let leadership = group.leadership();
         let (busy_us, pushed_back, term_observed, damaged, pauses) = Default::default();
@@ -191,6 +194,7 @@ impl Proposer {
             term_observed,
             damaged,
             pauses,
+            level,
         }
     }
 
@@ -227,7 +231,7 @@ impl Proposer {
                     yield_now().await;
                     let entry = self.gather(work).await;
                     if !entry.parts.is_empty() {
-                        let applied = self.group.propose_all(entry.commands());
+                        let applied = self.group.propose_all(entry.commands(self.level.get()));
                         in_flight.push_back(Box::pin(async move { (entry, applied.await) }));
                     }
                 }
@@ -299,11 +303,12 @@ impl Proposer {
             return drop(reply.send(Err(clock_error(partition, error))));
         }
         let is_activity = matches!(&command, EntryCommand::Remote(batch) if !batch.entries.is_empty());
-        let encoded = match command {
-            EntryCommand::Remote(batch) => Command::Foreign(batch).encode(),
-            EntryCommand::Close(at) => Command::Close(at).encode(),
-            EntryCommand::Plain(command) => command.encode(),
+        let command = match command {
+            EntryCommand::Remote(batch) => Command::Foreign(batch),
+            EntryCommand::Close(at) => Command::Close(at),
+            EntryCommand::Plain(command) => command,
         };
+        let encoded = command.encode_at(self.level.get());
         entry.size += encoded.len();
         entry.parts.push((partition, Part::Command { encoded, reply, is_activity }));
     }

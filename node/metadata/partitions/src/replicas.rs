@@ -28,6 +28,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::MetaError;
+use crate::level::LevelInForce;
 use crate::proposer::{Proposer, observe_greatest, states};
 use crate::slot::{Bodies, PROPOSALS_WAITING_MAX, Slot};
 
@@ -129,6 +130,7 @@ pub(crate) struct Starter {
     /// The time limit of every call.
     pub(crate) wait: Duration,
     pub(crate) bodies: Bodies,
+    pub(crate) level: LevelInForce,
 }
 
 /// A replica with its tasks.
@@ -161,6 +163,7 @@ impl Starter {
             None,
             self.wait,
             self.bodies.clone(),
+            self.level.clone(),
         ))
     }
 }
@@ -224,7 +227,8 @@ impl Follower {
 
     /// Starts a replica with its proposer. Returns `None` if another replica still has its partitions.
     async fn start(&mut self, id: GroupId, founds: bool, is_used: bool) -> Result<Option<Group>, MetaError> {
-        let Starter { datacenter, host, clock, activity, advanced, split, workers, wait, bodies } = &self.starter;
+        let Starter { datacenter, host, clock, activity, advanced, split, workers, wait, bodies, level } =
+            &self.starter;
         let (machines, members) = (self.starter.machines(), self.routed.of(id).clone());
         let started = match founds {
             true => host.start_group(id, machines, members.clone()).await,
@@ -243,13 +247,27 @@ impl Follower {
         let (sender, queue) = mpsc::channel(PROPOSALS_WAITING_MAX);
         let slot = |state: GroupId| {
             let route = host.route(state, members.clone(), Some(group.clone()));
-            let slot = Arc::new(Slot::new(state.to_partition(), route, Some(sender.clone()), *wait, bodies.clone()));
+            let slot = Arc::new(Slot::new(
+                state.to_partition(),
+                route,
+                Some(sender.clone()),
+                *wait,
+                bodies.clone(),
+                level.clone(),
+            ));
             host.handle_forwarded(state, &(slot.clone() as Arc<dyn ForwardHandler>));
             slot
         };
         let slots: Vec<_> = group.states().map(slot).collect();
-        let proposer =
-            Proposer::new(*datacenter, group.clone(), clock.clone(), queue, activity.clone(), workers.clone());
+        let proposer = Proposer::new(
+            *datacenter,
+            group.clone(),
+            clock.clone(),
+            queue,
+            activity.clone(),
+            workers.clone(),
+            level.clone(),
+        );
         self.slots.groups.write().insert(id, (group.clone(), proposer.busy_us.clone()));
         let proposer = workers.run_to_end(format!("proposer of group {id}"), |_| proposer.run());
         let following = workers.task("applied entries", follow(group.clone(), advanced.clone(), split.clone()));

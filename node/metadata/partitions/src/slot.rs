@@ -19,6 +19,7 @@ use meridian_raft::{
     EncodedQuery, ForwardError, ForwardHandler, Group, ReadAt, ReadError, Route, decode_forwarded, encode_forwarded,
 };
 use meridian_store::{GroupId, GroupView};
+use meridian_types::encoding::{Measured, measure};
 use meridian_types::limits::MUTATION_SIZE_MAX;
 use meridian_types::{BucketId, Incarnation, PartitionId, RequestId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 
 use crate::MetaError;
 use crate::bodies::{BodyStore, SentBody, SettleNeedle};
+use crate::level::LevelInForce;
 use crate::proposer::pauses::{PAUSE_MAX, lapsed};
 use crate::proposer::{Caller, EntryCommand, Queued, Waiting, Work};
 
@@ -52,6 +54,7 @@ pub(crate) struct Slot {
     shares: Arc<Semaphore>,
     wait: Duration,
     bodies: Bodies,
+    level: LevelInForce,
 }
 
 /// Set once the node has its volumes.
@@ -91,8 +94,9 @@ impl Slot {
         queue: Option<mpsc::Sender<Queued>>,
         wait: Duration,
         bodies: Bodies,
+        level: LevelInForce,
     ) -> Self {
-        Self { partition, route, queue, shares: Arc::new(Semaphore::new(PROPOSALS_SIZE_MAX)), wait, bodies }
+        Self { partition, route, queue, shares: Arc::new(Semaphore::new(PROPOSALS_SIZE_MAX)), wait, bodies, level }
     }
 
     pub(crate) fn state(&self) -> GroupId {
@@ -144,7 +148,7 @@ impl Slot {
         draft: Draft,
         chunk_stamp_max: Timestamp,
     ) -> Result<Outcome, MetaError> {
-        let size = self.size_of(&draft)?;
+        let size = self.admit(&draft)?;
         self.check_disk()?;
         if self.is_led_elsewhere() {
             let draft = Box::new(draft);
@@ -164,6 +168,7 @@ impl Slot {
         seen: Timestamp,
         body: SentBody,
     ) -> Result<Option<(Outcome, VolumeId)>, MetaError> {
+        self.admit(&draft)?;
         self.check_disk()?;
         match self.forward(&Request::WithBody { request, draft: Box::new(draft), seen, body }).await? {
             Reply::WithBody(proposed) => Ok(proposed),
@@ -185,13 +190,15 @@ impl Slot {
         let Some((store, chunks)) = self.bodies.get().zip(draft.chunks_of_put()) else { return Ok(None) };
         let Some((chunk, settle)) = store.append(body).await else { return Ok(None) };
         *chunks = vec![chunk];
-        let size = self.size_of(&draft)?;
+        let size = self.admit(&draft)?;
         let outcome = self.propose_here(request, draft, seen.max(chunk.stamp), size, Some(settle)).await?;
         Ok(Some((outcome, chunk.fid.volume)))
     }
 
-    fn size_of(&self, draft: &Draft) -> Result<usize, MetaError> {
-        let size = postcard::experimental::serialized_size(draft).expect("our types serialise into memory");
+    /// Refuses a draft that is too large or too new, and otherwise returns its size.
+    fn admit(&self, draft: &Draft) -> Result<usize, MetaError> {
+        let Measured { size_bytes: size, level } = measure(draft);
+        self.level.admit(level)?;
         let too_large = MetaError::TooLarge { partition: self.partition, size, size_max: MUTATION_SIZE_MAX };
         if size > MUTATION_SIZE_MAX { Err(too_large) } else { Ok(size) }
     }
@@ -220,6 +227,9 @@ impl Slot {
 
     #[boxed]
     pub(crate) async fn propose_entry(&self, command: EntryCommand) -> Result<Response, MetaError> {
+        if let EntryCommand::Plain(command) = &command {
+            self.level.admit(measure(command).level)?;
+        }
         self.check_disk()?;
         self.check_room(false)?;
         let (reply, result) = oneshot::channel();

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use meridian_env::{SystemClock, entropy};
 use meridian_index::kv::Step;
 use meridian_index::{
-    BucketOperation, BucketOutcome, BucketSettings, Condition, ForeignOutcome, Mutation, ObjectBody, ObjectOperation,
-    ObjectOutcome, Operation, Outcome, Refusal, VersionKind, VersionMode, WriteFreezeAttempt, queries, query,
+    BucketOperation, BucketOutcome, BucketRow, BucketSettings, ComparedRow, Condition, Correction, ForeignOutcome,
+    Mutation, ObjectBody, ObjectOperation, ObjectOutcome, Operation, Outcome, Refusal, StoredBucket, VersionKind,
+    VersionMode, WriteFreezeAttempt, queries, query,
 };
 use meridian_partitions::{Meta, MetaError};
-use meridian_replicator::{Batch, CursorVector, LogEntry};
+use meridian_replicator::{Batch, CursorVector, LogEntry, OriginCursor};
 use meridian_store::{Column, GroupId, SharedMemory, Store, SyncHook};
-use meridian_types::{Incarnation, LogPosition, PartitionId, Sequence, Stamp, Timestamp};
+use meridian_types::{FeatureLevel, Incarnation, LogPosition, NotInForce, PartitionId, Sequence, Stamp, Timestamp};
 use stack::{PARTITION, PARTITIONS, SKEW_MS_MAX, Stack, bucket, datacenter, put, stamp_of};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -332,6 +333,37 @@ async fn the_catalog_is_a_partition_and_a_write_freeze_affects_one_bucket() {
     assert_eq!(stack.put("k").await, Ok(Outcome::Refused(Refusal::Frozen)));
     stack.meta.write_freeze(PARTITION, bucket(), attempt, false).await.unwrap();
     stack.put_stamped("k").await;
+    stack.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_feature_is_refused_until_its_level_is_in_force_and_the_level_survives_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    let name: meridian_types::BucketName = "photos".parse().unwrap();
+    let create = BucketOperation::Create { name: name.clone(), settings: Default::default(), owner: "root".to_owned() };
+    stack.meta.propose(PartitionId::CATALOG, entropy::request_id(), create, Timestamp::ZERO).await.unwrap();
+    let read =
+        async |meta: &Meta| meta.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await.unwrap();
+    let row = BucketRow { artificial: Some(Timestamp::ZERO), ..read(&stack.meta).await.unwrap() };
+    let stored = StoredBucket { row: row.clone(), origin: OriginCursor::ZERO, cursors: CursorVector::default() };
+    let corrections = vec![Correction { row: ComparedRow::Bucket(Box::new(stored)), settled: Timestamp::ZERO }];
+
+    stack.meta.raise_feature_level(FeatureLevel::NEWEST);
+    let refusal = stack.meta.correct(PartitionId::CATALOG, corrections.clone()).await.unwrap_err();
+    let expected = NotInForce { needed: FeatureLevel::ARTIFICIAL, in_force: FeatureLevel::NEWEST };
+    assert_eq!(refusal, MetaError::NotInForce(expected));
+    assert!(refusal.to_string().contains("upgrade every node"), "{refusal}");
+    assert_eq!(read(&stack.meta).await.unwrap().artificial, None);
+
+    stack.meta.raise_feature_level(FeatureLevel::ARTIFICIAL);
+    stack.meta.correct(PartitionId::CATALOG, corrections).await.unwrap();
+    assert_eq!(read(&stack.meta).await, Some(row));
+    stack.stop().await;
+
+    let stack = Stack::start(directory.path()).await;
+    stack.meta.raise_feature_level(FeatureLevel::FIRST); // the other datacenters have not reported
+    assert_eq!(stack.meta.feature_level(), FeatureLevel::ARTIFICIAL);
     stack.stop().await;
 }
 

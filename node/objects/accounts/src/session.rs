@@ -25,6 +25,7 @@ use meridian_index::MemberKind;
 use meridian_index::query::{self, Rights};
 use meridian_rows::ObjectError;
 use meridian_sigv4::{ClusterKey, KeyVersion, NONCE_LENGTH, Purpose, SecretKey};
+use meridian_types::encoding::{append_versioned, decode_versioned};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::Accounts;
@@ -33,7 +34,6 @@ use crate::identity::{ADMINISTRATOR, Identity, identity};
 use crate::key_format::{ACCESS_KEY_LENGTH, ACCESS_KEY_PREFIX, KEY_VERSION_DIGITS, session_key_version};
 use crate::member::unique_digits;
 
-const VERSION: u8 = 1;
 /// The longest duration of a session. When this time has passed since the cluster key was replaced, all tokens under
 /// the old key have expired.
 pub const SESSION_MS_MAX: u64 = 36 * 3600 * 1000;
@@ -240,13 +240,11 @@ fn secret_text(cluster_key: &ClusterKey, access_key: &str) -> String {
 }
 
 fn encode(claims: &SessionClaims) -> Vec<u8> {
-    postcard::to_extend(claims, vec![VERSION]).expect("our types serialise into memory")
+    append_versioned(Vec::new(), claims)
 }
 
 fn decode(bytes: &[u8]) -> Option<SessionClaims> {
-    let (version, body) = bytes.split_first()?;
-    let (claims, rest) = postcard::take_from_bytes(body).ok()?;
-    (*version == VERSION && rest.is_empty()).then_some(claims)
+    decode_versioned(bytes).ok()
 }
 
 #[cfg(test)]

@@ -29,7 +29,6 @@ use tokio::sync::Notify;
 use crate::message::time_text;
 use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 
-const VERSION: u8 = 1;
 /// With this many records in the queue, only administrators can change something.
 const QUEUED_MAX: usize = 100_000;
 /// The same for the records of one account.
@@ -168,7 +167,7 @@ fn shortened(text: &str) -> String {
 }
 
 fn encode(record: &Value) -> Vec<u8> {
-    encode_record(RecordKind::AuditRecord, VERSION, &record.to_string())
+    encode_record(RecordKind::AuditRecord, &record.to_string())
 }
 
 impl Audit {
@@ -324,8 +323,7 @@ impl Audit {
             Err(error) if !error.is_of_device() => return Err(error),
             bytes => bytes.map_err(|error| error.to_string()),
         };
-        let text =
-            bytes.and_then(|it| decode_record(RecordKind::AuditRecord, VERSION, &it).map_err(|it| it.to_string()));
+        let text = bytes.and_then(|it| decode_record(RecordKind::AuditRecord, &it).map_err(|it| it.to_string()));
         let record = text.and_then(|text: String| serde_json::from_str(&text).map_err(|error| error.to_string()));
         let AuditConfig { datacenter, node, .. } = &self.config;
         Ok(Some(record.unwrap_or_else(|reason| json!({ "datacenter": datacenter, "node": node, "damaged": reason }))))

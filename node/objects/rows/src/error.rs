@@ -4,7 +4,9 @@
 //! file path of this node.
 
 use meridian_chunks::{ChunkError, StreamError};
-use meridian_index::{BucketKind, BucketRow, Capability, Outcome, Refusal, UploadOutcome, UserRefusal};
+use meridian_index::{
+    BucketKind, BucketRow, Capability, Outcome, Refusal, UploadOutcome, UserRefusal,
+};
 use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
 
@@ -198,6 +200,9 @@ pub fn meta_error(error: MetaError) -> ObjectError {
     match error {
         MetaError::Busy { .. } => ObjectError::Busy("too many mutations are waiting for their partition"),
         MetaError::TooLarge { .. } => ObjectError::MetadataTooLarge,
+        MetaError::NotInForce(refusal) => {
+            ObjectError::Refused { code: RefusalCode::InvalidRequest, message: refusal.to_string() }
+        }
         MetaError::Damaged { .. } | MetaError::NoSuchPartition { .. } => ObjectError::Storage(error.to_string()),
         MetaError::NotLeader { .. }
         | MetaError::Unavailable { .. }

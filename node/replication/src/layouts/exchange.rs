@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
 use meridian_control::{LayoutChange, RegistryCursor};
+use meridian_types::encoding::decode_message;
 use meridian_types::{DatacenterId, Layout, LayoutId, LayoutRecord, VolumeId};
 use meridian_wire::limits::PAGE_SIZE_MAX;
 use meridian_wire::replication::{ListCursor, ListPage};
@@ -94,7 +95,7 @@ impl SharedLayouts {
                 self.post(datacenter, &request, (2 * PAGE_SIZE_MAX, DEADLINE)).await.map_err(|it| it.to_string())?;
             if copy.take(&ListPage::decode(page).map_err(|error| error.to_string())?).is_some() {
                 let entry = |(volume, row): (&u32, &Bytes)| {
-                    Some((VolumeId::from_raw(*volume).ok()?, postcard::from_bytes(row).ok()?))
+                    Some((VolumeId::from_raw(*volume).ok()?, decode_message(row).ok()?))
                 };
                 return copy
                     .rows()

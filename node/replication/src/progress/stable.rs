@@ -129,12 +129,15 @@ impl Stable {
         }
     }
 
-    /// The highest feature level that all datacenters understand. Entries of a replication log must not use the formats
-    /// of a higher level. A datacenter that has not reported since this node started has the first level.
-    pub fn log_feature_level(&self) -> FeatureLevel {
+    /// Puts the highest feature level in force that all datacenters have committed. `members` must come from the
+    /// catalog, because the links of a node that has just started may not include a datacenter that was added later.
+    /// One that has not reported since this node started has the first level.
+    fn raise_feature_level(&self, members: impl Iterator<Item = DatacenterId>) {
         let levels = self.feature_levels.lock().clone();
-        let others = self.peers.sources().ids().into_iter().map(|other| levels.get(&other).copied());
-        FeatureLevel::in_force(others.chain([Some(self.local.control.feature_level())]))
+        let others = members.chain(self.peers.sources().ids()).filter(|member| *member != self.local.own());
+        let reported = others.map(|other| levels.get(&other).copied());
+        let understood = FeatureLevel::in_force(reported.chain([Some(self.local.control.feature_level())]));
+        self.local.meta.raise_feature_level(understood);
     }
 
     /// Starts the rounds. `own_report` returns a report of this node that is at most the given number of milliseconds
@@ -215,6 +218,7 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
         }
     }
     let (members, forgotten): (Vec<_>, Vec<_>) = known.iter().partition(|row| row.state.takes_part());
+    stable.raise_feature_level(members.iter().map(|row| row.id));
     let mut view = stable.progress.lock();
     view.round(members.iter().map(|row| row.id), reports);
     // Remove the forgotten datacenters from the view in every round. An earlier round may have added such a datacenter

@@ -7,8 +7,9 @@ use super::{ConfigError, NodeSection, field};
 /// The feature level that the node announces.
 pub(super) fn check(node: &NodeSection) -> Result<FeatureLevel, ConfigError> {
     let within = |name, level: Option<u16>, last: FeatureLevel| match level.map(FeatureLevel) {
-        Some(level) if !(FeatureLevel::FIRST..=last).contains(&level) => {
-            Err(field(name, format!("{level} is outside {}..={last}", FeatureLevel::FIRST), "leave it out"))
+        Some(level) if !level.is_known() || level > last => {
+            let known = format!("{}..={}", FeatureLevel::FIRST, FeatureLevel::NEWEST);
+            Err(field(name, format!("{level} is outside {known}"), "leave it out"))
         }
         level => Ok(level),
     };

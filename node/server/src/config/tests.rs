@@ -125,7 +125,7 @@ fn only_the_setting_for_tests_gives_a_node_the_artificial_feature_level() {
     assert_eq!(level(None, Some(artificial.0)), Some(artificial));
     assert_eq!(level(Some(newest.0), Some(artificial.0)), Some(newest));
     assert_eq!(level(None, Some(artificial.0 + 1)), None);
-    for max in [0, artificial.0] {
+    for max in [0, newest.0 + 1, artificial.0] {
         assert!(refusal(|f| f.node.feature_level_max = Some(max)).contains("node.feature_level_max"));
     }
 }

@@ -27,6 +27,7 @@ use meridian_index::Command;
 use meridian_replication::{KeptVolumes, OwnLogs};
 use meridian_replicator::LogHead;
 use meridian_topology::{LogEnd, has_majority, latest_replica, needs_restart};
+use meridian_types::encoding::{decode_message, encode_message};
 use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp, VolumeId};
 use meridian_wire::recovery::StepRequest;
 use meridian_wire::recovery::recovery_client::RecoveryClient;
@@ -362,7 +363,7 @@ impl Recovery {
             Way::Here(survivor) => return survivor.perform(step).await.map_err(|error| format!("{error:#}")),
             Way::Remote(client) => client.clone(),
         };
-        let step = postcard::to_stdvec(&step).map_err(|error| error.to_string())?.into();
+        let step = encode_message(&step).into();
         let request = StepRequest { caller: local_node(&self.config).caller(), step };
         let reply = call(deadline, request, |request| async move { client.step(request).await }).await;
         reply.map(|reply| reply.result.into()).map_err(|status| status.message().to_owned())
@@ -370,7 +371,7 @@ impl Recovery {
 
     async fn step<T: DeserializeOwned>(&self, node: NodeId, step: Step) -> Result<T> {
         let result = patiently(|| self.send(&self.ways[&node], step.clone(), STEP_DEADLINE)).await;
-        Ok(postcard::from_bytes(&result.map_err(|reason| anyhow!("{} does not respond: {reason}", self.name(node)))?)?)
+        Ok(decode_message(&result.map_err(|reason| anyhow!("{} does not respond: {reason}", self.name(node)))?)?)
     }
 
     async fn step_all(&self, step: Step) -> Result<()> {

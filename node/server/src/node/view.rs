@@ -265,7 +265,7 @@ impl NodeView for View {
             failing_workers: workers::failing(&self.gossip),
             stable: self.replication.progress.stable.status(),
             feature_level: self.control.feature_level().0,
-            log_feature_level: self.replication.progress.stable.log_feature_level().0,
+            log_feature_level: self.meta.feature_level().0,
         }
     }
 

@@ -37,7 +37,6 @@ use crate::private_files::write_atomically;
 
 /// The name of the file in the data directory.
 const FILE: &str = "certificate";
-const FORMAT: u8 = 1;
 /// Maximum number of signing CAs that are remembered; the oldest is forgotten first.
 const SIGNERS_MAX: usize = 64;
 /// The gossip key under which a node announces when its certificate expires. The value is in milliseconds since the
@@ -68,7 +67,7 @@ struct Stored {
 
 impl Stored {
     fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::Certificate, FORMAT, bytes)
+        decode_record(RecordKind::Certificate, bytes)
     }
 }
 
@@ -173,7 +172,7 @@ impl NodeCertificate {
             .context("the nodes trust another CA: use the newest copy of the cluster directory")?;
         let renewed = Renewed { replaces: self.configured.clone(), authorities, certificate, key };
         let stored = Stored { renewed, signers: signers.clone() };
-        write_atomically(&self.file, &encode_record(RecordKind::Certificate, FORMAT, &stored))?;
+        write_atomically(&self.file, &encode_record(RecordKind::Certificate, &stored))?;
         self.identity.replace(&new);
         if !certificate_pem.is_empty() {
             *next_key = None;

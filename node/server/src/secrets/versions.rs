@@ -27,7 +27,6 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of versions of all secrets together. Versions are kept for ever, because old ciphertexts refer to
 /// them.
 pub const VERSIONS_MAX: usize = 1000;
-const FORMAT: u8 = 1;
 /// The value of a retired cluster key consists of this prefix and the key that verifies blob ids.
 pub const BLOB_IDS: &str = "blob-ids:";
 
@@ -86,13 +85,13 @@ impl FromIterator<RotatedSecret> for Versions {
 impl Versions {
     /// Encodes the versions in the format that nodes store and exchange (docs/formats/node-directory.md).
     pub fn encode(&self) -> Vec<u8> {
-        encode_record(RecordKind::Secrets, FORMAT, &self.0.values().collect::<Vec<_>>())
+        encode_record(RecordKind::Secrets, &self.0.values().collect::<Vec<_>>())
     }
 
     /// # Errors
     /// If the bytes are damaged, or were written by a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        Ok(decode_record::<Vec<RotatedSecret>>(RecordKind::Secrets, FORMAT, bytes)?.into_iter().collect())
+        Ok(decode_record::<Vec<RotatedSecret>>(RecordKind::Secrets, bytes)?.into_iter().collect())
     }
 
     /// Merges versions from other nodes. Returns whether anything was new.

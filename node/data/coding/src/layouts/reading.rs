@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::{BoxFuture, Either, join_all, select};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use meridian_topology::decode_sources;
+use meridian_types::encoding::take_message;
 use meridian_types::{Coding, Cookie, DatacenterId, Fid, NeedleKey, PlacedLayout, VolumeId};
 use meridian_volume::{
     IndexedNeedle, NeedleHead, NeedleList, SegmentIndex, SegmentName, StreamPart, VolumeError, add_weighted, weights,
@@ -176,7 +177,7 @@ impl Layouts {
             match (self.call(placed, index, call, Bytes::new()).await, wanted) {
                 (Ok(bytes), Wanted::Data(..)) => Ok(Some((None, bytes))),
                 (Ok(bytes), Wanted::Head(_)) => {
-                    let (head, data) = postcard::take_from_bytes(&bytes).map_err(|error| error.to_string())?;
+                    let (head, data) = take_message(&bytes).map_err(|error| error.to_string())?;
                     Ok(Some((Some(head), bytes.slice_ref(data))))
                 }
                 (Err(SegmentRefusal::NoSuchNeedle), _) => Ok(None),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use meridian_types::encoding::{append_message, encode_message, take_message};
 use meridian_types::{DatacenterId, LayoutRecord, NodeId, PlacedLayout, VolumeId};
 use meridian_volume::{NEEDLE_SPAN_MAX, SegmentName, VolumeError, VolumeLayout};
 
@@ -18,8 +19,7 @@ fn failed(reason: impl ToString) -> SegmentRefusal {
 }
 
 fn decode(message: &Bytes) -> Result<(SegmentRequest, Bytes), SegmentRefusal> {
-    let (request, data) =
-        postcard::take_from_bytes(message).map_err(|error| SegmentRefusal::Call(error.to_string()))?;
+    let (request, data) = take_message(message).map_err(|error| SegmentRefusal::Call(error.to_string()))?;
     let SegmentRequest { call, .. } = request;
     let size_max = match call {
         SegmentCall::Needle { .. } | SegmentCall::Head { .. } => 2 * NEEDLE_SPAN_MAX,
@@ -33,7 +33,7 @@ fn decode(message: &Bytes) -> Result<(SegmentRequest, Bytes), SegmentRefusal> {
 }
 
 fn encode(request: &SegmentRequest, data: Bytes) -> Vec<Bytes> {
-    let head = postcard::to_extend(request, Vec::with_capacity(64)).expect("a request serialises into memory");
+    let head = append_message(Vec::with_capacity(64), request);
     [head.into(), data].into_iter().filter(|piece: &Bytes| !piece.is_empty()).collect()
 }
 
@@ -175,7 +175,7 @@ impl Layouts {
                 let found =
                     volumes.segment_files().read_segment_needle(name, key, 0..size_max).await.map_err(failed)?;
                 let (head, bytes) = found.ok_or(SegmentRefusal::NoSuchNeedle)?;
-                let mut response = BytesMut::from(&postcard::to_stdvec(&head).map_err(failed)?[..]);
+                let mut response = BytesMut::from(&encode_message(&head)[..]);
                 response.extend_from_slice(&bytes);
                 Ok(response.freeze())
             }

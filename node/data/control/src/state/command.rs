@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use meridian_topology::GroupPlan;
+use meridian_types::encoding::AtLevel;
 use meridian_types::{
     DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, RecordError, RecordKind, ReplicaCode, RequestId,
     Timestamp, VolumeId, decode_record, encode_record,
@@ -23,11 +24,6 @@ use super::rebuild::RebuildStage;
 use super::records::HealthRecord;
 use super::records::{NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord, VolumeState};
 use super::repair_rows::{CopyRecord, RepairSettings};
-
-const COMMAND_VERSION: u8 = 1;
-/// The version of commands at `FeatureLevel::ARTIFICIAL`. The body is the same.
-const ARTIFICIAL_COMMAND_VERSION: u8 = COMMAND_VERSION + 1;
-const RESPONSE_VERSION: u8 = 1;
 
 /// A change of the control group's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -245,10 +241,6 @@ pub const MIRRORS_IN_COMMAND_MAX: usize = 1024;
 /// Maximum number of needle keys in one lease.
 pub const KEYS_IN_LEASE_MAX: u64 = 1 << 20;
 
-fn command_version(level: FeatureLevel) -> u8 {
-    if level >= FeatureLevel::ARTIFICIAL { ARTIFICIAL_COMMAND_VERSION } else { COMMAND_VERSION }
-}
-
 impl Command {
     /// The encoding that every node understands.
     pub fn encode(&self) -> Bytes {
@@ -257,24 +249,29 @@ impl Command {
 
     /// The encoding for a datacenter in which this feature level is in force.
     pub fn encode_at(&self, in_force: FeatureLevel) -> Bytes {
-        encode_record(RecordKind::ControlCommand, command_version(in_force), self).into()
+        encode_record(RecordKind::ControlCommand, &(AtLevel(in_force), self)).into()
     }
 
     /// # Errors
     /// `RecordError` when the bytes are damaged, or belong to a higher feature level than `understood`.
     pub fn decode(bytes: &[u8], understood: FeatureLevel) -> Result<Self, RecordError> {
-        decode_record(RecordKind::ControlCommand, command_version(understood), bytes)
+        let kind = RecordKind::ControlCommand;
+        let (AtLevel(level), command) = decode_record(kind, bytes)?;
+        if level > understood {
+            return Err(RecordError::Version { kind, found: level.as_byte(), known: understood });
+        }
+        Ok(command)
     }
 }
 
 impl Response {
     pub fn encode(&self) -> Bytes {
-        encode_record(RecordKind::Response, RESPONSE_VERSION, self).into()
+        encode_record(RecordKind::Response, self).into()
     }
 
     /// # Errors
     /// `RecordError` when the bytes are damaged or of a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::Response, RESPONSE_VERSION, bytes)
+        decode_record(RecordKind::Response, bytes)
     }
 }

@@ -48,7 +48,6 @@ use super::layout_rows::NodeDisks;
 use super::rebuild::RebuildRecord;
 use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 
-const ROW_VERSION: u8 = 1;
 /// The stream of log entries from a source (the metadata stream) is *held* when it has stopped at an entry that can't
 /// be applied. This is the maximum length of the stored reason, in bytes.
 pub const HELD_REASON_LENGTH_MAX: usize = 512;
@@ -433,7 +432,7 @@ impl Row {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encode_record(RecordKind::ControlState, ROW_VERSION, self)
+        encode_record(RecordKind::ControlState, self)
     }
 
     /// Decodes the row that was read at `key`, and checks that it belongs there.
@@ -445,7 +444,7 @@ impl Row {
 
     /// Decodes a row without checking its key, for example a row that another node has sent.
     pub(crate) fn decode_any(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::ControlState, ROW_VERSION, bytes)
+        decode_record(RecordKind::ControlState, bytes)
     }
 
     pub(crate) fn read(kv: &dyn KvRead, key: &[u8]) -> Result<Option<Self>, RowError> {

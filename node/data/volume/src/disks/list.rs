@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::invalid;
 
-const VERSION: u8 = 1;
 const COPIES: [&str; 2] = ["disks.list-a", "disks.list-b"];
 /// The name of the identity file, beside the volume files.
 pub(crate) const IDENTITY: &str = "disk.identity";
@@ -46,7 +45,7 @@ impl DiskList {
     pub(crate) fn read(disk: &dyn FileSystem, data: &Path) -> Result<Option<Self>, DiskError> {
         let mut outcome = Ok(None);
         for path in COPIES.map(|name| data.join(name)) {
-            match read_file(disk, &path).map(|bytes| decode_record(RecordKind::DiskList, VERSION, &bytes)) {
+            match read_file(disk, &path).map(|bytes| decode_record(RecordKind::DiskList, &bytes)) {
                 Ok(Ok(list)) => return Ok(Some(list)),
                 Ok(Err(error)) => outcome = Err(invalid(&path, &error.to_string())),
                 Err(error) if error.is_not_found() => {}
@@ -57,7 +56,7 @@ impl DiskList {
     }
 
     pub(crate) fn write(&self, disk: &dyn FileSystem, data: &Path) -> Result<(), DiskError> {
-        let bytes = encode_record(RecordKind::DiskList, VERSION, self);
+        let bytes = encode_record(RecordKind::DiskList, self);
         COPIES.iter().try_for_each(|name| replace_file(disk, &data.join(name), &bytes))
     }
 
@@ -78,12 +77,12 @@ impl DiskIdentity {
     pub(crate) fn read(disk: &dyn FileSystem, directory: &Path) -> Result<Self, DiskError> {
         let path = directory.join(IDENTITY);
         disk.open(&path)?.drop_cached(0, meridian_env::disk::HOLE_ALIGNMENT);
-        decode_record(RecordKind::DiskIdentity, VERSION, &read_file(disk, &path)?)
+        decode_record(RecordKind::DiskIdentity, &read_file(disk, &path)?)
             .map_err(|error| invalid(&path, &error.to_string()))
     }
 
     pub(crate) fn write(&self, disk: &dyn FileSystem, directory: &Path) -> Result<(), DiskError> {
-        replace_file(disk, &directory.join(IDENTITY), &encode_record(RecordKind::DiskIdentity, VERSION, self))
+        replace_file(disk, &directory.join(IDENTITY), &encode_record(RecordKind::DiskIdentity, self))
     }
 
     /// Fails unless `directory` has this identity (no-identity-no-writes).

@@ -15,8 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::ReplicaRole;
 
-const VERSION: u8 = 1;
-
 /// The stage of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
@@ -45,11 +43,11 @@ pub(crate) struct VolumeState {
 
 impl VolumeState {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encode_record(RecordKind::VolumeState, VERSION, self)
+        encode_record(RecordKind::VolumeState, self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::VolumeState, VERSION, bytes)
+        decode_record(RecordKind::VolumeState, bytes)
     }
 
     /// Writes the state file. The file is durable when the call returns.

@@ -11,6 +11,7 @@
 //! Heads and indexes are last, so that an object is written in one pass. Each checksum also covers the object's name
 //! and the offset, so that intact bytes from a wrong place are refused.
 
+use meridian_types::encoding::{DecodeError, append_versioned, decode_versioned};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +23,6 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use super::DiskError;
 
-const VERSION: u8 = 1;
 pub const BLOCK_BYTES: usize = 4096;
 /// `BLOCK_BYTES`, for offsets in the disk.
 pub const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -334,18 +334,19 @@ impl Builder {
 /// Appends `value` to the body of an object, and returns its location there.
 pub fn seal<T: Serialize + ?Sized>(name: Name, value: &T, body: &mut Vec<u8>) -> Range<u64> {
     let start = body.len();
-    body.push(VERSION);
-    *body = postcard::to_extend(value, std::mem::take(body)).expect("our types serialise into memory");
+    *body = append_versioned(std::mem::take(body), value);
     let checksum = checksum(name, start as u64, &body[start..]);
     body.extend_from_slice(&checksum);
     start as u64..body.len() as u64
 }
 
 pub fn unseal<T: DeserializeOwned>(name: Name, offset: u64, sealed: &[u8]) -> Result<T, DiskError> {
-    match verify(name, offset, sealed)? {
-        [VERSION, body @ ..] => postcard::from_bytes(body).map_err(|_| name.damaged("does not decode")),
-        _ => Err(DiskError::Refused(format!("the object {} has a newer format: upgrade this program", name.key()))),
-    }
+    decode_versioned(verify(name, offset, sealed)?).map_err(|error| match error {
+        DecodeError::Level { .. } => {
+            DiskError::Refused(format!("the object {} has a newer format: upgrade this program", name.key()))
+        }
+        _ => name.damaged("does not decode"),
+    })
 }
 
 pub fn part(name: Name, body: &[u8], range: Range<u64>) -> Result<&[u8], DiskError> {

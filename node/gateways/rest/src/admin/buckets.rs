@@ -265,6 +265,7 @@ fn bucket_info(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) 
         }),
         class: meridian_object::Buckets::default_class(row).map(str::to_owned),
         home: objects.buckets().home_of(row),
+        test_only_changed_unix_ms: row.artificial.map(|changed| changed.unix_ms()),
         drive: drive_info(row),
         fork: forks::fork_info(row),
         name: row.name.to_string(),

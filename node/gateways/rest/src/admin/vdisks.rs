@@ -104,6 +104,7 @@ async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal>
         state: BucketState::Active,
         settings: Default::default(),
         changes: Default::default(),
+        artificial: None,
     };
     permit.check(state, &row, "s3:CreateBucket").await?;
     state.objects.quotas().check_bucket_count(account).await?;

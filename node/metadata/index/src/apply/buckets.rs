@@ -7,7 +7,7 @@
 //! Invariants: a bucket's id derives from its name and the number of earlier deletions of that name
 //! (bucket-id-from-name); a bucket's row is never removed.
 
-use meridian_types::{BucketId, BucketName, Stamp};
+use meridian_types::{BucketId, BucketName, FeatureLevel, Stamp};
 
 use crate::apply::machine::MachineError;
 use crate::apply::{Apply, forks, write_freezes};
@@ -42,7 +42,8 @@ pub(super) fn create_bucket(
     let set = settings.differences(&BucketSettings::default());
     let changes = set.into_iter().map(|name| (name, setting_stamp(apply, stamp))).collect();
     let (created, updated) = (stamp, stamp);
-    change_bucket(apply, BucketRow { name, id, deletions, created, updated, owner, state, settings, changes })?;
+    let row = BucketRow { name, id, deletions, created, updated, owner, state, settings, changes, artificial: None };
+    change_bucket(apply, row)?;
     Ok(Outcome::Bucket(BucketOutcome::Created { bucket: id, existed: false }))
 }
 
@@ -129,7 +130,10 @@ fn setting_stamp(apply: &Apply<'_, '_>, stamp: Stamp) -> SettingStamp {
 }
 
 /// Stores a bucket row that was changed locally, and appends it to the log. The entry's stamp is `row.updated`.
-fn change_bucket(apply: &mut Apply<'_, '_>, row: BucketRow) -> Result<(), MachineError> {
+fn change_bucket(apply: &mut Apply<'_, '_>, mut row: BucketRow) -> Result<(), MachineError> {
+    if apply.level() >= FeatureLevel::ARTIFICIAL {
+        row.artificial = Some(row.updated.timestamp);
+    }
     let (stamp, origin, cursors) = (row.updated, apply.next_position(), apply.state.cursors.clone());
     let mutation = Mutation::Bucket(row.into_stored());
     apply.append_log(stamp, mutation.encode());

@@ -115,7 +115,8 @@ fn take_back(
 
 /// Decodes an entry's mutation, if this group can apply it.
 fn remote_mutation(apply: &Apply<'_, '_>, entry: &LogEntry) -> Result<Mutation, String> {
-    let mutation = Mutation::decode(&entry.mutation).map_err(|error| error.to_string())?;
+    let mutation =
+        Mutation::decode(&entry.mutation).map_err(|error| format!("its mutation does not decode: {error}"))?;
     let is_for_catalog = mutation.is_for_catalog();
     if is_for_catalog != apply.machine.partition.is_catalog() {
         return Err(format!("its mutation does not belong to partition {}", apply.machine.partition));

@@ -32,7 +32,7 @@ pub(super) enum Remembered {
     Upload(UploadId),
 }
 
-row!(Remembered, RememberedRequest, 1);
+row!(Remembered, RememberedRequest);
 
 pub(super) fn local(apply: &mut Apply<'_, '_>, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, MachineError> {
     if apply.state.is_incomplete {

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use meridian_types::RecordError;
+use meridian_types::encoding::watch_levels;
 
 use crate::command::Command;
 use crate::error::IndexError;
@@ -68,8 +69,16 @@ impl MachineError {
 
 impl Machine for IndexMachine {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
-        let command = Command::decode(command).map_err(MachineError::Command)?;
-        Ok(super::apply(self, view, command)?.encode())
+        let (response, levels) = watch_levels(|| {
+            let (level, command) = Command::decode_with_level(command).map_err(MachineError::Command)?;
+            super::apply(self, view, level, command).map(|response| response.encode())
+        });
+        // Whatever was read shows that its level is in force (`formats-wait-for-the-level`).
+        if levels.written > levels.read {
+            let reason = format!("a command of feature level {} would write level {}", levels.read, levels.written);
+            return Err(MachineError::Invariant(reason));
+        }
+        response
     }
 
     fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {

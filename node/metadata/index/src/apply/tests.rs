@@ -14,6 +14,7 @@ mod holds;
 mod homes;
 mod imports;
 mod kms_keys;
+mod levels;
 mod local;
 mod locks;
 mod moves;

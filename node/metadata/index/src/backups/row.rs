@@ -9,8 +9,8 @@ use crate::ids::IMPORTED_POSITIONS_END;
 use crate::objects::row::is_derived;
 use crate::record::row;
 
-row!(BackupProgress, BackupProgressRow, 1);
-row!(BackupEntry, BackupEntryRow, 1);
+row!(BackupProgress, BackupProgressRow);
+row!(BackupEntry, BackupEntryRow);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupProgress {

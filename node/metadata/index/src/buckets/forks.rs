@@ -65,8 +65,8 @@ pub(crate) struct NameClaim {
     pub(crate) own_name: BucketName,
 }
 
-row!(Fork, Fork, 1);
-row!(NameClaim, NameClaimRow, 1);
+row!(Fork, Fork);
+row!(NameClaim, NameClaimRow);
 
 impl Fork {
     /// `None` for an ordinary bucket. The catalog stores no row whose document is unreadable.

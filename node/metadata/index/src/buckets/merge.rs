@@ -42,6 +42,7 @@ pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) ->
         if incoming.row.created < existing.row.created { (incoming, existing) } else { (existing, incoming) };
     let mut merged = last.clone();
     merged.row.created = first.row.created;
+    merged.row.artificial = last.row.artificial.max(before.row.artificial);
     merged.row.owner.clone_from(&first.row.owner);
     let lost_settings = merge_settings(&mut merged.row, &before.row);
     merged.row.take_owner_from_settings();

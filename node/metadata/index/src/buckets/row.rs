@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use meridian_replicator::{CursorVector, OriginCursor};
-use meridian_types::{BucketId, BucketName, DatacenterId, DatacenterName, ReplicaCode, Stamp};
+use meridian_types::encoding::FieldSince;
+use meridian_types::{BucketId, BucketName, DatacenterId, DatacenterName, FeatureLevel, ReplicaCode, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::attributes::RetentionMode;
@@ -303,6 +304,9 @@ pub struct BucketRow {
     pub settings: BucketSettings,
     /// The last change of each setting that was set since the bucket was created.
     pub changes: BTreeMap<SettingName, SettingStamp>,
+    /// Only for tests of upgrades: the time of the last change at the artificial feature level.
+    #[serde(with = "FieldSince::<{ FeatureLevel::ARTIFICIAL.0 }>")]
+    pub artificial: Option<Timestamp>,
 }
 
 impl BucketRow {
@@ -349,7 +353,7 @@ pub struct StoredBucket {
     pub cursors: CursorVector,
 }
 
-row!(StoredBucket, BucketRow, 1);
+row!(StoredBucket, BucketRow);
 
 /// The datacenter that accepts a bucket's writes, as set by a change in the catalog (home-takes-all-writes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

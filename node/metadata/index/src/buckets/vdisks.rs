@@ -71,8 +71,8 @@ pub enum VdiskPass {
     Inherited,
 }
 
-row!(VdiskLabel, VdiskLabel, 1);
-row!(VdiskFence, VdiskFenceRow, 1);
+row!(VdiskLabel, VdiskLabel);
+row!(VdiskFence, VdiskFenceRow);
 
 impl VdiskLabel {
     /// `None` unless the bucket is a disk.

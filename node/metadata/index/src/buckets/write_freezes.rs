@@ -117,7 +117,7 @@ pub struct WriteFreezeRow {
     pub home: Option<BucketHome>,
 }
 
-row!(WriteFreezeRow, WriteFreezeRow, 1);
+row!(WriteFreezeRow, WriteFreezeRow);
 
 /// Whether a bucket's mutations are refused here (freeze-bucket-everywhere).
 ///

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, Cursor, DeliveryProgress, StableTimes};
-use meridian_types::{Incarnation, LogPosition, PartitionId, TraceContext};
+use meridian_types::encoding::DecodeError;
+use meridian_types::{FeatureLevel, Incarnation, LogPosition, PartitionId, TraceContext};
 use proptest::prelude::{prop_assert_eq, proptest};
 
 use super::{Command, Draft, ForeignOutcome, Operation, Outcome, Proposal, Refusal, Response};
 use crate::comparison::compared_rows::{ComparedRow, Correction};
 use crate::events::progress::{EventMove, EventTarget};
 use crate::ids::VersionId;
-use crate::log::mutations::{Mutation, MutationError};
+use crate::log::mutations::Mutation;
 use crate::objects::attributes::Change;
 use crate::objects::imports::ImportOperation;
 use crate::objects::operations::{Condition, ObjectOperation, ObjectOutcome};
@@ -529,10 +530,10 @@ fn mutations_of_a_newer_format_are_rejected_with_a_version_error() {
     let mut bytes = mutation.encode().to_vec();
     assert_eq!(Mutation::decode(&bytes), Ok(mutation));
     bytes.push(0);
-    assert!(matches!(Mutation::decode(&bytes), Err(MutationError::Body(_))));
-    bytes[0] = 2;
-    assert_eq!(Mutation::decode(&bytes), Err(MutationError::Version { found: 2 }));
-    assert_eq!(Mutation::decode(&[]), Err(MutationError::Empty));
+    assert!(matches!(Mutation::decode(&bytes), Err(DecodeError::Trailing(1))));
+    bytes[0] = FeatureLevel::NEWEST.as_byte() + 1;
+    assert_eq!(Mutation::decode(&bytes), Err(DecodeError::Level { found: bytes[0] }));
+    assert_eq!(Mutation::decode(&[]), Err(DecodeError::Empty));
 }
 
 proptest! {
@@ -548,6 +549,6 @@ proptest! {
 #[test]
 fn borrowed_proposals_are_encoded_like_the_command() {
     let proposals = proposals();
-    let encoded = Command::encode_local(&proposals.iter().collect::<Vec<_>>());
-    assert_eq!(encoded, Command::Local(proposals).encode());
+    let encoded = Command::encode_local(&proposals.iter().collect::<Vec<_>>(), FeatureLevel::NEWEST);
+    assert_eq!(encoded, Command::Local(proposals).encode_at(FeatureLevel::NEWEST));
 }

@@ -11,11 +11,12 @@
 
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, ReplicaPosition};
+use meridian_types::encoding::{append_message, encode_message};
 use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::merge::merge_bucket;
-use crate::buckets::row::StoredBucket;
+use crate::buckets::row::{BucketRow, StoredBucket};
 use crate::error::IndexError;
 use crate::holds::row::HoldRow;
 use crate::objects::merge::{Merge, merge};
@@ -82,22 +83,22 @@ impl ComparedRow {
 
     /// The part of the row that is equal in all datacenters.
     pub(crate) fn content(&self) -> Vec<u8> {
-        let bytes = Vec::new();
-        let encoded = match self {
+        match self {
             Self::Version { version, .. } => {
-                let ObjectVersion { stamp, version, original, kind, .. } = &**version;
-                postcard::to_extend(&(stamp, version, original, kind), bytes)
+                let ObjectVersion { stamp, version, original, kind, origin: _, cursors: _ } = &**version;
+                encode_message(&(stamp, version, original, kind))
             }
             Self::Bucket(stored) => {
-                let row = &stored.row;
-                let changes: Vec<_> = row.changes.iter().map(|(name, change)| (name, change.stamp)).collect();
-                let name = (&row.name, row.id, row.deletions, row.created, row.updated);
-                postcard::to_extend(&(name, &row.owner, row.state, &row.settings, changes), bytes)
+                // Datacenters of different releases compare these bytes, so an unused addition must have none.
+                let BucketRow { name, id, deletions, created, updated, owner, state, settings, changes, artificial } =
+                    &stored.row;
+                let stamps: Vec<_> = changes.iter().map(|(name, change)| (name, change.stamp)).collect();
+                let released = encode_message(&(name, id, deletions, created, updated, owner, state, settings, stamps));
+                artificial.iter().fold(released, append_message)
             }
-            Self::Table(row) => postcard::to_extend(row, bytes),
-            Self::Hold(hold) => postcard::to_extend(hold, bytes),
-        };
-        encoded.expect("our types serialise into memory")
+            Self::Table(row) => encode_message(row),
+            Self::Hold(hold) => encode_message(hold),
+        }
     }
 
     /// The stamps (timestamp and datacenter) of all writes that the row contains.

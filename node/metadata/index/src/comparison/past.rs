@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_replicator::{Fingerprint, ReplicaPosition};
+use meridian_types::encoding::encode_message;
 use meridian_types::{BucketId, DatacenterId, ObjectKey};
 use serde::{Deserialize, Serialize};
 
@@ -92,7 +93,7 @@ impl PastRange {
         scan(&PastView::new(kv, self.bucket, &self.moment)?, &start, &end, |row, value| {
             let version: ObjectVersion = decode(row, value)?;
             let shown = (version.stamp, version.body().map(|body| (body.size, &body.etag, body.attributes_now())));
-            let content = postcard::to_extend(&shown, Vec::new()).expect("our types serialise into memory");
+            let content = encode_message(&shown);
             all.add(row, &content);
             rows.entry(row.to_vec()).or_default().add(row, &content);
             Ok(if rows.len() < ROWS_MAX { Step::Next } else { Step::Stop })

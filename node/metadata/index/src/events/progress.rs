@@ -13,7 +13,7 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::record::{collect, decode, row};
 
-row!(DeliveryProgress, EventCursorRow, 1);
+row!(DeliveryProgress, EventCursorRow);
 
 /// Identifies one notification configuration of a bucket. Each configuration sends events to a webhook.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -55,7 +55,7 @@ impl<'v> PastView<'v> {
 
     /// Whether the moment shows a live row that has no changes.
     fn shows(&self, row: &[u8], value: &[u8]) -> Result<bool, IndexError> {
-        let stamp = decode_front::<Stamp>(ObjectVersion::KIND, ObjectVersion::VERSION, value);
+        let stamp = decode_front::<Stamp>(ObjectVersion::KIND, value);
         stamp.map(|stamp| counts(self.moment, stamp, stamp)).map_err(|error| IndexError::row(row, error))
     }
 

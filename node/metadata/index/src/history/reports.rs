@@ -100,7 +100,7 @@ fn newer_keys(
 ) -> Result<Option<ObjectKey>, IndexError> {
     let (mut rows, mut found, mut last) = (0, 0, None);
     scan(kv, start, end, |row, value| {
-        let stamp = decode_front::<Stamp>(ObjectVersion::KIND, ObjectVersion::VERSION, value);
+        let stamp = decode_front::<Stamp>(ObjectVersion::KIND, value);
         let is_newer = stamp.map_err(|error| IndexError::row(row, error))?.timestamp > time;
         rows += 1;
         if !is_newer && rows < ROWS_SKIPPED_MAX {

@@ -60,10 +60,10 @@ pub struct HistoryHead {
     pub(crate) has_retired: bool,
 }
 
-row!(ChangeRow, HistoryChange, 1);
-row!(HistoryState, HistoryState, 1);
-row!(HistoryHead, HistoryHead, 1);
-row!(ChunkRef, RetiredChunks, 1);
+row!(ChangeRow, HistoryChange);
+row!(HistoryState, HistoryState);
+row!(HistoryHead, HistoryHead);
+row!(ChunkRef, RetiredChunks);
 
 /// What a key waits for until its history is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -264,4 +264,4 @@ pub fn holds_in_words(rows: &[HoldRow]) -> String {
     rows.first().map(|row| format!("{} of bucket {}", row.kind.word(), row.bucket_name)).unwrap_or_default()
 }
 
-row!(HoldRow, HoldRow, 1);
+row!(HoldRow, HoldRow);

@@ -150,7 +150,7 @@ impl<'r, T: Deserialize<'r>> Deserialize<'r> for Passed<T> {
 
 impl<'r> ListedVersion<'r> {
     pub(crate) fn from_row(row: &'r [u8]) -> Result<Self, RecordError> {
-        decode_front(ObjectVersion::KIND, ObjectVersion::VERSION, row)
+        decode_front(ObjectVersion::KIND, row)
     }
 
     /// As `ObjectVersion::modified_ms`.

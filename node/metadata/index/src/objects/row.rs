@@ -263,7 +263,7 @@ pub(crate) fn position_of(stamp: Stamp, version: VersionId, original_ms: Option<
 /// is the greatest datacenter id, the stamp sorts above the lost write and below every write with a later timestamp.
 pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
 
-row!(ObjectVersion, ObjectRow, 1);
+row!(ObjectVersion, ObjectRow);
 
 /// Whether Meridian computed this stamp from the stamp of a version. No datacenter issues such a stamp.
 pub fn is_derived(stamp: Stamp) -> bool {

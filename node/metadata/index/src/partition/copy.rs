@@ -96,7 +96,7 @@ pub struct CopyRow {
     pub bytes: u64,
 }
 
-row!(CopyRow, CopyRow, 1);
+row!(CopyRow, CopyRow);
 
 /// The position after the last part: above every key.
 pub const COPY_END: &[u8] = &[u8::MAX];

@@ -1,7 +1,8 @@
 //! The single queries. Each has a number, an effort, its fields, the type of its reply, and the code that reads it.
 //! Most call the function of the same name in their subject, which documents the details.
 //!
-//! Invariant: a number is never reused, and the fields and the reply of a released query never change.
+//! Invariant: a number is never reused, and the fields and the reply of a released query get only additions that are
+//! marked with their feature level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::history::{self, PastView, arrival};
 use crate::kv::KvRead;
 use crate::objects::{list, version_list, versions};
 use crate::partition::{self, copy};
-use crate::query::{Effort, Query, appended, run_as};
+use crate::query::{Effort, Query, append_step, run_as};
 use crate::renames::{moves, old_names};
 use crate::tables::table::Table;
 use crate::tables::user_fields::{self, Field};
@@ -56,8 +57,7 @@ macro_rules! queries {
                 }
 
                 fn append_to(&self, request: Vec<u8>) -> Vec<u8> {
-                    let number: u8 = $number;
-                    appended(request, &(number, self))
+                    append_step(request, $number, self)
                 }
             }
         )*

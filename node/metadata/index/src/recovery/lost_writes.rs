@@ -29,7 +29,7 @@ pub struct LostWriteRow {
     pub now: Option<VersionSummary>,
 }
 
-row!(LostWriteRow, LostWriteRow, 1);
+row!(LostWriteRow, LostWriteRow);
 
 /// What a client needs to recognise a version of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

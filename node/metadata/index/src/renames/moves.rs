@@ -94,9 +94,9 @@ pub struct DecisionRow {
 /// therefore be unavailable for up to this period, and still end the prepared move afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
-row!(PreparedRow, PreparedRow, 1);
-row!(MovedRow, MovedRow, 1);
-row!(DecisionRow, DecisionRow, 1);
+row!(PreparedRow, PreparedRow);
+row!(MovedRow, MovedRow);
+row!(DecisionRow, DecisionRow);
 
 /// Identifies a prepared move for the partition that may take it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

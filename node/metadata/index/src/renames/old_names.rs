@@ -60,7 +60,7 @@ pub struct RenameRow {
     pub chunks: Vec<ChunkRef>,
 }
 
-row!(RenameRow, RenameRow, 1);
+row!(RenameRow, RenameRow);
 
 /// An unfinished rename: some datacenter may still have the old names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -81,8 +81,8 @@ pub struct RestoreProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoreFence(pub(crate) Timestamp);
 
-row!(RestoreJob, RestoreJobRow, 1);
-row!(RestoreFence, RestoreFenceRow, 1);
+row!(RestoreJob, RestoreJobRow);
+row!(RestoreFence, RestoreFenceRow);
 
 impl RestoreJob {
     /// The generation in which the job restores a virtual disk. Its `to` is then `SNAPSHOT@GENERATION`.

@@ -200,4 +200,4 @@ pub fn is_class_name(name: &str) -> bool {
     (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-row!(ClassRow, ClassRow, 1);
+row!(ClassRow, ClassRow);

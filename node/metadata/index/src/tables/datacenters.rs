@@ -206,7 +206,7 @@ pub fn merge_datacenter(existing: Option<&DatacenterRow>, incoming: &DatacenterR
     existing.filter(|existing| rank(existing) > rank(incoming)).unwrap_or(incoming).clone()
 }
 
-row!(DatacenterRow, DatacenterRow, 1);
+row!(DatacenterRow, DatacenterRow);
 
 /// The row of a datacenter. A datacenter that was created together with the cluster has no row until its state changes.
 /// Until then, it counts as a member.

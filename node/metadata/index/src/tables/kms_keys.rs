@@ -114,4 +114,4 @@ pub fn kms_key_row(kv: &dyn KvRead, id: &str) -> Result<Option<KmsKeyRow>, Index
     KmsKeyRow::named(kv, id)
 }
 
-row!(KmsKeyRow, KmsKeyRow, 1);
+row!(KmsKeyRow, KmsKeyRow);

@@ -89,7 +89,7 @@ pub(crate) struct AccountTotals {
     pub size: u64,
 }
 
-row!(AccountTotals, AccountTotalsRow, 1);
+row!(AccountTotals, AccountTotalsRow);
 
 fn totals_key(row: &UserRow) -> Vec<u8> {
     keys::join(keys::ACCOUNT_TOTALS, &[row.account().as_bytes()])

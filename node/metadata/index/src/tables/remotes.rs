@@ -152,4 +152,4 @@ pub(crate) fn is_added_in(kv: &dyn KvRead, after: Timestamp, through: Timestamp)
     remote_rows(kv).into_iter().flatten().any(|row| after < row.added.timestamp && row.added.timestamp <= through)
 }
 
-row!(RemoteRow, RemoteRow, 1);
+row!(RemoteRow, RemoteRow);

@@ -315,8 +315,8 @@ pub enum UserRefusal {
     AccountFull,
 }
 
-row!(UserRow, UserRow, 1);
-row!(GroupRow, GroupRow, 1);
+row!(UserRow, UserRow);
+row!(GroupRow, GroupRow);
 
 /// Merges two rows of one user. The profile and each access key, inline policy, attached policy and group membership
 /// have a stamp of their own. For each of them, the value with the greater stamp wins.

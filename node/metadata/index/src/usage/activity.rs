@@ -28,7 +28,7 @@ pub struct Activity {
     pub bytes: u64,
 }
 
-row!(Activity, ActivityRow, 1);
+row!(Activity, ActivityRow);
 
 impl Activity {
     /// What the log entry `logged` has done by bringing `version`. Tags, locks and transitions do not count.

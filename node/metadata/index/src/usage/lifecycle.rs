@@ -30,7 +30,7 @@ pub struct LifecyclePass {
     pub transition_unix_ms: u64,
 }
 
-row!(LifecycleMark, LifecycleMarkRow, 1);
+row!(LifecycleMark, LifecycleMarkRow);
 
 /// The mark of a bucket under these `rules`. It is empty if it was made under others, or is damaged.
 ///

@@ -56,7 +56,15 @@ impl Fixture {
         let (queue, receiver) = mpsc::channel(64);
         let workers = Workers::for_tests();
         let activity = Arc::new(Notify::new());
-        let proposer = Proposer::new(datacenter(), group.clone(), clock.clone(), receiver, activity, workers.clone());
+        let proposer = Proposer::new(
+            datacenter(),
+            group.clone(),
+            clock.clone(),
+            receiver,
+            activity,
+            workers.clone(),
+            Default::default(),
+        );
         let task = tokio::spawn(proposer.run());
         Self { group, clock, queue, workers, task, host, _directory: directory }
     }

@@ -1,7 +1,7 @@
 //! Sends raft messages to the other members of a group, over the `Raft` service of `meridian_wire`.
 //!
-//! A message is a version byte followed by openraft's own type, encoded with postcard. Messages are never stored. All
-//! members of a group run the same protocol version, which `meridian_wire` checks first.
+//! A message is openraft's own type after its feature level (`meridian_types::encoding`). Messages are never stored.
+//! All members of a group run the same protocol version, which `meridian_wire` checks first.
 //!
 //! Invariants: every call has a deadline. A failed call is reported as an error, never as a granted vote or an
 //! acknowledgement.
@@ -21,6 +21,7 @@ use futures::{Stream, StreamExt};
 use meridian_store::GroupId;
 use meridian_streams::{Method, PeerStreams};
 use meridian_types::NodeId;
+use meridian_types::encoding::{DecodeError, append_versioned, decode_versioned};
 use meridian_wire::raft::{MessageKind, RaftMessage, StatePart};
 use meridian_wire::{LocalNode, call, raft_client};
 use openraft::alias::SnapshotOf;
@@ -46,7 +47,6 @@ use crate::storage::record::io_error;
 use crate::storage::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, decode_rows, read_rows};
 use crate::storage::types::{LogId, TypeConfig, Vote, log_id};
 
-const BODY_VERSION: u8 = 1;
 /// The base deadline of a message with entries. A follower may need this long to write the entries to its disk. A
 /// shorter deadline would only make the leader send them again. Heartbeats keep openraft's own, shorter deadline.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
@@ -116,22 +116,11 @@ impl Peers {
 }
 
 pub(crate) fn encode_body<T: Serialize>(message: &T) -> Bytes {
-    postcard::to_extend(message, vec![BODY_VERSION]).expect("raft messages serialise into memory").into()
+    append_versioned(Vec::new(), message).into()
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BodyError {
-    #[error("raft message of version {0:?}")]
-    Version(Option<u8>),
-    #[error("raft message does not decode: {0}")]
-    Postcard(#[from] postcard::Error),
-}
-
-pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, BodyError> {
-    match body.split_first() {
-        Some((&BODY_VERSION, message)) => Ok(postcard::from_bytes(message)?),
-        other => Err(BodyError::Version(other.map(|(version, _)| *version))),
-    }
+pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
+    decode_versioned(body)
 }
 
 /// The members of a group, as its leader reports them.
@@ -211,7 +200,7 @@ type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 pub(crate) enum CallError {
     NoAddress,
     Status(Status),
-    Body(BodyError),
+    Body(DecodeError),
 }
 
 impl Connection {

@@ -32,10 +32,6 @@ pub(crate) const VOTE_ROW: &[u8] = b"v";
 const ENTRY_TAG: u8 = b'e';
 const ENTRY_ROW_LENGTH: usize = 9;
 
-const ENTRY_VERSION: u8 = 1;
-const VOTE_VERSION: u8 = 1;
-const STATE_VERSION: u8 = 1;
-
 pub(crate) fn entry_row(index: u64) -> [u8; ENTRY_ROW_LENGTH] {
     let mut row = [ENTRY_TAG; ENTRY_ROW_LENGTH];
     row[1..].copy_from_slice(&index.to_be_bytes());
@@ -105,11 +101,11 @@ pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
         EntryPayload::Normal(command) => PayloadRecord::Command(command.clone()),
         EntryPayload::Membership(membership) => PayloadRecord::Membership(membership.into()),
     };
-    encode_record(RecordKind::RaftEntry, ENTRY_VERSION, &EntryRecord { id: (&entry.log_id).into(), payload })
+    encode_record(RecordKind::RaftEntry, &EntryRecord { id: (&entry.log_id).into(), payload })
 }
 
 pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
-    let record: EntryRecord = decode_record(RecordKind::RaftEntry, ENTRY_VERSION, bytes)?;
+    let record: EntryRecord = decode_record(RecordKind::RaftEntry, bytes)?;
     let payload = match record.payload {
         PayloadRecord::Blank => EntryPayload::Blank,
         PayloadRecord::Command(command) => EntryPayload::Normal(command),
@@ -138,11 +134,11 @@ impl From<VoteRecord> for Vote {
 }
 
 pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
-    encode_record(RecordKind::RaftVote, VOTE_VERSION, &VoteRecord::from(vote))
+    encode_record(RecordKind::RaftVote, &VoteRecord::from(vote))
 }
 
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, RecordError> {
-    decode_record::<VoteRecord>(RecordKind::RaftVote, VOTE_VERSION, bytes).map(Vote::from)
+    decode_record::<VoteRecord>(RecordKind::RaftVote, bytes).map(Vote::from)
 }
 
 /// The progress of the group. The variants are never reordered: postcard writes their position.
@@ -215,11 +211,11 @@ pub(crate) fn decode_extent(bytes: &[u8]) -> Result<Extent, RecordError> {
 }
 
 fn encode_state(record: &StateRecord) -> Vec<u8> {
-    encode_record(RecordKind::RaftState, STATE_VERSION, record)
+    encode_record(RecordKind::RaftState, record)
 }
 
 fn decode_state(bytes: &[u8]) -> Result<StateRecord, RecordError> {
-    decode_record(RecordKind::RaftState, STATE_VERSION, bytes)
+    decode_record(RecordKind::RaftState, bytes)
 }
 
 fn wrong_state() -> RecordError {

@@ -29,7 +29,6 @@ use crate::storage::record::{AppliedMembership, Extent, LogIdRecord, VoteRecord,
 use crate::storage::states::{StatesInstallation, StatesView};
 use crate::storage::types::{LogId, SnapshotMeta, Vote};
 
-const HEAD_VERSION: u8 = 1;
 const ROW_HEADER_LENGTH: usize = 8;
 /// A digest covers so many rows, or fewer if they exceed `RUN_SIZE`. Shorter runs are more often unchanged.
 const RUN_ROWS: usize = 32;
@@ -65,11 +64,11 @@ impl SnapshotHead {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encode_record(RecordKind::GroupSnapshot, HEAD_VERSION, self)
+        encode_record(RecordKind::GroupSnapshot, self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::GroupSnapshot, HEAD_VERSION, bytes)
+        decode_record(RecordKind::GroupSnapshot, bytes)
     }
 
     pub(crate) fn into_parts(self) -> (Vote, SnapshotMeta, Extent) {

@@ -109,6 +109,7 @@ impl History {
             state: BucketState::Deleted,
             settings: holds.settings().cloned().unwrap_or_default(),
             changes: BTreeMap::new(),
+            artificial: None,
         }))
     }
 

@@ -21,6 +21,7 @@ use meridian_replication::query_peers;
 use meridian_replicator::LogHead;
 use meridian_store::{Batch, GroupId};
 use meridian_topology::{DiskState, LogEnd};
+use meridian_types::encoding::{decode_message, encode_message};
 use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp};
 use meridian_wire::recovery::recovery_server::{Recovery, RecoveryServer};
 use meridian_wire::recovery::{StepReply, StepRequest};
@@ -167,15 +168,15 @@ impl Recovery for Survivor {
         if peer.datacenter != self.config.datacenter.id {
             return Err(Status::permission_denied("only a node of this datacenter can recover it"));
         }
-        let step = postcard::from_bytes(&request.get_ref().step)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let step =
+            decode_message(&request.get_ref().step).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let result = self.perform(step).await.map_err(|error| Status::internal(format!("{error:#}")))?;
         Ok(tonic::Response::new(StepReply { result: result.into() }))
     }
 }
 
 fn encoded(result: impl Serialize) -> Result<Vec<u8>> {
-    Ok(postcard::to_stdvec(&result)?)
+    Ok(encode_message(&result))
 }
 
 fn id_of(group: GroupName) -> GroupId {

@@ -23,7 +23,7 @@ async fn golden_bytes() {
 
     let object = Name::parse("s/0000000000000005-0000000000000006").unwrap();
     let location = Some(Location { object, offset: 7, frame: Some(Frame { bytes: 9, blocks: 8, skipped: 4 }) });
-    let entry = postcard::to_stdvec(&Entry { start: 2, blocks: 3, location }).unwrap();
+    let entry = meridian_types::encoding::encode_message(&Entry { start: 2, blocks: 3, location });
     assert_eq!(hex::encode(entry), "0203010105060701090804");
 }
 

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::metrics::{LATENCY_BUCKETS_SECONDS, RequestCounts};
 
-const VERSION: u8 = 1;
 const DAY_MS: u64 = 86_400_000;
 /// The growth is the average of at least and at most this time.
 const GROWTH_MS_MIN: u64 = 600_000;
@@ -78,11 +77,11 @@ impl Recording {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        encode_record(RecordKind::Traffic, VERSION, self)
+        encode_record(RecordKind::Traffic, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        decode_record(RecordKind::Traffic, VERSION, bytes)
+        decode_record(RecordKind::Traffic, bytes)
     }
 }
 

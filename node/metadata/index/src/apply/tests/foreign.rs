@@ -55,6 +55,7 @@ fn batches_that_do_not_follow_the_cursor_are_ignored() {
     assert_eq!(b.deliver(a.batch(&start, 99)), ForeignOutcome::Ignored(after_first), "an overlap");
     assert_eq!(b.kv, before);
     let mut late = Group::new(3);
+    late.level = meridian_types::FeatureLevel::FIRST; // a higher one would be stored
     assert_eq!(late.deliver(second), ForeignOutcome::Ignored(start), "a gap");
     assert!(late.kv.rows().is_empty());
 }
@@ -170,7 +171,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
         LogEntry::decode(&found[0]).unwrap().mutation
     };
     let cases = [
-        (entry(stamp(5, 1), newer.into()), "newest known"),
+        (entry(stamp(5, 1), newer.into()), "upgrade this program"),
         (entry(stamp(5, 1), Bytes::new()), "empty"),
         (entry(stamp(5, 1), object(VersionMode::Versioned, VersionKind::Tombstone)), "tombstone as a new"),
         (entry(stamp(5, 1), bucket(&mut Group::catalog(1))), "does not belong"),

@@ -242,6 +242,7 @@ fn a_bucket_with_only_tombstones_is_empty() {
 #[test]
 fn misdirected_proposals_are_rejected() {
     let mut group = Group::new(1);
+    group.level = meridian_types::FeatureLevel::FIRST; // a higher one would be stored
     assert_eq!(group.submit(proposal(1, stamp(1, 2), put("a", 1))), Outcome::Refused(Refusal::Misdirected));
     assert_eq!(Group::catalog(1).propose(put("a", 1)), Outcome::Refused(Refusal::Misdirected));
     let (name, owner) = ("photos".parse().unwrap(), String::new());

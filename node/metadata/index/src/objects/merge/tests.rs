@@ -82,6 +82,7 @@ fn any_bucket() -> impl Strategy<Value = StoredBucket> {
                 state,
                 settings: settings_of(updated),
                 changes: changes_of(updated),
+                artificial: None,
             };
             StoredBucket { row, origin: origin_at(updated.timestamp.raw()), cursors: seen(&[(3 - changer, later)]) }
         },

@@ -75,7 +75,7 @@ fn bucket_row() -> BucketRow {
     let changes = [(SettingName::Document(DocumentKind::Policy), change)].into();
     let (id, state) = (BucketId::derive(&name, 1), BucketState::Active);
     let (created, updated, owner) = (stamp(4, 1), stamp(9, 2), "alice".to_owned());
-    BucketRow { name, id, deletions: 1, created, updated, owner, state, settings, changes }
+    BucketRow { name, id, deletions: 1, created, updated, owner, state, settings, changes, artificial: None }
 }
 
 fn stable_row() -> StableRow {
@@ -260,7 +260,7 @@ proptest! {
     fn damaged_bytes_never_panic(bytes: Vec<u8>) {
         // A valid frame around an invalid body: the checksum matches, so the body's own decoding must either refuse it
         // or return a usable value.
-        let framed = meridian_types::encode_record(ObjectVersion::KIND, ObjectVersion::VERSION, &Raw(bytes.clone()));
+        let framed = meridian_types::encode_record(ObjectVersion::KIND, &Raw(bytes.clone()));
         if let Ok(version) = ObjectVersion::decode(&framed) {
             prop_assert_eq!(ObjectVersion::decode(&version.encode()).unwrap(), version);
         }
