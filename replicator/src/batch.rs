@@ -10,14 +10,15 @@
 //! result depends on the cursor and the batch alone, so the check may run inside a state machine.
 
 use bytes::Bytes;
-use meridian_types::{DatacenterId, EntryHash, Incarnation, LogPosition, RecordError, Sequence, Timestamp, limits};
+use meridian_types::{
+    DatacenterId, EntryHash, FeatureLevel, Incarnation, LogPosition, RecordError, Sequence, Timestamp, limits,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{Cursor, LogEntry, LogHead, OriginCursor};
 
-/// The largest total size of entries accepted in one batch. A source stops adding entries once the size of a batch
-/// exceeds `LOG_BATCH_SIZE_MAX`, so a batch may exceed that limit by one entry. An entry is only slightly larger than
-/// its mutation.
+/// The largest total size of the entries in one batch, unless it has only one. At the first feature level, that one may
+/// be no larger either.
 const BATCH_SIZE_ACCEPTED_MAX: usize = limits::LOG_BATCH_SIZE_MAX + limits::MUTATION_SIZE_MAX + (1 << 16);
 
 /// Entries from the log that one datacenter (the origin) has written for one partition. They were pulled from `source`,
@@ -110,6 +111,12 @@ impl Batch {
     pub fn size_bytes(&self) -> usize {
         self.entries.iter().map(Bytes::len).sum()
     }
+
+    /// The level that all replicas of the receiving partition need. One of a lower level would reject the batch, while
+    /// the others apply it.
+    pub fn feature_level(&self) -> FeatureLevel {
+        if self.size_bytes() > BATCH_SIZE_ACCEPTED_MAX { FeatureLevel(2) } else { FeatureLevel::FIRST }
+    }
 }
 
 /// Checks that `batch` follows `cursor` exactly. The batch must start at the cursor's origin, position and hash. Its
@@ -156,7 +163,8 @@ fn check_start(cursor: &LogPosition, after: &LogPosition) -> Result<(), BatchErr
 
 fn check_size(batch: &Batch) -> Result<(), BatchError> {
     let (entries, bytes) = (batch.entries.len(), batch.size_bytes());
-    if entries > limits::LOG_BATCH_ENTRIES_MAX || bytes > BATCH_SIZE_ACCEPTED_MAX {
+    let bytes_max = if entries == 1 { limits::LOG_ENTRY_SIZE_MAX } else { BATCH_SIZE_ACCEPTED_MAX };
+    if entries > limits::LOG_BATCH_ENTRIES_MAX || bytes > bytes_max {
         return Err(BatchError::TooLarge { origin: batch.after.origin, entries, bytes });
     }
     Ok(())

@@ -14,6 +14,7 @@ mod data_disks;
 mod faults;
 mod history;
 mod journal;
+mod large_settings;
 mod operators;
 mod order;
 mod plan;

@@ -147,6 +147,10 @@ impl<'o> Operator<'o> {
                 crate::backups::operate(cluster, &node, &mut self.random).await;
                 Ok(())
             }
+            Operation::EnlargeSettings => {
+                crate::large_settings::enlarge(cluster, &mut self.random).await;
+                Ok(())
+            }
             Operation::ServeWhileCutOff => self.serve_while_cut_off(pause).await,
             Operation::TrustStatus => self.trust_status().await,
             Operation::Upgrade => self.upgrade(pause).await,
@@ -192,6 +196,7 @@ impl<'o> Operator<'o> {
             | Operation::Transition
             | Operation::ChangeRemote
             | Operation::ChangeBackups
+            | Operation::EnlargeSettings
             | Operation::StopAnAttacker => true,
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()

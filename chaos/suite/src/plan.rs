@@ -115,6 +115,7 @@ pub enum Operation {
     LoseTwoNodes,
     RecoverMajority,
     ActFromAfar,
+    EnlargeSettings,
 }
 
 impl Operation {
@@ -293,7 +294,7 @@ impl Settings {
             | Operation::ChangeOwner
             | Operation::Transition
             | Operation::StopAnAttacker => true,
-            Operation::FillDisks => true,
+            Operation::FillDisks | Operation::EnlargeSettings => true,
             Operation::RecoverMajority => self.nodes == 3 && self.local_copies() == 2 && self.code[0] > 0,
             Operation::LoseTwoNodes => self.nodes >= 5 && self.local_copies() > 1 && self.repair_after().is_some(),
             Operation::NameDatacenters | Operation::TakeOverHome | Operation::ActFromAfar => self.datacenters > 1,
@@ -392,6 +393,10 @@ impl Plan {
         }
         if random.chance(300) {
             plan.add_clients(Workload::Vdisks, random);
+        }
+        if random.chance(100) {
+            let begins = Duration::from_millis(random.below(10_000));
+            plan.add(Action::Operator(Operation::EnlargeSettings), begins, LEAD, random.next_u64());
         }
         plan
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use meridian_control::{Control, RebuildRecord, RebuildStage};
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
-use meridian_index::{CopyReason, CopyRow, DatacenterState, queries};
-use meridian_partitions::Meta;
-use meridian_replicator::{Cursor, meta_watermark};
+use meridian_index::{CopyReason, CopyRow, DatacenterState, ForeignOutcome, queries};
+use meridian_partitions::{Meta, MetaError};
+use meridian_replicator::{Batch, Cursor, meta_watermark};
 use meridian_types::{
     BucketId, DatacenterId, Incarnation, LayoutRecord, NodeId, PartitionId, RequestId, Timestamp, VolumeId,
 };
@@ -131,6 +131,13 @@ impl Local {
     ) -> Result<Q::Reply, ReplicationError> {
         let reply = self.meta.query(partition, query).await;
         reply.map_err(|source| ReplicationError::Meta { what, datacenter: self.own(), source })
+    }
+
+    /// Proposes a batch of a log, unless a node of this datacenter would reject it. The level of the datacenter
+    /// decides, because that of the cluster may wait for a `dc forget` which is behind this batch.
+    pub(crate) async fn apply_batch(&self, partition: PartitionId, batch: Batch) -> Result<ForeignOutcome, MetaError> {
+        batch.feature_level().require(self.control.feature_level()).map_err(MetaError::NotInForce)?;
+        self.meta.apply_remote(partition, batch).await
     }
 
     /// Returns a function that gives the names of these buckets. For an unknown bucket, it gives the id.

@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_block_above_the_limit_is_not_packed() {
-        let entries = vec![Bytes::from(vec![0; 1 << 20]); 8];
+        let entries = vec![Bytes::from(vec![0; 1 << 20]); ENTRIES_SIZE_MAX >> 20];
         assert!(matches!(pack_entries(entries, true), Err(EntriesError::TooLarge { .. })));
     }
 

@@ -1,18 +1,18 @@
 //! Limits of the internal protocol, in bytes unless the name says otherwise. If a message exceeds its limit, the
 //! receiver responds with RESOURCE_EXHAUSTED without reading the message.
 
-use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX};
+use meridian_types::limits::LOG_ENTRY_SIZE_MAX;
 
-/// Largest raft message: several appended entries of at most `MUTATION_SIZE_MAX`. Above tonic's 4 MiB default.
-pub const RAFT_MESSAGE_SIZE_MAX: usize = 32 << 20;
+/// Largest raft message: some small entries, and one with the largest row. Above tonic's 4 MiB default.
+pub const RAFT_MESSAGE_SIZE_MAX: usize = 128 << 20;
 /// Largest message of the replication service: the batches of many partitions in one response.
-pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 32 << 20;
+pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 128 << 20;
 /// Maximum size of the entries that a pull (one datacenter's request for the log entries of another) may request in one
 /// response. A response may exceed this size by one entry, and still fits into a message.
 pub const PULL_SIZE_MAX: usize = 16 << 20;
-/// Maximum size of the `EntryBlock` in one partition's batch, before compression. It has room for a full batch, one
-/// further entry, and the framing. An entry is always sent whole, even if it exceeds the size limit of a batch.
-pub const ENTRIES_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX + MUTATION_SIZE_MAX + (1 << 20);
+/// Maximum size of the `EntryBlock` in one partition's batch, before compression. It has room for the largest entry and
+/// the framing. An entry is always sent whole, even if it exceeds the size limit of a batch.
+pub const ENTRIES_SIZE_MAX: usize = LOG_ENTRY_SIZE_MAX + (1 << 20);
 /// The size at which a page of a list, or a part of a reply, ends. A page may exceed it by one row.
 pub const PAGE_SIZE_MAX: usize = 512 << 10;
 /// Largest reply that arrives in parts: the mirrors of more than ten million volumes.
@@ -34,7 +34,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 pub const HEADER_LIST_SIZE_MAX: u32 = 16 << 10;
 
 const _: () = assert!(PULL_SIZE_MAX + ENTRIES_SIZE_MAX < REPLICATION_MESSAGE_SIZE_MAX);
-const _: () = assert!(2 * MUTATION_SIZE_MAX < RAFT_MESSAGE_SIZE_MAX);
+const _: () = assert!(PULL_SIZE_MAX + ENTRIES_SIZE_MAX < RAFT_MESSAGE_SIZE_MAX);
 
 /// The size of the next page. In a simulation it is small and random, because the lists there are short.
 pub fn page_size() -> usize {

@@ -45,6 +45,7 @@ mod recovery;
 mod renames;
 mod restores;
 mod scans;
+mod sizes;
 mod tables;
 #[cfg(test)]
 mod testing;
@@ -146,6 +147,7 @@ pub use restores::row::{
 pub use scans::needle_owners::{NeedleOwner, needle_owners, needle_owners_with_history};
 pub use scans::object_chunks::{ObjectChunks, object_chunks};
 pub use scans::sealed_keys::{SealedObjects, sealed_objects};
+pub use sizes::{DocumentTooLarge, USER_ROW_SIZE_MAX};
 pub use tables::TableRow;
 pub use tables::classes::{
     ClassChanges, ClassList, ClassRow, ClassSettings, Compression, STANDARD_CLASS, is_class_name,

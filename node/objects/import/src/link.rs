@@ -8,10 +8,13 @@
 
 use meridian_admin_api::{Amount, ImportFailure};
 use meridian_types::DatacenterId;
+use meridian_types::limits::OBJECT_KEY_LENGTH_MAX;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of errors that are stored with their keys. Further errors are only counted.
 pub const ERRORS_KEPT_MAX: usize = 20;
+/// A stored reason is cut after this many bytes.
+const REASON_LENGTH_MAX: usize = 800;
 
 /// The source of one bucket, and how it is imported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +160,17 @@ impl ImportProgress {
         has_failed.then(|| format!("{} versions can't be copied: see `meridian import status`", self.last_errors))
     }
 
+    /// The text that is stored. The source chooses the keys and the reasons, so they are cut to fit the document.
+    pub(crate) fn into_document(mut self) -> String {
+        let cut = |text: &mut String, length| text.truncate(text.floor_char_boundary(length));
+        cut(&mut self.problem, REASON_LENGTH_MAX);
+        for failure in &mut self.failures {
+            cut(&mut failure.key, OBJECT_KEY_LENGTH_MAX);
+            cut(&mut failure.reason, REASON_LENGTH_MAX);
+        }
+        serde_json::to_string(&self).expect("our types serialise into memory")
+    }
+
     /// Records a failure, unless `ERRORS_KEPT_MAX` failures are already recorded.
     pub fn keep_failure(&mut self, key: &str, reason: String) {
         if self.failures.len() < ERRORS_KEPT_MAX {
@@ -168,6 +182,17 @@ impl ImportProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_largest_progress_fits_into_its_document() {
+        let escaped = |length| "\u{1}".repeat(length);
+        let key = Some(escaped(OBJECT_KEY_LENGTH_MAX));
+        let mut progress = ImportProgress { after: key.clone(), here_after: key, ..ImportProgress::default() };
+        (0..1000).for_each(|_| progress.keep_failure(&escaped(5000), escaped(5000)));
+        progress.problem = escaped(5000);
+        let text = progress.into_document();
+        assert_eq!(meridian_object::DocumentKind::ImportProgress.check_size(&text), Ok(()));
+    }
 
     #[test]
     fn documents_of_other_releases_are_readable() {

@@ -302,7 +302,7 @@ impl Imports {
     /// Stores the progress, and retries until the catalog accepts it.
     async fn save(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
         let progress = ImportProgress { datacenter: Some(self.objects.datacenter()), ..progress.clone() };
-        let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;
+        let text = progress.into_document();
         loop {
             let change = SettingChange::Document(DocumentKind::ImportProgress, Some(text.clone()));
             match self.objects.buckets().change_bucket(name, change).await {

@@ -5,7 +5,7 @@
 
 use meridian_chunks::{ChunkError, StreamError};
 use meridian_index::{
-    BucketKind, BucketRow, Capability, Outcome, Refusal, UploadOutcome, UserRefusal,
+    BucketKind, BucketRow, Capability, DocumentTooLarge, Outcome, Refusal, UploadOutcome, UserRefusal,
 };
 use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
@@ -173,6 +173,7 @@ fn refusal_text(refusal: UserRefusal) -> &'static str {
         UserRefusal::NoSuchGroup => "there is no such group",
         UserRefusal::TooMany => "it has too many keys, policies or groups, removed ones included; make a new one",
         UserRefusal::AccountFull => "its account has too many or too large users, roles and policies; delete some",
+        UserRefusal::TooLarge => "its keys and policies would exceed 2 MiB; remove or shorten some policies",
         UserRefusal::Malformed => "a name, id or access key is empty or contains a NUL",
     }
 }
@@ -192,6 +193,12 @@ impl From<ChunkError> for ObjectError {
             ChunkError::Unavailable(reason) => Self::unavailable(reason),
             ChunkError::Storage(what) => Self::Storage(what),
         }
+    }
+}
+
+impl From<DocumentTooLarge> for ObjectError {
+    fn from(refusal: DocumentTooLarge) -> Self {
+        Self::Refused { code: RefusalCode::InvalidRequest, message: refusal.to_string() }
     }
 }
 

@@ -238,7 +238,7 @@ impl Copying {
                 Kept::Trimmed => return Ok(CopyEvent::TookTooLate),
                 Kept::Entries(batch) => batch,
             };
-            match self.full_copy.local.meta.apply_remote(self.partition, batch).await {
+            match self.full_copy.local.apply_batch(self.partition, batch).await {
                 Ok(ForeignOutcome::Applied(_)) => {}
                 Ok(ForeignOutcome::Ignored(_)) => return Err("this datacenter's log has changed meanwhile".to_owned()),
                 Ok(ForeignOutcome::Rejected { reason, .. }) => return Err(reason),

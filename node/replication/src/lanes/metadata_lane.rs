@@ -348,7 +348,7 @@ impl MetadataLane {
         let (_, pulled_at) = self.calls[&partition];
         Box::pin(async move {
             let arrivals = lanes.arrival_traces.begin(partition, &batch);
-            let proposal = lanes.local.meta.apply_remote(partition, batch);
+            let proposal = lanes.local.apply_batch(partition, batch);
             let applied = lanes.peers.log_fences().admit((source.id(), partition), pulled_at, proposal).await;
             let applied = applied.unwrap_or_else(|| {
                 Err(MetaError::Unavailable { partition, reason: "the source is recovering its log".to_owned() })
@@ -362,6 +362,7 @@ impl MetadataLane {
                     Event::Applied { number, cursor }
                 }
                 Ok(ForeignOutcome::Rejected { reason, .. }) => Event::Rejected { number, reason },
+                Err(MetaError::NotInForce(refusal)) => Event::Rejected { number, reason: refusal.to_string() },
                 Err(MetaError::Skewed { ahead_ms }) => Event::Skewed { number, ahead_ms },
                 Err(error) => Event::ApplyFailed { number, reason: error.to_string() },
             };

@@ -203,6 +203,7 @@ fn status_of(error: &ObjectError) -> StatusCode {
             | UserRefusal::IdTaken
             | UserRefusal::EmailTaken
             | UserRefusal::AccountFull
+            | UserRefusal::TooLarge
             | UserRefusal::TooMany => StatusCode::CONFLICT,
             UserRefusal::Malformed => StatusCode::BAD_REQUEST,
         },

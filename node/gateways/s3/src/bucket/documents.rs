@@ -102,6 +102,8 @@ impl BucketGateway {
         if text.len() > REPLICATION_SIZE_MAX && own.len() < replication.rules.len() {
             return Err(invalid_request("A replication configuration that names a remote is limited to 16 KiB."));
         }
+        // Before any backup is begun or ended.
+        DocumentKind::Replication.check_size(&text).map_err(|refusal| invalid_request(refusal.to_string()))?;
         let is_admin = principal_of(&extensions).is_ok_and(|sender| sender.is_unlimited());
         meridian_backup::set_backup_rules(&self.objects, &row.name, backups, is_admin).await.map_err(|failure| {
             match failure {

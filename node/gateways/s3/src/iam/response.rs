@@ -95,7 +95,7 @@ impl From<ObjectError> for IamError {
                 | UserRefusal::NoSuchAccessKey
                 | UserRefusal::NoSuchPolicy
                 | UserRefusal::NoSuchGroup => Self::new("NoSuchEntity", 404, text),
-                UserRefusal::TooMany | UserRefusal::AccountFull => Self::limit(text),
+                UserRefusal::TooMany | UserRefusal::TooLarge | UserRefusal::AccountFull => Self::limit(text),
                 UserRefusal::Malformed => Self::new("ValidationError", 400, text),
             },
             ObjectError::InvalidArgument { .. } => Self::new("ValidationError", 400, text),

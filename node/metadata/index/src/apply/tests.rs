@@ -20,6 +20,7 @@ mod locks;
 mod moves;
 mod reclaim;
 mod remote_stores;
+mod sizes;
 mod stable;
 mod transitions;
 mod uploads;

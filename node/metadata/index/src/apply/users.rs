@@ -14,6 +14,7 @@ use crate::apply::machine::MachineError;
 use crate::command::Outcome;
 use crate::log::mutations::Mutation;
 use crate::record::Row;
+use crate::sizes::outgrows_limit;
 use crate::tables::members::{self, has_room};
 use crate::tables::table::Table;
 use crate::tables::user_fields::{Field, rows_with};
@@ -40,12 +41,16 @@ pub(super) fn change_user(
             | UserChange::Group { member: true, .. }
             | UserChange::Attach { attached: true, .. }
     );
-    let row = match changed_user(apply, stamp, name, change)? {
+    let existing = members::user_row(apply.view, &name)?;
+    let row = match changed_user(apply, stamp, name, existing.as_ref(), change)? {
         Ok(row) => row,
         Err(refusal) => return Ok(Outcome::User(Err(refusal))),
     };
     if !row.is_valid() {
         return Ok(Outcome::User(Err(UserRefusal::Malformed)));
+    }
+    if outgrows_limit(apply.level(), existing.as_ref(), &row, may_grow) {
+        return Ok(Outcome::User(Err(UserRefusal::TooLarge)));
     }
     if may_grow && row.profile.is_member() && !has_room(apply.view, &row, row.to_record().len() as u64)? {
         return Ok(Outcome::User(Err(UserRefusal::AccountFull)));
@@ -55,14 +60,19 @@ pub(super) fn change_user(
     Ok(Outcome::User(Ok(())))
 }
 
-fn changed_user(apply: &Apply<'_, '_>, stamp: Stamp, name: String, change: UserChange) -> Refused<UserRow> {
-    let existing = members::user_row(apply.view, &name)?;
-    let active = existing.clone().filter(UserRow::is_active);
+fn changed_user(
+    apply: &Apply<'_, '_>,
+    stamp: Stamp,
+    name: String,
+    existing: Option<&UserRow>,
+    change: UserChange,
+) -> Refused<UserRow> {
+    let active = existing.filter(|row| row.is_active()).cloned();
     let change = match change {
         UserChange::Create { profile, access_key } => {
             return match active {
                 Some(_) => Ok(Err(UserRefusal::Exists)),
-                None => created_user(apply, stamp, name, existing, profile, access_key),
+                None => created_user(apply, stamp, name, existing.cloned(), profile, access_key),
             };
         }
         change => change,
@@ -223,10 +233,11 @@ pub(super) fn change_group(
 ) -> Result<Outcome, MachineError> {
     let existing = members::group_row(apply.view, &name)?;
     let active = existing.clone().filter(GroupRow::is_active);
+    let may_grow = matches!(change, GroupChange::Create | GroupChange::Policy { document: Some(_), .. });
     let changed = match (change, active) {
         (GroupChange::Create, Some(_)) => Err(UserRefusal::Exists),
         (GroupChange::Create, None) => {
-            let policies = existing.map_or_else(Registers::new, |before| cleared(before.policies, stamp));
+            let policies = existing.clone().map_or_else(Registers::new, |before| cleared(before.policies, stamp));
             Ok(GroupRow { name, state: UserState::Active, state_changed: stamp, policies, updated: stamp })
         }
         (_, None) => Err(UserRefusal::NoSuchGroup),
@@ -246,6 +257,9 @@ pub(super) fn change_group(
         Ok(_) => return Ok(Outcome::User(Err(UserRefusal::Malformed))),
         Err(refusal) => return Ok(Outcome::User(Err(refusal))),
     };
+    if outgrows_limit(apply.level(), existing.as_ref(), &row, may_grow) {
+        return Ok(Outcome::User(Err(UserRefusal::TooLarge)));
+    }
     row.place(apply.view)?;
     apply.append_log(stamp, Mutation::Table(row.into()).encode());
     Ok(Outcome::User(Ok(())))

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use meridian_types::Stamp;
+use meridian_types::encoding::VariantSince;
 use serde::{Deserialize, Serialize};
 
 use crate::record::row;
@@ -313,6 +314,9 @@ pub enum UserRefusal {
     Malformed,
     /// The account has too many members of this kind, or they are too large.
     AccountFull,
+    /// The row would exceed `USER_ROW_SIZE_MAX`.
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    TooLarge,
 }
 
 row!(UserRow, UserRow);

@@ -68,6 +68,9 @@ impl Rows {
             | Operation::Object(ObjectOperation::ReplaceRead { body, .. }) => self.trace.note_chunks(&body.chunks),
             _ => {}
         }
+        if let Err(refusal) = operation.check_documents() {
+            return Proposed { outcome: Err(refusal.into()), certain: true };
+        }
         if let Err(refusal) = self.check_writable() {
             return Proposed { outcome: Err(refusal), certain: true };
         }
