@@ -7,7 +7,6 @@ import requests
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-
 from conftest import body, free_ports, release_ports
 from nodes import eventually
 from test_server import KEYS, MINIO, PROGRAM, Server

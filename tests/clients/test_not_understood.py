@@ -17,7 +17,6 @@ import requests
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-
 from conftest import MIB, body
 from test_streams import SignedStream
 from test_webdav import dav, rest_of, signed_in
