@@ -180,6 +180,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
     ];
     for (bad, reason) in cases {
         let mut group = Group::new(2);
+        group.level = meridian_types::FeatureLevel::FIRST; // a higher one would be stored
         let after = LogPosition::start(dc(1));
         let batch = Batch { source: dc(1), after, entries: vec![bad], closed: time(5) };
         match group.deliver(batch) {
