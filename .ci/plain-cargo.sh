@@ -77,9 +77,6 @@ check_install() {
     [ -z "$(git -C "$checkout" status --porcelain --ignored -- . ':!.cargo-ok')" ] ||
         fail "the build has written into $checkout"
 
-    # With the times of that checkout, only the crate of the program is compiled again.
-    like_make copy_modification_times "$checkout"
-    touch clone/node/build.rs
     PATH=$(path_without_npm) cargo install --locked --path clone/node --root from-path "$@" 2>&1 | tee from-path.log
     grep -qF "$warning" from-path.log || fail "npm is missing, but the build gave no warning"
 
