@@ -408,7 +408,6 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     let (rounds, count) = (5, 60_000);
-    // The load must last long enough for the node to search for deleted data after the first deletes.
     let load_time = Duration::from_secs(15);
     const RECLAIMED: &str = "meridian_reclaimed_total";
     let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) })?;
@@ -420,25 +419,26 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     let load = OpenLoop::prepare(s3.clone(), "ordinary").await?;
     let rate = load.capacity(load_time / 2).await? / 4.0;
     let garbage: Vec<(String, usize)> = (0..count).map(|number| (format!("garbage/{number}"), 6_000)).collect();
+    let garbage_bytes: u64 = garbage.iter().map(|(_, size)| *size as u64).sum();
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for round in 1..=rounds {
         put_all(&s3, &garbage, round).await?;
         let quiet = load.run(rate, load_time).await?;
         delete_all(&s3, &garbage).await?;
-        // The load has overwritten objects, and their old versions are ahead of the deleted objects in the reclaim
-        // queue. So watch the queue's length to find out when reclaim reaches the deleted objects.
-        let waiting = async || metric(&cluster, "dc-a", "meridian_reclaim_waiting").await;
-        let is_queued = async || waiting().await.is_ok_and(|rows| rows >= f64::from(count));
-        wait_until("the deleted objects to be counted", RETURNED, is_queued).await?;
-        let has_begun = async || waiting().await.is_ok_and(|rows| rows < f64::from(count));
-        wait_until("reclaim of the deleted objects to begin", RETURNED, has_begun).await?;
-        let (began, freed_before) = (metric(&cluster, "dc-a", RECLAIMED).await?, freed_bytes(&cluster)?);
-        let busy = load.run(rate, load_time).await?;
-        let reclaimed = metric(&cluster, "dc-a", RECLAIMED).await? - began;
-        let freed = freed_bytes(&cluster)? - freed_before;
-        ensure!(freed > 0, "no space was returned while the latency was measured");
-        let failures = quiet.failures.iter().chain(&busy.failures).collect::<Vec<_>>();
+        // An idle node may return all the space before its metrics show that it has begun. So the load runs from now
+        // on, and the stretch in which most bytes were returned counts.
+        let done = async || anyhow::Ok((metric(&cluster, "dc-a", RECLAIMED).await?, freed_bytes(&cluster)?));
+        let (mut stretches, mut freed_in_all, deadline) = (Vec::new(), 0, Instant::now() + RETURNED);
+        while freed_in_all < garbage_bytes * 3 / 4 {
+            ensure!(Instant::now() < deadline, "only {freed_in_all} of {garbage_bytes} bytes were returned");
+            let (before, served, after) = (done().await?, load.run(rate, load_time).await?, done().await?);
+            freed_in_all += after.1 - before.1;
+            stretches.push((after.1 - before.1, after.0 - before.0, served));
+        }
+        let all = stretches.iter().map(|(_, _, served)| served).chain([&quiet]);
+        let failures = all.flat_map(|served| &served.failures).collect::<Vec<_>>();
         ensure!(failures.is_empty(), "{failures:?}");
+        let (freed, reclaimed, busy) = stretches.into_iter().max_by_key(|(freed, ..)| *freed).context("a stretch")?;
         let [alone, beside] = [&quiet, &busy].map(|served| served.percentile(0.99));
         println!(
             "{round}: p99 {alone:?}, and {beside:?} while {reclaimed} objects were reclaimed and {freed} bytes \
