@@ -89,6 +89,7 @@ impl Disks {
             occupied_bytes: status.occupied_bytes,
             free_bytes: status.free_bytes,
             device_number: status.device_number,
+            drives: status.drives.ids(),
             smart: self.smart.lock().get(&status.id).cloned(),
         };
         let missing = self.volumes.data_disks().has_failed_disk().then(|| self.missing_volumes());

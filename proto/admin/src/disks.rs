@@ -34,8 +34,12 @@ pub struct DiskInfo {
     pub volumes: u64,
     pub occupied_bytes: u64,
     pub free_bytes: Option<u64>,
-    /// Disks of a node with the same number share a file system, and fail together.
+    /// Disks of a node with the same number share a file system, and its free space.
     pub device_number: Option<u64>,
+    /// The drives below it, each as `NAME@MACHINE`. Disks that share one fail together, also those of different nodes.
+    /// Empty if they are unknown.
+    #[serde(default)]
+    pub drives: Vec<String>,
     /// Absent without a report of `smartctl`.
     pub smart: Option<SmartReport>,
 }

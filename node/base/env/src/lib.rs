@@ -28,7 +28,7 @@ pub use backoff::Backoff;
 pub use bound::BoundError;
 pub use cache::Cache;
 pub use clock::{Clock, ManualClock, SystemClock};
-pub use disk::{DiskError, DiskFile, FileSystem, OnDemandFileSystem, RealFileSystem};
+pub use disk::{DiskError, DiskFile, Drives, FileSystem, OnDemandFileSystem, RealFileSystem};
 pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};
 pub use executor::{Thread, block_in_place, spawn, spawn_blocking};
 pub use free_space::{free_bytes, says_no_space, size_bytes};

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use meridian_env::{DiskError, FileSystem};
+use meridian_env::{DiskError, Drives, FileSystem};
 use meridian_types::DiskId;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -31,6 +31,7 @@ pub(crate) struct DataDisk {
     /// The directory of the volume files.
     pub(crate) directory: PathBuf,
     pub(crate) device: Arc<dyn FileSystem>,
+    drives: OnceLock<Drives>,
     failure: watch::Sender<Option<String>>,
     /// The first change for which the device has reported an error.
     device_error: OnceLock<String>,
@@ -52,6 +53,7 @@ impl DataDisk {
             id,
             directory,
             device,
+            drives: OnceLock::new(),
             failure,
             device_error,
             reads,
@@ -74,10 +76,9 @@ impl DataDisk {
         Some(self.unreserved_bytes()?.saturating_sub(kept_bytes))
     }
 
-    /// Whether the two fail together (no-identity-no-writes).
-    pub(crate) fn shares_device_with(&self, other: &Self) -> bool {
-        let number = |disk: &Self| disk.device.device_number(&disk.directory);
-        self.id == other.id || number(self).is_some_and(|own| number(other) == Some(own))
+    /// The drives below it. Ask only a disk that works.
+    pub(crate) fn drives(&self) -> &Drives {
+        self.drives.get_or_init(|| self.device.drives(&self.directory))
     }
 
     /// Why the disk is out of use, if it is.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 
 use super::poison::Poison;
-use super::{DiskError, DiskFile, FileSystem};
+use super::{DiskError, DiskFile, Drives, FileSystem};
 
 /// The kind of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -209,6 +209,10 @@ impl FileSystem for FaultFileSystem {
             return Err(self.plan.poison.after_sync(injected("sync directory", directory)));
         }
         self.inner.sync_directory(directory)
+    }
+
+    fn drives(&self, path: &Path) -> Drives {
+        self.inner.drives(path)
     }
 
     fn free_bytes(&self, path: &Path) -> Option<u64> {

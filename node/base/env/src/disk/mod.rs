@@ -12,6 +12,7 @@
 //! - A read is short only at the end of the file.
 //! - File contents are durable only after `sync_data`. File names are durable only after `sync_directory`.
 
+mod drives;
 mod fault;
 mod on_demand;
 mod poison;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
+pub use drives::Drives;
 pub use fault::{Fault, FaultFileSystem};
 pub use on_demand::OnDemandFileSystem;
 pub use real::RealFileSystem;
@@ -107,6 +109,11 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     /// The number of the device that `path` is on (`st_dev`); `None` if unknown.
     fn device_number(&self, _path: &Path) -> Option<u64> {
         None
+    }
+
+    /// The drives below `path`, which must exist. This reads several files of the kernel, so keep the result.
+    fn drives(&self, _path: &Path) -> Drives {
+        Drives::default()
     }
 
     /// Why the disk has failed, if it has.

@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::{DiskError, DiskFile, FileSystem};
+use super::{DiskError, DiskFile, Drives, FileSystem};
 
 /// A disk that limits how many files of another disk are open at once.
 #[derive(Debug)]
@@ -234,6 +234,10 @@ impl FileSystem for OnDemandFileSystem {
 
     fn device_number(&self, path: &Path) -> Option<u64> {
         self.inner.device_number(path)
+    }
+
+    fn drives(&self, path: &Path) -> Drives {
+        self.inner.drives(path)
     }
 
     fn free_bytes(&self, path: &Path) -> Option<u64> {

@@ -17,7 +17,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::poison::Poison;
-use super::{DiskError, DiskFile, FileSystem};
+use super::{DiskError, DiskFile, Drives, FileSystem};
 
 /// The maximum number of pieces in one vectored write (IOV_MAX of Linux).
 const PIECES_MAX: usize = 1024;
@@ -101,6 +101,10 @@ impl FileSystem for RealFileSystem {
 
     fn device_number(&self, path: &Path) -> Option<u64> {
         Some(std::fs::metadata(path).ok()?.dev())
+    }
+
+    fn drives(&self, path: &Path) -> Drives {
+        Drives::of_real(path)
     }
 
     fn free_bytes(&self, path: &Path) -> Option<u64> {

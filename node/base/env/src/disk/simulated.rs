@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{DiskError, DiskFile, FileSystem, HOLE_ALIGNMENT};
+use super::{DiskError, DiskFile, Drives, FileSystem, HOLE_ALIGNMENT};
 use crate::Random;
 
 /// The unit that a device writes atomically.
@@ -58,6 +58,8 @@ struct Device {
     unsynced: Vec<NameChange>,
     /// Directories that stand for disks of their own, and are unplugged.
     unplugged: Vec<PathBuf>,
+    /// The drives of directories. Those of all others are unknown.
+    drives: BTreeMap<PathBuf, String>,
 }
 
 /// A disk in memory that loses unsynced data when its power is cut. All clones of the `Arc` share one device.
@@ -108,6 +110,11 @@ impl SimulatedFileSystem {
         device.seen = std::mem::take(&mut device.seen).into_iter().map(|(path, inode)| (moved(path), inode)).collect();
         device.durable = device.seen.clone();
         device.unsynced.clear();
+    }
+
+    /// Says that `directory` is on the drive with this id. Equal ids mean one drive, also on different machines.
+    pub fn put_on_drive(&self, directory: &Path, drive: &str) {
+        self.device.lock().drives.insert(directory.to_owned(), drive.to_owned());
     }
 
     pub fn is_powered(&self) -> bool {
@@ -297,6 +304,12 @@ impl FileSystem for SimulatedFileSystem {
             apply_name(&mut device.durable, change);
         }
         Ok(())
+    }
+
+    fn drives(&self, path: &Path) -> Drives {
+        let device = self.device.lock();
+        let innermost = device.drives.iter().rev().find(|(directory, _)| path.starts_with(directory));
+        innermost.map(|(_, drive)| drive.clone()).into_iter().collect()
     }
 
     fn failed(&self) -> Option<String> {

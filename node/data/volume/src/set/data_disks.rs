@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meridian_env::{DiskError, FileSystem, entropy, says_no_space};
+use meridian_env::{DiskError, Drives, FileSystem, entropy, says_no_space};
 use meridian_topology::APPEND_ROOM_BYTES;
 use meridian_types::{DiskId, Planted, VolumeId};
 
@@ -48,6 +48,8 @@ pub struct DiskStatus {
     pub device: Option<String>,
     /// The number of the file system's device (`st_dev`), if it is known.
     pub device_number: Option<u64>,
+    /// Disks that share one of these fail together. Unknown for a failed disk.
+    pub drives: Drives,
     /// Why it is draining, if it is.
     pub drain: Option<String>,
     /// Why it is out of use, if it is.
@@ -107,12 +109,26 @@ impl DiskTable {
     }
 
     /// The disks that get new files.
-    fn active(&self) -> impl Iterator<Item = &Arc<DataDisk>> {
+    pub(super) fn active(&self) -> impl Iterator<Item = &Arc<DataDisk>> {
         self.working().filter(|(record, _)| record.drain.is_none()).map(|(_, disk)| disk)
     }
 
-    /// One of the disks that get new files for each device.
-    pub(super) fn devices(&self) -> impl Iterator<Item = &Arc<DataDisk>> {
+    /// The failure domain of each working disk, which is named by its first disk. Disks that share a drive are in one.
+    pub(super) fn domains(&self) -> BTreeMap<DiskId, DiskId> {
+        let disks: Vec<&Arc<DataDisk>> = self.working().map(|(_, disk)| disk).collect();
+        let drives: Vec<&Drives> = disks.iter().map(|disk| disk.drives()).collect();
+        disks.iter().zip(Drives::domains(&drives)).map(|(disk, first)| (disk.id, disks[first].id)).collect()
+    }
+
+    /// The number of failure domains with a disk that gets new files and that `counts`.
+    pub(super) fn domain_count(&self, counts: impl Fn(&DataDisk) -> bool) -> usize {
+        let domains = self.domains();
+        let counted = self.active().filter(|disk| counts(disk));
+        counted.filter_map(|disk| domains.get(&disk.id)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// One of the disks that get new files for each file system.
+    fn file_systems(&self) -> impl Iterator<Item = &Arc<DataDisk>> {
         let mut seen = BTreeSet::new();
         self.active().filter(move |disk| disk.device.device_number(&disk.directory).is_none_or(|it| seen.insert(it)))
     }
@@ -198,6 +214,7 @@ impl DataDisks<'_> {
                 disk_type,
                 device,
                 device_number: working.and_then(|disk| disk.device.device_number(&disk.directory)),
+                drives: working.map(|disk| disk.drives().clone()).unwrap_or_default(),
                 drain,
                 failure: disk.failure(),
                 volumes,
@@ -210,12 +227,17 @@ impl DataDisks<'_> {
 
     /// The directories that get new files, one for each file system, with its free bytes.
     pub fn active_directories(&self) -> Vec<(PathBuf, u64)> {
-        self.table().devices().filter_map(|disk| Some((disk.directory.clone(), disk.free_bytes()?))).collect()
+        self.table().file_systems().filter_map(|disk| Some((disk.directory.clone(), disk.free_bytes()?))).collect()
     }
 
     /// The number of disks that get new files.
     pub fn active_count(&self) -> usize {
         self.table().active().count()
+    }
+
+    /// The number of disks that get new files, where those that share a drive count as one.
+    pub fn drive_count(&self) -> usize {
+        self.table().domain_count(|_| true)
     }
 
     /// The disk with the file of a volume.

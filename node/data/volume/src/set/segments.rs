@@ -1,10 +1,10 @@
 //! The segments on the disks of a `VolumeSet`. Higher layers decide which segments this node stores.
 //!
-//! Invariants: two segments of one layout share a device only if the caller allows it, and no other has room. A draft
+//! Invariants: two segments of one layout share a drive only if the caller allows it, and no other has room. A draft
 //! reserves its space, and needles leave room for the largest segment of each disk, so that a full disk can be
 //! compacted (room-before-conversion).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -157,26 +157,24 @@ impl SegmentFiles<'_> {
         Ok(None)
     }
 
-    /// The number of devices that get new files, and of those among them that have room for a segment like the largest.
+    /// The number of drives that get new files, and of those among them that have room for a segment like the largest.
     pub fn device_counts(&self) -> (u32, u32) {
         let table = self.set.data_disks().table();
         let largest = table.working().map(|(_, disk)| disk.largest_segment.load(Ordering::Relaxed)).max().unwrap_or(0);
-        let has_room = |disk: &&Arc<DataDisk>| {
+        let has_room = |disk: &DataDisk| {
             let needed = DISK_RESERVE_BYTES + largest.max(SEGMENT_ROOM_BYTES_MIN);
             disk.device.free_bytes(&disk.directory).is_none_or(|free| free >= needed)
                 || Planted::SegmentsShareDisk.is_enabled()
         };
-        (table.devices().count() as u32, table.devices().filter(has_room).count() as u32)
+        (table.domain_count(|_| true) as u32, table.domain_count(has_room) as u32)
     }
 
-    /// The layouts of which two segments are on one device here (facts-name-disks).
+    /// The layouts of which two segments are on one drive here (facts-name-disks).
     pub fn crowded_layouts(&self) -> Vec<(VolumeId, LayoutId)> {
-        let table = self.set.data_disks().table();
-        let device = |disk: &DataDisk| disk.device.device_number(&disk.directory).ok_or(disk.id);
-        let devices: BTreeMap<DiskId, _> = table.working().map(|(record, disk)| (record.id, device(disk))).collect();
+        let domains = self.set.data_disks().table().domains();
         let (mut seen, mut crowded) = (BTreeSet::new(), Vec::new());
         for SegmentStatus { name, disk, .. } in self.segments() {
-            if !seen.insert((name.volume, name.layout, devices.get(&disk))) && !Planted::SegmentsShareDisk.is_enabled()
+            if !seen.insert((name.volume, name.layout, domains.get(&disk))) && !Planted::SegmentsShareDisk.is_enabled()
             {
                 crowded.push((name.volume, name.layout));
             }
@@ -201,9 +199,10 @@ impl SegmentFiles<'_> {
             holders.extend(disk.drafts.lock().range(siblings.clone()).map(|_| Arc::clone(disk)));
         }
         holders.retain(|disk| disk.works());
+        let domains = table.domains();
         let sharing = |holder: &Arc<DataDisk>| {
-            let shared = table.working().filter(|(_, disk)| disk.shares_device_with(holder));
-            shared.map(|(record, _)| record.id).collect::<Vec<_>>()
+            let shared = domains.iter().filter(|(_, domain)| domains.get(&holder.id) == Some(*domain));
+            shared.map(|(disk, _)| *disk).collect::<Vec<_>>()
         };
         PlannedSegment { size_bytes, disk_type, taken: holders.iter().flat_map(sharing).collect() }
     }

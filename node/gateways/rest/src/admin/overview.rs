@@ -165,6 +165,7 @@ mod tests {
             occupied_bytes: 1,
             free_bytes: Some(10),
             device_number: Some(device),
+            drives: Vec::new(),
             smart: None,
         };
         let active = DiskCondition::Active;
