@@ -24,6 +24,7 @@ mod repair;
 mod survival;
 mod tree;
 mod verification;
+mod voters;
 
 pub use census::{FileCensus, FileHolder, REMOTE_NODE, ReportedFile, ReportedSegment, Shortfall, Tolerated};
 pub use coding::{
@@ -52,3 +53,4 @@ pub use repair::{
 pub use survival::Survival;
 pub use tree::{Datacenter, Node, Rack, Tree};
 pub use verification::{FileToVerify, VerifyRound, VerifyStep};
+pub use voters::{GroupName, GroupReport, GroupVoters};

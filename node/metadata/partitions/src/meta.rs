@@ -11,6 +11,8 @@
 //! Invariants: before `start` returns, the hybrid clock has been advanced to the greatest stamp of every partition on
 //! this node. The background tasks end at `shutdown`, or when the last handle is dropped.
 
+mod voters;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

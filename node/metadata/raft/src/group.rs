@@ -12,6 +12,7 @@ pub(crate) mod network;
 pub(crate) mod preferred_leader;
 pub(crate) mod trim;
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::error::{ProposeError, ReadError};
 use crate::group::leadership::Leadership;
-use crate::group::member_changes::{MemberChange, MemberPlan};
+use crate::group::member_changes::{MemberChange, MemberPlan, Members};
 use crate::group::members::GroupMembers;
 use crate::lease::Lease;
 use crate::storage::copies::Copies;
@@ -151,6 +152,12 @@ impl Group {
     /// change.
     pub fn change_members(&self, members: GroupMembers) {
         self.inner.members.set(members);
+    }
+
+    /// The voters in this replica's log: one set, two during a change, and none before it has joined.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        let config = Arc::clone(&self.inner.raft.server_metrics().borrow_watched().membership_config);
+        Members::from(config.membership()).voter_sets()
     }
 
     /// The change of members that is in progress, if this node leads the group.

@@ -7,6 +7,7 @@
 mod heartbeats;
 pub(crate) mod held_views;
 pub(crate) mod service;
+pub(crate) mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -31,6 +31,7 @@ pub use group::member_changes::{JoiningReplica, MemberChange};
 pub use group::members::GroupMembers;
 pub use group::{Group, ProposalReceiver};
 pub use host::service::RaftService;
+pub use host::voters::LedGroup;
 pub use host::{HostConfig, RaftHost};
 pub use meridian_streams::PeerChannels;
 pub use route::{EncodedQuery, Forwarded, ReadAt, Route, SentQuery};

@@ -132,13 +132,21 @@ impl Members {
     pub(crate) fn has(&self, node: NodeId) -> bool {
         self.nodes.contains(&u64::from(node.0))
     }
+
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
+        self.voters.iter().map(|set| node_ids(set.iter().copied()).into_iter().collect()).collect()
+    }
+
+    pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
+        node_ids(self.nodes.iter().copied()).into_iter().collect()
+    }
 }
 
 fn ids<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> BTreeSet<u64> {
     nodes.into_iter().map(|node| u64::from(node.0)).collect()
 }
 
-fn node_ids(ids: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
+pub(crate) fn node_ids(ids: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
     ids.into_iter().filter_map(|id| u32::try_from(id).ok()).map(NodeId).collect()
 }
 
@@ -286,7 +294,7 @@ async fn caught_up(raft: &Raft, nodes: &BTreeSet<u64>, heartbeat: Duration) -> b
 }
 
 /// Whether a member has responded to the leader lately.
-fn responds(metrics: &RaftMetrics<TypeConfig>, node: u64, heartbeat: Duration) -> bool {
+pub(crate) fn responds(metrics: &RaftMetrics<TypeConfig>, node: u64, heartbeat: Duration) -> bool {
     let response = metrics.heartbeat.as_ref().and_then(|responses| responses.get(&node)?.as_ref());
     response.is_some_and(|at| at.elapsed() <= heartbeat * HEARTBEATS_FRESH)
 }

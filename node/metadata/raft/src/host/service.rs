@@ -5,6 +5,7 @@
 //! that does not run here gets the reply NOT_FOUND, so that the sender backs off before it retries. Only the leader
 //! executes proposals, and reads without a lease; a follower refuses them and names the leader.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -141,6 +142,10 @@ impl RaftService {
                 Some(members) => Ok(reply(&members)),
                 None => Err(Status::failed_precondition("this node does not lead the group, or members are changing")),
             },
+            MessageKind::Voters => {
+                let down: BTreeSet<NodeId> = decode_body(body).map_err(malformed)?;
+                Ok(reply(&Box::pin(self.host.report_voters(GroupId(message.group), &down)).await))
+            }
             MessageKind::Unspecified => Err(malformed(format!("raft message of kind {}", message.kind))),
         }
     }
